@@ -6,7 +6,8 @@ Law:      the final epoch is proposed only when, for every moving partition and 
           may miss writes anyway: one R = 1 among the tables need not keep a dead node from being
           replaced), and every new owner has copied what N - W + 1 old
           owners held after that, so that the new owners know every write acknowledged before; and
-          when nobody who leaves keeps a hint any more, which may be one of the W copies of a write.
+          when nobody who leaves keeps a hint any more, which may be one of the W copies of a write;
+          or has been absent for so long that it counts as a lost disk.
 
 Picture:  epoch e        e + 1 joint                               e + 2 final
           old ring ──▶   holding ──▶ copying ──▶ ready (all) ──▶   the new owners
@@ -26,6 +27,10 @@ from dynamo.ring.joint import leaving
 from dynamo.types import NodeId, PartitionId
 
 Phase: TypeAlias = Literal["holding", "copying", "ready"]
+
+LEAVER_PATIENCE_MS = 30_000.0
+"""How long a leaving member that said to keep hints is waited for once its link is gone. Raising
+it: its death holds up the change for longer; lowering it: a mere restart costs writes one copy."""
 
 
 class Quorum(NamedTuple):
@@ -74,13 +79,14 @@ class Forced(NamedTuple):
 class Change:
     """One joint epoch on its way to the final one."""
 
-    __slots__ = ("_leaving", "_moving", "_quorums", "_reports", "topology")
+    __slots__ = ("_absent_ms", "_leaving", "_moving", "_quorums", "_reports", "topology")
 
     def __init__(self, topology: Topology, quorums: Sequence[Quorum]) -> None:
         assert topology.is_joint, "no change is under way"
         self.topology = topology
         self._quorums = tuple(sorted(set(quorums)))
         self._reports: dict[NodeId, Report] = {}
+        self._absent_ms: dict[NodeId, float] = {}
         self._leaving = leaving(topology.ring, topology.target)
         self._moving = tuple(
             PartitionId(partition)
@@ -91,6 +97,13 @@ class Change:
     def heard(self, node: NodeId, report: Report) -> None:
         """A member's word; only what it says of this epoch counts as copied."""
         self._reports[node] = report
+        self._absent_ms.pop(node, None)
+
+    def give_up_absent(self, up: Collection[NodeId], now_ms: float) -> None:
+        """The hints of who leaves and stays away went with it: its last word holds no more."""
+        for node in [node for node, _ in self._keeping() if node not in up]:
+            if now_ms - self._absent_ms.setdefault(node, now_ms) >= LEAVER_PATIENCE_MS:
+                self._reports[node] = self._reports[node]._replace(hints=0)
 
     def moving(self) -> tuple[PartitionId, ...]:
         """The partitions that have other owners in some table afterwards."""

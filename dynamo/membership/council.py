@@ -308,6 +308,8 @@ class Council(Part):
         report = EpochReport(
             *(EPOCH_REPORT, self._held, life, _grouped(lacking), hints, self._in_sync)
         )
+        if self._change is not None:
+            self._change.give_up_absent(self._up | {self._me.node}, now_ms)
         if self._settling is not None and not self._in_sync:
             self._look_whether_in_sync(self._settling, now_ms)
         return [Broadcast(others, report), *self._finished(now_ms)]

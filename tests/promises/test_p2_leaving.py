@@ -2,6 +2,7 @@
 
 from brain_cluster import BrainCluster, place_of
 
+from dynamo.membership.change import LEAVER_PATIENCE_MS
 from dynamo.messages import PUT_DONE
 from dynamo.types import NodeId
 
@@ -11,13 +12,13 @@ KEY = b"alice"
 class Parting:
     """Five members; an owner of a key is away, and a fallback keeps what was written meanwhile."""
 
-    def __init__(self) -> None:
+    def __init__(self, away: int = 2) -> None:
         self.cluster = BrainCluster(5, 32)
         partition, self.item = self.cluster.key_of(KEY)
         ring = self.cluster.brains[NodeId("n1")].topology.ring
         self.owners = ring.preference_list(partition, 3)
         self.fallbacks = ring.fallbacks(partition, 3)
-        self.away = self.owners[2]
+        self.away = self.owners[away]
         self.cluster.stop(self.away)
         self.write(b"one")
 
@@ -76,6 +77,21 @@ def test_a_dead_member_that_leaves_is_not_waited_for() -> None:
     world.order_to_leave(keeper)
     world.cluster.pass_ms(5000)
     assert world.epoch == 3
+
+
+def test_who_dies_with_hints_while_it_leaves_is_waited_for_only_so_long() -> None:
+    """Simulator, seed 347: its last report held up the change for ever."""
+    world = Parting(away=1)  # who proposes the end has heard that report
+    keeper = world.fallbacks[0]
+    world.order_to_leave(keeper)
+    world.cluster.pass_ms(500)
+    world.cluster.stop(keeper)
+    world.cluster.start(world.away)
+    world.cluster.pass_ms(LEAVER_PATIENCE_MS - 1000, step_ms=500)
+    assert world.epoch == 2, "it may be restarting"
+    world.cluster.pass_ms(3000, step_ms=500)
+    assert world.epoch == 3
+    assert world.cluster.read(world.owners[0], KEY) == (b"one",)
 
 
 def test_who_leaves_waits_for_no_dead_owner_that_leaves_with_it() -> None:
