@@ -221,6 +221,7 @@ class Touches(Part):
         wall_ms = touch.begun.wall_ms + int(now_ms - touch.begun.monotonic_ms)
         after_ms = over_ms = wall_ms + scope.timing.skew_ms_max
         if table.conflict_rule == "crdt":
+            after_ms += scope.timing.skew_ms_max  # so much earlier a change begins the next life
             record = ending_together(record)
             over_ms = judged_at(record, after_ms)
         alive = living(record, over_ms)

@@ -31,6 +31,7 @@ class PageKeeper(Keeper):
     """One client, its document, and what it knows of its present life."""
 
     table, first_client = LIFE_PAGE, 1500
+    untouchable_ms = 2 * LIFE_SKEW_MS
 
     def __init__(self, number: int, cluster: Cluster, counts: "Counter[str]", values: int) -> None:
         super().__init__(number, cluster, counts, values)

@@ -65,6 +65,8 @@ class Keeper(Client):
 
     table, first_client = LIFE, 1000
     """Their sessions have numbers of their own."""
+    untouchable_ms = LIFE_SKEW_MS
+    """So long before its end a value is extended no more."""
 
     def __init__(self, number: int, cluster: Cluster, counts: "Counter[str]", values: int) -> None:
         """`values`: so many, one after the other."""
@@ -151,7 +153,7 @@ class Keeper(Client):
                 self._least_ms = max(least_ms, began_ms + self._ttl_ms - 2 * OFFSET_MS)
             else:
                 self._most_ms = most_ms
-                if now_ms + LIFE_SKEW_MS + 2 * OFFSET_MS < least_ms:
+                if now_ms + self.untouchable_ms + 2 * OFFSET_MS < least_ms:
                     raise Violation(f"{self.name} cannot touch what lives: {self._told()}")
             self.next()
 

@@ -182,3 +182,16 @@ def test_a_new_cart_stays_alone_where_a_clock_is_behind_that_has_not_heard_of_it
         answer = cluster.put("n3", KEY, change)
     done(answer)
     assert all(cart(cluster, node) == {"pears": 1, "plums": 1} for node in NODES)
+
+
+def test_no_touch_is_taken_while_another_node_may_begin_a_new_cart(cluster: KernelCluster) -> None:
+    """Its quorum may be read just before the new life is written, and the old one came back."""
+    add(cluster, "n1", "apples")
+    cluster.machines[NodeId("n3")].clock_ahead_ms = -400
+    (end_ms,) = cluster.record("n1", KEY).expiries.values()
+    cluster.pass_ms(end_ms - 300 - BIRTH_MS - cluster.now_ms)
+    answer = cluster.touch("n3", KEY, 0)
+    assert isinstance(answer, TouchDone)
+    assert not answer.found
+    add(cluster, "n1", "pears")
+    assert all(cart(cluster, node) == {"pears": 1} for node in NODES)
