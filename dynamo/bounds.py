@@ -78,7 +78,7 @@ OPERATIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "items that a client's session remembers, and for how long",
-        ("dynamo_client.session:SESSION_ITEMS_MAX", "dynamo_client.session:SESSION_AGE_S"),
+        ("dynamo.siblings.sessions:SESSION_ITEMS_MAX", "dynamo.siblings.sessions:SESSION_AGE_S"),
         "the oldest is forgotten, and what is not remembered is read at N-W+1",
         "",
         "unit/dynamo_client/test_session.py"
@@ -86,7 +86,7 @@ OPERATIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "a session's token",
-        ("dynamo_client.session:TOKEN_ITEMS_MAX", "dynamo_client.session:TOKEN_BYTES_MAX"),
+        ("dynamo.siblings.sessions:TOKEN_ITEMS_MAX", "dynamo.siblings.sessions:TOKEN_BYTES_MAX"),
         "the newest items are in it; others are read at N-W+1 where it is restored",
         "",
         "unit/dynamo_client/test_session.py::test_a_token_is_bounded_in_bytes_too",

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -15,6 +16,7 @@ from dynamo_client import cli_output as output
 from dynamo_client import cli_repair as compare
 from dynamo_client.cli_answer import Answer, Target
 from dynamo_client.cli_input import standard_input, value_of
+from dynamo_client.cli_session import keep, token_in
 from dynamo_client.cli_usage import Commands, TakesNumbers
 from dynamo_client.database import Database, connect
 
@@ -87,6 +89,7 @@ class Wanted:
     seeds: str
     json: bool
     timeout_ms: float
+    session: Path | None
 
 
 @app.callback()
@@ -100,6 +103,10 @@ def options(
     timeout_ms: Annotated[
         float, typer.Option(min=1, metavar="MS", help="How long an operation may take.")
     ] = 1000,
+    session: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Read nothing older than commands with this file saw."),
+    ] = None,
     version: Version = False,
 ) -> None:
     """Read and write a dynamo-kv cluster.
@@ -107,7 +114,7 @@ def options(
     Exit status: 0 done, 1 not applied or nobody answered, 2 wrong usage, 3 not found, 4 unknown
     whether applied.
     """
-    context.obj = Wanted(seeds, as_json, timeout_ms)
+    context.obj = Wanted(seeds, as_json, timeout_ms, session)
 
 
 @app.command(cls=TakesNumbers)
@@ -285,10 +292,15 @@ def run(
     async def connected() -> Answer:
         timeout_ms = wanted.timeout_ms
         patience_ms = max(int(timeout_ms), CONNECT_MS)
+        session = wanted.session is not None and token_in(wanted.session)
         async with connect(
-            wanted.seeds, timeout_ms=timeout_ms, connect_timeout_ms=patience_ms
+            wanted.seeds, timeout_ms=timeout_ms, connect_timeout_ms=patience_ms, session=session
         ) as db:
-            return await act(db)
+            try:
+                return await act(db)
+            finally:
+                if wanted.session is not None:
+                    keep(wanted.session, db.token())
 
     with told_errors(context, is_write):
         answer = asyncio.run(connected())

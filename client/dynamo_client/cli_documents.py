@@ -43,7 +43,8 @@ def count(
 
     async def counted(db: Database) -> Answer:
         # In a session, or a small R might show what was before.
-        counter = _counter(db.session(), table, key, sort_key, field or [])
+        session = db if context.obj.session else db.session()
+        counter = _counter(session, table, key, sort_key, field or [])
         await counter.add(amount)
         try:
             value = await counter.get()
@@ -103,7 +104,9 @@ def _change(
     run(context, done, is_write=True)
 
 
-def _counter(db: Session, table: str, key: str, sort_key: str, fields: list[str]) -> Counter:
+def _counter(
+    db: Database | Session, table: str, key: str, sort_key: str, fields: list[str]
+) -> Counter:
     if not fields:
         return db.table(table).counter(key, sort_key=sort_key)
     return _map(db, table, key, sort_key, fields[:-1]).counter(fields[-1])

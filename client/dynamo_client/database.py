@@ -43,6 +43,7 @@ def connect(
     codec: Codec = MSGPACK,
     cluster: str | bytes | None = None,
     connect_timeout_ms: int = 3000,
+    session: bool | bytes = False,
 ) -> "Database":
     """A database to be opened with `async with`. One answering seed is enough.
 
@@ -51,14 +52,14 @@ def connect(
     `timeout_ms`: an operation without its own timeout ends after this.
     `codec`: of tables that name none.
     `cluster`: the fingerprint (as `status` tells it) of the only cluster to talk to.
+    `session`: True, or a token to go on with: all its tables are those of one session.
 
-    Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer.
+    Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer; InvalidRequest for a wrong token.
     """
     if reads not in READS:
         raise InvalidRequest(f"reads={reads!r} must be 'client' or 'server'")
-    return Database(
-        parse_seeds(*seeds), reads, timeout_ms, codec, _fingerprint(cluster), connect_timeout_ms
-    )
+    where, which = parse_seeds(*seeds), _fingerprint(cluster)
+    return Database(where, reads, timeout_ms, codec, which, connect_timeout_ms, session)
 
 
 class Database:
@@ -72,22 +73,27 @@ class Database:
         codec: Codec,
         cluster: bytes,
         connect_timeout_ms: int,
+        session: bool | bytes,
     ) -> None:
         self._seeds, self._reads, self._codec, self._cluster = seeds, reads, codec, cluster
         self._timeout_ms, self._connect_timeout_ms = timeout_ms, connect_timeout_ms
         self._stack = AsyncExitStack()
         self._router: Router | None = None
         self._operations: BatchOperations | None = None
+        self._carried = session
+        self._session: Session | None = None
 
     async def __aenter__(self) -> "Database":
         if self._router is not None:
             raise Closed("this database was opened already; call connect again")
         try:
             self._router = await self._opened()
+            self._operations = BatchOperations(self._router, self._reads)
+            if self._carried is not False:
+                self._session = self.session(b"" if self._carried is True else self._carried)
         except BaseException:
             await self._stack.aclose()
             raise
-        self._operations = BatchOperations(self._router, self._reads)
         return self
 
     async def __aexit__(
@@ -103,7 +109,8 @@ class Database:
         cannot be reached, also where the table is sloppy. Raises UnknownTable."""
         self._opened_router()
         assert self._operations is not None, "the database is open"
-        return self._table(self._operations, name, codec, strict)
+        operations = self._operations if self._session is None else self._session.operations
+        return self._table(operations, name, codec, strict)
 
     def strong(self, name: str, codec: Codec | None = None) -> StrongTable:
         """A strong table by its name (`conflict_rule: strong` in cluster.yml). Raises UnknownTable,
@@ -127,6 +134,13 @@ class Database:
         self._opened_router()
         assert self._operations is not None, "the database is open"
         return Session(self._operations, self._table, token)
+
+    def token(self) -> bytes:
+        """The connection's own session, for another one. Raises InvalidRequest if it has none."""
+        self._opened_router()
+        if self._session is None:
+            raise InvalidRequest("this connection is no session; use connect(..., session=True)")
+        return self._session.token()
 
     async def outcome(self, operation_id: str, *, timeout_ms: float | None = None) -> str:
         """What became of a write: `applied`, `not applied` (and it never will be), or `unknown`

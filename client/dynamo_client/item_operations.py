@@ -68,3 +68,10 @@ class ItemOperations(Protocol):
 
     def current(self, of: Handle, key: ItemKey, within: Within) -> Coroutine[Any, Any, Item]:
         """An item that was written, with its bytes."""
+
+
+class Carried(Protocol):
+    """A session, as one call is given it."""
+
+    def instead_of(self, usual: ItemOperations) -> ItemOperations:
+        """Its operations. Raises InvalidRequest if the table's are of another connection."""

@@ -11,10 +11,10 @@ process forked after it was opened; both are told at once instead of hanging.
 import asyncio
 import os
 import threading
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from types import TracebackType
-from typing import Any, TypeVar, Unpack
+from typing import Any, TypeVar
 
 from dynamo.errors import (
     CorruptData,
@@ -37,12 +37,9 @@ from dynamo.errors import (
 )
 from dynamo.ring import Ring
 from dynamo_client import database as asynchronous
-from dynamo_client import session as asynchronous_session
-from dynamo_client import table as asynchronous_table
 from dynamo_client.batches import Write
 from dynamo_client.changes import Change
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
-from dynamo_client.document import Options
 from dynamo_client.errors import (
     CannotDecode,
     CannotEncode,
@@ -52,19 +49,16 @@ from dynamo_client.errors import (
     OutcomeUnknown,
     Siblings,
 )
-from dynamo_client.group import Options as GroupOptions
 from dynamo_client.item import Entry, Item
-from dynamo_client.lives import Ttl
 from dynamo_client.operations import Reads
 from dynamo_client.strong import Conflict, StrongItem
 from dynamo_client.strong_changes import StrongChange
 from dynamo_client.strong_entries import StrongEntry
-from dynamo_client.sync_calls import result_of, with_fn
-from dynamo_client.sync_documents import Counter, Map, Set
+from dynamo_client.sync_calls import result_of
 from dynamo_client.sync_group import Group
 from dynamo_client.sync_iterators import Changes, Entries
 from dynamo_client.sync_strong import StrongTable
-from dynamo_client.table import Key
+from dynamo_client.sync_table import Session, Table
 
 __all__ = [
     "JSON",
@@ -123,6 +117,7 @@ def connect(
     codec: Codec = MSGPACK,
     cluster: str | bytes | None = None,
     connect_timeout_ms: int = 3000,
+    session: bool | bytes = False,
 ) -> "Database":
     """A database to be opened with `with`. Arguments and errors as in `dynamo_client.connect`."""
     return Database(
@@ -133,6 +128,7 @@ def connect(
             codec=codec,
             cluster=cluster,
             connect_timeout_ms=connect_timeout_ms,
+            session=session,
         )
     )
 
@@ -177,18 +173,26 @@ class Database:
 
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> "Table":
         """A table by its name; `strict`: as of the other client. Raises UnknownTable."""
-        self._check()
+        self.check()
         return Table(self, self._database.table(name, codec, strict=strict))
 
     def strong(self, name: str, codec: Codec | None = None) -> "StrongTable":
         """A strong table by its name. Raises UnknownTable, InvalidRequest."""
-        self._check()
+        self.check()
         return StrongTable(self, self._database.strong(name, codec))
 
     def session(self, token: bytes = b"") -> "Session":
         """Tables that read their own writes; as of the other client. Raises InvalidRequest."""
-        self._check()
+        self.check()
         return Session(self, self._database.session(token))
+
+    def token(self) -> bytes:
+        """The connection's own session, for another one. Raises InvalidRequest if it has none."""
+
+        async def said() -> bytes:
+            return self._database.token()
+
+        return self.wait(said)
 
     def outcome(self, operation_id: str, *, timeout_ms: float | None = None) -> str:
         """What became of a write: `applied`, `not applied` or `unknown`."""
@@ -220,12 +224,12 @@ class Database:
 
     def ring(self) -> Ring:
         """Who holds what, as last learned."""
-        self._check()
+        self.check()
         return self._database.ring()
 
     def target(self) -> Ring | None:
         """Who holds what when the change of members that is under way ends; None without any."""
-        self._check()
+        self.check()
         return self._database.target()
 
     def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
@@ -234,16 +238,16 @@ class Database:
 
     def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
         """Start a coroutine in the loop's thread. Raises Closed."""
-        self._check()
+        self.check()
         coroutine = make()
         try:
             with self._closing_lock:
-                return asyncio.run_coroutine_threadsafe(coroutine, self._check())
+                return asyncio.run_coroutine_threadsafe(coroutine, self.check())
         except (RuntimeError, Closed):
             coroutine.close()
             raise Closed("the database was closed") from None
 
-    def _check(self) -> asyncio.AbstractEventLoop:
+    def check(self) -> asyncio.AbstractEventLoop:
         """The loop, if this thread of this process may use it."""
         if self._pid != os.getpid():
             raise Closed("the database was opened before a fork; open one in this process")
@@ -266,216 +270,3 @@ class Database:
             if opened.done():
                 raise
             opened.set_exception(error)
-
-
-class Session:
-    """Tables whose reads show all that this session has written and read before."""
-
-    def __init__(self, database: Database, session: asynchronous_session.Session) -> None:
-        self._database, self._session = database, session
-
-    def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> "Table":
-        """As `Database.table`. Raises UnknownTable."""
-        return Table(self._database, self._session.table(name, codec, strict=strict))
-
-    def token(self) -> bytes:
-        """The session for another process (`db.session(token)`)."""
-
-        async def said() -> bytes:
-            return self._session.token()
-
-        return self._database.wait(said)
-
-
-class Table:
-    """One table; arguments and errors as in the asynchronous one."""
-
-    def __init__(self, database: Database, table: asynchronous_table.Table) -> None:
-        self._database, self._table = database, table
-        self.name, self.codec = table.name, table.codec
-
-    def get(
-        self,
-        key: Key,
-        *,
-        sort_key: Key = b"",
-        r: int | None = None,
-        timeout_ms: float | None = None,
-        blocking_repair: bool = False,
-    ) -> Item:
-        """All live values of an item."""
-        table, repair = self._table, blocking_repair
-        return self._database.wait(
-            lambda: table.get(
-                key, sort_key=sort_key, r=r, timeout_ms=timeout_ms, blocking_repair=repair
-            )
-        )
-
-    def put(
-        self,
-        key: Key,
-        value: Any,
-        context: bytes | None = None,
-        *,
-        sort_key: Key = b"",
-        w: int | None = None,
-        timeout_ms: float | None = None,
-        ttl: Ttl = None,
-    ) -> bytes:
-        """Write a value; the context of this write."""
-        table = self._table
-        return self._database.wait(
-            lambda: table.put(
-                key, value, context, sort_key=sort_key, w=w, timeout_ms=timeout_ms, ttl=ttl
-            )
-        )
-
-    def touch(
-        self,
-        key: Key,
-        *,
-        ttl: Ttl = None,
-        sort_key: Key = b"",
-        w: int | None = None,
-        timeout_ms: float | None = None,
-    ) -> bool:
-        """Let what is there live on; whether anything was there."""
-        table = self._table
-        return self._database.wait(
-            lambda: table.touch(key, ttl=ttl, sort_key=sort_key, w=w, timeout_ms=timeout_ms)
-        )
-
-    def delete(
-        self,
-        key: Key,
-        context: bytes | None = None,
-        *,
-        sort_key: Key = b"",
-        w: int | None = None,
-        timeout_ms: float | None = None,
-    ) -> bytes:
-        """Remove what the context covers; without one, what a read finds now."""
-        table = self._table
-        return self._database.wait(
-            lambda: table.delete(key, context, sort_key=sort_key, w=w, timeout_ms=timeout_ms)
-        )
-
-    def query(
-        self,
-        key: Key,
-        *,
-        start: Key = b"",
-        stop: Key | None = None,
-        prefix: Key = b"",
-        reverse: bool = False,
-        limit: int | None = None,
-        after: bytes | None = None,
-        r: int | None = None,
-        timeout_ms: float | None = None,
-    ) -> Entries:
-        """The items of one key in the order of their sort keys, for `for`."""
-        self._database._check()
-        found = self._table.query(
-            key,
-            start=start,
-            stop=stop,
-            prefix=prefix,
-            reverse=reverse,
-            limit=limit,
-            after=after,
-            r=r,
-            timeout_ms=timeout_ms,
-        )
-        return Entries(self._database, found)
-
-    def scan(
-        self,
-        *,
-        limit: int | None = None,
-        after: bytes | None = None,
-        r: int | None = None,
-        timeout_ms: float | None = None,
-    ) -> Entries:
-        """All items of the table, those of one key together."""
-        self._database._check()
-        found = self._table.scan(limit=limit, after=after, r=r, timeout_ms=timeout_ms)
-        return Entries(self._database, found)
-
-    def counter(self, key: Key, **options: Unpack[Options]) -> Counter:
-        """An item that is a number to add to (in a table of the rule `crdt`)."""
-        return Counter(self._database.wait, self._table.counter(key, **options))
-
-    def set(self, key: Key, **options: Unpack[Options]) -> Set:
-        """An item that is a set."""
-        return Set(self._database.wait, self._table.set(key, **options))
-
-    def map(self, key: Key, **options: Unpack[Options]) -> Map:
-        """An item with fields: counters, sets, registers, flags, extremes, and maps again."""
-        return Map(self._database.wait, self._table.map(key, **options))
-
-    def watch(
-        self,
-        cursor: bytes | None = None,
-        *,
-        existing: bool = False,
-        timeout_ms: float | None = None,
-        patience_ms: float = 30_000,
-    ) -> Changes:
-        """What is written from now on, or behind a cursor, for `for`."""
-        self._database._check()
-        changes = self._table.watch(
-            cursor, existing=existing, timeout_ms=timeout_ms, patience_ms=patience_ms
-        )
-        return Changes(self._database, changes)
-
-    def batch_get(
-        self,
-        keys: Iterable[Key | tuple[Key, Key]],
-        *,
-        r: int | None = None,
-        timeout_ms: float | None = None,
-        blocking_repair: bool = False,
-    ) -> list[Item | DynamoError]:
-        """Many items at once; an error stands in the place of its item."""
-        table, repair = self._table, blocking_repair
-        return self._database.wait(
-            lambda: table.batch_get(keys, r=r, timeout_ms=timeout_ms, blocking_repair=repair)
-        )
-
-    def batch_put(
-        self,
-        writes: Iterable[Write | tuple[Any, ...]],
-        *,
-        w: int | None = None,
-        timeout_ms: float | None = None,
-    ) -> list[bytes | DynamoError]:
-        """Many writes at once: their contexts, or why there is none."""
-        table = self._table
-        return self._database.wait(lambda: table.batch_put(writes, w=w, timeout_ms=timeout_ms))
-
-    def group(
-        self, name: str, leases: StrongTable, **options: Unpack[GroupOptions]
-    ) -> Group[Change]:
-        """A consumer of a group that shares the changes. Options: existing, slices, lease_ms."""
-        return Group(self._database, self._table.group(name, leases._table, **options))
-
-    def update(
-        self,
-        key: Key,
-        fn: Callable[[list[Any]], Any],
-        *,
-        sort_key: Key = b"",
-        r: int | None = None,
-        w: int | None = None,
-        timeout_ms: float | None = None,
-        ttl: Ttl = None,
-    ) -> Item:
-        """Read, let `fn` make one value of all siblings, write it; `fn` runs in this thread."""
-        table = self._table
-        return with_fn(
-            self._database,
-            fn,
-            lambda ask: table.update(
-                key, ask, sort_key=sort_key, r=r, w=w, timeout_ms=timeout_ms, ttl=ttl
-            ),
-        )

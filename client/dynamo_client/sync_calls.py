@@ -20,6 +20,9 @@ class Caller(Protocol):
     def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
         """Begin it there."""
 
+    def check(self) -> asyncio.AbstractEventLoop:
+        """The loop, if this thread of this process may use it. Raises Closed."""
+
 
 def with_fn(
     database: Caller,

@@ -28,7 +28,7 @@ from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.group import Group, Leases
 from dynamo_client.group import Options as GroupOptions
 from dynamo_client.item import Item
-from dynamo_client.item_operations import ItemOperations
+from dynamo_client.item_operations import Carried, ItemOperations
 from dynamo_client.links import JITTER
 from dynamo_client.lives import Ttl
 from dynamo_client.operations import REMOVED, Handle, Wanted, Within
@@ -73,11 +73,13 @@ class Table:
         r: int | None = None,
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
+        session: Carried | None = None,
     ) -> Coroutine[Any, Any, Item]:
         """All live values of an item, from R replicas (None: the table's R); to be awaited.
 
         `blocking_repair`: answered once W owners hold durably what was found, so that where
-        R + W > N no such read that begins later shows anything older.
+        R + W > N no such read that begins later shows anything older. `session`: this call is one
+        of that session (`db.session`), and shows nothing older than it has written or read.
 
         Raises Unavailable (fewer than R answered, or W do not hold it), InvalidRequest,
         CannotDecode.
@@ -85,7 +87,8 @@ class Table:
         handle = self._handle
         if blocking_repair is not False:
             handle = handle._replace(blocking_repair=blocking_repair)
-        found = self._operations.get(handle, key, sort_key, r, self._within(timeout_ms))
+        operations = self._operations if session is None else session.instead_of(self._operations)
+        found = operations.get(handle, key, sort_key, r, self._within(timeout_ms))
         return as_plain(found, self.codec) if self._documents else found
 
     async def put(
@@ -98,11 +101,12 @@ class Table:
         w: int | None = None,
         timeout_ms: float | None = None,
         ttl: Ttl = None,
+        session: Carried | None = None,
     ) -> bytes:
         """Write a value; it replaces what `context` covers and stands beside all else.
 
         `ttl`: how long it lives: `"90s"`, `"15m"`, `"12h"`, `"30d"`, a timedelta, or `"never"`;
-        None: as the table has it.
+        None: as the table has it. `session`: as for `get`.
 
         Returns the context of this write: given to the next put it replaces this value, but no
         sibling that the writer never saw. Raises Unavailable with the outcome `not applied`,
@@ -112,7 +116,8 @@ class Table:
         within, handle = self._within(timeout_ms), self._handle
         if ttl is not None:
             handle = handle._replace(ttl=ttl)
-        return await self._operations.put(handle, key, sort_key, value, context, w, within)
+        operations = self._operations if session is None else session.instead_of(self._operations)
+        return await operations.put(handle, key, sort_key, value, context, w, within)
 
     async def touch(
         self,
@@ -140,13 +145,14 @@ class Table:
         sort_key: Key = b"",
         w: int | None = None,
         timeout_ms: float | None = None,
+        session: Carried | None = None,
     ) -> bytes:
         """Remove what `context` covers; without one, all that a read finds now.
 
         Returns the context after it. Deleting what is not there writes nothing. Raises as `put`.
         """
-        operations, within = self._operations, self._until(timeout_ms)
-        handle = self._handle._replace(codec=RAW)
+        operations = self._operations if session is None else session.instead_of(self._operations)
+        handle, within = self._handle._replace(codec=RAW), self._until(timeout_ms)
         if context is None:
             found = await operations.get(handle, key, sort_key, None, within)
             context = found.context

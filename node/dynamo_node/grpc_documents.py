@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from dynamo.config import TableConfig
 from dynamo.crdt.documents import parts
 from dynamo.crdt.entries import (
     INTEGER_MAX,
@@ -14,6 +15,7 @@ from dynamo.crdt.entries import (
     packed_as_one,
 )
 from dynamo.errors import InvalidRequest
+from dynamo.messages import GetDone
 from dynamo.siblings.codec import decode_shown
 from dynamo_protos import kv_pb2
 
@@ -51,6 +53,14 @@ def _change_of(said: kv_pb2.ChangeRequest | kv_pb2.PartChange) -> Change:
         return Removal(path)
     content: Content = getattr(said, name)
     return Entry(path, COMES[name], content)
+
+
+def response_of(table: TableConfig, answer: GetDone) -> kv_pb2.GetResponse:
+    """An item that was read: its values, or its parts if it merges by itself."""
+    found, context = bool(answer.payloads), answer.context
+    if table.conflict_rule == "crdt":
+        return kv_pb2.GetResponse(found=found, fields=fields_of(answer.payloads), context=context)
+    return kv_pb2.GetResponse(found=found, values=answer.payloads, context=context)
 
 
 def fields_of(payloads: Sequence[bytes]) -> list[kv_pb2.Field]:

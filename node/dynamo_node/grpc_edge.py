@@ -20,6 +20,7 @@ from grpc_reflection.v1alpha import reflection
 from dynamo_node.directory import CannotStart
 from dynamo_node.door import Door
 from dynamo_node.grpc_service import KvService, OperationIds
+from dynamo_node.grpc_sessions import SessionService
 from dynamo_node.grpc_strong import StrongService
 from dynamo_protos import kv_pb2, kv_pb2_grpc, strong_pb2, strong_pb2_grpc
 
@@ -144,7 +145,7 @@ def _assembled(door: Door, ids: OperationIds, options: GrpcOptions) -> GrpcEdge:
         options=options.arguments(),
         maximum_concurrent_rpcs=options.calls_max + options.other_calls_max,
     )
-    service, watch = KvService(door, ids, options.calls_max), health.aio.HealthServicer()
+    service, watch = SessionService(door, ids, options.calls_max), health.aio.HealthServicer()
     kv_pb2_grpc.add_KVServicer_to_server(service, server)
     strong_pb2_grpc.add_StrongKVServicer_to_server(StrongService(service), server)
     health_pb2_grpc.add_HealthServicer_to_server(watch, server)

@@ -13,12 +13,21 @@ from google.rpc.status_pb2 import Status  # type: ignore[import-untyped]
 from grpc_status import rpc_status
 
 from dynamo.errors import ERRORS, GRPC_STATUS, Failure
+from dynamo.messages import Failed, failure_of
+from dynamo_node.door import Answer
 from dynamo_protos import kv_pb2
 
 OPERATION_CHARS_MAX = 4096
 """Longer ids, which only keys beyond the default limits make, are left out: clients refuse trailers
 above 8 KiB, and would then learn nothing at all."""
 MESSAGE_CHARS_MAX = 1024
+
+
+def failure_in(answer: Answer | Failure) -> Failure:
+    """Of an answer that is not the one that was asked for."""
+    failure = failure_of(answer) if isinstance(answer, Failed) else answer
+    assert isinstance(failure, Failure), f"the node answered with {type(answer).__name__}"
+    return failure
 
 
 def status_of(failure: Failure, outcome: kv_pb2.Outcome.ValueType, operation: str) -> grpc.Status:

@@ -21,13 +21,11 @@ from dynamo.messages import (
     GET,
     PUT,
     AskOutcome,
-    Failed,
     Get,
     GetDone,
     OutcomeDone,
     Put,
     PutDone,
-    failure_of,
 )
 from dynamo.messages_batches import BatchPut
 from dynamo.messages_expiry import TouchDone
@@ -39,9 +37,9 @@ from dynamo.types import OperationId
 from dynamo_node.door import Answer, Door, Request
 from dynamo_node.grpc_batches import Batches, Named, refusal
 from dynamo_node.grpc_changes import tell_changes
-from dynamo_node.grpc_documents import change_of, fields_of
+from dynamo_node.grpc_documents import change_of, response_of
 from dynamo_node.grpc_expiry import touch_of, ttl_ms_of
-from dynamo_node.grpc_failures import status_of
+from dynamo_node.grpc_failures import failure_in, status_of
 from dynamo_node.grpc_pages import Pages, query_walk, scan_walk
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
@@ -120,12 +118,8 @@ class KvService(kv_pb2_grpc.KVServicer):
         if not isinstance(answer, GetDone):
             await abort(context, answer, None)
         self.ids.learn(answer.stamp)
-        found = kv_pb2.GetResponse(found=bool(answer.payloads), context=answer.context)
-        if table is not None and table.conflict_rule == "crdt":
-            found.fields.extend(fields_of(answer.payloads))
-        else:
-            found.values.extend(answer.payloads)
-        return found
+        assert table is not None, "it was read"
+        return response_of(table, answer)
 
     async def Query(  # type: ignore[override]  # it writes pages itself, to give up on slow readers
         self,
@@ -357,16 +351,21 @@ class KvService(kv_pb2_grpc.KVServicer):
             self._open_calls += 1
             self._idle.clear()
             context.add_done_callback(self._left)  # type: ignore[arg-type]  # stubs want a class
-        remaining: float | None = context.time_remaining()
-        if remaining is None:
-            return usual_ms
-        remaining_ms = min(int(remaining * 1000), DEADLINE_MS_MAX)
-        return remaining_ms - min(remaining_ms // 10, ANSWER_MARGIN_MS_MAX)
+        return left_ms(context, usual_ms)
 
     def _left(self, _: object) -> None:
         self._open_calls -= 1
         if not self._open_calls:
             self._idle.set()
+
+
+def left_ms(context: Context[AnyRequest, AnyResponse], usual_ms: int = DEADLINE_MS_DEFAULT) -> int:
+    """The milliseconds that the node has for a call; `usual_ms` if that has no deadline."""
+    remaining: float | None = context.time_remaining()
+    if remaining is None:
+        return usual_ms
+    remaining_ms = min(int(remaining * 1000), DEADLINE_MS_MAX)
+    return remaining_ms - min(remaining_ms // 10, ANSWER_MARGIN_MS_MAX)
 
 
 def _put(
@@ -390,8 +389,7 @@ async def abort(
     context: Context[AnyRequest, AnyResponse], answer: Answer | Failure, operation: str | None
 ) -> Never:
     """End the call with a status. `operation` is the id of a write, None for others."""
-    failure = failure_of(answer) if isinstance(answer, Failed) else answer
-    assert isinstance(failure, Failure), f"the node answered with {type(answer).__name__}"
+    failure = failure_in(answer)
     outcome: kv_pb2.Outcome.ValueType = kv_pb2.OUTCOME_UNSPECIFIED
     if operation is not None:
         outcome = kv_pb2.OUTCOME_UNKNOWN if failure.unknown else kv_pb2.OUTCOME_NOT_APPLIED

@@ -148,6 +148,7 @@ class GetRequest(_message.Message):
     R_FIELD_NUMBER: _builtins.int
     STRICT_FIELD_NUMBER: _builtins.int
     BLOCKING_REPAIR_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name, as in cluster.yml."""
     key: _builtins.bytes
@@ -163,6 +164,10 @@ class GetRequest(_message.Message):
     such read that begins later shows anything older. It asks only owners, and at least W. If W
     cannot be made to hold it in time the call fails like any other.
     """
+    session: _builtins.bytes
+    """Makes this a call of a session, which is shown nothing older than it has written or read,
+    whatever R is: empty to begin one, then `session` of the last answer, from any node.
+    """
     def __init__(
         self,
         *,
@@ -172,14 +177,20 @@ class GetRequest(_message.Message):
         r: _builtins.int | None = ...,
         strict: _builtins.bool = ...,
         blocking_repair: _builtins.bool = ...,
+        session: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_r", b"_r", "r", b"r"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_r", b"_r", "_session", b"_session", "r", b"r", "session", b"session"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_r", b"_r", "blocking_repair", b"blocking_repair", "key", b"key", "r", b"r", "sort_key", b"sort_key", "strict", b"strict", "table", b"table"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_r", b"_r", "_session", b"_session", "blocking_repair", b"blocking_repair", "key", b"key", "r", b"r", "session", b"session", "sort_key", b"sort_key", "strict", b"strict", "table", b"table"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__r: _TypeAlias = _typing.Literal["r"]  # noqa: Y015
     _WhichOneofArgType__r: _TypeAlias = _typing.Literal["_r", b"_r"]  # noqa: Y015
+    _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
+    _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__r) -> _WhichOneofReturnType__r | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__session) -> _WhichOneofReturnType__session | None: ...
 
 Global___GetRequest: _TypeAlias = GetRequest  # noqa: Y015
 
@@ -191,12 +202,15 @@ class GetResponse(_message.Message):
     VALUES_FIELD_NUMBER: _builtins.int
     CONTEXT_FIELD_NUMBER: _builtins.int
     FIELDS_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
     found: _builtins.bool
     """Whether the item has a value."""
     context: _builtins.bytes
     """Opaque. Pass it to the Put or Delete that replaces what was read. Also set when nothing was
     found.
     """
+    session: _builtins.bytes
+    """Opaque, at most 64 KiB: for the session's next call, if this was one of a session."""
     @_builtins.property
     def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """All values that no other one has replaced. Several are siblings: concurrent writes, to be
@@ -214,10 +228,11 @@ class GetResponse(_message.Message):
         values: _abc.Iterable[_builtins.bytes] | None = ...,
         context: _builtins.bytes = ...,
         fields: _abc.Iterable[Global___Field] | None = ...,
+        session: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "fields", b"fields", "found", b"found", "values", b"values"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "fields", b"fields", "found", b"found", "session", b"session", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -324,6 +339,7 @@ class ChangeRequest(_message.Message):
     RETRIED_FIELD_NUMBER: _builtins.int
     CHANGES_FIELD_NUMBER: _builtins.int
     TTL_MS_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name, as in cluster.yml."""
     key: _builtins.bytes
@@ -360,6 +376,8 @@ class ChangeRequest(_message.Message):
     """
     ttl_ms: _builtins.int
     """For how many milliseconds from now the whole item lives on at least, as in PutRequest."""
+    session: _builtins.bytes
+    """As in GetRequest."""
     @_builtins.property
     def path(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Which part, as in Field."""
@@ -392,17 +410,22 @@ class ChangeRequest(_message.Message):
         retried: _builtins.bool = ...,
         changes: _abc.Iterable[Global___PartChange] | None = ...,
         ttl_ms: _builtins.int | None = ...,
+        session: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms", "_w", b"_w", "add", b"add", "change", b"change", "clear", b"clear", "count", b"count", "enable", b"enable", "maximum", b"maximum", "minimum", b"minimum", "put", b"put", "remove", b"remove", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "add", b"add", "change", b"change", "clear", b"clear", "count", b"count", "enable", b"enable", "maximum", b"maximum", "minimum", b"minimum", "put", b"put", "remove", b"remove", "session", b"session", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms", "_w", b"_w", "add", b"add", "change", b"change", "changes", b"changes", "clear", b"clear", "context", b"context", "count", b"count", "enable", b"enable", "key", b"key", "maximum", b"maximum", "minimum", b"minimum", "operation_id", b"operation_id", "path", b"path", "put", b"put", "remove", b"remove", "retried", b"retried", "sort_key", b"sort_key", "strict", b"strict", "table", b"table", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "add", b"add", "change", b"change", "changes", b"changes", "clear", b"clear", "context", b"context", "count", b"count", "enable", b"enable", "key", b"key", "maximum", b"maximum", "minimum", b"minimum", "operation_id", b"operation_id", "path", b"path", "put", b"put", "remove", b"remove", "retried", b"retried", "session", b"session", "sort_key", b"sort_key", "strict", b"strict", "table", b"table", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
+    _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
     _WhichOneofReturnType__ttl_ms: _TypeAlias = _typing.Literal["ttl_ms"]  # noqa: Y015
     _WhichOneofArgType__ttl_ms: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms"]  # noqa: Y015
     _WhichOneofReturnType__w: _TypeAlias = _typing.Literal["w"]  # noqa: Y015
     _WhichOneofArgType__w: _TypeAlias = _typing.Literal["_w", b"_w"]  # noqa: Y015
     _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["count", "add", "put", "enable", "maximum", "minimum", "remove", "clear"]  # noqa: Y015
     _WhichOneofArgType_change: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__session) -> _WhichOneofReturnType__session | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl_ms) -> _WhichOneofReturnType__ttl_ms | None: ...
     @_typing.overload
@@ -483,6 +506,7 @@ class PutRequest(_message.Message):
     OPERATION_ID_FIELD_NUMBER: _builtins.int
     STRICT_FIELD_NUMBER: _builtins.int
     TTL_MS_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name, as in cluster.yml."""
     key: _builtins.bytes
@@ -512,6 +536,8 @@ class PutRequest(_message.Message):
     """How long the value lives, in milliseconds, at least 1,000; 0: for ever; not set: as the table
     has it.
     """
+    session: _builtins.bytes
+    """As in GetRequest."""
     def __init__(
         self,
         *,
@@ -524,15 +550,20 @@ class PutRequest(_message.Message):
         operation_id: _builtins.str = ...,
         strict: _builtins.bool = ...,
         ttl_ms: _builtins.int | None = ...,
+        session: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms", "_w", b"_w", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "session", b"session", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms", "_w", b"_w", "context", b"context", "key", b"key", "operation_id", b"operation_id", "sort_key", b"sort_key", "strict", b"strict", "table", b"table", "ttl_ms", b"ttl_ms", "value", b"value", "w", b"w"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "context", b"context", "key", b"key", "operation_id", b"operation_id", "session", b"session", "sort_key", b"sort_key", "strict", b"strict", "table", b"table", "ttl_ms", b"ttl_ms", "value", b"value", "w", b"w"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
+    _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
     _WhichOneofReturnType__ttl_ms: _TypeAlias = _typing.Literal["ttl_ms"]  # noqa: Y015
     _WhichOneofArgType__ttl_ms: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms"]  # noqa: Y015
     _WhichOneofReturnType__w: _TypeAlias = _typing.Literal["w"]  # noqa: Y015
     _WhichOneofArgType__w: _TypeAlias = _typing.Literal["_w", b"_w"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__session) -> _WhichOneofReturnType__session | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl_ms) -> _WhichOneofReturnType__ttl_ms | None: ...
     @_typing.overload
@@ -546,21 +577,25 @@ class PutResponse(_message.Message):
 
     CONTEXT_FIELD_NUMBER: _builtins.int
     OPERATION_ID_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
     context: _builtins.bytes
     """What the writer has seen now: the context it gave and its own write. Pass it to the next Put
     to replace this value.
     """
     operation_id: _builtins.str
     """The id given, or the one made for this write."""
+    session: _builtins.bytes
+    """As in GetResponse."""
     def __init__(
         self,
         *,
         context: _builtins.bytes = ...,
         operation_id: _builtins.str = ...,
+        session: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "operation_id", b"operation_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "operation_id", b"operation_id", "session", b"session"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -577,6 +612,7 @@ class DeleteRequest(_message.Message):
     W_FIELD_NUMBER: _builtins.int
     OPERATION_ID_FIELD_NUMBER: _builtins.int
     STRICT_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name, as in cluster.yml."""
     key: _builtins.bytes
@@ -591,6 +627,8 @@ class DeleteRequest(_message.Message):
     """As in PutRequest."""
     strict: _builtins.bool
     """As in PutRequest."""
+    session: _builtins.bytes
+    """As in GetRequest."""
     def __init__(
         self,
         *,
@@ -601,13 +639,19 @@ class DeleteRequest(_message.Message):
         w: _builtins.int | None = ...,
         operation_id: _builtins.str = ...,
         strict: _builtins.bool = ...,
+        session: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_w", b"_w", "w", b"w"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_w", b"_w", "session", b"session", "w", b"w"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_w", b"_w", "context", b"context", "key", b"key", "operation_id", b"operation_id", "sort_key", b"sort_key", "strict", b"strict", "table", b"table", "w", b"w"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_w", b"_w", "context", b"context", "key", b"key", "operation_id", b"operation_id", "session", b"session", "sort_key", b"sort_key", "strict", b"strict", "table", b"table", "w", b"w"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
+    _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
     _WhichOneofReturnType__w: _TypeAlias = _typing.Literal["w"]  # noqa: Y015
     _WhichOneofArgType__w: _TypeAlias = _typing.Literal["_w", b"_w"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__session) -> _WhichOneofReturnType__session | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__w) -> _WhichOneofReturnType__w | None: ...
 
 Global___DeleteRequest: _TypeAlias = DeleteRequest  # noqa: Y015
@@ -618,19 +662,23 @@ class DeleteResponse(_message.Message):
 
     CONTEXT_FIELD_NUMBER: _builtins.int
     OPERATION_ID_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
     context: _builtins.bytes
     """As in PutResponse."""
     operation_id: _builtins.str
     """The id given, or the one made for this deletion."""
+    session: _builtins.bytes
+    """As in GetResponse."""
     def __init__(
         self,
         *,
         context: _builtins.bytes = ...,
         operation_id: _builtins.str = ...,
+        session: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "operation_id", b"operation_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "operation_id", b"operation_id", "session", b"session"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -868,6 +916,7 @@ class BatchGetRequest(_message.Message):
     R_FIELD_NUMBER: _builtins.int
     STRICT_FIELD_NUMBER: _builtins.int
     BLOCKING_REPAIR_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name, as in cluster.yml."""
     r: _builtins.int
@@ -875,6 +924,8 @@ class BatchGetRequest(_message.Message):
     strict: _builtins.bool
     """As in GetRequest."""
     blocking_repair: _builtins.bool
+    """As in GetRequest."""
+    session: _builtins.bytes
     """As in GetRequest."""
     @_builtins.property
     def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___ItemName]:
@@ -888,14 +939,20 @@ class BatchGetRequest(_message.Message):
         r: _builtins.int | None = ...,
         strict: _builtins.bool = ...,
         blocking_repair: _builtins.bool = ...,
+        session: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_r", b"_r", "r", b"r"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_r", b"_r", "_session", b"_session", "r", b"r", "session", b"session"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_r", b"_r", "blocking_repair", b"blocking_repair", "items", b"items", "r", b"r", "strict", b"strict", "table", b"table"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_r", b"_r", "_session", b"_session", "blocking_repair", b"blocking_repair", "items", b"items", "r", b"r", "session", b"session", "strict", b"strict", "table", b"table"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__r: _TypeAlias = _typing.Literal["r"]  # noqa: Y015
     _WhichOneofArgType__r: _TypeAlias = _typing.Literal["_r", b"_r"]  # noqa: Y015
+    _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
+    _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__r) -> _WhichOneofReturnType__r | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__session) -> _WhichOneofReturnType__session | None: ...
 
 Global___BatchGetRequest: _TypeAlias = BatchGetRequest  # noqa: Y015
 
@@ -930,6 +987,9 @@ class BatchGetResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     RESULTS_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
+    session: _builtins.bytes
+    """As in GetResponse."""
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___BatchGetResult]:
         """In the order of the request."""
@@ -938,10 +998,11 @@ class BatchGetResponse(_message.Message):
         self,
         *,
         results: _abc.Iterable[Global___BatchGetResult] | None = ...,
+        session: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["results", b"results"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["results", b"results", "session", b"session"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -987,12 +1048,15 @@ class BatchPutRequest(_message.Message):
     WRITES_FIELD_NUMBER: _builtins.int
     W_FIELD_NUMBER: _builtins.int
     STRICT_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name, as in cluster.yml."""
     w: _builtins.int
     """As in PutRequest, for each item."""
     strict: _builtins.bool
     """As in PutRequest."""
+    session: _builtins.bytes
+    """As in GetRequest."""
     @_builtins.property
     def writes(self) -> _containers.RepeatedCompositeFieldContainer[Global___BatchWrite]:
         """What to write."""
@@ -1004,13 +1068,19 @@ class BatchPutRequest(_message.Message):
         writes: _abc.Iterable[Global___BatchWrite] | None = ...,
         w: _builtins.int | None = ...,
         strict: _builtins.bool = ...,
+        session: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_w", b"_w", "w", b"w"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_w", b"_w", "session", b"session", "w", b"w"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_w", b"_w", "strict", b"strict", "table", b"table", "w", b"w", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_w", b"_w", "session", b"session", "strict", b"strict", "table", b"table", "w", b"w", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
+    _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
     _WhichOneofReturnType__w: _TypeAlias = _typing.Literal["w"]  # noqa: Y015
     _WhichOneofArgType__w: _TypeAlias = _typing.Literal["_w", b"_w"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__session) -> _WhichOneofReturnType__session | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__w) -> _WhichOneofReturnType__w | None: ...
 
 Global___BatchPutRequest: _TypeAlias = BatchPutRequest  # noqa: Y015
@@ -1064,6 +1134,9 @@ class BatchPutResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     RESULTS_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
+    session: _builtins.bytes
+    """As in GetResponse."""
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___BatchPutResult]:
         """In the order of the request."""
@@ -1072,10 +1145,11 @@ class BatchPutResponse(_message.Message):
         self,
         *,
         results: _abc.Iterable[Global___BatchPutResult] | None = ...,
+        session: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["results", b"results"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["results", b"results", "session", b"session"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1122,6 +1196,7 @@ class TouchRequest(_message.Message):
     SORT_KEY_FIELD_NUMBER: _builtins.int
     TTL_MS_FIELD_NUMBER: _builtins.int
     W_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name, as in cluster.yml."""
     key: _builtins.bytes
@@ -1132,6 +1207,8 @@ class TouchRequest(_message.Message):
     """How long the values live from now on at least, as in PutRequest."""
     w: _builtins.int
     """How many owners must know it durably, 1 to N; not set: the table's W."""
+    session: _builtins.bytes
+    """As in GetRequest."""
     def __init__(
         self,
         *,
@@ -1140,15 +1217,20 @@ class TouchRequest(_message.Message):
         sort_key: _builtins.bytes = ...,
         ttl_ms: _builtins.int | None = ...,
         w: _builtins.int | None = ...,
+        session: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms", "_w", b"_w", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "session", b"session", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms", "_w", b"_w", "key", b"key", "sort_key", b"sort_key", "table", b"table", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "key", b"key", "session", b"session", "sort_key", b"sort_key", "table", b"table", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
+    _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
     _WhichOneofReturnType__ttl_ms: _TypeAlias = _typing.Literal["ttl_ms"]  # noqa: Y015
     _WhichOneofArgType__ttl_ms: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms"]  # noqa: Y015
     _WhichOneofReturnType__w: _TypeAlias = _typing.Literal["w"]  # noqa: Y015
     _WhichOneofArgType__w: _TypeAlias = _typing.Literal["_w", b"_w"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__session) -> _WhichOneofReturnType__session | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl_ms) -> _WhichOneofReturnType__ttl_ms | None: ...
     @_typing.overload
@@ -1161,18 +1243,22 @@ class TouchResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     FOUND_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
     found: _builtins.bool
     """Whether there was a value. One that is about to end within what clocks may differ by counts as
     gone.
     """
+    session: _builtins.bytes
+    """As in GetResponse."""
     def __init__(
         self,
         *,
         found: _builtins.bool = ...,
+        session: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["found", b"found"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["found", b"found", "session", b"session"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,6 +1,7 @@
 """Read your writes and monotonic reads, whatever R is: what a session remembers and asks."""
 
 import asyncio
+import time
 from typing import Any
 from zlib import crc32
 
@@ -12,19 +13,19 @@ from dynamo.errors import Code, Failure, InvalidRequest, QuorumNotReached
 from dynamo.history import NO_GAPS, History
 from dynamo.siblings.codec import encode_context
 from dynamo.siblings.record import Seen
-from dynamo.types import Actor, ItemKey, PartitionId, TableId
-from dynamo_client.codecs import RAW
-from dynamo_client.item import Item
-from dynamo_client.operations import REMOVED, Handle, Place, Within
-from dynamo_client.session import (
+from dynamo.siblings.sessions import (
     NEVER,
     SESSION_AGE_S,
     SESSION_ITEMS_MAX,
     TOKEN_BYTES_MAX,
     TOKEN_ITEMS_MAX,
     Memory,
-    SessionOperations,
 )
+from dynamo.types import Actor, ItemKey, PartitionId, TableId
+from dynamo_client.codecs import RAW
+from dynamo_client.item import Item
+from dynamo_client.operations import REMOVED, Handle, Place, Within
+from dynamo_client.session import SessionOperations
 
 TABLE = TableConfig("cart", TableId(1), 3, 1, 2, "siblings")
 OF = Handle(TABLE.id, RAW)
@@ -94,7 +95,7 @@ async def read(operations: SessionOperations, r: Any = None) -> Item:
 
 async def test_a_read_that_shows_the_own_write_is_given_at_once() -> None:
     replicas = Replicas(context(5), context(5))
-    session = over(replicas, Memory())
+    session = over(replicas, Memory(time.time))
     await session.put(OF, b"alice", b"", b"v", None, None, SOON)
     assert (await read(session)).context == context(5)
     assert replicas.asked == [None], "at the caller's own R"
@@ -102,7 +103,7 @@ async def test_a_read_that_shows_the_own_write_is_given_at_once() -> None:
 
 async def test_an_older_one_is_asked_again_where_every_acknowledged_write_is() -> None:
     replicas = Replicas(context(5), context(4), b"", context(6), context(6))
-    session = over(replicas, Memory())
+    session = over(replicas, Memory(time.time))
     await session.put(OF, b"alice", b"", b"v", None, None, SOON)
     assert (await read(session, 1)).context == context(6)
     assert replicas.asked == [1, 2, 3]
@@ -111,7 +112,7 @@ async def test_an_older_one_is_asked_again_where_every_acknowledged_write_is() -
 async def test_a_count_of_which_only_the_outcome_is_known_is_read_where_it_must_be() -> None:
     """Nobody has told a context then (`Operations.put`)."""
     replicas = Replicas(b"", context(5))
-    session = over(replicas, Memory())
+    session = over(replicas, Memory(time.time))
     await session.put(OF, b"alice", b"", b"v", None, None, SOON)
     await read(session, 1)
     assert replicas.asked == [2]
@@ -119,14 +120,14 @@ async def test_a_count_of_which_only_the_outcome_is_known_is_read_where_it_must_
 
 async def test_reads_never_go_backwards() -> None:
     replicas = Replicas(context(7), context(6), context(7), context(7))
-    session = over(replicas, Memory())
+    session = over(replicas, Memory(time.time))
     await read(session)
     assert (await read(session)).context == context(7)
     assert replicas.asked == [None, None, 2]
 
 
 async def test_what_two_writers_did_is_all_remembered() -> None:
-    memory = Memory()
+    memory = Memory(time.time)
     memory.note(KEY, context(3, "x"))
     memory.note(KEY, context(4, "y"))
     seen = memory.seen(KEY)
@@ -136,26 +137,26 @@ async def test_what_two_writers_did_is_all_remembered() -> None:
 
 async def test_if_nobody_shows_it_in_time_the_reader_is_told() -> None:
     replicas = Replicas(context(5), context(4), context(4))
-    session = over(replicas, Memory())
+    session = over(replicas, Memory(time.time))
     await session.put(OF, b"alice", b"", b"v", None, None, SOON)
     with pytest.raises(QuorumNotReached, match="show what this session has seen"):
         await asyncio.wait_for(read(session), 5)
 
 
 def test_a_token_that_was_altered_is_refused() -> None:
-    memory = Memory()
+    memory = Memory(time.time)
     memory.note(KEY, context(5))
     token = memory.token()
     for place in range(len(token)):
         with pytest.raises(InvalidRequest):
-            Memory(token[:place] + bytes([token[place] ^ 1]) + token[place + 1 :])
+            Memory(time.time, token[:place] + bytes([token[place] ^ 1]) + token[place + 1 :])
 
 
 async def test_a_token_carries_it_into_another_process() -> None:
-    memory = Memory()
+    memory = Memory(time.time)
     memory.note(KEY, context(5))
     replicas = Replicas(context(4), context(5), context(5))
-    session = over(replicas, Memory(memory.token()))
+    session = over(replicas, Memory(time.time, memory.token()))
     assert (await read(session)).context == context(5)
     assert replicas.asked == [None, 2]
 
@@ -172,11 +173,11 @@ async def test_a_token_carries_it_into_another_process() -> None:
 )
 def test_what_is_no_token_is_refused(token: bytes) -> None:
     with pytest.raises(InvalidRequest, match="what `token"):
-        Memory(token)
+        Memory(time.time, token)
 
 
 async def test_beyond_the_bound_the_oldest_is_forgotten_and_read_at_a_quorum() -> None:
-    memory = Memory()
+    memory = Memory(time.time)
     memory.note(KEY, context(5))
     for number in range(SESSION_ITEMS_MAX):
         memory.note(item(number), context(1))
@@ -188,21 +189,23 @@ async def test_beyond_the_bound_the_oldest_is_forgotten_and_read_at_a_quorum() -
 
 
 def test_a_token_holds_the_newest_and_says_that_there_were_more() -> None:
-    memory = Memory()
+    memory = Memory(time.time)
     for number in range(TOKEN_ITEMS_MAX + 1):
         memory.note(item(number), context(1))
-    restored = Memory(memory.token())
+    restored = Memory(time.time, memory.token())
     assert restored.seen(item(0)) is None
     assert restored.seen(item(TOKEN_ITEMS_MAX)) is not None
 
 
 def test_a_token_is_bounded_in_bytes_too() -> None:
-    memory = Memory()
+    memory = Memory(time.time)
     for number in range(TOKEN_ITEMS_MAX):
         memory.note((1, b"k" * 1024, b"%d" % number), context(1, "a" * 1000))
     token = memory.token()
     assert len(token) <= TOKEN_BYTES_MAX
-    assert Memory(token).seen((1, b"k" * 1024, b"%d" % (TOKEN_ITEMS_MAX - 1))) is not None
+    assert (
+        Memory(time.time, token).seen((1, b"k" * 1024, b"%d" % (TOKEN_ITEMS_MAX - 1))) is not None
+    )
 
 
 def test_what_is_old_is_forgotten() -> None:
@@ -217,11 +220,11 @@ def test_what_is_old_is_forgotten() -> None:
 
 
 def test_of_an_item_that_was_never_seen_nothing_is_asked() -> None:
-    assert Memory().seen(KEY) is NEVER
+    assert Memory(time.time).seen(KEY) is NEVER
 
 
 async def test_a_wrong_quorum_is_for_the_read_to_refuse() -> None:
-    memory = Memory()
+    memory = Memory(time.time)
     for number in range(SESSION_ITEMS_MAX + 1):
         memory.note(item(number), context(1))
     replicas = Replicas(b"", b"", b"")
@@ -232,14 +235,14 @@ async def test_a_wrong_quorum_is_for_the_read_to_refuse() -> None:
 
 async def test_a_deletion_that_was_seen_is_not_undone_by_a_replica_that_missed_it() -> None:
     replicas = Replicas(context(6), context(5), GONE + context(6), context(6))
-    session = over(replicas, Memory())
+    session = over(replicas, Memory(time.time))
     await session.put(OF, b"alice", b"", REMOVED, None, None, SOON)
     assert not (await read(session)).found
     assert replicas.asked == [None, 2]
 
 
 async def test_a_deletion_that_all_owners_have_forgotten_is_still_a_deletion() -> None:
-    memory = Memory()
+    memory = Memory(time.time)
     memory.note(KEY, context(6), gone=True)
     replicas = Replicas(GONE, context(1, "y"), context(1, "y"), context(1, "y"), context(1, "y"))
     session = over(replicas, memory)
@@ -256,7 +259,7 @@ async def test_what_was_touched_lives_though_the_first_replica_has_missed_it(
     was_read: bool,
 ) -> None:
     replicas = Replicas(context(5), GONE + context(5), context(5), context(5))
-    session = over(replicas, Memory())
+    session = over(replicas, Memory(time.time))
     if was_read:
         await read(session)
     else:
@@ -268,7 +271,7 @@ async def test_what_was_touched_lives_though_the_first_replica_has_missed_it(
 
 async def test_what_has_ended_for_a_quorum_has_ended() -> None:
     replicas = Replicas(context(5), *[GONE + context(5)] * 4)
-    session = over(replicas, Memory())
+    session = over(replicas, Memory(time.time))
     assert (await read(session)).found
     assert not (await read(session)).found
     assert not (await read(session)).found
@@ -276,7 +279,7 @@ async def test_what_has_ended_for_a_quorum_has_ended() -> None:
 
 
 async def test_if_not_all_owners_answer_fewer_are_asked_again() -> None:
-    memory = Memory()
+    memory = Memory(time.time)
     memory.note(KEY, context(6))
     away = Failure(Code.QUORUM_NOT_REACHED).error()
     replicas = Replicas(context(5), context(5), away, context(6), context(6))
@@ -287,12 +290,12 @@ async def test_if_not_all_owners_answer_fewer_are_asked_again() -> None:
 def test_a_token_keeps_when_it_was_seen() -> None:
     memory = Memory(clock=lambda: 1000.0)
     memory.note(KEY, context(5), gone=True)
-    later = Memory(memory.token(), clock=lambda: 1000.0 + SESSION_AGE_S - 1)
+    later = Memory(token=memory.token(), clock=lambda: 1000.0 + SESSION_AGE_S - 1)
     assert later.seen(KEY) == memory.seen(KEY)
-    assert Memory(later.token(), clock=lambda: 1000.0 + SESSION_AGE_S).seen(KEY) is None
+    assert Memory(token=later.token(), clock=lambda: 1000.0 + SESSION_AGE_S).seen(KEY) is None
 
 
 def test_a_context_that_nobody_accepts_is_forgotten_and_the_write_stands() -> None:
-    memory = Memory()
+    memory = Memory(time.time)
     memory.note(KEY, b"longer than any" * 10_000)
     assert memory.seen(KEY) is None, "read at a quorum"
