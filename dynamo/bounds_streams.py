@@ -88,6 +88,13 @@ STREAMS: tuple[Bound, ...] = (
         "unit/dynamo_client/test_changes.py::test_only_so_many_versions_are_remembered",
     ),
     Bound(
+        "strong items of which a Watch over gRPC remembers the last version",
+        ("dynamo_node.grpc_changes:ITEMS_MAX",),
+        "the stream ends well behind that page; its reader goes on from the cursor",
+        "",
+        "integration/test_grpc_strong_pages.py::test_a_watch_tells_every_version_and_ends_when_full",
+    ),
+    Bound(
         "slices of a consumer group",
         ("dynamo_client.group:SLICES_MAX",),
         "a group with more is refused; more consumers than slices stand by",

@@ -13,20 +13,19 @@ from typing import Any
 
 import msgpack
 
-from dynamo.errors import Code, Failure
+from dynamo.errors import Failure
 from dynamo.keys import parse_item_key
 from dynamo.messages_query import QueryDone
 from dynamo.messages_streams import WatchDone
 from dynamo.messages_strong import BallotFields, version_context
 from dynamo.messages_versions import STRONG_VERSIONS
+from dynamo.paxos.following import UNKNOWN, Shown
 from dynamo.spans import Span
 from dynamo.types import ItemKey, NodeId
 from dynamo_client.changes import Changes, Written
 from dynamo_client.item import Item
 from dynamo_client.operations import Handle, Operations
 from dynamo_client.strong_entries import StrongEntry
-
-UNKNOWN: BallotFields = (0, 0, "")
 
 
 class StrongChange(StrongEntry):
@@ -86,22 +85,19 @@ class Versions:
             self._existing.discard(key)  # from now on each version is told
             found = [] if payload is None else [_item(version, payload)]
             return Written(found, _remembered(version, UNKNOWN))
-        last, known = msgpack.unpackb(shown, use_list=False) if shown else (0, UNKNOWN)
+        last = Shown(*msgpack.unpackb(shown, use_list=False)) if shown else Shown()
         mark = self._marks.get(key, UNKNOWN)
-        if UNKNOWN < mark <= known:
+        if last.covers(mark):
             return Written([], shown)  # another member tells the same
         *_, partition_key, sort_key = parse_item_key(key)
         place = operations.place(self._handle.table, partition_key, sort_key)
-        body = self._behind, known, mark
+        body = self._behind, last.upto, mark
         answer = await operations.asked(STRONG_VERSIONS, place, body, deadline_ms)
-        if type(answer) is Failure:
-            raise answer.error()
-        news = [(number, payload) for number, payload in answer.versions if number > last]
-        if last and news and news[0][0] > last + 1:
-            raise Failure(Code.CURSOR_TOO_OLD, "versions of an item are missing").error()
-        last = news[-1][0] if news else last
-        items = [_item(*version) for version in news]
-        return Written(items, _remembered(last, answer.upto), answer.left)
+        after = answer if type(answer) is Failure else last.after(answer)
+        if isinstance(after, Failure):
+            raise after.error()
+        news, last = after
+        return Written([_item(*version) for version in news], _remembered(*last), answer.left)
 
 
 def _item(number: int, payload: bytes | None) -> Item:

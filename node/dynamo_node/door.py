@@ -11,9 +11,11 @@ from dynamo.errors import Failure
 from dynamo.messages import AskOutcome, Failed, Get, GetDone, OutcomeDone, Put, PutDone
 from dynamo.messages_batches import BatchDone, BatchGet, BatchPut
 from dynamo.messages_expiry import Touch, TouchDone
+from dynamo.messages_members import AskChange, ChangeIs
 from dynamo.messages_query import Query, QueryDone, QueryKeys
 from dynamo.messages_streams import Watch, WatchDone
 from dynamo.messages_strong import StrongDone, StrongGet, StrongPut, StrongTouch
+from dynamo.messages_versions import StrongVersions, VersionsDone
 
 Request: TypeAlias = (
     Put
@@ -28,9 +30,20 @@ Request: TypeAlias = (
     | StrongTouch
     | BatchPut
     | BatchGet
+    | StrongVersions
+    | AskChange
 )
 Done: TypeAlias = (
-    PutDone | GetDone | OutcomeDone | QueryDone | TouchDone | WatchDone | StrongDone | BatchDone
+    PutDone
+    | GetDone
+    | OutcomeDone
+    | QueryDone
+    | TouchDone
+    | WatchDone
+    | StrongDone
+    | BatchDone
+    | VersionsDone
+    | ChangeIs
 )
 Answer: TypeAlias = Done | Failed
 Ask: TypeAlias = Callable[[Request, int], Awaitable[Answer | Failure]]
@@ -52,3 +65,6 @@ class Door(Protocol):
 
     def table_by_name(self, name: str) -> TableConfig | None:
         """The table called `name`, if any."""
+
+    def tables(self) -> tuple[TableConfig, ...]:
+        """All that are in force."""

@@ -4,6 +4,8 @@
        ▲                                                                                   │
        └────────────────── its cursor, until the time is over ◀────────────────────────────┘
 
+Of a strong item all versions since the last one that was shown are asked for instead of a Get.
+
 The stream ends well when its time is over, and a page without items comes now and then, so that the
 reader's cursor does not grow old where nothing is written. A node that is cut off hears of nothing,
 and reads nothing. So a stream that has told nothing for a while ends as well: its reader goes on
@@ -11,6 +13,7 @@ at another node.
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 
 from dynamo.config import TableConfig
@@ -18,11 +21,13 @@ from dynamo.errors import Code, Failure
 from dynamo.keys import parse_item_key
 from dynamo.messages import GET, Failed, Get, GetDone
 from dynamo.messages_streams import WATCH, Watch, WatchDone
-from dynamo.messages_strong import StrongDone, StrongGet
+from dynamo.messages_versions import STRONG_VERSIONS, StrongVersions, VersionsDone
+from dynamo.paxos.following import Shown
 from dynamo.types import ItemKey
 from dynamo_node.door import Answer, Ask, Request
+from dynamo_node.grpc_failures import failure_in
 from dynamo_node.grpc_pages import NOT_TAKEN, entry_of, is_taken, portions
-from dynamo_node.grpc_strong_pages import READS_AT_ONCE, Found, strong_found, strong_read
+from dynamo_node.grpc_strong_pages import READS_AT_ONCE, Found, strong_found
 from dynamo_protos import kv_pb2
 
 WAIT_MS = 1000
@@ -39,8 +44,11 @@ PASSING = frozenset(
     (Code.QUORUM_NOT_REACHED, Code.DEADLINE_EXCEEDED, Code.NOT_SERVING, Code.WRONG_RING)
 )
 """What may be over soon."""
+ITEMS_MAX = 10_000
+"""Strong items of which one stream remembers what it has shown; then it ends, as with its time.
+Raising it: some 300 bytes each; lowering it: more streams, each of which may repeat a little."""
 
-Read = GetDone | StrongDone
+Reads = list[tuple[ItemKey, Request]]
 Write = Callable[[kv_pb2.ChangesPage], Awaitable[None]]
 
 
@@ -51,6 +59,7 @@ async def tell_changes(
     now_s = asyncio.get_running_loop().time
     until_s = now_s() + time_ms / 1000
     quiet_s, is_told = now_s() + QUIET_S, False
+    items = Versions(table) if table.is_strong else Newest(table)
 
     async def answered(request: Request, wait_ms: int) -> Answer | Failure:
         """Asked again while that may help."""
@@ -64,18 +73,19 @@ async def tell_changes(
                 return answer
             await asyncio.sleep(PAUSE_S)
 
-    while now_s() < min(until_s, quiet_s):
+    while now_s() < min(until_s, quiet_s) and not items.is_full():
         told = await answered(Watch(WATCH, 0, WAIT_MS, table.id, cursor), WAIT_MS)
         if not isinstance(told, WatchDone):
             return None if cursor and _is_late(told) else told
-        for at in range(0, len(told.keys) or 1, READS_AT_ONCE):
-            keys = told.keys[at : at + READS_AT_ONCE]
-            items = await asyncio.gather(*(answered(_read(table, key), READ_MS) for key in keys))
-            failed = next((each for each in items if not isinstance(each, Read)), None)
-            if failed is not None:
-                return None if _is_late(failed) else failed
-            for some, is_last in portions([*map(_found, keys, items)]):
-                if is_last and at + READS_AT_ONCE >= len(told.keys):
+        waiting, is_first = items.asked_for(told, cursor), True
+        while waiting or is_first:
+            asked, waiting, is_first = waiting[:READS_AT_ONCE], waiting[READS_AT_ONCE:], False
+            answers = await asyncio.gather(*(answered(read, READ_MS) for _, read in asked))
+            found = items.found(asked, answers, waiting)
+            if isinstance(found, Failure):
+                return None if _is_late(found) else found
+            for some, is_last in portions(found):
+                if is_last and not waiting:
                     cursor = told.cursor  # until then a reader who breaks off reads all again
                 entries = [entry_of(table, *item) for item in some]
                 page = kv_pb2.ChangesPage(items=entries, cursor=cursor, left=told.left)
@@ -87,20 +97,72 @@ async def tell_changes(
     return None
 
 
-def _read(table: TableConfig, key: ItemKey) -> Get | StrongGet:
-    """No such read that begins later finds an older one."""
-    if table.is_strong:
-        return strong_read(key, READ_MS)
-    *_, partition_key, sort_key = parse_item_key(key)
-    r = max(table.r, table.r_whole)
-    return Get(GET, 0, READ_MS, 0, table.id, partition_key, sort_key, r, blocking_repair=True)
+class Newest:
+    """Items that were written, as they are now."""
+
+    def __init__(self, table: TableConfig) -> None:
+        self._table = table
+
+    def is_full(self) -> bool:
+        """Never: nothing is remembered."""
+        return False
+
+    def asked_for(self, told: WatchDone, cursor: bytes) -> Reads:
+        """No such read that begins later finds an older one."""
+        head, r = (GET, 0, READ_MS, 0, self._table.id), max(self._table.r, self._table.r_whole)
+        return [
+            (key, Get(*head, *parse_item_key(key)[2:], r, blocking_repair=True))
+            for key in told.keys
+        ]
+
+    def found(
+        self, asked: Reads, answers: list[Answer | Failure], waiting: Reads
+    ) -> list[Found] | Failure:
+        """What is to be shown."""
+        found: list[Found] = []
+        for (key, _), answer in zip(asked, answers, strict=True):
+            if not isinstance(answer, GetDone):
+                return failure_in(answer)
+            found.append((key, answer.payloads, answer.context))
+        return found
 
 
-def _found(key: ItemKey, answer: Answer | Failure) -> Found:
-    if isinstance(answer, StrongDone):
-        return strong_found(key, answer)
-    assert isinstance(answer, GetDone), "failures are told"
-    return key, answer.payloads, answer.context
+class Versions:
+    """Strong items that were written, as they were after each change."""
+
+    def __init__(self, table: TableConfig) -> None:
+        self._table = table
+        self._shown: defaultdict[ItemKey, Shown] = defaultdict(Shown)
+
+    def is_full(self) -> bool:
+        """Whether no more items can be remembered."""
+        return len(self._shown) >= ITEMS_MAX
+
+    def asked_for(self, told: WatchDone, cursor: bytes) -> Reads:
+        """Since what was shown of each, or else since the cursor."""
+        head, shown = (STRONG_VERSIONS, 0, READ_MS, 0, self._table.id), self._shown
+        return [
+            (key, StrongVersions(*head, *parse_item_key(key)[2:], cursor, shown[key].upto, mark))
+            for key, mark in zip(told.keys, told.marks, strict=True)
+            if not shown[key].covers(mark)
+        ]
+
+    def found(
+        self, asked: Reads, answers: list[Answer | Failure], waiting: Reads
+    ) -> list[Found] | Failure:
+        """What is to be shown; an item that has more versions joins those `waiting`."""
+        found: list[Found] = []
+        for (key, read), answer in zip(asked, answers, strict=True):
+            assert isinstance(read, StrongVersions), "as it was asked for"
+            if not isinstance(answer, VersionsDone):
+                return failure_in(answer)
+            if isinstance(after := self._shown[key].after(answer), Failure):
+                return after
+            news, self._shown[key] = after
+            found += [strong_found(key, *version) for version in news]
+            if answer.left:
+                waiting.append((key, read._replace(known=answer.upto)))
+        return found
 
 
 def _is_late(answer: Answer | Failure) -> bool:

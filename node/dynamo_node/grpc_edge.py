@@ -22,11 +22,20 @@ from dynamo_node.door import Door
 from dynamo_node.grpc_service import KvService, OperationIds
 from dynamo_node.grpc_sessions import SessionService
 from dynamo_node.grpc_strong import StrongService
-from dynamo_protos import kv_pb2, kv_pb2_grpc, strong_pb2, strong_pb2_grpc
+from dynamo_node.grpc_tables import TablesService
+from dynamo_protos import (
+    kv_pb2,
+    kv_pb2_grpc,
+    strong_pb2,
+    strong_pb2_grpc,
+    tables_pb2,
+    tables_pb2_grpc,
+)
 
 MIB = 1024 * 1024
 SERVICE: str = kv_pb2.DESCRIPTOR.services_by_name["KV"].full_name
 STRONG_SERVICE: str = strong_pb2.DESCRIPTOR.services_by_name["StrongKV"].full_name
+TABLES_SERVICE: str = tables_pb2.DESCRIPTOR.services_by_name["Tables"].full_name
 OVERALL = ""
 """The name under which health knows the whole server."""
 LAST_WORDS_S = 0.1
@@ -96,7 +105,7 @@ class GrpcEdge:
         """Tell whoever asks for health; calls are answered either way."""
         known = health_pb2.HealthCheckResponse
         status = known.SERVING if serving else known.NOT_SERVING
-        for name in (OVERALL, SERVICE, STRONG_SERVICE):
+        for name in (OVERALL, SERVICE, STRONG_SERVICE, TABLES_SERVICE):
             await self._health.set(name, status)
 
     async def stop(self, grace_s: float) -> None:
@@ -148,8 +157,9 @@ def _assembled(door: Door, ids: OperationIds, options: GrpcOptions) -> GrpcEdge:
     service, watch = SessionService(door, ids, options.calls_max), health.aio.HealthServicer()
     kv_pb2_grpc.add_KVServicer_to_server(service, server)
     strong_pb2_grpc.add_StrongKVServicer_to_server(StrongService(service), server)
+    tables_pb2_grpc.add_TablesServicer_to_server(TablesService(service), server)
     health_pb2_grpc.add_HealthServicer_to_server(watch, server)
-    names = (SERVICE, STRONG_SERVICE, health.SERVICE_NAME, reflection.SERVICE_NAME)
+    names = (SERVICE, STRONG_SERVICE, TABLES_SERVICE, health.SERVICE_NAME, reflection.SERVICE_NAME)
     reflection.enable_server_reflection(names, server)
     return GrpcEdge(server, service, watch)
 

@@ -127,8 +127,11 @@ def entry_of(
     """An item with its keys."""
     *_, key, sort_key = parse_item_key(item)
     if table.is_strong:
-        version = int.from_bytes(context, "big")
-        return kv_pb2.Entry(key=key, sort_key=sort_key, values=values, version=version)
+        number = int.from_bytes(context, "big")
+        version = number if values else 0
+        return kv_pb2.Entry(
+            key=key, sort_key=sort_key, values=values, version=version, number=number
+        )
     entry = kv_pb2.Entry(key=key, sort_key=sort_key, context=context)
     if table.conflict_rule == "crdt":
         entry.fields.extend(fields_of(values))

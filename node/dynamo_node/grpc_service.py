@@ -29,6 +29,7 @@ from dynamo.messages import (
 )
 from dynamo.messages_batches import BatchPut
 from dynamo.messages_expiry import TouchDone
+from dynamo.messages_members import AskChange
 from dynamo.messages_strong import StrongPut
 from dynamo.siblings.operation_token import decode_operation, encode_operation
 from dynamo.siblings.record import operation_id
@@ -340,7 +341,7 @@ class KvService(kv_pb2_grpc.KVServicer):
             async with asyncio.timeout((deadline_ms + NODE_LATE_MS) / 1000):
                 return await self.door.call(message, deadline_ms)
         except TimeoutError:
-            unknown = isinstance(message, Put | StrongPut | BatchPut)
+            unknown = isinstance(message, Put | StrongPut | BatchPut | AskChange)
             return Failure(Code.DEADLINE_EXCEEDED, "the node gave no answer", unknown=unknown)
 
     def entered(

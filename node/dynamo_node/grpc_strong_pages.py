@@ -40,7 +40,7 @@ async def strong_page(ask: Ask, query: Request, time_ms: int) -> Answer | Failur
         if not isinstance(answer, StrongDone):
             return answer
         if answer.payload is not None:
-            items.append(strong_found(key, answer))
+            items.append(strong_found(key, answer.version, answer.payload))
     upto = listed.upto if len(keys) == len(listed.items) else keys[-1]
     return listed._replace(items=tuple(items), upto=upto)
 
@@ -51,7 +51,6 @@ def strong_read(key: ItemKey, time_ms: int) -> StrongGet:
     return StrongGet(STRONG_GET, 0, time_ms, 0, table, partition_key, sort_key)
 
 
-def strong_found(key: ItemKey, answer: StrongDone) -> Found:
-    """Its answer as of other tables."""
-    values = () if answer.payload is None else (answer.payload,)
-    return key, values, version_context(answer.version)
+def strong_found(key: ItemKey, number: int, payload: bytes | None) -> Found:
+    """One version of an item, as items of other tables stand in pages."""
+    return key, () if payload is None else (payload,), version_context(number)

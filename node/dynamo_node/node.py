@@ -40,6 +40,7 @@ from dynamo.messages import (
     Tick,
 )
 from dynamo.messages_batches import BatchDone, ReplicaRecords
+from dynamo.messages_members import ASK_CHANGE
 from dynamo.messages_query import QueryDone, ReplicaSpan
 from dynamo.messages_snapshot import SnapshotPage
 from dynamo.messages_streams import ChangesAre, WatchDone
@@ -251,7 +252,11 @@ class Node:
         answer: asyncio.Future[Answer] = self._loop.create_future()
         self._calls[id] = answer
         try:
-            raw = tuple(message._replace(id=id, deadline_ms=deadline_ms))
+            asked: Any = message
+            if message[0] == ASK_CHANGE:  # the council has a time of its own
+                raw = tuple(asked._replace(id=id))
+            else:
+                raw = tuple(asked._replace(id=id, deadline_ms=deadline_ms))
             self.feed(Received(LOCAL_CALLS, (raw,)))
             return await answer
         finally:
@@ -269,6 +274,10 @@ class Node:
     def table_by_name(self, name: str) -> TableConfig | None:
         """The table called `name`, if any."""
         return self.brain.config.table(name)
+
+    def tables(self) -> tuple[TableConfig, ...]:
+        """All that are in force."""
+        return self.brain.config.tables
 
     def _perform(self, effects: list[Effect]) -> None:
         links = self._links

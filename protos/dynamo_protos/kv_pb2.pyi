@@ -844,7 +844,9 @@ class ChangesPage(_message.Message):
     """How many writes, of all tables, one node had still to tell: how far this reader is behind."""
     @_builtins.property
     def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___Entry]:
-        """Items that were written, as they are now; those without values or fields were deleted."""
+        """Items that were written, as they are now (in strong tables: as they were after each change); those
+        without values or fields were deleted.
+        """
 
     def __init__(
         self,
@@ -873,6 +875,7 @@ class Entry(_message.Message):
     CONTEXT_FIELD_NUMBER: _builtins.int
     FIELDS_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
     """The partition key."""
     sort_key: _builtins.bytes
@@ -881,6 +884,10 @@ class Entry(_message.Message):
     """As in GetResponse; empty in strong tables."""
     version: _builtins.int
     """In strong tables: the item's version, as in StrongItem."""
+    number: _builtins.int
+    """In strong tables: rises by one with each change of the item, deletions as well. Who keeps it knows
+    which changes a Watch tells again.
+    """
     @_builtins.property
     def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """As in GetResponse; at least one, or one of `fields`, but for a deletion among changes."""
@@ -898,10 +905,11 @@ class Entry(_message.Message):
         context: _builtins.bytes = ...,
         fields: _abc.Iterable[Global___Field] | None = ...,
         version: _builtins.int = ...,
+        number: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "fields", b"fields", "key", b"key", "sort_key", b"sort_key", "values", b"values", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "fields", b"fields", "key", b"key", "number", b"number", "sort_key", b"sort_key", "values", b"values", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -149,7 +149,8 @@ class KVServicer(object):
         and of no item an older version after a newer one. Without a cursor it begins now, and says so at
         once with a page without items. The stream ends with its time, a minute at most, and after five
         seconds in which nothing was told, for its node may be cut off: go on from the last cursor that
-        came, at another node. A cursor that is too old is refused with CURSOR_TOO_OLD.
+        came, at another node. A cursor that is too old is refused with CURSOR_TOO_OLD. Of a strong table
+        every version of each item is told, in order; a new stream may begin with some that were told.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

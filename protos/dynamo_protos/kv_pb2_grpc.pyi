@@ -68,7 +68,8 @@ class KVStub:
     and of no item an older version after a newer one. Without a cursor it begins now, and says so at
     once with a page without items. The stream ends with its time, a minute at most, and after five
     seconds in which nothing was told, for its node may be cut off: go on from the last cursor that
-    came, at another node. A cursor that is too old is refused with CURSOR_TOO_OLD.
+    came, at another node. A cursor that is too old is refused with CURSOR_TOO_OLD. Of a strong table
+    every version of each item is told, in order; a new stream may begin with some that were told.
     """
     BatchGet: _grpc.UnaryUnaryMultiCallable[_kv_pb2.BatchGetRequest, _kv_pb2.BatchGetResponse]
     """Reads many items of one table, at most 1,000; each has an outcome of its own. Of an answer that
@@ -118,7 +119,8 @@ class KVAsyncStub(KVStub):
     and of no item an older version after a newer one. Without a cursor it begins now, and says so at
     once with a page without items. The stream ends with its time, a minute at most, and after five
     seconds in which nothing was told, for its node may be cut off: go on from the last cursor that
-    came, at another node. A cursor that is too old is refused with CURSOR_TOO_OLD.
+    came, at another node. A cursor that is too old is refused with CURSOR_TOO_OLD. Of a strong table
+    every version of each item is told, in order; a new stream may begin with some that were told.
     """
     BatchGet: _aio.UnaryUnaryMultiCallable[_kv_pb2.BatchGetRequest, _kv_pb2.BatchGetResponse]  # type: ignore[assignment]
     """Reads many items of one table, at most 1,000; each has an outcome of its own. Of an answer that
@@ -207,7 +209,8 @@ class KVServicer(metaclass=_abc_1.ABCMeta):
         and of no item an older version after a newer one. Without a cursor it begins now, and says so at
         once with a page without items. The stream ends with its time, a minute at most, and after five
         seconds in which nothing was told, for its node may be cut off: go on from the last cursor that
-        came, at another node. A cursor that is too old is refused with CURSOR_TOO_OLD.
+        came, at another node. A cursor that is too old is refused with CURSOR_TOO_OLD. Of a strong table
+        every version of each item is told, in order; a new stream may begin with some that were told.
         """
 
     @_abc_1.abstractmethod

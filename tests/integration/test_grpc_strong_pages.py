@@ -10,6 +10,7 @@ import pytest_asyncio
 from kernel_door import KernelDoor
 
 from dynamo.config import builtin
+from dynamo_node import grpc_changes
 from dynamo_node.grpc_edge import start_grpc
 from dynamo_protos import kv_pb2, kv_pb2_grpc, strong_pb2, strong_pb2_grpc
 
@@ -86,8 +87,10 @@ async def test_a_watch_tells_changes_with_their_versions(client: Client) -> None
     await client.put(NAMES[1], None)
     told: dict[bytes, tuple[int, int]] = {}
     watch = client.kv.Watch(kv_pb2.WatchRequest(table="ledger", cursor=cursor))
-    while len(told) < 6:
+    changes = 0
+    while changes < 8:
         page = await watch.read()
+        changes += len(page.items)
         told |= {entry.sort_key: (len(entry.values), entry.version) for entry in page.items}
     watch.cancel()
     assert told == {NAMES[0]: (1, 2), NAMES[1]: (0, 0)} | dict.fromkeys(NAMES[2:6], (1, 1))
@@ -97,3 +100,20 @@ async def test_a_quorum_of_ones_own_is_refused(client: Client) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as refused:
         await client.query(r=1)
     assert refused.value.code() is grpc.StatusCode.INVALID_ARGUMENT
+
+
+async def test_a_watch_tells_every_version_and_ends_when_full(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(grpc_changes, "ITEMS_MAX", 1)
+    await client.put(b"", b"before")
+    begun = client.kv.Watch(kv_pb2.WatchRequest(table="ledger"))
+    cursor = (await begun.read()).cursor
+    begun.cancel()
+    for value in (b"small", None, *[bytes(1 << 20)] * 5):  # more than one answer holds
+        await client.put(b"", value)
+    watch = client.kv.Watch(kv_pb2.WatchRequest(table="ledger", cursor=cursor), timeout=30)
+    pages = [page async for page in watch]
+    told = [(entry.number, entry.version) for page in pages for entry in page.items]
+    assert told == [(2, 2), (3, 0), *((number, number) for number in range(4, 9))]
+    assert [page.cursor == cursor for page in pages] == [True] * (len(pages) - 1) + [False]
