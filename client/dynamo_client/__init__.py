@@ -43,6 +43,7 @@ from dynamo_client.group import Group
 from dynamo_client.item import Entry, Item
 from dynamo_client.session import Session
 from dynamo_client.strong import Conflict, StrongItem, StrongTable
+from dynamo_client.strong_batches import StrongWrite
 from dynamo_client.strong_changes import StrongChange
 from dynamo_client.strong_entries import StrongEntry
 from dynamo_client.table import Table
@@ -84,6 +85,7 @@ __all__ = [
     "StrongEntry",
     "StrongItem",
     "StrongTable",
+    "StrongWrite",
     "Table",
     "TooManySiblings",
     "Unavailable",

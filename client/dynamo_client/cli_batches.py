@@ -2,12 +2,13 @@
 
     {"key": "alice", "value": ["apples"], "sort_key": "", "context": "AZQBgaxu…", "ttl": "30d"}
 
-Of a line only key and value must be there. What `batch-get --json` prints has the same names.
+Of a line only key and value must be there. What `batch-get --json` prints has the same names. In a
+strong table "if_version" takes the place of "context".
 """
 
 import json
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from dynamo.errors import DynamoError, InvalidRequest
@@ -27,9 +28,10 @@ from dynamo_client.cli_output import (
 from dynamo_client.database import Database
 from dynamo_client.item import Item
 from dynamo_client.lives import ttl_ms_of
+from dynamo_client.strong import Conflict, StrongItem, StrongTable
 from dynamo_client.table import Table
 
-NAMES = ("key", "value", "sort_key", "context", "ttl")
+NAMES = ("key", "value", "sort_key", "context", "if_version", "ttl")
 
 
 class Line(NamedTuple):
@@ -42,15 +44,15 @@ class Line(NamedTuple):
 async def get(db: Database, table: str, keys: list[str], strict: bool) -> Answer:
     """Each key's values; not found if one is missing, else as bad as the worst item."""
     status, results, lines, notes = DONE, list[dict[str, Any]](), list[str](), list[str]()
-    over = db.table(table, lenient(), strict=strict)
+    over = _opened(db, table, strict)
     for first in range(0, len(keys), BATCH_ITEMS_MAX):
         names = keys[first : first + BATCH_ITEMS_MAX]
-        for key, item in zip(names, await over.batch_get(names), strict=True):
+        found: Sequence[Item | StrongItem | DynamoError] = await over.batch_get(names)
+        for key, item in zip(names, found, strict=True):
             told: dict[str, Any] = {"key": key, "sort_key": ""}
-            if isinstance(item, Item):
-                context = context_text(item.context)
-                told |= {"found": item.found, "values": item.values, "context": context}
-                lines += [f"{key}: {shown(value)}" for value in item.values]
+            if not isinstance(item, DynamoError):
+                told |= _found(item)
+                lines += [f"{key}: {shown(value)}" for value in told["values"]]
                 if not item.found:
                     notes.append(f"{key!r} is not in {table}")
                     status = max(status, NOT_FOUND)
@@ -63,26 +65,47 @@ async def get(db: Database, table: str, keys: list[str], strict: bool) -> Answer
 
 
 async def put(
-    db: Database, table: str, batches: Iterable[list[Write]], blind: bool, strict: bool
+    db: Database, table: str, batches: list[list[Write]], blind: bool, strict: bool
 ) -> Answer:
     """Write all; each in place of what its context covers, or of what is there now."""
     results, notes, status = list[dict[str, Any]](), list[str](), DONE
-    over = db.table(table, lenient(), strict=strict)
+    over = _opened(db, table, strict)
+    wrong, name = (int, "if_version") if isinstance(over, Table) else (bytes, "context")
+    if any(isinstance(write.context, wrong) for writes in batches for write in writes):
+        raise InvalidRequest(f"a line for {table} has no {name}: strong tables have versions")
     for writes in batches:
-        if not blind:
+        if not blind and isinstance(over, Table):
             writes = await _in_place_of_what_is_there(over, writes)
-        for write, after in zip(writes, await over.batch_put(writes), strict=True):
+        written: Sequence[bytes | int | DynamoError] = await over.batch_put(writes)
+        for write, after in zip(writes, written, strict=True):
             told = {"key": write.key, "sort_key": write.sort_key}
             if isinstance(after, DynamoError):
                 told |= as_json(after)
+                if isinstance(after, Conflict):
+                    told |= {"outcome": "not applied", **_found(after.item)}
                 notes.append(f"{write.key}: {after}")
                 status = max(status, status_of(after))
+            elif isinstance(after, int):
+                told |= {"outcome": "applied", "version": after}
             else:
                 told |= {"outcome": "applied", "context": context_text(after)}
             results.append(told)
     fates = Counter(str(told.get("outcome", "not applied")) for told in results)
     summary = [f"{count} {fate}" for fate, count in sorted(fates.items())]
     return Answer(status, {"table": table, "results": results}, summary, tuple(notes))
+
+
+def _opened(db: Database, table: str, strict: bool) -> Table | StrongTable:
+    if db.is_strong(table):
+        return db.strong(table, lenient())
+    return db.table(table, lenient(), strict=strict)
+
+
+def _found(item: Item | StrongItem) -> dict[str, Any]:
+    if isinstance(item, Item):
+        return {"found": item.found, "values": item.values, "context": context_text(item.context)}
+    values = [item.value] if item.found else []
+    return {"found": item.found, "values": values, "version": item.version}
 
 
 async def _in_place_of_what_is_there(table: Table, writes: list[Write]) -> list[Write]:
@@ -135,7 +158,10 @@ def _write(number: int, text: bytes) -> Write:
         raise InvalidRequest(f"line {number}: key and sort_key are text")
     if context is not None and not isinstance(context, str):
         raise InvalidRequest(f"line {number}: a context is the text that `dynamo` printed")
-    seen = None if context is None else context_from(context)
+    version = line.get("if_version")
+    if version is not None and (type(version) is not int or version < 0 or context is not None):
+        raise InvalidRequest(f"line {number}: if_version is a number from 0, instead of a context")
+    seen = version if context is None else context_from(context)
     try:
         ttl_ms_of(line.get("ttl"))
     except InvalidRequest as error:

@@ -246,8 +246,7 @@ class Database:
         codec, timeout_ms = codec or self._codec, self._timeout_ms
         if config.is_strong:
             raise InvalidRequest(
-                f"{name} is a strong table: it has no counters, sets, batches or ttl, and "
-                "is opened with `strong`"
+                f"{name} is a strong table: it has no counters or sets, and is opened with `strong`"
             )
         if not isinstance(codec, Codec) or type(strict) is not bool:
             raise InvalidRequest("a codec is one of CODECS or a Codec, and `strict` True or False")

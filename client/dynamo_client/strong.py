@@ -8,7 +8,7 @@ A version is never used twice; that of an item without a value is 0.
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Any, Unpack
 
@@ -26,9 +26,10 @@ from dynamo_client.group import Options as GroupOptions
 from dynamo_client.links import JITTER
 from dynamo_client.lives import Ttl, ttl_ms_of
 from dynamo_client.operations import Handle, Operations, Place, Wanted, write_error
+from dynamo_client.strong_batches import StrongWrite, check_size, fates, write_of
 from dynamo_client.strong_changes import StrongChange, StrongChanges, Versions
 from dynamo_client.strong_entries import StrongEntries, read_page
-from dynamo_client.table import Key
+from dynamo_client.table import Key, pairs_of
 from dynamo_client.turns import Turns
 
 ANY_VERSION, NO_VALUE, NEVER = -1, 0, -2
@@ -218,6 +219,42 @@ class StrongTable:
                 pause_ms = min(2 * pause_ms, PAUSE_MS_MAX)
                 item = await self._get(place, deadline_ms)  # what the conflict told is old by now
 
+    async def batch_get(
+        self, keys: Iterable[Key | tuple[Key, Key]], *, timeout_ms: float | None = None
+    ) -> list[StrongItem | DynamoError]:
+        """Many items, each as a `get` would find it, not all at one time; an error stands in the
+        place of its item. Keys and bounds as of other tables."""
+        size = 0
+
+        async def get(place: Place, deadline_ms: float) -> StrongItem:
+            nonlocal size
+            payload, version = await self._read(place, deadline_ms)
+            size += len(payload or b"")
+            check_size(size)
+            return self._item(payload, version)
+
+        asked = [self._asked(*pair, timeout_ms) for pair in pairs_of(keys)]
+        return await fates([partial(get, *each) for each in asked])
+
+    async def batch_put(
+        self, writes: Iterable[StrongWrite | tuple[Any, ...]], *, timeout_ms: float | None = None
+    ) -> list[int | DynamoError]:
+        """Many writes, each a `StrongWrite` or a tuple like it, and no transaction: the version
+        that each made, or what `put` would have raised, such as Conflict. What is wrong by itself
+        is raised before anything is written, as of other tables."""
+        puts: dict[tuple[bytes, bytes], Callable[[], Awaitable[int]]] = {}
+        size = 0
+        for key, value, if_version, sort_key, ttl in map(write_of, writes):
+            place, deadline_ms = self._asked(key, sort_key, timeout_ms)
+            payload, expected = encoded(self.codec, value), _expected(False, if_version)
+            self._operations.check(place, payload)
+            ttl_ms_of(ttl)
+            check_size(size := size + len(payload))
+            if (item := (place.key, place.sort_key)) in puts:
+                raise InvalidRequest("an item stands twice in the batch")
+            puts[item] = partial(self._put, place, deadline_ms, payload, expected, ttl)
+        return await fates([*puts.values()])
+
     def query(
         self,
         key: Key,
@@ -298,6 +335,9 @@ class StrongTable:
     async def _found(self, key: ItemKey, deadline_ms: float) -> tuple[bytes | None, int]:
         *_, partition_key, sort_key = parse_item_key(key)
         place = self._operations.place(self._id, partition_key, sort_key)
+        return await self._read(place, deadline_ms)
+
+    async def _read(self, place: Place, deadline_ms: float) -> tuple[bytes | None, int]:
         answer = await self._operations.asked(STRONG_GET, place, (), deadline_ms)
         if type(answer) is Failure:
             raise answer.error()
@@ -310,10 +350,7 @@ class StrongTable:
         return self._operations.place(self._id, key, sort_key), deadline_ms
 
     async def _get(self, place: Place, deadline_ms: float) -> StrongItem:
-        answer = await self._operations.asked(STRONG_GET, place, (), deadline_ms)
-        if type(answer) is Failure:
-            raise answer.error()
-        return self._item(answer.payload, answer.version)
+        return self._item(*await self._read(place, deadline_ms))
 
     async def _put(
         self,

@@ -1,8 +1,9 @@
 """`dynamo_client.strong` without await: the same names, arguments and errors."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Unpack
 
+from dynamo.errors import DynamoError
 from dynamo_client import strong, strong_changes, strong_entries
 from dynamo_client.group import Options
 from dynamo_client.strong import StrongItem
@@ -46,6 +47,18 @@ class StrongTable:
         """Write `new` if the value equals `old`. Options: sort_key, timeout_ms, ttl."""
         table = self._table
         return self._database.wait(lambda: table.compare_and_set(key, old, new, **options))
+
+    def batch_get(
+        self, keys: Iterable[Key | tuple[Key, Key]], *, timeout_ms: float | None = None
+    ) -> list[StrongItem | DynamoError]:
+        """Many items at once; an error stands in the place of its item."""
+        return self._database.wait(lambda: self._table.batch_get(keys, timeout_ms=timeout_ms))
+
+    def batch_put(
+        self, writes: Iterable[tuple[Any, ...]], *, timeout_ms: float | None = None
+    ) -> list[int | DynamoError]:
+        """Many writes at once: their versions, or why there is none."""
+        return self._database.wait(lambda: self._table.batch_put(writes, timeout_ms=timeout_ms))
 
     def query(self, key: Key, **options: Any) -> "StrongEntries":
         """The items of one key in the order of their sort keys, for `for`. Options: start, stop,

@@ -21,6 +21,7 @@ from dynamo_client.documents import (
     Map,
     Set,
     as_plain,
+    plain_item,
     plain_value,
 )
 from dynamo_client.entries import Entries
@@ -297,10 +298,6 @@ class Table:
         handle = self._handle._replace(codec=self.codec)
         return Document(self._operations, handle, key, self._usual.timeout_ms, options)
 
-    def _check_plain(self) -> None:
-        if self._documents:
-            raise InvalidRequest(f"{self.name} has documents; a batch is of plain values")
-
     async def batch_get(
         self,
         keys: Iterable[Key | tuple[Key, Key]],
@@ -315,12 +312,10 @@ class Table:
         raised. Raises InvalidRequest for more than 1,000 keys, and for wrong ones, before anything
         is asked; of values beyond 16 MiB ValueTooLarge stands in their place.
         """
-        self._check_plain()
-        wanted = [key if isinstance(key, tuple) else (key, b"") for key in keys]
-        if not {2}.issuperset(map(len, wanted)):
-            raise InvalidRequest("a batch has keys, or pairs of a key and a sort key")
+        wanted = pairs_of(keys)
         handle = self._handle._replace(blocking_repair=blocking_repair)
-        return await self._operations.get_batch(handle, wanted, r, self._within(timeout_ms))
+        found = await self._operations.get_batch(handle, wanted, r, self._within(timeout_ms))
+        return [plain_item(each, self.codec) for each in found] if self._documents else found
 
     async def batch_put(
         self,
@@ -337,7 +332,8 @@ class Table:
         than 1,000 items or 16 MiB, an item that stands twice and what is wrong by itself; then
         nothing was written.
         """
-        self._check_plain()
+        if self._documents:
+            raise InvalidRequest(f"{self.name} has documents; a batch writes plain values")
         wanted = [write if isinstance(write, Write) else _write_of(write) for write in writes]
         return await self._operations.put_batch(self._handle, wanted, w, self._within(timeout_ms))
 
@@ -369,6 +365,14 @@ class Table:
 
     def __repr__(self) -> str:
         return f"Table({self.name!r}, codec={self.codec.name})"
+
+
+def pairs_of(keys: Iterable[Key | tuple[Key, Key]]) -> list[tuple[Key, Key]]:
+    """Key and sort key of each item of a batch. Raises InvalidRequest."""
+    wanted = [key if isinstance(key, tuple) else (key, b"") for key in keys]
+    if not {2}.issuperset(map(len, wanted)):
+        raise InvalidRequest("a batch has keys, or pairs of a key and a sort key")
+    return wanted
 
 
 def _write_of(given: Any) -> Write:

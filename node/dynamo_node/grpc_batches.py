@@ -26,6 +26,7 @@ from dynamo.messages_batches import (
 )
 from dynamo.types import OperationId
 from dynamo_node.door import Ask
+from dynamo_node.grpc_documents import response_of
 from dynamo_node.grpc_expiry import ttl_ms_of
 from dynamo_node.grpc_failures import info_of
 from dynamo_protos import kv_pb2
@@ -64,13 +65,9 @@ class Batches:
             if isinstance(answer, GetDone):
                 size += sum(map(len, answer.payloads))
                 if size <= BATCH_BYTES_MAX:
-                    found = bool(answer.payloads)
-                    item = kv_pb2.GetResponse(
-                        found=found, values=answer.payloads, context=answer.context
-                    )
-                    response.results.add(item=item)
+                    response.results.add(item=response_of(table, answer))
                     continue
-                answer = _TOO_MUCH
+                answer = TOO_MUCH
             response.results.add(failure=info_of(answer, kv_pb2.OUTCOME_UNSPECIFIED, ""))
         return response
 
@@ -146,7 +143,7 @@ class Batches:
         return [failure] * len(message[5])
 
 
-def refusal(items: Sequence[tuple[bytes, bytes]], size: int, *, twice: bool) -> Failure | None:
+def refusal(items: Sequence[tuple[object, ...]], size: int, *, twice: bool) -> Failure | None:
     """Why a batch of these cannot be; `twice`: whether an item may stand there twice."""
     if len(items) > BATCH_ITEMS_MAX:
         told = f"the batch has {len(items)} items, at most {BATCH_ITEMS_MAX}"
@@ -159,6 +156,6 @@ def refusal(items: Sequence[tuple[bytes, bytes]], size: int, *, twice: bool) -> 
     return None
 
 
-_TOO_MUCH = Failure(
+TOO_MUCH = Failure(
     Code.VALUE_TOO_LARGE, f"the batch has found more than {BATCH_BYTES_MAX} bytes; read this alone"
 )

@@ -215,6 +215,9 @@ class KvService(kv_pb2_grpc.KVServicer):
         table = self._table(request.table, zero, refusal(items, size, twice=False))
         if isinstance(table, Failure):
             await abort(context, table, "")
+        if table.conflict_rule == "crdt":
+            told = f"{table.name} has documents; a batch writes plain values"
+            await abort(context, Failure(Code.INVALID_REQUEST, told), "")
         named = [self._named(table, write) for write in request.writes]
         response, newest = await self._batches.put(table, request, named, deadline_ms)
         self.ids.learn(newest)
@@ -308,10 +311,6 @@ class KvService(kv_pb2_grpc.KVServicer):
         table = self.door.table_by_name(name)
         if table is None:
             return unknown_table(name)
-        if table.conflict_rule == "crdt":
-            return Failure(
-                Code.INVALID_REQUEST, f"{name} has documents; a batch is of plain values"
-            )
         return _no_quorum(zero, table) if zero else refused or table
 
     def _named(self, table: TableConfig, request: Write | kv_pb2.BatchWrite) -> Named:

@@ -3,8 +3,12 @@
 Calls are counted, bounded and refused by `KvService`, as all calls of the API.
 """
 
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+
 from dynamo.errors import Code, Failure, InvalidRequest, KeyTooLarge
 from dynamo.messages import Failed
+from dynamo.messages_batches import BATCH_BYTES_MAX
 from dynamo.messages_strong import (
     STRONG_GET,
     STRONG_PUT,
@@ -17,9 +21,22 @@ from dynamo.messages_strong import (
 from dynamo.paxos.register import ANY_VERSION, NEVER, Verdict
 from dynamo.siblings.operation_token import OperationToken, decode_operation, encode_operation
 from dynamo_node.door import Answer
+from dynamo_node.grpc_batches import TOO_MUCH, refusal
 from dynamo_node.grpc_expiry import ttl_ms_of
-from dynamo_node.grpc_service import Context, KvService, abort, unknown_table
+from dynamo_node.grpc_failures import failure_in, info_of
+from dynamo_node.grpc_service import (
+    AnyRequest,
+    AnyResponse,
+    Context,
+    KvService,
+    abort,
+    unknown_table,
+)
 from dynamo_protos import kv_pb2, strong_pb2, strong_pb2_grpc
+
+AT_ONCE = 128
+"""Items of batches that are under way, of all callers together; more wait. Raising it: faster where
+owners are far apart; lowering it: more room for single calls."""
 
 
 class StrongService(strong_pb2_grpc.StrongKVServicer):
@@ -27,6 +44,7 @@ class StrongService(strong_pb2_grpc.StrongKVServicer):
 
     def __init__(self, service: KvService) -> None:
         self._service = service
+        self._turns = asyncio.Semaphore(AT_ONCE)
 
     async def Get(
         self,
@@ -34,12 +52,7 @@ class StrongService(strong_pb2_grpc.StrongKVServicer):
         context: Context[strong_pb2.StrongGetRequest, strong_pb2.StrongItem],
     ) -> strong_pb2.StrongItem:
         """The value and its version."""
-        deadline_ms = self._service.entered(context)
-        answer: Answer | Failure = unknown_table(request.table)
-        if (table := self._service.door.table_by_name(request.table)) is not None:
-            place = (table.id, request.key, request.sort_key)
-            message = StrongGet(STRONG_GET, 0, deadline_ms, 0, *place)
-            answer = await self._service.asked(message, deadline_ms)
+        answer = await self._read(request, self._service.entered(context))
         if not isinstance(answer, StrongDone):
             await abort(context, answer, None)
         return _item(answer)
@@ -53,11 +66,57 @@ class StrongService(strong_pb2_grpc.StrongKVServicer):
         token, answer = await self._changed(request, self._service.entered(context))
         if not isinstance(answer, StrongDone):
             await abort(context, answer, token)
-        if answer.verdict == Verdict.APPLIED:
-            return strong_pb2.StrongPutResponse(
-                applied=True, version=answer.version, operation_id=token
-            )
-        return strong_pb2.StrongPutResponse(there=_item(answer), operation_id=token)
+        return _response(token, answer)
+
+    async def BatchGet(
+        self,
+        request: strong_pb2.StrongBatchGetRequest,
+        context: Context[strong_pb2.StrongBatchGetRequest, strong_pb2.StrongBatchGetResponse],
+    ) -> strong_pb2.StrongBatchGetResponse:
+        """A result for each item."""
+        deadline_ms, size = self._service.entered(context), 0
+        if refused := refusal([(each.key,) for each in request.items], 0, twice=True):
+            await abort(context, refused, None)
+
+        async def get(
+            item: strong_pb2.StrongGetRequest, left_ms: int
+        ) -> strong_pb2.StrongBatchGetResult:
+            nonlocal size
+            answer = await self._read(item, left_ms)
+            if isinstance(answer, StrongDone):
+                size += len(answer.payload or b"")
+                if size <= BATCH_BYTES_MAX:
+                    return strong_pb2.StrongBatchGetResult(item=_item(answer))
+                answer = TOO_MUCH
+            failure = info_of(failure_in(answer), kv_pb2.OUTCOME_UNSPECIFIED, "")
+            return strong_pb2.StrongBatchGetResult(failure=failure)
+
+        results = await self._side_by_side(get, request.items, deadline_ms)
+        return strong_pb2.StrongBatchGetResponse(results=results)
+
+    async def BatchPut(
+        self,
+        request: strong_pb2.StrongBatchPutRequest,
+        context: Context[strong_pb2.StrongBatchPutRequest, strong_pb2.StrongBatchPutResponse],
+    ) -> strong_pb2.StrongBatchPutResponse:
+        """A result for each write."""
+        deadline_ms = self._service.entered(context)
+        items = [(each.table, each.key, each.sort_key) for each in request.writes]
+        if refused := refusal(items, sum(len(each.value) for each in request.writes), twice=False):
+            await abort(context, refused, "")
+
+        async def put(
+            write: strong_pb2.StrongPutRequest, left_ms: int
+        ) -> strong_pb2.StrongBatchPutResult:
+            token, answer = await self._changed(write, left_ms)
+            if isinstance(answer, StrongDone):
+                return strong_pb2.StrongBatchPutResult(answer=_response(token, answer))
+            failure = failure_in(answer)
+            fate = kv_pb2.OUTCOME_UNKNOWN if failure.unknown else kv_pb2.OUTCOME_NOT_APPLIED
+            return strong_pb2.StrongBatchPutResult(failure=info_of(failure, fate, token))
+
+        results = await self._side_by_side(put, request.writes, deadline_ms)
+        return strong_pb2.StrongBatchPutResponse(results=results)
 
     async def Touch(
         self,
@@ -101,6 +160,30 @@ class StrongService(strong_pb2_grpc.StrongKVServicer):
         outcome = kv_pb2.OUTCOME_APPLIED if applied else kv_pb2.OUTCOME_NOT_APPLIED
         return kv_pb2.GetOutcomeResponse(outcome=outcome)
 
+    async def _side_by_side(
+        self,
+        ask: Callable[[AnyRequest, int], Awaitable[AnyResponse]],
+        items: Iterable[AnyRequest],
+        deadline_ms: int,
+    ) -> list[AnyResponse]:
+        """Each is asked in its turn, with the milliseconds that are left then."""
+        now_s = asyncio.get_running_loop().time
+        until_s = now_s() + deadline_ms / 1000
+
+        async def asked(item: AnyRequest) -> AnyResponse:
+            async with self._turns:
+                return await ask(item, int((until_s - now_s()) * 1000))
+
+        return await asyncio.gather(*map(asked, items))
+
+    async def _read(
+        self, request: strong_pb2.StrongGetRequest, deadline_ms: int
+    ) -> Answer | Failure:
+        if (table := self._service.door.table_by_name(request.table)) is None:
+            return unknown_table(request.table)
+        message = StrongGet(STRONG_GET, 0, deadline_ms, 0, table.id, request.key, request.sort_key)
+        return await self._service.asked(message, deadline_ms)
+
     async def _changed(
         self, request: strong_pb2.StrongPutRequest, deadline_ms: int
     ) -> tuple[str, Answer | Failure]:
@@ -123,6 +206,14 @@ class StrongService(strong_pb2_grpc.StrongKVServicer):
         message = _put(named, _expected(request), payload, deadline_ms, retried=retried)
         message = message._replace(ttl_ms=ttl_ms_of(request))
         return token, await self._service.asked(message, deadline_ms)
+
+
+def _response(token: str, answer: StrongDone) -> strong_pb2.StrongPutResponse:
+    if answer.verdict == Verdict.APPLIED:
+        return strong_pb2.StrongPutResponse(
+            applied=True, version=answer.version, operation_id=token
+        )
+    return strong_pb2.StrongPutResponse(there=_item(answer), operation_id=token)
 
 
 def _item(answer: StrongDone) -> strong_pb2.StrongItem:

@@ -45,6 +45,16 @@ class StrongKVStub(object):
                 request_serializer=dynamo__protos_dot_strong__pb2.StrongPutRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_strong__pb2.StrongPutResponse.FromString,
                 _registered_method=True)
+        self.BatchGet = channel.unary_unary(
+                '/dynamo.v1.StrongKV/BatchGet',
+                request_serializer=dynamo__protos_dot_strong__pb2.StrongBatchGetRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_strong__pb2.StrongBatchGetResponse.FromString,
+                _registered_method=True)
+        self.BatchPut = channel.unary_unary(
+                '/dynamo.v1.StrongKV/BatchPut',
+                request_serializer=dynamo__protos_dot_strong__pb2.StrongBatchPutRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_strong__pb2.StrongBatchPutResponse.FromString,
+                _registered_method=True)
         self.Touch = channel.unary_unary(
                 '/dynamo.v1.StrongKV/Touch',
                 request_serializer=dynamo__protos_dot_strong__pb2.StrongTouchRequest.SerializeToString,
@@ -69,6 +79,21 @@ class StrongKVServicer(object):
 
     def Put(self, request, context):
         """Writes or removes a value, if the item has the version that is asked for.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BatchGet(self, request, context):
+        """Many Gets side by side, not all at one time; bounds as of BatchGet of KV.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BatchPut(self, request, context):
+        """Many Puts side by side, and no transaction: each has a fate of its own. Bounds as of BatchPut
+        of KV.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -100,6 +125,16 @@ def add_StrongKVServicer_to_server(servicer, server):
                     servicer.Put,
                     request_deserializer=dynamo__protos_dot_strong__pb2.StrongPutRequest.FromString,
                     response_serializer=dynamo__protos_dot_strong__pb2.StrongPutResponse.SerializeToString,
+            ),
+            'BatchGet': grpc.unary_unary_rpc_method_handler(
+                    servicer.BatchGet,
+                    request_deserializer=dynamo__protos_dot_strong__pb2.StrongBatchGetRequest.FromString,
+                    response_serializer=dynamo__protos_dot_strong__pb2.StrongBatchGetResponse.SerializeToString,
+            ),
+            'BatchPut': grpc.unary_unary_rpc_method_handler(
+                    servicer.BatchPut,
+                    request_deserializer=dynamo__protos_dot_strong__pb2.StrongBatchPutRequest.FromString,
+                    response_serializer=dynamo__protos_dot_strong__pb2.StrongBatchPutResponse.SerializeToString,
             ),
             'Touch': grpc.unary_unary_rpc_method_handler(
                     servicer.Touch,
@@ -166,6 +201,60 @@ class StrongKV(object):
             '/dynamo.v1.StrongKV/Put',
             dynamo__protos_dot_strong__pb2.StrongPutRequest.SerializeToString,
             dynamo__protos_dot_strong__pb2.StrongPutResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BatchGet(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dynamo.v1.StrongKV/BatchGet',
+            dynamo__protos_dot_strong__pb2.StrongBatchGetRequest.SerializeToString,
+            dynamo__protos_dot_strong__pb2.StrongBatchGetResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BatchPut(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dynamo.v1.StrongKV/BatchPut',
+            dynamo__protos_dot_strong__pb2.StrongBatchPutRequest.SerializeToString,
+            dynamo__protos_dot_strong__pb2.StrongBatchPutResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -39,6 +39,12 @@ class StrongKVStub:
     """Reads an item as every change before left it. Not found is no error."""
     Put: _grpc.UnaryUnaryMultiCallable[_strong_pb2.StrongPutRequest, _strong_pb2.StrongPutResponse]
     """Writes or removes a value, if the item has the version that is asked for."""
+    BatchGet: _grpc.UnaryUnaryMultiCallable[_strong_pb2.StrongBatchGetRequest, _strong_pb2.StrongBatchGetResponse]
+    """Many Gets side by side, not all at one time; bounds as of BatchGet of KV."""
+    BatchPut: _grpc.UnaryUnaryMultiCallable[_strong_pb2.StrongBatchPutRequest, _strong_pb2.StrongBatchPutResponse]
+    """Many Puts side by side, and no transaction: each has a fate of its own. Bounds as of BatchPut
+    of KV.
+    """
     Touch: _grpc.UnaryUnaryMultiCallable[_strong_pb2.StrongTouchRequest, _strong_pb2.StrongTouchResponse]
     """Lets a value live on without a new version. May be repeated after any error."""
     GetOutcome: _grpc.UnaryUnaryMultiCallable[_kv_pb2.GetOutcomeRequest, _kv_pb2.GetOutcomeResponse]
@@ -51,6 +57,12 @@ class StrongKVAsyncStub(StrongKVStub):
     """Reads an item as every change before left it. Not found is no error."""
     Put: _aio.UnaryUnaryMultiCallable[_strong_pb2.StrongPutRequest, _strong_pb2.StrongPutResponse]  # type: ignore[assignment]
     """Writes or removes a value, if the item has the version that is asked for."""
+    BatchGet: _aio.UnaryUnaryMultiCallable[_strong_pb2.StrongBatchGetRequest, _strong_pb2.StrongBatchGetResponse]  # type: ignore[assignment]
+    """Many Gets side by side, not all at one time; bounds as of BatchGet of KV."""
+    BatchPut: _aio.UnaryUnaryMultiCallable[_strong_pb2.StrongBatchPutRequest, _strong_pb2.StrongBatchPutResponse]  # type: ignore[assignment]
+    """Many Puts side by side, and no transaction: each has a fate of its own. Bounds as of BatchPut
+    of KV.
+    """
     Touch: _aio.UnaryUnaryMultiCallable[_strong_pb2.StrongTouchRequest, _strong_pb2.StrongTouchResponse]  # type: ignore[assignment]
     """Lets a value live on without a new version. May be repeated after any error."""
     GetOutcome: _aio.UnaryUnaryMultiCallable[_kv_pb2.GetOutcomeRequest, _kv_pb2.GetOutcomeResponse]  # type: ignore[assignment]
@@ -72,6 +84,24 @@ class StrongKVServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_strong_pb2.StrongPutResponse, _abc.Awaitable[_strong_pb2.StrongPutResponse]]:
         """Writes or removes a value, if the item has the version that is asked for."""
+
+    @_abc_1.abstractmethod
+    def BatchGet(
+        self,
+        request: _strong_pb2.StrongBatchGetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_strong_pb2.StrongBatchGetResponse, _abc.Awaitable[_strong_pb2.StrongBatchGetResponse]]:
+        """Many Gets side by side, not all at one time; bounds as of BatchGet of KV."""
+
+    @_abc_1.abstractmethod
+    def BatchPut(
+        self,
+        request: _strong_pb2.StrongBatchPutRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_strong_pb2.StrongBatchPutResponse, _abc.Awaitable[_strong_pb2.StrongBatchPutResponse]]:
+        """Many Puts side by side, and no transaction: each has a fate of its own. Bounds as of BatchPut
+        of KV.
+        """
 
     @_abc_1.abstractmethod
     def Touch(
