@@ -145,7 +145,25 @@ async def status(db: Database) -> Answer:
         for name, table in told["tables"].items()
     ]
     head = f"cluster {told['cluster']}, ring epoch {told['ring_epoch']}"
-    return Answer(DONE, told, [head, "", *columns(rows), "", *tables, *hottest(told["nodes"])])
+    remarks = [*skew(told["nodes"]), *hottest(told["nodes"])]
+    return Answer(DONE, told, [head, "", *columns(rows), "", *tables, *remarks])
+
+
+SKEW_TOLD_MS = 100
+"""Clocks that differ by less are not worth a line: a busy network looks the same."""
+
+
+def skew(nodes: dict[str, Any]) -> list[str]:
+    """The two clocks that differ most: `clocks: n2 is 320 ms ahead of n1`."""
+    pairs = [
+        (ms, other, name) if ms > 0 else (-ms, name, other)
+        for name, node in nodes.items()
+        for other, view in node.get("members", {}).items()
+        if (ms := view.get("clock_ahead_ms"))
+    ]
+    apart_ms, ahead, behind = max(pairs, default=(0, "", ""))
+    told = f"clocks: {ahead} is {apart_ms:.0f} ms ahead of {behind}"
+    return [told] if apart_ms >= SKEW_TOLD_MS else []
 
 
 def hottest(nodes: dict[str, Any]) -> list[str]:

@@ -1,4 +1,4 @@
-"""`dynamo count`, `add` and `remove`: changes of items that merge by themselves.
+"""`dynamo count`, `add`, `remove` and `field`: changes of items that merge by themselves.
 
 `get` and `delete` are as for all other items.
 """
@@ -27,6 +27,14 @@ Fields = Annotated[
 Elements = Annotated[
     list[str], typer.Argument(metavar="ELEMENT", help="Written as text; several are one change.")
 ]
+Path = Annotated[
+    list[str],
+    typer.Option("--field", metavar="F", help="The field; again for one in a map in it."),
+]
+Number = Annotated[float, typer.Argument(metavar="NUMBER")]
+
+fields = typer.Typer(help="Registers, flags and extremes in a map.", no_args_is_help=True)
+app.add_typer(fields, name="field")
 
 
 @app.command(cls=TakesNumbers)
@@ -92,6 +100,74 @@ def remove(
                 await there.remove(element)
 
     _change(context, Target(table, key, sort_key), removed)
+
+
+@fields.command("put", cls=TakesNumbers)
+def put_register(
+    context: typer.Context,
+    table: TableName,
+    key: KeyText,
+    value: Annotated[str, typer.Argument(metavar="VALUE", help="Written as text.")],
+    path: Path,
+    sort_key: SortKey = "",
+) -> None:
+    """Replace the value of a register."""
+    _change_map(
+        context, Target(table, key, sort_key), path, lambda at: at.register(path[-1]).put(value)
+    )
+
+
+@fields.command("enable", cls=TakesNumbers)
+def enable_flag(
+    context: typer.Context, table: TableName, key: KeyText, path: Path, sort_key: SortKey = ""
+) -> None:
+    """Raise a flag; `field remove` lowers it."""
+    _change_map(context, Target(table, key, sort_key), path, lambda at: at.flag(path[-1]).enable())
+
+
+@fields.command("max", cls=TakesNumbers)
+def put_maximum(
+    context: typer.Context,
+    table: TableName,
+    key: KeyText,
+    number: Number,
+    path: Path,
+    sort_key: SortKey = "",
+) -> None:
+    """Keep the largest number."""
+    _change_map(
+        context, Target(table, key, sort_key), path, lambda at: at.maximum(path[-1]).put(number)
+    )
+
+
+@fields.command("min", cls=TakesNumbers)
+def put_minimum(
+    context: typer.Context,
+    table: TableName,
+    key: KeyText,
+    number: Number,
+    path: Path,
+    sort_key: SortKey = "",
+) -> None:
+    """Keep the smallest number."""
+    _change_map(
+        context, Target(table, key, sort_key), path, lambda at: at.minimum(path[-1]).put(number)
+    )
+
+
+@fields.command("remove", cls=TakesNumbers)
+def remove_field(
+    context: typer.Context, table: TableName, key: KeyText, path: Path, sort_key: SortKey = ""
+) -> None:
+    """Take a field out, of whatever kind, with all that is in it now."""
+    _change_map(context, Target(table, key, sort_key), path, lambda at: at.remove(path[-1]))
+
+
+def _change_map(
+    context: typer.Context, target: Target, path: list[str], act: Callable[[Map], Awaitable[None]]
+) -> None:
+    """`act` gets the map that the last field of the path is in."""
+    _change(context, target, lambda db: act(_map(db, *target[:3], path[:-1])))
 
 
 def _change(

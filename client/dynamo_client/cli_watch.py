@@ -1,18 +1,30 @@
-"""`dynamo watch`: what is written in a table, a line for each value as it comes."""
+"""`dynamo watch`: what is written in a table, a line for each value as it comes; alone, or as one
+consumer of a group. `dynamo groups`: how far behind those are."""
 
 import json
-from typing import Annotated
+from itertools import count
+from typing import Annotated, TypeAlias
 
 import typer
 
+from dynamo.errors import InvalidRequest
 from dynamo_client.changes import Change, Changes
+from dynamo_client.cli_actions import columns
 from dynamo_client.cli_answer import Answer
 from dynamo_client.cli_commands import TableName, app, run
 from dynamo_client.cli_output import DONE, context_from, context_text, lenient, plain, shown, tell
 from dynamo_client.database import Database
+from dynamo_client.group import Group, groups_key
+from dynamo_client.group_state import State
 from dynamo_client.strong_changes import StrongChange, StrongChanges
 
 DELETED = "(deleted)"
+FIGURES = ("consumers", "slices", "left")
+
+Followed: TypeAlias = Changes | StrongChanges | Group[Change] | Group[StrongChange]
+Leases = Annotated[
+    str, typer.Option(metavar="TABLE", help="The strong table that keeps the groups.")
+]
 
 
 @app.command()
@@ -26,23 +38,27 @@ def watch(
     limit: Annotated[
         int | None, typer.Option(min=1, metavar="N", help="End after so many changes.")
     ] = None,
+    group: Annotated[
+        str | None,
+        typer.Option(metavar="NAME", help="Share the changes with others of this group."),
+    ] = None,
+    leases: Leases = "ledger",
 ) -> None:
     """Print what is written in a table, until interrupted. With --json one object for each change,
     each on one line."""
 
     async def ask(db: Database) -> Answer:
+        opened = db.strong(table, lenient()) if db.is_strong(table) else db.table(table, lenient())
+        if group is not None:
+            if cursor is not None:
+                raise InvalidRequest("a group keeps its own cursors: leave out --cursor")
+            async with opened.group(group, db.strong(leases), existing=existing) as shared:
+                await _follow(shared, limit, as_json=context.obj.json)
+            raise typer.Exit(DONE)
         behind = None if cursor is None else context_from(cursor)
-        if db.is_strong(table):
-            strong = db.strong(table, lenient())
-            changes: Changes | StrongChanges = strong.watch(behind, existing=existing)
-        else:
-            changes = db.table(table, lenient()).watch(behind, existing=existing)
-        left = limit or -1
+        changes = opened.watch(behind, existing=existing)
         try:
-            async for change in changes:
-                _tell(change, changes, as_json=context.obj.json)
-                if not (left := left - 1):
-                    break
+            await _follow(changes, limit, as_json=context.obj.json)
         finally:
             if changes.cursor not in (None, behind) and not context.obj.json:
                 tell((), (f"go on with: --cursor {context_text(changes.cursor)}",))
@@ -51,10 +67,31 @@ def watch(
     run(context, ask)
 
 
-def _tell(
-    change: Change | StrongChange, changes: Changes | StrongChanges, *, as_json: bool
-) -> None:
+@app.command()
+def groups(context: typer.Context, table: TableName, leases: Leases = "ledger") -> None:
+    """The groups that follow a table, and how many writes each was behind when it last said so."""
+
+    async def ask(db: Database) -> Answer:
+        db.view().table(table)
+        told = {}
+        async for entry in db.strong(leases).query(groups_key(table)):
+            _, members, slices = State.read(entry.value)
+            figures = len(members), len(slices), max(each.left for each in slices)
+            told[shown(entry.sort_key)] = dict(zip(FIGURES, figures, strict=True))
+        rows = [(name, *map(str, each.values())) for name, each in told.items()]
+        return Answer(DONE, {"table": table, "groups": told}, columns([("group", *FIGURES), *rows]))
+
+    run(context, ask)
+
+
+async def _follow(changes: Followed, limit: int | None, *, as_json: bool) -> None:
+    for _ in count() if limit is None else range(limit):
+        _tell(await changes.__anext__(), changes, as_json=as_json)
+
+
+def _tell(change: Change | StrongChange, changes: Followed, *, as_json: bool) -> None:
     if as_json:
+        cursor = None if isinstance(changes, Group) else changes.cursor
         told = {
             "key": change.key,
             "sort_key": change.sort_key,
@@ -65,7 +102,8 @@ def _tell(
                 if isinstance(change, Change)
                 else {"number": change.number}
             ),
-            "cursor": changes.cursor and context_text(changes.cursor),
+            "cursor": cursor and context_text(cursor),
+            "left": changes.left,
         }
         print(json.dumps(plain(told), ensure_ascii=False), flush=True)
         return

@@ -135,7 +135,7 @@ class Group(Generic[T]):
             raise InvalidRequest(f"a group has 1 to {SLICES_MAX} slices, not {slices!r}")
         if not lease_ms >= LEASE_MS_MIN:
             raise InvalidRequest(f"a lease is at least {LEASE_MS_MIN:.0f} ms, not {lease_ms!r}")
-        self._key, self._name = f"group of {table}", name
+        self._key, self._name = groups_key(table), name
         self._leases = leases.with_codec(MSGPACK)
         self._watch, self._existing = watch, existing
         self._slices, self._lease_ms = slices, lease_ms
@@ -286,6 +286,11 @@ class Group(Generic[T]):
                     if not self._existing:
                         raise
                     self._read(at, None)
+
+
+def groups_key(table: str) -> str:
+    """Under which key a strong table keeps the groups of a table; their names are sort keys."""
+    return f"group of {table}"
 
 
 def _clock_ms() -> float:

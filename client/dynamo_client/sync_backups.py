@@ -1,0 +1,28 @@
+"""`dynamo_client.backups` without await: the same names, arguments and errors."""
+
+from pathlib import Path
+
+from dynamo_client import backups
+from dynamo_client.restore import Restored
+from dynamo_client.snapshot_files import Manifest
+from dynamo_client.sync import Database
+
+
+def snapshot(db: Database, directory: str | Path) -> Manifest:
+    """Keep all that the cluster holds now in a new directory, while it serves."""
+    return db.wait(lambda: backups.snapshot(db._database, directory))
+
+
+def restore(db: Database, directory: str | Path) -> Restored:
+    """Put a snapshot into a new cluster, of whatever size."""
+    return db.wait(lambda: backups.restore(db._database, directory))
+
+
+def export_table(db: Database, table: str, file: str | Path, *, resume: bool = False) -> int:
+    """Write all items to a new file; how many."""
+    return db.wait(lambda: backups.export_table(db._database, table, file, resume=resume))
+
+
+def import_table(db: Database, table: str, file: str | Path, *, skip: int = 0) -> int:
+    """Write the items of a file in the place of what is there; how many."""
+    return db.wait(lambda: backups.import_table(db._database, table, file, skip=skip))
