@@ -42,8 +42,7 @@ from dynamo_client.errors import (
 from dynamo_client.group import Group
 from dynamo_client.item import Entry, Item
 from dynamo_client.session import Session
-from dynamo_client.strong import Conflict, StrongItem, StrongTable
-from dynamo_client.strong_batches import StrongWrite
+from dynamo_client.strong import Conflict, StrongItem, StrongTable, StrongWrite
 from dynamo_client.strong_changes import StrongChange
 from dynamo_client.strong_entries import StrongEntry
 from dynamo_client.table import Table

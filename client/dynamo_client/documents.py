@@ -17,7 +17,7 @@ from typing import Any, Self
 
 from dynamo.crdt import documents
 from dynamo.crdt.entries import Entry, Kind, Path, Removal
-from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.errors import InvalidRequest
 from dynamo.siblings.codec import decode_shown
 from dynamo.siblings.record import Value
 from dynamo_client.codecs import Codec, decoded, encoded
@@ -206,18 +206,7 @@ class Map(Part):
 
 async def as_plain(reading: Coroutine[Any, Any, Item], codec: Codec) -> Item:
     """An item's document as one plain value: a number, a set, a dict …"""
-    return _plain_item(await reading, codec)
-
-
-def plain_item(found: Item | DynamoError, codec: Codec) -> Item | DynamoError:
-    """The same in a batch, where an error stands in the place of its item."""
-    try:
-        return _plain_item(found, codec) if isinstance(found, Item) else found
-    except CannotDecode as error:
-        return error
-
-
-def _plain_item(item: Item, codec: Codec) -> Item:
+    item = await reading
     return Item([plain(codec, item.values, ())] if item.found else [], item.context)
 
 

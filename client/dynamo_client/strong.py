@@ -10,7 +10,7 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any, Unpack
+from typing import Any, NamedTuple, Unpack
 
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.keys import parse_item_key
@@ -26,7 +26,7 @@ from dynamo_client.group import Options as GroupOptions
 from dynamo_client.links import JITTER
 from dynamo_client.lives import Ttl, ttl_ms_of
 from dynamo_client.operations import Handle, Operations, Place, Wanted, write_error
-from dynamo_client.strong_batches import StrongWrite, check_size, fates, write_of
+from dynamo_client.side_by_side import check_size, fates
 from dynamo_client.strong_changes import StrongChange, StrongChanges, Versions
 from dynamo_client.strong_entries import StrongEntries, read_page
 from dynamo_client.table import Key, pairs_of
@@ -75,6 +75,17 @@ class StrongItem:
     def __repr__(self) -> str:
         shown = f"{self._value!r}, " if self.found else ""
         return f"StrongItem({shown}version={self.version})"
+
+
+class StrongWrite(NamedTuple):
+    """One put of a batch; the fields are those of `StrongTable.put`."""
+
+    key: Any
+    value: Any
+    if_version: int | None = None
+    """0: only if there is no value."""
+    sort_key: Any = b""
+    ttl: Any = None
 
 
 class Conflict(DynamoError):
@@ -244,7 +255,7 @@ class StrongTable:
         is raised before anything is written, as of other tables."""
         puts: dict[tuple[bytes, bytes], Callable[[], Awaitable[int]]] = {}
         size = 0
-        for key, value, if_version, sort_key, ttl in map(write_of, writes):
+        for key, value, if_version, sort_key, ttl in map(_write_of, writes):
             place, deadline_ms = self._asked(key, sort_key, timeout_ms)
             payload, expected = encoded(self.codec, value), _expected(False, if_version)
             self._operations.check(place, payload)
@@ -397,6 +408,13 @@ async def strong_outcome(
     if answer.code is Code.WRITE_TOO_OLD:
         return "unknown"
     raise answer.error()
+
+
+def _write_of(given: object) -> StrongWrite:
+    """Of a tuple like it. Raises InvalidRequest."""
+    if not isinstance(given, tuple) or not 2 <= len(given) <= 5:
+        raise InvalidRequest("a write of a batch is (key, value[, if_version[, sort key[, ttl]]])")
+    return StrongWrite(*given)
 
 
 def _expected(if_absent: bool, if_version: int | None) -> int:

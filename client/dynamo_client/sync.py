@@ -51,8 +51,7 @@ from dynamo_client.errors import (
 )
 from dynamo_client.item import Entry, Item
 from dynamo_client.operations import Reads
-from dynamo_client.strong import Conflict, StrongItem
-from dynamo_client.strong_batches import StrongWrite
+from dynamo_client.strong import Conflict, StrongItem, StrongWrite
 from dynamo_client.strong_changes import StrongChange
 from dynamo_client.strong_entries import StrongEntry
 from dynamo_client.sync_calls import result_of

@@ -21,7 +21,6 @@ from dynamo_client.documents import (
     Map,
     Set,
     as_plain,
-    plain_item,
     plain_value,
 )
 from dynamo_client.entries import Entries
@@ -33,6 +32,7 @@ from dynamo_client.item_operations import Carried, ItemOperations
 from dynamo_client.links import JITTER
 from dynamo_client.lives import Ttl
 from dynamo_client.operations import REMOVED, Handle, Wanted, Within
+from dynamo_client.side_by_side import check_size, fates
 
 Key = str | bytes
 """Text stands for its UTF-8."""
@@ -310,12 +310,14 @@ class Table:
 
         In the place of an item that could not be read stands the error that `get` would have
         raised. Raises InvalidRequest for more than 1,000 keys, and for wrong ones, before anything
-        is asked; of values beyond 16 MiB ValueTooLarge stands in their place.
+        is asked; of values beyond 16 MiB ValueTooLarge stands in their place. Of documents a wrong
+        key fails alone.
         """
         wanted = pairs_of(keys)
         handle = self._handle._replace(blocking_repair=blocking_repair)
-        found = await self._operations.get_batch(handle, wanted, r, self._within(timeout_ms))
-        return [plain_item(each, self.codec) for each in found] if self._documents else found
+        if self._documents:
+            return await self._get_documents(handle, wanted, r, self._until(timeout_ms))
+        return await self._operations.get_batch(handle, wanted, r, self._within(timeout_ms))
 
     async def batch_put(
         self,
@@ -336,6 +338,23 @@ class Table:
             raise InvalidRequest(f"{self.name} has documents; a batch writes plain values")
         wanted = [write if isinstance(write, Write) else _write_of(write) for write in writes]
         return await self._operations.put_batch(self._handle, wanted, w, self._within(timeout_ms))
+
+    async def _get_documents(
+        self, handle: Handle, wanted: list[tuple[Key, Key]], r: int | None, within: Within
+    ) -> list[Item | DynamoError]:
+        size = 0
+
+        async def read(key: Key, sort_key: Key) -> Item:
+            nonlocal size
+            item = await self._operations.get(handle, key, sort_key, r, within)
+            size += sum(len(entry.payload or b"") for entry in item.values)
+            check_size(size)
+            return item
+
+        def get(key: Key, sort_key: Key) -> Awaitable[Item]:
+            return as_plain(read(key, sort_key), self.codec)
+
+        return await fates([partial(get, *pair) for pair in wanted])
 
     async def _update_once(
         self,

@@ -1,9 +1,10 @@
-"""Many strong items at once. Each is decided by a round of its own, so a batch is its single
-operations, side by side under one deadline; those for one node share its frames."""
+"""Batches that are their single operations, side by side under one deadline; those for one node
+share its frames. So are strong items, each decided by a round of its own, and reads of documents.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import TypeVar
 
 from dynamo.errors import DynamoError, InvalidRequest, ValueTooLarge
 from dynamo.messages_batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
@@ -13,24 +14,6 @@ AT_ONCE = 128
 from the client's other calls."""
 
 T = TypeVar("T")
-
-
-class StrongWrite(NamedTuple):
-    """One put of a batch; the fields are those of `StrongTable.put`."""
-
-    key: Any
-    value: Any
-    if_version: int | None = None
-    """0: only if there is no value."""
-    sort_key: Any = b""
-    ttl: Any = None
-
-
-def write_of(given: object) -> StrongWrite:
-    """Of a tuple like it. Raises InvalidRequest."""
-    if not isinstance(given, tuple) or not 2 <= len(given) <= 5:
-        raise InvalidRequest("a write of a batch is (key, value[, if_version[, sort key[, ttl]]])")
-    return StrongWrite(*given)
 
 
 def check_size(size: int) -> None:
