@@ -1,0 +1,90 @@
+"""Sessions over gRPC, before a kernel whose reads at a small R show what was there at first."""
+
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from typing import Any
+
+import grpc.aio
+import pytest
+import pytest_asyncio
+from kernel_door import KernelDoor
+
+from dynamo.config import TableConfig, builtin
+from dynamo.errors import Code, Failure
+from dynamo.messages import Get, failed
+from dynamo.messages_batches import BatchGet
+from dynamo_node.door import Answer, Request
+from dynamo_node.grpc_edge import start_grpc
+from dynamo_protos import kv_pb2, kv_pb2_grpc
+
+ITEM: dict[str, Any] = {"table": "cart", "key": b"k"}
+
+
+class Lagging(KernelDoor):
+    """As three owners, of which one is away; the next `stale` reads meet one that has nothing."""
+
+    def __init__(self) -> None:
+        super().__init__(builtin(1))
+        self._empty = KernelDoor(builtin(1))
+        self.stale, self.asked = 0, list[int]()
+        self.kv: Any = None
+
+    async def call(self, message: Request, deadline_ms: int) -> Answer:
+        if isinstance(message, Get | BatchGet):
+            self.asked.append(message.r)
+            if message.r == 3:
+                return failed(0, Failure(Code.QUORUM_NOT_REACHED))
+            message = message._replace(r=1)
+            if self.stale:
+                self.stale -= 1
+                return await self._empty.call(message, deadline_ms)
+        return await super().call(message, deadline_ms)
+
+    def table_by_name(self, name: str) -> TableConfig | None:
+        return replace(self.config.table(name), n=3, r=2, w=2)
+
+
+@pytest_asyncio.fixture
+async def node() -> AsyncIterator[Lagging]:
+    edge = await start_grpc(door := Lagging(), "127.0.0.1", 0)
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{edge.port}") as channel:
+        door.kv = kv_pb2_grpc.KVStub(channel)
+        yield door
+    await edge.stop(0)
+
+
+@pytest.mark.parametrize(("stale", "asked"), [(0, [1]), (1, [1, 2]), (2, [1, 2, 3, 2])])
+async def test_more_are_asked_only_until_the_own_write_is_shown(
+    node: Lagging, stale: int, asked: list[int]
+) -> None:
+    put = await node.kv.Put(kv_pb2.PutRequest(**ITEM, value=b"v", session=b""))
+    node.stale = stale
+    got = await node.kv.Get(kv_pb2.GetRequest(**ITEM, r=1, session=put.session))
+    assert (got.values, node.asked) == ([b"v"], asked)
+
+
+async def test_a_read_fails_rather_than_go_back(node: Lagging) -> None:
+    assert not (await node.kv.Put(kv_pb2.PutRequest(**ITEM))).session
+    got = await node.kv.Get(kv_pb2.GetRequest(**ITEM, session=b""))
+    node.stale = 1000
+    assert not (await node.kv.Get(kv_pb2.GetRequest(**ITEM))).found
+    with pytest.raises(grpc.aio.AioRpcError, match=r"has seen|DEADLINE_EXCEEDED"):
+        await node.kv.Get(kv_pb2.GetRequest(**ITEM, session=got.session), timeout=0.1)
+
+
+async def test_every_kind_of_call_carries_it(node: Lagging) -> None:
+    kv, items = node.kv, [{"key": b"k"}, {"key": b"stays"}]
+    last = await kv.BatchPut(kv_pb2.BatchPutRequest(table="cart", writes=items, session=b""))
+    context = last.results[0].written.context
+    last = await kv.Touch(kv_pb2.TouchRequest(**ITEM, ttl_ms=0, session=last.session))
+    last = await kv.Delete(kv_pb2.DeleteRequest(**ITEM, context=context, session=last.session))
+    likes = {"table": "document", "key": b"likes"}
+    last = await kv.Change(kv_pb2.ChangeRequest(**likes, count=2, session=last.session))
+    node.stale = 1
+    last = await kv.BatchGet(
+        kv_pb2.BatchGetRequest(table="cart", items=items, r=1, session=last.session)
+    )
+    assert ([each.item.found for each in last.results], node.asked) == ([False, True], [1, 2])
+    node.stale = 1
+    last = await kv.Get(kv_pb2.GetRequest(**likes, r=1, session=last.session))
+    assert last.fields[0].counter == 2

@@ -1,0 +1,250 @@
+"""What one interface offers the others offer too (decision 058), on three nodes in this process."""
+
+import asyncio
+import json
+import re
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import grpc.aio
+import pytest
+import pytest_asyncio
+from google.protobuf import descriptor_pool, json_format, message_factory
+from typer.testing import CliRunner
+
+from dynamo.siblings.sessions import NEVER, Memory
+from dynamo_client import (
+    RAW,
+    Conflict,
+    Database,
+    InvalidRequest,
+    ValueTooLarge,
+    connect,
+    sync,
+    sync_backups,
+)
+from dynamo_client.cli import app
+from dynamo_client.cli_actions import skew
+from dynamo_node import LocalCluster
+from dynamo_node.grpc_edge import start_grpc
+from dynamo_protos import (
+    kv_pb2,
+    kv_pb2_grpc,
+    strong_pb2,
+    strong_pb2_grpc,
+    tables_pb2,
+    tables_pb2_grpc,
+)
+
+pytestmark = pytest.mark.slow
+
+DOCS = Path(__file__).parents[2] / "docs"
+
+
+class Doors:
+    """Every way into one cluster."""
+
+    def __init__(self, seeds: str, db: Database, channel: grpc.aio.Channel) -> None:
+        self.seeds, self.db = seeds, db
+        self.kv: Any = kv_pb2_grpc.KVStub(channel)
+        self.strong: Any = strong_pb2_grpc.StrongKVStub(channel)
+        self.tables: Any = tables_pb2_grpc.TablesStub(channel)
+
+    async def dynamo(self, line: str, *lines: dict[str, Any], status: int = 0) -> Any:
+        """What the command says in JSON."""
+        words = ["--seeds", self.seeds, "--json", "--timeout-ms", "10000", *line.split()]
+        typed = "\n".join(map(json.dumps, lines))
+        result = await asyncio.to_thread(CliRunner().invoke, app, words, input=typed)
+        assert result.exit_code == status, (result.output, result.exception)
+        return json.loads(result.stdout)
+
+
+@pytest_asyncio.fixture
+async def doors() -> AsyncIterator[Doors]:
+    async with LocalCluster() as cluster, connect(cluster.seeds, timeout_ms=10_000) as db:
+        edge = await start_grpc(cluster.node("n2"), "127.0.0.1", 0)
+        options = [("grpc.max_receive_message_length", -1)]
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{edge.port}", options) as channel:
+            yield Doors(cluster.seeds, db, channel)
+        await edge.stop(0)
+
+
+async def test_tables_over_grpc(doors: Doors) -> None:
+    def order(**fields: Any) -> tables_pb2.TableOrder:
+        return tables_pb2.TableOrder(name="order", fields=fields)
+
+    tables = doors.tables
+    made = await tables.Create(order(conflict_rule="lww", ttl="30d", sloppy=False))
+    assert (made.fields.n, made.fields.ttl, made.fields.sloppy) == (3, "30d", False)
+    assert (await tables.List(tables_pb2.ListTablesRequest())).tables[-1] == made
+    assert await tables.Describe(tables_pb2.DescribeTableRequest(name="order")) == made
+    assert not (await tables.Alter(order(ttl=""))).fields.HasField("ttl")
+    for wrong, why in ((order(n=4), "above the 3 nodes"), (order(conflict_rule="crdt"), "ever")):
+        with pytest.raises(grpc.aio.AioRpcError, match=f"(?s)INVALID_ARGUMENT.*{why}"):
+            await tables.Alter(wrong)
+    with pytest.raises(grpc.aio.AioRpcError, match="another table"):
+        await tables.Drop(tables_pb2.DropTableRequest(name="order", id=made.id + 1))
+    await tables.Drop(tables_pb2.DropTableRequest(name="order"))
+    with pytest.raises(grpc.aio.AioRpcError, match="NOT_FOUND"):
+        await tables.Describe(tables_pb2.DescribeTableRequest(name="order"))
+    assert (await tables.Create(order())).id > made.id
+    altered = await tables.Alter(order(r=1, w=3))
+    assert (altered.settling, altered.fields.r, altered.fields.w) == (True, 2, 3)
+
+
+async def test_one_session_goes_through_all_interfaces(doors: Doors, tmp_path: Path) -> None:
+    def without_await(token: bytes) -> bytes:
+        with sync.connect(doors.seeds, session=token, timeout_ms=10_000) as db:
+            db.table("cart").put("connection", 1)
+            session = db.session(db.token())
+            db.table("cart").put("call", 1, session=session)
+            assert db.table("cart").get("call", r=1, session=session).value == 1
+            db.table("cart").delete("deleted", db.table("cart").put("deleted", 1), session=session)
+            return session.token()
+
+    file = tmp_path / "session"
+    await doors.dynamo(f"--session {file} put cart command 1")
+    token = await asyncio.to_thread(without_await, file.read_bytes())
+    put = await doors.kv.Put(kv_pb2.PutRequest(table="cart", key=b"grpc", session=token))
+    file.write_bytes(put.session)
+    await doors.dynamo(f"--session {file} get cart call --r 1")
+    memory, cart = Memory(time.time, file.read_bytes()), doors.db.view().table("cart").id
+    for key in (b"command", b"connection", b"call", b"deleted", b"grpc"):
+        seen = memory.seen((cart, key, b""))
+        assert seen not in (None, NEVER)
+        assert seen.gone == (key == b"deleted")
+
+
+async def test_what_is_no_session_is_refused(doors: Doors, tmp_path: Path) -> None:
+    (file := tmp_path / "notes").write_text("mine")
+    await doors.dynamo(f"--session {file} put cart k 1", status=2)
+    await doors.dynamo(f"--session {tmp_path}/no/where put cart k 1", status=2)
+    assert file.read_text() == "mine"
+    with pytest.raises(grpc.aio.AioRpcError, match="token"):
+        await doors.kv.Put(kv_pb2.PutRequest(table="cart", key=b"k", session=b"mine"))
+    with pytest.raises(InvalidRequest, match="no session"):
+        doors.db.token()
+    async with connect(doors.seeds, session=True) as other:
+        with pytest.raises(InvalidRequest, match="another connection"):
+            await other.table("cart").put("k", 1, session=doors.db.session())
+    assert not (await doors.db.table("cart").get("k", r=3)).found
+
+
+async def test_fields_of_every_kind_are_changed_and_read_in_batches(doors: Doors) -> None:
+    for line in (
+        "put document page Hello --field head --field title",
+        "enable document page --field public",
+        "enable document page --field draft",
+        "remove document page --field draft",
+        *(f"{kind} document page {n} --field {kind}" for kind in ("max", "min") for n in (3, -2)),
+    ):
+        await doors.dynamo(f"field {line}")
+    page = {"head": {"title": "Hello"}, "public": True, "max": 3, "min": -2}
+    await doors.db.table("document").counter("likes").add(2)
+    told = await doors.dynamo("batch-get document page likes none", status=3)
+    assert [each["values"] for each in told["results"]] == [[page], [2], []]
+    request = kv_pb2.BatchGetRequest(table="document", items=[{"key": b"likes"}])
+    assert (await doors.kv.BatchGet(request)).results[0].item.fields[0].counter == 2
+    with pytest.raises(grpc.aio.AioRpcError, match="has documents"):
+        await doors.kv.BatchPut(kv_pb2.BatchPutRequest(table="document"))
+
+
+async def test_each_strong_item_of_a_batch_has_its_own_fate(doors: Doors) -> None:
+    def without_await() -> None:
+        with sync.connect(doors.seeds, timeout_ms=10_000) as db:
+            made, conflict = db.strong("ledger").batch_put([("a", 1, 0), ("b", 1, 7)])
+            assert (made, type(conflict)) == (1, Conflict)
+            assert [item.get() for item in db.strong("ledger").batch_get("ab")] == [1, None]
+
+    await asyncio.to_thread(without_await)
+    lines = [{"key": key, "value": 2, "if_version": 1} for key in "ab"]
+    told = (await doors.dynamo("batch-put ledger", *lines, status=1))["results"]
+    assert [(it["outcome"], it["version"]) for it in told] == [("applied", 2), ("not applied", 0)]
+    assert (await doors.dynamo("batch-get ledger a"))["results"][0]["values"] == [2]
+    await doors.dynamo("batch-put cart", *lines, status=2)
+    items = [{"table": "ledger", "key": key} for key in (b"a", b"b", b"")]
+    writes = [{**item, "value": b"3", "if_version": 2} for item in items]
+    a, b, bad = (
+        await doors.strong.BatchPut(strong_pb2.StrongBatchPutRequest(writes=writes))
+    ).results
+    assert (a.answer.version, b.HasField("answer"), b.answer.applied) == (3, True, False)
+    assert bad.failure.outcome == kv_pb2.OUTCOME_NOT_APPLIED
+    a, b, bad = (await doors.strong.BatchGet(strong_pb2.StrongBatchGetRequest(items=items))).results
+    assert (a.item.value, b.HasField("item"), bad.HasField("failure")) == (b"3", True, True)
+
+
+async def test_strong_batches_have_the_bounds_of_all(doors: Doors) -> None:
+    ledger, large = doors.db.strong("ledger", RAW), bytes(1 << 20)
+    many = [(str(number), b"") for number in range(1000)]
+    for more in (many, [("k", b"")], [("l", b"", -1)], [(key, large) for key, _ in many[:17]]):
+        with pytest.raises(InvalidRequest):
+            await ledger.batch_put([("k", b""), *more])
+    assert await ledger.put("k", large) == 1, "nothing was written"
+    assert await ledger.batch_put(many) == [1] * 1000
+    assert [type(each) for each in await ledger.batch_get("k" * 17)].count(ValueTooLarge) == 1
+    items = [{"table": "ledger", "key": b"k"}] * 17
+    told = await doors.strong.BatchGet(strong_pb2.StrongBatchGetRequest(items=items), timeout=10)
+    assert sum(each.HasField("failure") for each in told.results) == 1
+    with pytest.raises(grpc.aio.AioRpcError, match="twice"):
+        await doors.strong.BatchPut(strong_pb2.StrongBatchPutRequest(writes=items))
+
+
+async def test_the_command_goes_on_where_its_group_was(doors: Doors) -> None:
+    cart = doors.db.table("cart")
+    async with cart.group("mailer", doors.db.strong("ledger"), slices=1):
+        pass
+    for key in ("first", "second"):
+        await cart.put(key, 1, w=3)
+        while (told := await doors.dynamo("watch cart --group mailer --limit 1"))["key"] != key:
+            assert told["key"] == "first", "each owner tells of a write in its own time"
+    groups = (await doors.dynamo("groups cart"))["groups"]
+    assert groups == {"mailer": {"consumers": 0, "slices": 1, "left": told["left"]}}
+
+
+def test_status_names_the_clocks_that_differ_most() -> None:
+    def seen(*ahead_ms: int) -> dict[str, Any]:
+        members = {f"n{at}": {"clock_ahead_ms": ms} for at, ms in enumerate(ahead_ms, 2)}
+        return {"n1": {"members": members}, "n9": {"state": "unreachable"}}
+
+    assert skew(seen(0, 5)) == []
+    assert skew(seen(120, -320)) == ["clocks: n1 is 320 ms ahead of n3"]
+
+
+async def test_backups_without_await(doors: Doors, tmp_path: Path) -> None:
+    def carry(seeds: str) -> None:
+        with sync.connect(doors.seeds) as old, sync.connect(seeds) as new:
+            assert sync_backups.snapshot(old, tmp_path / "all").items == 1
+            assert sync_backups.export_table(old, "cart", tmp_path / "cart.jsonl") == 1
+            assert not sync_backups.restore(new, tmp_path / "all").differing
+            assert sync_backups.import_table(new, "catalog", tmp_path / "cart.jsonl") == 1
+            assert [new.table(name).get("k").value for name in ("cart", "catalog")] == [1, 1]
+
+    await doors.db.table("cart").put("k", 1)
+    async with LocalCluster(1) as smaller:
+        await asyncio.to_thread(carry, smaller.seeds)
+
+
+async def test_the_examples_of_the_command(
+    doors: Doors, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    lines = re.findall(r"(?m)^dynamo (.*)$", (DOCS / "cli.md").read_text())
+    assert len(lines) > 10
+    for line in lines:
+        await doors.dynamo(line)
+
+
+async def test_the_examples_of_grpc(doors: Doors) -> None:
+    calls = re.findall(r"(?m)^call (\w+)/(\w+) '(.*)'$", (DOCS / "grpc.md").read_text())
+    assert len(calls) > 5
+    stubs = {"KV": doors.kv, "StrongKV": doors.strong, "Tables": doors.tables}
+    for service, name, said in calls:
+        method = descriptor_pool.Default().FindMethodByName(f"dynamo.v1.{service}.{name}")
+        request = json_format.Parse(said, message_factory.GetMessageClass(method.input_type)())
+        call = getattr(stubs[service], name)(request, timeout=10)
+        answer = await (call.read() if method.server_streaming else call)
+        call.cancel()
+        assert answer.ListFields()
+        assert "failure" not in str(answer)
