@@ -92,7 +92,7 @@ STREAMS: tuple[Bound, ...] = (
         ("dynamo_node.grpc_changes:ITEMS_MAX",),
         "the stream ends well behind that page; its reader goes on from the cursor",
         "",
-        "integration/test_grpc_strong_pages.py::test_a_watch_tells_every_version_and_ends_when_full",
+        "integration/test_grpc_strong_pages.py::test_a_watch_tells_every_version_until_full",
     ),
     Bound(
         "slices of a consumer group",

@@ -102,7 +102,7 @@ async def test_a_quorum_of_ones_own_is_refused(client: Client) -> None:
     assert refused.value.code() is grpc.StatusCode.INVALID_ARGUMENT
 
 
-async def test_a_watch_tells_every_version_and_ends_when_full(
+async def test_a_watch_tells_every_version_until_full(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(grpc_changes, "ITEMS_MAX", 1)
