@@ -27,6 +27,9 @@ CHANGES_MAX = 500
 REMEMBER_MS = 24 * 3600 * 1000
 QUANTITY_MAX = 1_000_000_000
 TTL_MS_MIN, TTL_MS_MAX = 1_000, 24 * 3600 * 1000
+PLENTY = 20
+"""A product is not scarce while so many purchases of the same size could be served. Raising it:
+more products are held one after the other; lowering it: two may refuse each other more often."""
 
 _FORMAT = 1
 
@@ -53,13 +56,22 @@ class Stock(NamedTuple):
         """What is held by reservations whose time is not over."""
         return sum(hold.quantity for hold in self.holds.values() if hold.expires_ms > now_ms)
 
+    @property
+    def free(self) -> int:
+        """What no reservation holds, in or past its time."""
+        return self.on_hand - sum(hold.quantity for hold in self.holds.values())
+
+    def is_scarce(self, quantity: int) -> bool:
+        """Whether who wants so many may be after the last ones."""
+        return self.free < PLENTY * quantity
+
     def with_hold(self, reservation_id: str, hold: Hold) -> "Stock":
         """The stock that holds so much more. Raises Short, Busy."""
         if reservation_id in self.holds:
             return self
         if len(self.holds) >= HOLDS_MAX:
             raise Busy(f"{HOLDS_MAX:,} purchases hold this product; try again later")
-        if sum(each.quantity for each in self.holds.values()) + hold.quantity > self.on_hand:
+        if hold.quantity > self.free:
             raise Short
         return self._replace(holds={**self.holds, reservation_id: hold})
 

@@ -1,7 +1,9 @@
-"""Reservations over several products: held one after the other, ended together.
+"""Reservations over several products: all are held or none, and they end together.
 
-    alarm ─▶ HOLDING ─▶ each stock, in the order of the products ─▶ HELD
+    alarm ─▶ HOLDING ─▶ scarce stocks in the order of the products ─▶ the others at once ─▶ HELD
                           └─ one is short ─▶ REFUSED ─▶ each stock gives back
+
+The order keeps two who want the last of two products from getting one each and both giving up.
 
 A stock takes a hold only if it did not change since the reservation was last seen HOLDING (the
 versions of a strong table say so). So a repetition that was long on its way cannot hold again what
@@ -10,27 +12,19 @@ Whoever needs the goods, or the alarm at its deadline, asks the reservation and 
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
-from dynamo_client import Conflict, StrongItem
+from dynamo_client import Conflict
 from dynamo_shop.common.alarms import ALARMS, Alarms
 from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import Precluded, Refused
+from dynamo_shop.common.errors import Busy, Precluded, Refused
 from dynamo_shop.common.failures import once_begun
 from dynamo_shop.common.service import Host
 from dynamo_shop.common.tables import TableSpec
-from dynamo_shop.inventory.logic import (
-    Hold,
-    Reservation,
-    Short,
-    State,
-    Stock,
-    as_value,
-    from_value,
-    stock_as_value,
-    stock_from,
-)
+from dynamo_shop.common.together import for_each
+from dynamo_shop.inventory.logic import Hold, Reservation, Short, State, Stock, as_value, from_value
+from dynamo_shop.inventory.stocks import AT_ONCE, Seen, Stocks
 
 STOCKS = TableSpec("shop_stock", "strong")
 RESERVATIONS = TableSpec("shop_reservation", "strong")
@@ -45,7 +39,7 @@ class Reservations:
     """All reservations, and the stocks that follow them."""
 
     def __init__(self, host: Host) -> None:
-        self._stocks = host.tables.strong(STOCKS.name)
+        self._stocks = Stocks(host.tables.strong(STOCKS.name))
         self._records = host.tables.strong(RESERVATIONS.name)
         self.alarms = Alarms(host.tables.table(ALARMS.name), "reservation", host.wall_ms)
         self._wall_ms = host.wall_ms
@@ -53,8 +47,9 @@ class Reservations:
     async def reserve(self, id: str, wanted: Reservation, until: Deadline) -> Reservation:
         """Hold all or nothing. Raises Precluded, Refused, DynamoError."""
         await self.alarms.set(id, wanted.expires_ms, until.left_ms())
+        seen = await self._stocks.guesses([product_id for product_id, _ in wanted.lines], until)
         try:
-            await self._records.put(
+            version = await self._records.put(
                 id, as_value(wanted), if_absent=True, timeout_ms=until.left_ms()
             )
         except Conflict as conflict:
@@ -64,10 +59,11 @@ class Reservations:
                 raise Refused("reservation_id", told) from None
             if known.state is not State.HOLDING:
                 return known.checked(id)
-            wanted = known
+            wanted, version = known, conflict.item.version
         with once_begun():
             try:
-                record = await self._hold(id, wanted, until)
+                await self._hold(id, wanted, seen, until)
+                record = await self._held(id, wanted, version, until)
             except Short as short:
                 record = await self._ended(id, partial(_refused, str(short)), until)
             return record.checked(id)
@@ -121,24 +117,22 @@ class Reservations:
             await self._follow(id, known, until)
             await self._records.delete(id, if_version=item.version, timeout_ms=until.left_ms())
             return None
-        known = await self._expired(id, until)
+        if known is not None and known.is_over:
+            await self._follow(id, known, until)
+        else:
+            known = await self._expired(id, until)
         return known.expires_ms + (KEPT_MS if known.is_over else 0)
 
     async def stocks(self, product_ids: Iterable[str], until: Deadline) -> list[Stock]:
         """What is there of each."""
-        found = await asyncio.gather(*(self._stock(id, until) for id in product_ids))
-        return [stock_from(item.get()) for item in found]
+        found = await asyncio.gather(*(self._stocks.read(id, until) for id in product_ids))
+        return [seen.stock for seen in found]
 
     async def change_stock(
         self, product_id: str, change: Callable[[Stock], Stock], until: Deadline
     ) -> Stock:
         """Receive or adjust."""
-        item = await self._stocks.update(
-            product_id,
-            lambda value: stock_as_value(change(stock_from(value))),
-            timeout_ms=until.left_ms(),
-        )
-        return stock_from(item.value)
+        return await self._stocks.change(product_id, change, until)
 
     async def _expired(self, id: str, until: Deadline) -> Reservation:
         """The reservation, released if its time is over. Where there is none yet, the call that
@@ -154,36 +148,55 @@ class Reservations:
 
         return await self._ended(id, released, until)
 
-    async def _hold(self, id: str, wanted: Reservation, until: Deadline) -> Reservation:
-        """Every stock holds its part, then the reservation says so. Raises Short."""
-        items = await asyncio.gather(*(self._stock(line[0], until) for line in wanted.lines))
-        record = await self._records.get(id, timeout_ms=until.left_ms())
-        for (product_id, quantity), seen in zip(wanted.lines, items, strict=True):
-            item, hold = seen, Hold(quantity, wanted.expires_ms)
-            while from_value(record.value).state is State.HOLDING:
-                before = stock_from(item.value if item.found else None)
-                try:
-                    after = before.with_hold(id, hold)
-                    if after is not before:
-                        await self._put_stock(product_id, after, item.version, until)
-                    break
-                except Short:
-                    if not await self._reclaimed(product_id, before, until):
-                        raise Short(product_id) from None
-                except Conflict:
-                    pass
-                item = await self._stock(product_id, until)
-                record = await self._records.get(id, timeout_ms=until.left_ms())
-        held = from_value(record.value)._replace(state=State.HELD)
-        if from_value(record.value).state is State.HOLDING:
+    async def _hold(
+        self, id: str, wanted: Reservation, seen: Mapping[str, Seen], until: Deadline
+    ) -> None:
+        """Every stock holds its part, unless the reservation is not HOLDING any more. `seen`: the
+        stocks at a time before it was known to be. Raises Short."""
+        quantities = dict(wanted.lines)
+
+        async def hold(product_id: str) -> None:
+            part = Hold(quantities[product_id], wanted.expires_ms)
+            await self._hold_one(id, product_id, part, seen[product_id], until)
+
+        scarce = {each for each, count in wanted.lines if seen[each].stock.is_scarce(count)}
+        await for_each(sorted(scarce), hold, 1)
+        await for_each(sorted(quantities.keys() - scarce), hold, AT_ONCE)
+
+    async def _hold_one(
+        self, id: str, product_id: str, hold: Hold, seen: Seen, until: Deadline
+    ) -> None:
+        """A hold that was seen is still there, for it goes only after its reservation has ended."""
+        is_fresh = False
+        while id not in seen.stock.holds:
+            try:
+                after = seen.stock.with_hold(id, hold)
+            except (Short, Busy) as error:
+                if is_fresh and not await self._reclaimed(product_id, seen.stock, until):
+                    raise (Short(product_id) if isinstance(error, Short) else error) from None
+                seen = await self._stocks.read(product_id, until)
+            else:
+                other = await self._stocks.replace(product_id, seen, after, until)
+                if other is None:
+                    return
+                seen = other
+            record, is_fresh = await self._records.get(id, timeout_ms=until.left_ms()), True
+            if from_value(record.value).state is not State.HOLDING:
+                return
+
+    async def _held(
+        self, id: str, holding: Reservation, version: int, until: Deadline
+    ) -> Reservation:
+        """The reservation says that all is held, unless another call has gone further."""
+        known = holding
+        while known.state is State.HOLDING:
+            known = known._replace(state=State.HELD)
             try:
                 await self._records.put(
-                    id, as_value(held), if_version=record.version, timeout_ms=until.left_ms()
+                    id, as_value(known), if_version=version, timeout_ms=until.left_ms()
                 )
-                return held
             except Conflict as conflict:
-                record = conflict.item
-        known = from_value(record.value)
+                known, version = from_value(conflict.item.value), conflict.item.version
         if known.is_over:
             await self._follow(id, known, until)
         return known
@@ -192,6 +205,8 @@ class Reservations:
         """Whether anything that is held past its time was given back."""
         now_ms = self._wall_ms()
         over = [id for id, hold in stock.holds.items() if hold.expires_ms <= now_ms]
+        if not over:
+            return False
         for id in over:
             item = await self._records.get(id, timeout_ms=until.left_ms())
             known = from_value(item.value) if item.found else None
@@ -199,7 +214,7 @@ class Reservations:
                 await self._expired(id, until)
             else:
                 is_sold = known is not None and known.state is State.COMMITTED
-                await self._free(product_id, id, is_sold, until)
+                await self._stocks.free(product_id, id, is_sold, until)
         after = await self.stocks([product_id], until)
         return len(after[0].holds.keys() & set(over)) < len(over)
 
@@ -226,30 +241,8 @@ class Reservations:
     async def _follow(self, id: str, known: Reservation, until: Deadline) -> None:
         """Every stock learns how it ended; those that know change nothing."""
         is_sold = known.state is State.COMMITTED
-        await asyncio.gather(
-            *(self._free(product_id, id, is_sold, until) for product_id, _ in known.lines)
-        )
-
-    async def _free(self, product_id: str, id: str, is_sold: bool, until: Deadline) -> None:
-        while True:
-            item = await self._stock(product_id, until)
-            before = stock_from(item.get())
-            after = before.without_hold(id, is_sold)
-            if after is before:
-                return None
-            try:
-                return await self._put_stock(product_id, after, item.version, until)
-            except Conflict:
-                continue
-
-    async def _stock(self, product_id: str, until: Deadline) -> StrongItem:
-        return await self._stocks.get(product_id, timeout_ms=until.left_ms())
-
-    async def _put_stock(
-        self, product_id: str, stock: Stock, version: int, until: Deadline
-    ) -> None:
-        value = stock_as_value(stock)
-        await self._stocks.put(product_id, value, if_version=version, timeout_ms=until.left_ms())
+        free = partial(self._stocks.free, id=id, is_sold=is_sold, until=until)
+        await for_each([product_id for product_id, _ in known.lines], free, AT_ONCE)
 
 
 def _refused(short: str, known: Reservation | None) -> Reservation:
