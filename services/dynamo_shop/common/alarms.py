@@ -16,9 +16,10 @@ from typing import TypeAlias
 
 import structlog
 
-from dynamo_client import DynamoError, Table
+from dynamo_client import DynamoError, Entry, Table
 from dynamo_shop.common.errors import ShopError
 from dynamo_shop.common.tables import TableSpec
+from dynamo_shop.common.together import for_each
 
 ALARMS = TableSpec("shop_alarm", "lww")
 
@@ -29,6 +30,12 @@ LATE_MS = 3 * SLOT_MS
 differ. Raising it: more reads of nothing."""
 RINGS_MAX = 200
 """Alarms of one slot that one round looks at; the others wait for the next."""
+LOOKS_AT_ONCE = 16
+"""Lowering it: in a busy shop alarms are set faster than they are looked at."""
+SWEEP_MS, RECENT_MS = 30_000, 3_000
+"""So often all open slots are read; rounds between begin RECENT_MS before the last that left none.
+Raising the first: an alarm that is written after its time waits longer; lowering it: the store goes
+through the tombstones of all that has rung for minutes more often."""
 AGAIN_MS = 5_000
 """After a look that failed."""
 
@@ -49,6 +56,8 @@ class Alarms:
     def __init__(self, table: Table, kind: str, wall_ms: Callable[[], int]) -> None:
         self._table, self._kind, self._wall_ms = table, kind, wall_ms
         self._is_begun = False
+        self._rung_ms = 0
+        """Up to when the last round has looked at all that was there."""
 
     async def set(self, id: str, due_ms: int, timeout_ms: float | None = None) -> None:
         """Have `id` looked at then. Raises DynamoError."""
@@ -61,9 +70,15 @@ class Alarms:
 
     async def watch(self, look: Look, interval_s: float) -> None:
         """Ring for ever; where the store does not answer, in the next round."""
+        swept_ms = -SWEEP_MS
         while True:
             with suppress(DynamoError):
-                await self.ring(look)
+                now_ms = self._wall_ms()
+                if swept_ms <= self._rung_ms <= now_ms < swept_ms + SWEEP_MS:
+                    await self._ring_recent(look)
+                else:
+                    await self.ring(look)
+                    swept_ms = now_ms
             await asyncio.sleep(interval_s)
 
     async def ring(self, look: Look) -> int:
@@ -80,19 +95,32 @@ class Alarms:
                 start_ms += SLOT_MS
         if start_ms != stored_ms:
             await self._table.put(self._kind, start_ms, sort_key=_START)
+        self._rung_ms = now_ms if rung < RINGS_MAX else 0
         return rung
 
-    async def _ring_slot(self, slot_ms: int, now_ms: int, look: Look) -> int:
-        slot, rung = self._slot(slot_ms), 0
-        stop = _sort_key(now_ms + 1, "")
-        async for entry in self._table.query(slot, stop=stop, limit=RINGS_MAX):
+    async def _ring_recent(self, look: Look) -> None:
+        """Look at what has become due since the last round."""
+        now_ms, from_ms, rung = self._wall_ms(), self._rung_ms - RECENT_MS, 0
+        for slot_ms in range(from_ms // SLOT_MS * SLOT_MS, now_ms + 1, SLOT_MS):
+            rung += await self._ring_slot(max(slot_ms, from_ms), now_ms, look)
+        if rung < RINGS_MAX:
+            self._rung_ms = now_ms
+
+    async def _ring_slot(self, from_ms: int, now_ms: int, look: Look) -> int:
+        """Look at what is due in one slot, from a time in it."""
+        slot, start, stop = self._slot(from_ms), _sort_key(from_ms, ""), _sort_key(now_ms + 1, "")
+
+        async def ring(entry: Entry) -> None:
             id, since_ms = entry.sort_key[_DIGITS + 1 :].decode(), entry.value
             again_ms = await _looked(look, id, since_ms, self._wall_ms)
             if again_ms is not None:
                 await self._set(id, max(again_ms, self._wall_ms() + 1), since_ms)
             await self._table.delete(slot, entry.context, sort_key=entry.sort_key)
-            rung += 1
-        return rung
+
+        found = self._table.query(slot, start=start, stop=stop, limit=RINGS_MAX)
+        due = [entry async for entry in found]
+        await for_each(due, ring, LOOKS_AT_ONCE)
+        return len(due)
 
     async def _set(
         self, id: str, due_ms: int, since_ms: int, timeout_ms: float | None = None
