@@ -22,7 +22,7 @@ SECONDS_PER_CELL ?= 10
 # A fifth of a process's start is reading its source; the tests start hundreds.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run test test-all beside check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript sim chaos chaos-shop bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: run test test-all beside check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript sim sim-shop chaos chaos-shop bench bench-shop bench-million paper peers kernel data protos clean
 
 run: $(INSTALLED)
 	@$(BIN)/dynamo-node up --data data
@@ -58,6 +58,12 @@ virtual: $(INSTALLED)
 # (SHRINK=1: shorten it if it fails).
 sim: $(INSTALLED)
 	$(BIN)/python -m dynamo.testing $(if $(SEED),--seed $(SEED) $(if $(SHRINK),--shrink),--seeds $(SEEDS) --jobs 2)
+
+# The shop's services in virtual time, 2,000 schedules; docs/shop.md. Fewer: SEEDS=100; one: SEED=42.
+sim-shop: SEEDS = 2000
+sim-shop: $(INSTALLED)
+	SHOP_SEEDS=$(SEEDS) SHOP_SEED=$(SEED) $(BIN)/pytest -q $(if $(SEED),,-n 2) -k test_a_schedule \
+	    tests/simulation/test_shop_purchases.py tests/simulation/test_shop_stock.py
 
 # What is measured has the core compiled, as wheels have it; `make bench CORE=source`: plain Python.
 CORE ?= compiled

@@ -9,34 +9,44 @@ from typing import Any
 
 import pytest
 from shop_bank import Bank
+from shop_seeds import seeds
 from shop_town import STOCK, Town
-from virtual_loop import run_virtually
+from virtual_loop import passing, run_virtually
 
 BUYERS, STEPS = 10, 12
+CROWD, CROWDS_STOCK, CROWD_EVERY = 200, 20, 50
+"""One schedule of so many has a crowd, which takes as long as twenty others."""
 
 
-async def disaster(seed: int, bank: Bank | None = None) -> int:
-    town = Town(seed, faults=0.02, bank=bank)
-    await town.open()
+async def disaster(seed: int) -> int:
+    """How many were sold. The payment service dies like all others; the provider does not."""
+    is_crowd = seed % CROWD_EVERY == CROWD_EVERY - 1
+    buyers, stock = (CROWD, CROWDS_STOCK) if is_crowd else (BUYERS, STOCK)
+    town = Town(seed, faults=(0.02, 0.005, 0.06)[seed % 3], bank=Bank())
+    await town.open(stock)
+    town.shop.deaths = town.shop.chance.choice((0.0, 0.01, 0.05))
+    within_s = town.shop.chance.choice((0.0, 0.1)) * buyers
+
+    async def buyer(number: int) -> None:
+        await passing(town.shop.chance.uniform(0, within_s))
+        await town.buyer(f"b{number}")
+
     disasters = asyncio.ensure_future(town.disasters())
-    await asyncio.gather(*(town.buyer(f"b{number}") for number in range(BUYERS)))
+    await asyncio.gather(*map(buyer, range(buyers)))
     disasters.cancel()
     await town.calm()
     return len(town.check())
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", [range(8), range(8, 16)], ids=str)
-def test_purchases_survive_anything(seeds: range) -> None:
-    sold = [run_virtually(disaster(seed)) for seed in seeds]
-    assert max(sold) == STOCK, "somebody bought the last one"
+@pytest.mark.parametrize("seed", seeds(16))
+def test_a_schedule_of_purchases_survives_anything(seed: int, record_property: Any) -> None:
+    record_property("simulated shops", {"schedules": 1, "orders": run_virtually(disaster(seed))})
 
 
 @pytest.mark.slow
-def test_what_the_provider_took_is_what_was_bought() -> None:
-    """With the shop's own payment service, which dies like all others; the provider does not."""
-    sold = [run_virtually(disaster(seed, Bank())) for seed in range(16, 20)]
-    assert max(sold) == STOCK
+def test_in_spite_of_all_somebody_buys_the_last_one() -> None:
+    assert any(run_virtually(disaster(seed)) == STOCK for seed in range(16, 32))
 
 
 async def death_after(saves: int) -> None:

@@ -6,21 +6,24 @@ any more.
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import Any
 
 import pytest
+from shop_seeds import seeds
 from shop_store import Fault, MemoryStore
 from virtual_loop import passing, run_virtually
 
 from dynamo_client import DynamoError
 from dynamo_shop.common.clock import Deadline
 from dynamo_shop.common.errors import Precluded, ShopError
-from dynamo_shop.inventory.logic import State, stock_from, wanted
+from dynamo_shop.inventory.logic import State, Stock, stock_from, wanted
 from dynamo_shop.inventory.reservations import Reservations
 
-PRODUCTS = ("cup", "mug", "pot")
-STOCK, BUYERS, TTL_MS = 8, 12, 60_000
+PRODUCTS = {"bag": 1000, "cup": 8, "lid": 45, "mug": 8, "pot": 8}
+"""How many there are: what is scarce is held in order, the rest at once."""
+BUYERS, TTL_MS = 12, 60_000
 FAULTS = (Fault.REFUSED, Fault.LOST, Fault.UNTOLD, Fault.LATE)
 
 
@@ -32,8 +35,13 @@ class World:
         self.store = MemoryStore(self._disturb)
         self.is_calm = False
         self.sold: dict[str, dict[str, int]] = {}
+        self._lasting = [self._started(), self._started()]
 
     def process(self) -> Reservations:
+        """A new one, or one that remembers stocks as they were some time ago."""
+        return self.chance.choice([*self._lasting, self._started()])
+
+    def _started(self) -> Reservations:
         host: Any = type("Host", (), {"tables": self.store, "wall_ms": staticmethod(self.wall_ms)})
         return Reservations(host)
 
@@ -86,8 +94,8 @@ async def run(seed: int) -> World:
     world = World(seed)
     first = world.process()
     world.is_calm = True
-    for name in PRODUCTS:
-        change = lambda stock: stock.changed(STOCK, "first", world.wall_ms())  # noqa: E731
+    for name, count in PRODUCTS.items():
+        change = partial(Stock.changed, difference=count, request_id="a", now_ms=world.wall_ms())
         await first.change_stock(name, change, Deadline(1000))
     world.is_calm = False
     await asyncio.gather(*(world.buyer(f"r{number}") for number in range(BUYERS)))
@@ -98,20 +106,19 @@ async def run(seed: int) -> World:
     return world
 
 
-@pytest.mark.parametrize("seeds", [range(start, start + 40) for start in (0, 40)], ids=str)
+@pytest.mark.parametrize("seed", seeds(60))
 @pytest.mark.slow
-def test_stock_is_never_sold_twice_and_no_hold_outlives_its_deadline(seeds: range) -> None:
-    for seed in seeds:
-        world = run_virtually(run(seed))
-        told = world.store.told()
-        records = {key: value for (key, _), (value,) in told["shop_reservation"].items()}
-        committed = [value for value in records.values() if value[1] == State.COMMITTED.value]
-        assert {id.encode() for id in world.sold} <= {
-            key for key, value in records.items() if value in committed
-        }, seed
-        for name in PRODUCTS:
-            (value,) = told["shop_stock"][name.encode(), b""]
-            stock = stock_from(value)
-            sold = sum(dict(map(tuple, lines)).get(name, 0) for _, _, lines, _, _ in committed)
-            assert (stock.on_hand + stock.shipped, stock.shipped) == (STOCK, sold), seed
-            assert not stock.holds, seed
+def test_a_schedule_sells_nothing_twice_and_no_hold_outlives_its_deadline(seed: int) -> None:
+    world = run_virtually(run(seed))
+    told = world.store.told()
+    records = {key: value for (key, _), (value,) in told["shop_reservation"].items()}
+    committed = [value for value in records.values() if value[1] == State.COMMITTED.value]
+    assert {id.encode() for id in world.sold} <= {
+        key for key, value in records.items() if value in committed
+    }
+    for name in PRODUCTS:
+        (value,) = told["shop_stock"][name.encode(), b""]
+        stock = stock_from(value)
+        sold = sum(dict(map(tuple, lines)).get(name, 0) for _, _, lines, _, _ in committed)
+        assert (stock.on_hand + stock.shipped, stock.shipped) == (PRODUCTS[name], sold)
+        assert not stock.holds

@@ -32,6 +32,8 @@ class ShopInOne:
         """`others`: servicers that stand for services which are not ours, by name."""
         self.chance, self.faults = Random(seed), faults
         self.store = MemoryStore(self._disturb)
+        self.deaths = 0.0
+        """Of the saves of sagas: their process dies just before, or just after."""
         self.others = others or {}
         self.processes: list[Process] = []
 
@@ -57,6 +59,12 @@ class ShopInOne:
 
     async def _disturb(self, table: str, writes: bool) -> Fault | None:
         await self.delay()
+        process = _IN_PROCESS.get()
+        may_die = self.deaths and writes and table == "shop_saga"
+        if process and may_die and self.chance.random() < self.deaths:
+            process.kill()
+            if self.chance.random() < 0.5:
+                await asyncio.sleep(0)  # here it ends; else where it waits next
         return self.chance.choice(FAULTS) if self.goes_wrong() else None
 
 
@@ -69,7 +77,7 @@ class Process:
         host: Any = Host(None, shop.store, self, shop.wall_ms)  # type: ignore[arg-type]
         self.servicers = {name: service.make(host) for name, service in SERVICES.items()}
         self.servicers |= shop.others
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks: dict[asyncio.Task[Any], None] = {}  # in order: a seed is one run
         for name, service in SERVICES.items():
             if service.work is not None and name not in shop.others:
                 self.run(self._working(service.work, self.servicers[name]))
@@ -82,8 +90,10 @@ class Process:
 
     def add(self, task: "asyncio.Task[Any]") -> None:
         """A task that this process began."""
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+        if not self.is_alive:
+            task.cancel()
 
     def kill(self) -> None:
         """As `kill -9` does."""

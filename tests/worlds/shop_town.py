@@ -50,11 +50,12 @@ class Town:
                 await passing(self.shop.chance.random())
         raise AssertionError("nobody answers for minutes")
 
-    async def open(self) -> None:
+    async def open(self, stock: int = STOCK) -> None:
+        self.stock = stock
         price = common_pb2.Money(currency_code="USD", units=8, nanos=990_000_000)
         mug = catalog_pb2.Product(product_id="mug", name="Mug", price=price)
         await self.ask("catalog", "PutProduct", catalog_pb2.PutProductRequest(product=mug))
-        received = inventory_pb2.ReceiveRequest(product_id="mug", quantity=STOCK, request_id="r")
+        received = inventory_pb2.ReceiveRequest(product_id="mug", quantity=stock, request_id="r")
         await self.ask("inventory", "Receive", received)
 
     async def buyer(self, name: str) -> None:
@@ -68,10 +69,7 @@ class Town:
     async def tab(self, name: str, request: checkout_pb2.PlaceOrderRequest) -> None:
         while True:
             answer = await self.ask("checkout", "PlaceOrder", request)
-            if isinstance(answer, PeerFailed):
-                # Another tab's purchase may have emptied the cart before this one was heard.
-                assert answer.reason == "CART_EMPTY", answer
-                return
+            assert not isinstance(answer, PeerFailed), answer
             if answer.state != checkout_pb2.CHECKOUT_STATE_PENDING:
                 said = answer.SerializeToString(deterministic=True)
                 self.answers.setdefault(name, set()).add(said)
@@ -89,7 +87,7 @@ class Town:
 
     async def calm(self) -> None:
         """One process is left, and everything works again."""
-        self.shop.faults = 0.0
+        self.shop.faults = self.shop.deaths = 0.0
         for process in self.shop.processes:
             process.kill()
         self.shop.start()
@@ -102,7 +100,8 @@ class Town:
             order_pb2.Order.FromString(data) for ((_, data),) in told.get("shop_order", {}).values()
         ]
         ((_, on_hand, shipped, holds, _),) = told["shop_stock"][b"mug", b""]
-        assert (on_hand, shipped, holds) == (STOCK - len(orders), len(orders), [])
+        assert (on_hand, shipped, holds) == (self.stock - len(orders), len(orders), [])
+        assert len(orders) <= self.stock
         sagas = [value[6][0] for (value,) in told.get("shop_saga", {}).values()]
         assert set(sagas) <= {Stage.DONE.value, Stage.FAILED.value}
         assert sagas.count(Stage.DONE.value) == len(orders)

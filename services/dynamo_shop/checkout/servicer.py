@@ -55,8 +55,7 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
         )
         purchase = await self._orchestrator.find(order_id, until)
         if purchase is None:
-            wanted = await self._purchase(order_id, request, until)
-            purchase = await self._orchestrator.begin(wanted, until)
+            purchase = await self._begun(order_id, request, until)
         if purchase.digest != digest_of(request):
             told = f"idempotency_key {request.idempotency_key!r} stands for another purchase"
             raise Precluded("IDEMPOTENCY_MISMATCH", told)
@@ -103,6 +102,20 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
         if purchase is None:
             raise NotThere(f"there is no purchase {order_id!r}")
         return purchase
+
+    async def _begun(
+        self, order_id: str, request: checkout_pb2.PlaceOrderRequest, until: Deadline
+    ) -> Purchase:
+        """The purchase of this id. Raises Precluded, but not for a cart that the purchase itself
+        has emptied: another call with the same key may have been quicker."""
+        try:
+            wanted = await self._purchase(order_id, request, until)
+        except Precluded:
+            purchase = await self._orchestrator.find(order_id, until)
+            if purchase is None:
+                raise
+            return purchase
+        return await self._orchestrator.begin(wanted, until)
 
     async def _purchase(
         self, order_id: str, request: checkout_pb2.PlaceOrderRequest, until: Deadline
