@@ -3,13 +3,14 @@
 customer by customer, many at once:  AddItems ─▶ PlaceOrder      Refund ─▶ Receive
 in the end:                          orders, payments and stock ═ the plan
 
-Every call has a name made of the invoice, so a run that was stopped may be done again.
+Every call has a name made of the invoice, so one without an answer is repeated. What fails all the
+same is a difference, and the other customers go on.
 """
 
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from decimal import Decimal
 from typing import Any, NamedTuple
 
@@ -39,6 +40,10 @@ CURRENCY = "GBP"
 _REPEAT = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
 
 
+class NotDone(Exception):
+    """The shop has answered, and not done what the file says."""
+
+
 class Outcome(NamedTuple):
     """What a run did and found."""
 
@@ -64,6 +69,8 @@ class Year:
         self._products: dict[str, asyncio.Task[None]] = {}
         self._order_ids: dict[str, str] = {}
         self._checkout_ms: list[float] = []
+        self._found: list[str] = []
+        """Differences."""
 
     async def replay(
         self, plan: Plan, at_once: int, report: Callable[[int], None] = lambda done: None
@@ -72,21 +79,34 @@ class Year:
         waiting: dict[str, list[Purchase | Return]] = {}
         for step in plan.steps:
             waiting.setdefault(step.customer, []).append(step)
-        customers, done, began = iter(waiting.values()), 0, time.perf_counter()
+        done: Counter[type] = Counter()
+        began = time.perf_counter()
 
-        async def serve() -> None:
-            nonlocal done
-            for steps in customers:
-                for step in steps:
-                    await (self._buy(step) if isinstance(step, Purchase) else self._return(step))
-                    done += 1
-                    report(done)
+        async def serve(customer: str) -> None:
+            for step in waiting[customer]:
+                await (self._buy(step) if isinstance(step, Purchase) else self._return(step))
+                done[type(step)] += 1
+                report(done.total())
 
-        await asyncio.gather(*(serve() for _ in range(at_once)))
+        await self._for_each(waiting, serve, at_once)
         seconds = time.perf_counter() - began
-        kinds = Counter(type(step) for step in plan.steps)
-        differences = [difference async for difference in self._differences(plan)]
-        return Outcome(kinds[Purchase], kinds[Return], seconds, self._checkout_ms, differences)
+        await self._differences(plan, waiting, at_once)
+        return Outcome(done[Purchase], done[Return], seconds, self._checkout_ms, self._found)
+
+    async def _for_each(
+        self, customers: Iterable[str], act: Callable[[str], Awaitable[None]], at_once: int
+    ) -> None:
+        """Raises AioRpcError if the shop is gone."""
+        waiting = iter(customers)
+
+        async def work() -> None:
+            for customer in waiting:
+                try:
+                    await act(customer)
+                except NotDone as error:
+                    self._found.append(f"customer {customer}: {error}")
+
+        await asyncio.gather(*(work() for _ in range(at_once)))
 
     async def _buy(self, purchase: Purchase) -> None:
         await asyncio.gather(*(self._offered(product) for product in purchase.pieces))
@@ -109,20 +129,22 @@ class Year:
             if answer.state != checkout_pb2.CHECKOUT_STATE_PENDING:
                 break
         self._checkout_ms.append((time.perf_counter() - began) * 1000)
-        assert answer.state == checkout_pb2.CHECKOUT_STATE_CONFIRMED, answer.reason
+        if answer.state != checkout_pb2.CHECKOUT_STATE_CONFIRMED:
+            raise NotDone(f"invoice {purchase.name} was not bought: {answer.reason}")
         self._order_ids[purchase.name] = answer.order_id
 
     async def _return(self, back: Return) -> None:
-        amount = price_of(back.product) * back.pieces
+        amount = sum((price_of(id) * count for id, count in back.pieces.items()), Decimal())
         refund = payment_pb2.RefundRequest(
             payment_id=self._order_ids[back.purchase], amount=_money(amount), request_id=back.name
         )
-        received = inventory_pb2.ReceiveRequest(
-            product_id=back.product, quantity=back.pieces, request_id=back.name
-        )
         await self._captured(refund.payment_id)
         await _asked(self._payments.Refund, refund)
-        await _asked(self._stock.Receive, received)
+        for id, count in back.pieces.items():
+            goods = inventory_pb2.ReceiveRequest(
+                product_id=id, quantity=count, request_id=back.name
+            )
+            await _asked(self._stock.Receive, goods)
 
     async def _captured(self, payment_id: str) -> Any:
         """The payment once the money was taken, which is after the customer was told."""
@@ -132,7 +154,7 @@ class Year:
             if payment.captured.units or payment.captured.nanos:
                 return payment
             await asyncio.sleep(PAUSE_S)
-        raise TimeoutError(f"payment {payment_id} is not captured")
+        raise NotDone(f"payment {payment_id} is not captured")
 
     def _offered(self, product: str) -> Awaitable[None]:
         """The product is in the catalog, and there is plenty of it."""
@@ -150,21 +172,34 @@ class Year:
         )
         await _asked(self._stock.Receive, received)
 
-    async def _differences(self, plan: Plan) -> Any:
+    async def _differences(
+        self, plan: Plan, steps: dict[str, list[Purchase | Return]], at_once: int
+    ) -> None:
         """A sentence for each customer and product whose totals are not the plan's."""
-        for customer, spent in plan.spent.items():
-            known = await self._spent(customer)
-            if known != spent:
-                yield f"customer {customer}: {spent} in the file, {known} in the shop"
+
+        async def compare(customer: str) -> None:
+            spent, ordered = await self._account(customer)
+            self._compare(f"customer {customer}", plan.spent[customer], spent)
+            wanted: Counter[str] = Counter()
+            for step in steps[customer]:
+                wanted.update(step.pieces if isinstance(step, Purchase) else {})
+            for id in sorted(wanted | ordered):
+                self._compare(f"customer {customer}, {id}", wanted[id], ordered[id])
+
+        await self._for_each(steps, compare, at_once)
         for products in _parts(sorted(plan.sold)):
             request = inventory_pb2.GetAvailabilityRequest(product_ids=products)
             for stock in (await _asked(self._stock.GetAvailability, request)).stocks:
-                sold, wanted = STOCK - stock.on_hand, plan.sold[stock.product_id]
-                if sold != wanted:
-                    yield f"{stock.product_id}: {wanted} in the file, {sold} in the shop"
+                self._compare(stock.product_id, plan.sold[stock.product_id], STOCK - stock.on_hand)
+                self._compare(f"{stock.product_id}, held", 0, stock.held)
 
-    async def _spent(self, customer: str) -> Decimal:
-        total, token = Decimal(), ""
+    def _compare(self, what: str, wanted: object, known: object) -> None:
+        if known != wanted:
+            self._found.append(f"{what}: {wanted} in the file, {known} in the shop")
+
+    async def _account(self, customer: str) -> tuple[Decimal, Counter[str]]:
+        """What was paid for goods and not paid back, and the pieces of all orders."""
+        total, token, ordered = Decimal(), "", Counter[str]()
         while True:
             request = order_pb2.ListOrdersRequest(user_id=customer, limit=100, page_token=token)
             page = await _asked(self._orders.ListOrders, request)
@@ -172,9 +207,10 @@ class Year:
                 payment = await self._captured(order.payment_id)
                 total += _amount(payment.captured) - _amount(payment.refunded)
                 total -= _amount(order.shipping_cost)
+                ordered.update({line.product_id: line.quantity for line in order.lines})
             token = page.next_page_token
             if not token:
-                return total
+                return total, ordered
 
 
 async def _asked(method: Any, request: Any) -> Any:
@@ -183,8 +219,11 @@ async def _asked(method: Any, request: Any) -> Any:
         try:
             return await method(request, timeout=TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
-            if error.code().name not in _REPEAT or attempt == ATTEMPTS - 1:
+            code, is_last = error.code().name, attempt == ATTEMPTS - 1
+            if is_last and code == "UNAVAILABLE":
                 raise
+            if is_last or code not in _REPEAT:
+                raise NotDone(f"{type(request).__name__}: {code}: {error.details()}") from None
         await asyncio.sleep(PAUSE_S)
     raise AssertionError("the last attempt returns or raises")
 

@@ -33,13 +33,13 @@ class Purchase(NamedTuple):
 
 
 class Return(NamedTuple):
-    """What a customer brings back of one earlier purchase."""
+    """What a customer brings back of one earlier purchase, at one time: one refund."""
 
     customer: str
     name: str
     purchase: str
-    product: str
-    pieces: int
+    pieces: dict[str, int]
+    """By product."""
 
 
 class Plan:
@@ -80,7 +80,8 @@ class Plan:
             yield Purchase(order.customer, name, chosen)
 
     def _returned(self, order: Order) -> Iterator[Return]:
-        for number, line in enumerate(order.lines):
+        returns: dict[str, Counter[str]] = {}
+        for line in order.lines:
             back, product = line._replace(pieces=-line.pieces), product_of(line)
             reason = _oddity(order, back)
             held = self._bought.get((order.customer, product), [])
@@ -97,8 +98,10 @@ class Plan:
                     held.append((purchase, count - taken))
                 left -= taken
                 self._count(order.customer, product, -taken)
-                name = f"{order.invoice}.{order.time[-8:]}.{number}.{left}"
-                yield Return(order.customer, name, purchase, product, taken)
+                returns.setdefault(purchase, Counter())[product] += taken
+        for number, (purchase, pieces) in enumerate(returns.items()):
+            name = f"{order.invoice}.{order.time[-8:]}.{number}"
+            yield Return(order.customer, name, purchase, dict(pieces))
 
     def _count(self, customer: str, product: str, pieces: int) -> None:
         self.sold[product] += pieces

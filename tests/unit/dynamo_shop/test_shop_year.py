@@ -48,8 +48,16 @@ def test_what_comes_back_is_taken_from_the_newest_purchases() -> None:
     bought = [order(("A", 3, "2.0"), invoice=invoice) for invoice in ("1", "2")]
     plan = Plan([*bought, order(("A", -4, "2.0"), invoice="C3")])
     backs = [step for step in plan.steps if isinstance(step, Return)]
-    assert [(back.purchase[0], back.pieces) for back in backs] == [("2", 3), ("1", 1)]
+    assert [(back.purchase[0], back.pieces["A@2.0"]) for back in backs] == [("2", 3), ("1", 1)]
     assert (plan.spent["ann"], plan.sold["A@2.0"]) == (Decimal(4), 2)
+
+
+def test_a_cancelled_invoice_is_one_refund_however_many_lines_it_has() -> None:
+    """The file has one of 101 lines, and a payment has no room for so many refunds."""
+    codes = [f"p{number}" for number in range(101)]
+    cancelled = order(*((code, -1, "1.0") for code in codes), invoice="C2")
+    purchase, back = Plan([order(*((code, 1, "1.0") for code in codes)), cancelled]).steps
+    assert back.pieces == purchase.pieces
 
 
 @pytest.mark.slow
