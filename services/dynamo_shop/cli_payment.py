@@ -10,6 +10,7 @@ import typer
 
 from dynamo_client import connect
 from dynamo_shop.common.peers import Peers
+from dynamo_shop.common.process import run_server
 from dynamo_shop.common.serve import ServeOptions, serve
 from dynamo_shop.common.tables import open_tables
 from dynamo_shop.options import Listen, PeerOptions, Port, ReadyFile, Seeds, log_as_json, peers_of
@@ -41,7 +42,7 @@ def vault(
     """Keep cards, encrypted, in a process that nothing else runs in."""
     log_as_json()
     services = [vault_service(key_of(key_file))]
-    asyncio.run(serve(ServeOptions(services, seeds, host, port, {}, ready_file)))
+    run_server(serve(ServeOptions(services, seeds, host, port, {}, ready_file)))
 
 
 def provider(
@@ -63,7 +64,7 @@ def provider(
     with Ledger(ledger) as book:
         services = [provider_service(book, behaviour, random.Random(), bool(notify))]
         peers = {"payment": notify}
-        asyncio.run(serve(ServeOptions(services, "", host, port, peers, ready_file)))
+        run_server(serve(ServeOptions(services, "", host, port, peers, ready_file)))
 
 
 def replay(

@@ -1,11 +1,11 @@
 """The commands that run a whole shop on this machine, and the mail server of one."""
 
-import asyncio
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from dynamo_shop.common.process import run_server
 from dynamo_shop.options import Listen, Port, ReadyFile
 from dynamo_shop.services import SERVICES
 from dynamo_shop.sink.server import serve_mailbox
@@ -67,4 +67,4 @@ def sink(
     ready_file: ReadyFile = None,
 ) -> None:
     """Play the mail server: keep every mail as one file, however often it comes."""
-    asyncio.run(serve_mailbox(directory, host, port, ready_file))
+    run_server(serve_mailbox(directory, host, port, ready_file))

@@ -1,6 +1,5 @@
 """The command line of `dynamo-shop`: what may be said and what it means."""
 
-import asyncio
 from typing import Annotated
 
 import typer
@@ -9,6 +8,7 @@ from dynamo_shop.cli_demo import demo, learn
 from dynamo_shop.cli_payment import provider, replay, vault
 from dynamo_shop.cli_rebuild import rebuild
 from dynamo_shop.cli_up import sink, up
+from dynamo_shop.common.process import run_server
 from dynamo_shop.common.serve import ServeOptions
 from dynamo_shop.common.serve import serve as run_services
 from dynamo_shop.common.service import Service
@@ -51,7 +51,7 @@ def serve(
     log_as_json()
     services = [_service(name) for name in names or SERVICES]
     others = {**ELSEWHERE, **peers_of(peer)}
-    asyncio.run(run_services(ServeOptions(services, seeds, host, port, others, ready_file)))
+    run_server(run_services(ServeOptions(services, seeds, host, port, others, ready_file)))
 
 
 for command in (up, demo, learn, sink, vault, provider, replay, rebuild):

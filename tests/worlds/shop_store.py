@@ -7,7 +7,7 @@ tables have versions; others keep siblings of writers that had not seen each oth
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
 from typing import Any, NamedTuple
@@ -298,6 +298,12 @@ class MemoryTable:
         for place in _within(self.items, _bytes(key), start, stop, prefix, reverse, limit):
             item = self._item(place)
             yield Entry(*place, item.values, item.context)
+
+    async def batch_get(
+        self, keys: Sequence[str], *, r: int | None = None, timeout_ms: float
+    ) -> list[Item]:
+        await self._store.read(self.name)
+        return [self._item(_place(key, b"")) for key in keys]
 
     def scan(
         self,

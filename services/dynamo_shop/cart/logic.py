@@ -136,24 +136,32 @@ def _counting(cart: Cart) -> dict[str, Mark]:
 
 def added(cart: Cart, product_id: str, quantity: int, request_id: str, now_ms: int) -> Cart:
     """The cart with so many more of a product. Raises Refused, Full."""
-    mark = Mark(product_id, quantity, False, now_ms)
-    if _is_done(cart, request_id, mark):
-        return cart
-    seen = _remembering(cart, now_ms)
-    more = seen.marked(request_id, mark)
-    line = Cart({id: more.marks[id] for id in more.of(product_id)}, {})
-    if lines(line)[0].quantity > QUANTITY_MAX:
-        raise Full(f"there would be more than {QUANTITY_MAX:,} of {product_id!r} in the cart")
-    return _fitting(seen, more)
+    return _with_additions(cart, {request_id: Mark(product_id, quantity, False, now_ms)}, now_ms)
 
 
 def all_added(cart: Cart, quantities: Mapping[str, int], request_id: str, now_ms: int) -> Cart:
     """The cart with so many more of several products. Raises Refused, Full."""
     if not 1 <= len(quantities) <= LINES_MAX:
         raise Refused("lines", f"{len(quantities)} products are not 1 to {LINES_MAX}")
-    for product_id, quantity in quantities.items():
-        cart = added(cart, product_id, quantity, f"{request_id}/{product_id}", now_ms)
-    return cart
+    marks = {
+        f"{request_id}/{product_id}": Mark(product_id, quantity, False, now_ms)
+        for product_id, quantity in quantities.items()
+    }
+    return _with_additions(cart, marks, now_ms)
+
+
+def _with_additions(cart: Cart, marks: Mapping[str, Mark], now_ms: int) -> Cart:
+    """The cart is gone through once, however many they are."""
+    new = {id: mark for id, mark in marks.items() if not _is_done(cart, id, mark)}
+    if not new:
+        return cart
+    seen, products = _remembering(cart, now_ms), _products(Cart(new, {}))
+    more = seen._replace(marks={**seen.marks, **new})
+    changed = {id: mark for id, mark in more.marks.items() if mark.product_id in products}
+    for product_id, quantity in lines(Cart(changed, {})):
+        if quantity > QUANTITY_MAX:
+            raise Full(f"there would be more than {QUANTITY_MAX:,} of {product_id!r} in the cart")
+    return _fitting(seen, more)
 
 
 def quantity_set(cart: Cart, product_id: str, quantity: int, request_id: str, now_ms: int) -> Cart:

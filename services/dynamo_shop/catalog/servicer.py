@@ -7,10 +7,10 @@ shop_product    product id                -> the product; decides what is true
 shop_featured   "featured", product id    -> nothing: which products may be featured
 """
 
-import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import Any
 
+from dynamo_client import DynamoError
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
 from dynamo_shop.catalog.logic import Product, as_value, check, check_batch, found, without
 from dynamo_shop.common.calls import changes, reads
@@ -127,9 +127,25 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
                 await self._featured.delete(_FEATURED, sort_key=id, timeout_ms=until.left_ms())
 
     async def _several(self, product_ids: Sequence[str], timeout_ms: float) -> list[Product]:
-        """Those that are sold, in this order."""
-        products = await asyncio.gather(*(self._read(id, timeout_ms) for id in product_ids))
-        return [product for product in products if product and not product.is_removed]
+        """Those that are sold, in this order. One replica may have yet to hear of a new product,
+        and nobody's purchase is to be refused for that: more are asked before one is missing."""
+        until = Deadline(timeout_ms)
+        known = await self._batch(product_ids, None, until)
+        known |= await self._batch([id for id in known if known[id] is None], self._r, until)
+        return [product for product in known.values() if product and not product.is_removed]
+
+    async def _batch(
+        self, product_ids: Sequence[str], r: int | None, until: Deadline
+    ) -> dict[str, Product | None]:
+        if not product_ids:
+            return {}
+        items = await self._table.batch_get(product_ids, r=r, timeout_ms=until.left_ms())
+        known = {}
+        for id, item in zip(product_ids, items, strict=True):
+            if isinstance(item, DynamoError):
+                raise item
+            known[id] = found(item.values)
+        return known
 
     async def _read(self, product_id: str, timeout_ms: float) -> Product | None:
         return found((await self._table.get(product_id, timeout_ms=timeout_ms)).values)

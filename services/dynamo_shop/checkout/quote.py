@@ -26,9 +26,12 @@ from dynamo_shop.common.clock import Deadline
 from dynamo_shop.common.errors import Precluded
 from dynamo_shop.common.money import Money, as_message, from_message, total
 from dynamo_shop.common.peers import Peers, asked
+from dynamo_shop.common.together import for_each
 
 PRODUCTS_AT_ONCE = 50
 """As many as the catalog gives at once."""
+CONVERTED_AT_ONCE = 8
+"""Raising it: a few full carts take all the calls that a process answers at a time."""
 
 
 class Quote(NamedTuple):
@@ -90,12 +93,13 @@ class Quotes:
         if missing:
             raise Precluded("PRODUCT_GONE", f"{missing[0]!r} is not sold any more")
         products = [product for answer in answers for product in answer.products]
-        converted = await asyncio.gather(
-            *(self._converted(product.price, currency_code, until) for product in products)
-        )
-        return {
-            product.product_id: price for product, price in zip(products, converted, strict=True)
-        }
+        prices: dict[str, Money] = {}
+
+        async def convert(product: catalog_pb2.Product) -> None:
+            prices[product.product_id] = await self._converted(product.price, currency_code, until)
+
+        await for_each(products, convert, CONVERTED_AT_ONCE)
+        return prices
 
     async def _delivery(
         self,

@@ -1,12 +1,32 @@
 """What every process of the shop does: say when it is ready, and end when it is told to."""
 
 import asyncio
+import gc
 import json
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
+
+import uvloop
+
+GARBAGE_OBJECTS = 20_000
+"""New objects between two searches for cycles. Lowering it: calls underway are searched again and
+again; raising it: more memory, and longer pauses."""
+
+
+def run_server(serving: Coroutine[Any, Any, None]) -> None:
+    """Be a process that answers calls: on the quick loop, and what was imported is no garbage."""
+    before = gc.get_threshold()
+    gc.freeze()
+    gc.set_threshold(GARBAGE_OBJECTS)
+    try:
+        uvloop.run(serving)
+    finally:
+        gc.set_threshold(*before)
+        gc.unfreeze()
 
 
 @contextmanager

@@ -28,6 +28,7 @@ _TEMPLATES = Environment(
     loader=PackageLoader("dynamo_shop", "email"),
     undefined=StrictUndefined,
     autoescape=False,  # plain text
+    auto_reload=False,
     trim_blocks=False,
 )
 _TEMPLATES.filters["money"] = _money

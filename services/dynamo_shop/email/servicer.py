@@ -9,7 +9,7 @@ from dynamo_protos.shop import email_pb2, email_pb2_grpc
 from dynamo_shop.common.calls import changes
 from dynamo_shop.common.errors import PeerFailed, Precluded
 from dynamo_shop.common.service import Host, Service
-from dynamo_shop.email.logic import confirmation
+from dynamo_shop.email.logic import DOMAIN, confirmation
 
 SMTP = "smtp"
 """What `--peer` calls the mail server."""
@@ -29,7 +29,13 @@ class EmailService(email_pb2_grpc.EmailServiceServicer):
         mail = confirmation(request.order)
         host, _, port = self._peers.address(SMTP).rpartition(":")
         try:
-            await aiosmtplib.send(mail, hostname=host, port=int(port), timeout=timeout_ms / 1000)
+            await aiosmtplib.send(
+                mail,
+                hostname=host,
+                port=int(port),
+                local_hostname=DOMAIN,
+                timeout=timeout_ms / 1000,
+            )
         except aiosmtplib.SMTPRecipientsRefused as error:
             raise Precluded(
                 "MAIL_REFUSED", f"the mail server refuses the address: {error}"

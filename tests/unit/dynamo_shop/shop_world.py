@@ -49,6 +49,11 @@ class FakeTable:
         self._failed()
         return Item(self._values(key), b"")
 
+    async def batch_get(
+        self, keys: Sequence[str], *, r: int | None = None, timeout_ms: float
+    ) -> list[Item]:
+        return [await self.get(key, timeout_ms=timeout_ms) for key in keys]
+
     async def put(self, key: str | bytes, value: Any, *, timeout_ms: float) -> bytes:
         await self._begun(timeout_ms)
         self._written(key, [*self.items.get(key, []), MSGPACK.encode(value)])
