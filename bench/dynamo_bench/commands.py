@@ -34,7 +34,7 @@ from dynamo_bench.retail_command import retail as load_retail
 from dynamo_bench.runs import append_run
 from dynamo_bench.shop import CartWorkload, cart_load_over
 from dynamo_bench.shop_year_command import shop_year
-from dynamo_bench.shopping.command import chaos_shop, shoppers
+from dynamo_bench.shopping.command import boutique, chaos_shop, shoppers
 from dynamo_bench.sweep.command import sweep
 from dynamo_bench.targets import WORKLOADS, Cell
 from dynamo_bench.tuning.command import tune
@@ -61,6 +61,7 @@ app.command()(predict)
 app.command("shop-year")(shop_year)
 app.command()(chaos_shop)
 app.command()(shoppers)
+app.command()(boutique)
 app.command()(run)
 app.command()(sweep)
 app.command()(tune)

@@ -8,7 +8,16 @@ from collections.abc import Sequence
 from importlib.util import find_spec
 from typing import NoReturn
 
-_EXTRA = ("cryptography", "grpc", "grpc_health", "grpc_reflection", "grpc_status", "structlog")
+_EXTRA = (
+    "cryptography",
+    "grpc",
+    "grpc_health",
+    "grpc_reflection",
+    "grpc_status",
+    "prometheus_client",
+    "structlog",
+    "uvloop",
+)
 """What `dynamo-kv[shop]` installs beyond `dynamo-kv`."""
 
 

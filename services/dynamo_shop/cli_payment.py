@@ -13,7 +13,16 @@ from dynamo_shop.common.peers import Peers
 from dynamo_shop.common.process import run_server
 from dynamo_shop.common.serve import ServeOptions, serve
 from dynamo_shop.common.tables import open_tables
-from dynamo_shop.options import Listen, PeerOptions, Port, ReadyFile, Seeds, log_as_json, peers_of
+from dynamo_shop.options import (
+    Listen,
+    MetricsPort,
+    PeerOptions,
+    Port,
+    ReadyFile,
+    Seeds,
+    log_as_json,
+    peers_of,
+)
 from dynamo_shop.payment.fulfilling import PAYMENTS
 from dynamo_shop.payment.replay import Account, Replay
 from dynamo_shop.provider.ledger import Ledger
@@ -38,11 +47,12 @@ def vault(
     host: Listen = "127.0.0.1",
     port: Port = 7901,
     ready_file: ReadyFile = None,
+    metrics_port: MetricsPort = None,
 ) -> None:
     """Keep cards, encrypted, in a process that nothing else runs in."""
     log_as_json()
     services = [vault_service(key_of(key_file))]
-    run_server(serve(ServeOptions(services, seeds, host, port, {}, ready_file)))
+    run_server(serve(ServeOptions(services, seeds, host, port, {}, ready_file, metrics_port)))
 
 
 def provider(
@@ -57,6 +67,7 @@ def provider(
     host: Listen = "127.0.0.1",
     port: Port = 7902,
     ready_file: ReadyFile = None,
+    metrics_port: MetricsPort = None,
 ) -> None:
     """Play the payment provider: a simulator, as unreliable as asked for."""
     log_as_json()
@@ -64,7 +75,7 @@ def provider(
     with Ledger(ledger) as book:
         services = [provider_service(book, behaviour, random.Random(), bool(notify))]
         peers = {"payment": notify}
-        run_server(serve(ServeOptions(services, "", host, port, peers, ready_file)))
+        run_server(serve(ServeOptions(services, "", host, port, peers, ready_file, metrics_port)))
 
 
 def replay(

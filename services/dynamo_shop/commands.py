@@ -12,7 +12,16 @@ from dynamo_shop.common.process import run_server
 from dynamo_shop.common.serve import ServeOptions
 from dynamo_shop.common.serve import serve as run_services
 from dynamo_shop.common.service import Service
-from dynamo_shop.options import Listen, PeerOptions, Port, ReadyFile, Seeds, log_as_json, peers_of
+from dynamo_shop.options import (
+    Listen,
+    MetricsPort,
+    PeerOptions,
+    Port,
+    ReadyFile,
+    Seeds,
+    log_as_json,
+    peers_of,
+)
 from dynamo_shop.services import ELSEWHERE, SERVICES
 
 ABOUT = "E-commerce services on a dynamo-kv cluster, over gRPC."
@@ -43,6 +52,7 @@ def serve(
     host: Listen = "127.0.0.1",
     port: Port = 7900,
     ready_file: ReadyFile = None,
+    metrics_port: MetricsPort = None,
 ) -> None:
     """Serve some services, or all, in one process until Ctrl-C or SIGTERM.
 
@@ -51,7 +61,9 @@ def serve(
     log_as_json()
     services = [_service(name) for name in names or SERVICES]
     others = {**ELSEWHERE, **peers_of(peer)}
-    run_server(run_services(ServeOptions(services, seeds, host, port, others, ready_file)))
+    run_server(
+        run_services(ServeOptions(services, seeds, host, port, others, ready_file, metrics_port))
+    )
 
 
 for command in (up, demo, learn, sink, vault, provider, replay, rebuild):

@@ -13,6 +13,9 @@ Seeds: TypeAlias = Annotated[
 ]
 Listen: TypeAlias = Annotated[str, typer.Option(help="Where to listen.")]
 Port: TypeAlias = Annotated[int, typer.Option(min=0, max=65_535, help="Port; 0: any free one.")]
+MetricsPort: TypeAlias = Annotated[
+    int | None, typer.Option(min=1, max=65_535, help="Where Prometheus finds /metrics.")
+]
 ReadyFile: TypeAlias = Annotated[
     Path | None,
     typer.Option(help="Written when calls are answered: one JSON object; removed at the end."),

@@ -1,18 +1,18 @@
 """A card that was bought with appears nowhere but encrypted: not in the store's files, values and
-change streams, the provider's ledger, what is logged, or what callers are told."""
+change streams, the provider's ledger, logs, metrics, or what callers are told."""
 
 import asyncio
 import logging
-from base64 import b64encode
-from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 from typing import Any
+from urllib.request import urlopen
 
 import grpc
 import grpc.aio
 import pytest
 from payment_town import Town, card_of, intent
+from shop_canary import CANARY, forms
 from small_node import small
 from structlog.testing import capture_logs
 
@@ -31,25 +31,19 @@ from dynamo_shop.services import SERVICES
 from dynamo_shop.vault.sealing import Seal, key_of
 from dynamo_shop.vault.servicer import vault_service
 
-CANARY = "4539578763621486"
 TABLES = ("shop_payment", "shop_vault")
-
-
-def forms(number: str) -> Iterator[bytes]:
-    """How a number may stand somewhere: as text, in groups, as a whole number, in base64."""
-    yield from (number.encode(), number[::-1].encode(), number.encode("utf-16-le"))
-    for gap in " -":
-        yield gap.join(number[i : i + 4] for i in range(0, 16, 4)).encode()
-    for order in ("big", "little"):
-        yield int(number).to_bytes(7, order)  # type: ignore[arg-type]
-    for shift in range(3):
-        yield b64encode(b"x" * shift + number.encode())[4 * (shift > 0) : -4]
 
 
 def files_in(folder: Path) -> dict[str, bytes]:
     """What is in each file."""
     files = [file for file in folder.rglob("*") if file.is_file()]
     return {str(file.relative_to(folder)): file.read_bytes() for file in files}
+
+
+def page_at(port: int) -> str:
+    """What Prometheus would read."""
+    with urlopen(f"http://127.0.0.1:{port}/metrics", timeout=10) as page:
+        return str(page.read().decode())
 
 
 async def bought(town: Town) -> tuple[str, list[str]]:
@@ -113,11 +107,16 @@ async def test_a_card_number_is_nowhere_but_in_the_vault(
             assert (account.events, account.differences) == (6, [])
             told += await changes_of(database, TABLES)
             stored = (await tables.strong("shop_vault").get(token)).value
+            with host.calls.metrics.served("127.0.0.1", 0) as port:
+                metrics = await asyncio.to_thread(page_at, port)
             await server.stop(1)
+    counted = 'shop_call_seconds_count{code="%s",method="/shop.v1.VaultService/Tokenize"} %d.0'
+    assert {counted % ("OK", 1), counted % ("INVALID_ARGUMENT", 2)} <= set(metrics.splitlines())
     assert Seal(key).opened(token, stored).number == CANARY, "it is there, for who has the key"
     places = {
         **files_in(tmp_path),
         "answers and changes": "\n".join(told).encode(),
+        "metrics": metrics.encode(),
         "logs": f"{logs} {caplog.text}".encode(),
     }
     assert sum(token.encode() in data for data in places.values()) >= 3, "all is searched"

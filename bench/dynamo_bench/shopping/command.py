@@ -1,4 +1,4 @@
-"""`dynamo-bench chaos-shop` and `shoppers`: what may be said and what it means."""
+"""`dynamo-bench chaos-shop`, `shoppers` and `boutique`: what may be said and what it means."""
 
 import asyncio
 import json
@@ -13,7 +13,10 @@ from dynamo_bench import report as reports
 from dynamo_bench.chaos.report import MARKS
 from dynamo_bench.machine import load_average, machine_facts
 from dynamo_bench.shopping import pace
+from dynamo_bench.shopping.boutique import Visits, visits
+from dynamo_bench.shopping.calls import channel
 from dynamo_bench.shopping.chaos import Outcome, Plan, run
+from dynamo_bench.shopping.opened import OpenShop
 
 SEED_MAX = 1 << 32
 
@@ -85,6 +88,33 @@ def shoppers(
     if as_json:
         typer.echo(json.dumps({"machine": facts, "cells": [_cell(cell) for cell in cells]}))
     raise typer.Exit(0 if cells[0].holds else 1)
+
+
+def boutique(
+    purchases: Annotated[int, typer.Option(min=1, help="Each through all pages.")] = 1000,
+    at_once: Annotated[int, typer.Option(min=1, max=64, help="Visitors at a time.")] = 8,
+    directory: Directory = None,
+    as_json: AsJson = False,
+) -> None:
+    """Go through the pages of the public demo Online Boutique, over its API, again and again.
+
+    Exit status: 0 every purchase was made without an error, 1 one was not, 2 wrong usage.
+    """
+    out = reports.console(stderr=as_json)
+
+    async def visited() -> Visits:
+        out.print("opening the shop", style="dim")
+        async with OpenShop(directory=directory) as shop, channel(shop.facts["shop"]) as services:
+            out.print(f"{at_once} visitors, {purchases:,} purchases", style="dim")
+            return await visits(services, purchases, at_once)
+
+    found = asyncio.run(visited())
+    for error, count in found.errors.most_common():
+        out.print(f"{count:>6,} {error}", soft_wrap=True, markup=False)
+    out.print(f"{found.orders:,} orders, {found.calls:,} calls, {found.errors.total():,} errors")
+    if as_json:
+        typer.echo(json.dumps(found._asdict()))
+    raise typer.Exit(0 if found.orders == purchases else 1)
 
 
 def _cell(cell: pace.Cell) -> dict[str, object]:

@@ -21,7 +21,7 @@ from dynamo_bench.cluster import CannotMeasure, free_base_port
 NODES = ("n1", "n2", "n3")
 FIRST_NODE = -500
 """From the port of the services."""
-PORT_GROUPS, PORTS_EACH = (0, 100, 200, 500), 10
+PORT_GROUPS, PORTS_EACH = (0, 100, 200, 400, 500), 10
 START_S, STOP_S, POLL_S = 120.0, 60.0, 0.05
 ATTEMPTS = 5
 """Ports that were free a moment ago may be taken by the time that they are wanted."""

@@ -16,6 +16,7 @@ from grpc.aio import ServicerContext
 from dynamo_client import DynamoError
 from dynamo_shop.common.errors import Busy, ShopError, Stopping, TooLate
 from dynamo_shop.common.failures import status_of
+from dynamo_shop.common.metrics import Metrics
 
 TIMEOUT_MS_DEFAULT = 1000
 TIMEOUT_MS_MAX = 60_000
@@ -78,6 +79,7 @@ class Calls:
 
     def __init__(self, calls_max: int = CALLS_MAX) -> None:
         self.calls_max = calls_max
+        self.metrics = Metrics()
         self._open = 0
         self._stopping = False
         self._idle = asyncio.Event()

@@ -4,6 +4,8 @@ bytes -> message -----> the method
      '-> DecodeError -> INVALID_ARGUMENT        (gRPC alone would say UNKNOWN, without a reason)
 """
 
+import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeAlias
 
@@ -13,12 +15,16 @@ from google.protobuf.message import DecodeError
 
 from dynamo_shop.common.errors import Refused
 from dynamo_shop.common.failures import status_of
+from dynamo_shop.common.metrics import Metrics
 
 Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any] | None"
 
 
 class Parsing(grpc.aio.ServerInterceptor):
-    """Stands before all methods with one request and one answer."""
+    """Stands before all methods with one request and one answer, and counts their calls."""
+
+    def __init__(self, metrics: Metrics) -> None:
+        self._metrics = metrics
 
     async def intercept_service(
         self,
@@ -35,13 +41,28 @@ class Parsing(grpc.aio.ServerInterceptor):
         async def parsed(data: bytes, context: Any) -> Any:
             request = _request(parse, data)
             del data  # it may hold a secret, which no traceback is to show
-            if isinstance(request, Refused):
-                await context.abort_with_status(status_of(request, writes=False))
-            return await method(request, context)
+            began_s, code = time.monotonic(), "OK"
+            try:
+                if isinstance(request, Refused):
+                    await context.abort_with_status(status_of(request, writes=False))
+                return await method(request, context)
+            except BaseException as error:
+                code = _code(error, context)
+                raise
+            finally:
+                self._metrics.ended(handler_call_details.method, code, time.monotonic() - began_s)
 
         return grpc.unary_unary_rpc_method_handler(
             parsed, response_serializer=handler.response_serializer
         )
+
+
+def _code(error: BaseException, context: Any) -> str:
+    """The status of a call that ends without an answer."""
+    if isinstance(error, grpc.aio.AbortError):
+        said = context.code()
+        return next(code.name for code in grpc.StatusCode if said in (code, code.value[0]))
+    return "CANCELLED" if isinstance(error, asyncio.CancelledError) else "UNKNOWN"
 
 
 def _request(parse: Callable[[bytes], Any], data: bytes) -> Any:

@@ -35,6 +35,7 @@ class ServeOptions(NamedTuple):
     peers: Mapping[str, str] = {}
     """Where services of other processes are, `HOST:PORT` by name; by default they are here."""
     ready_file: Path | None = None
+    metrics_port: int | None = None
 
 
 async def serve(options: ServeOptions) -> None:
@@ -44,6 +45,8 @@ async def serve(options: ServeOptions) -> None:
         tables = await stack.enter_async_context(_tables(options))
         peers = await stack.enter_async_context(Peers(others=options.peers))
         world = Host(Calls(), tables, peers)
+        if options.metrics_port is not None:
+            stack.enter_context(world.calls.metrics.served(options.host, options.metrics_port))
         server = await start_server(options.services, world, options.host, options.port)
         stack.push_async_callback(server.stop, GRACE_S)
         await stack.enter_async_context(_working(server.running))

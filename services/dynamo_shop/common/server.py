@@ -15,7 +15,7 @@ import grpc.aio
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
-from dynamo_shop.common.calls import CALLS_MAX, Calls
+from dynamo_shop.common.calls import Calls
 from dynamo_shop.common.errors import CannotServe
 from dynamo_shop.common.parsing import Parsing
 from dynamo_shop.common.service import Host, Running, Service
@@ -81,12 +81,12 @@ class ShopServer:
         await self._server.stop(LAST_WORDS_S)
 
 
-def new_server(calls_max: int = CALLS_MAX) -> grpc.aio.Server:
+def new_server(calls: Calls) -> grpc.aio.Server:
     """A server with the bounds of the shop, and nothing on it."""
     return grpc.aio.server(
-        interceptors=[Parsing()],
+        interceptors=[Parsing(calls.metrics)],
         options=_ARGUMENTS,
-        maximum_concurrent_rpcs=calls_max + OTHER_CALLS_MAX,
+        maximum_concurrent_rpcs=calls.calls_max + OTHER_CALLS_MAX,
     )
 
 
@@ -94,7 +94,7 @@ async def start_server(
     services: Sequence[Service], world: Host, host: str, port: int
 ) -> ShopServer:
     """Listen and answer; healthy only after `set_serving(True)`. Raises CannotServe."""
-    server, watch = new_server(world.calls.calls_max), health.aio.HealthServicer()
+    server, watch = new_server(world.calls), health.aio.HealthServicer()
     place = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     try:
         port = server.add_insecure_port(place)

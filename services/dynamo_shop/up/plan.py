@@ -5,8 +5,9 @@ PORT+1     the card vault                    DIR/vault.key
 PORT+2     the payment provider              DIR/provider.ledger
 PORT+3     the mail sink                     DIR/mails
 PORT+4 …   services that also run apart
-PORT+10 …  the store, +110 … its gRPC,       DIR/store
-           +210 … its metrics
+PORT-100 … metrics of each but the sink
+PORT-500 … the store, -400 … its gRPC,       DIR/store
+           -300 … its metrics
 """
 
 import sys
@@ -22,6 +23,7 @@ NODES = 3
 APART_MAX = 6
 """Services with a process of their own."""
 _FIRST_NODE, _GROUPS = -500, (0, 100, 200)
+_METRICS = -100
 PORT_MIN, PORT_MAX = 1024 - _FIRST_NODE, 65_535 - 4 - APART_MAX
 
 
@@ -82,9 +84,17 @@ class Plan(NamedTuple):
         """Where a service's own process is."""
         return self._at(4 + self.apart.index(name))
 
+    def metrics(self) -> dict[str, str]:
+        """Where Prometheus finds each process."""
+        own = {"shop": 0, "vault": 1, "provider": 2}
+        own |= {name: 4 + place for place, name in enumerate(self.apart)}
+        nodes = {f"n{node + 1}": self._at(_FIRST_NODE + _GROUPS[2] + node) for node in range(NODES)}
+        return {name: self._at(_METRICS + offset) for name, offset in own.items()} | nodes
+
     def ports(self) -> Iterator[int]:
         """All that must be free."""
-        yield from range(self.port, self.port + 4 + len(self.apart))
+        for first in (self.port, self.port + _METRICS):
+            yield from range(first, first + 4 + len(self.apart))
         for group in _GROUPS:
             yield from range(first := self.port + _FIRST_NODE + group, first + NODES)
 
@@ -136,6 +146,8 @@ class Plan(NamedTuple):
         name = program or command
         ready = self.run / f"{name}.json"
         place = ("--port", address.rpartition(":")[2], "--ready-file", str(ready))
+        if metrics := self.metrics().get(name):
+            options += ("--metrics-port", metrics.rpartition(":")[2])
         return Program(name, _python("dynamo_shop", command, *options, *place), ready)
 
 

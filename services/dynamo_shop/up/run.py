@@ -85,6 +85,7 @@ def _facts(plan: Plan) -> dict[str, object]:
         "provider": plan.provider,
         "smtp": plan.smtp,
         "seeds": plan.nodes,
+        "metrics": plan.metrics(),
         "mails": str(plan.mails),
         "run": str(plan.run),
     }

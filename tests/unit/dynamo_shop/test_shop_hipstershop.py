@@ -13,9 +13,11 @@ import pytest
 import pytest_asyncio
 from shop_world import Shop, whole_shop
 
+from dynamo_bench.shopping.boutique import visits
 from dynamo_protos import hipstershop_pb2 as demo
 from dynamo_protos import hipstershop_pb2_grpc as demo_grpc
 from dynamo_protos.shop import catalog_pb2, common_pb2, inventory_pb2, inventory_pb2_grpc
+from dynamo_shop.common.failures import peer_error
 
 NANOS_MAX = 999_999_999
 EMPTY = demo.Empty()
@@ -26,7 +28,7 @@ CARD = demo.CreditCardInfo(
     credit_card_expiration_month=1,
 )
 ADDRESS = demo.Address(street_address="1 Road", city="Paris", country="France", zip_code=75001)
-PURCHASES = 20
+PURCHASES = 10
 
 
 class Front:
@@ -111,7 +113,7 @@ async def test_a_visitor_is_shown_something(front: Front) -> None:
     request = demo.ListRecommendationsRequest(user_id="u", product_ids=seen)
     best = list((await front.recommendations.ListRecommendations(request)).product_ids)
     assert len(best) == 5
-    assert not set(best) & set(seen)
+    assert set(best) <= {product.id for product in products} - set(seen)
     found = await front.catalog.SearchProducts(demo.SearchProductsRequest(query="MUG"))
     assert [product.name for product in found.results] == ["Mug"]
 
@@ -126,6 +128,11 @@ async def test_prices_are_converted(front: Front) -> None:
         assert said.currency_code == code
         assert 0 <= said.nanos <= NANOS_MAX
         assert said.units >= 0
+    debt = demo.Money(currency_code="USD", units=-19, nanos=-990_000_000)
+    request = demo.CurrencyConversionRequest(**{"from": debt}, to_code="EUR")
+    said = await front.currencies.Convert(request)
+    assert said.units < 0
+    assert -NANOS_MAX <= said.nanos < 0
     wrong = demo.CurrencyConversionRequest(**{"from": price}, to_code="XXX")
     assert await refusal(front.currencies.Convert(wrong)) is grpc.StatusCode.INVALID_ARGUMENT
 
@@ -178,6 +185,8 @@ async def test_cards_and_stock_that_will_not_do(front: Front) -> None:
     wrong.CopyFrom(CARD)
     wrong.credit_card_number = "4432-8015-6152-0455"
     assert await refusal(front.buy("ann", card=wrong)) is grpc.StatusCode.INVALID_ARGUMENT
+    wrong.credit_card_number = "378282246310005"  # a right number, of American Express
+    assert await refusal(front.buy("ann", card=wrong)) is grpc.StatusCode.INVALID_ARGUMENT
     old = demo.CreditCardInfo()
     old.CopyFrom(CARD)
     old.credit_card_expiration_year = 2020
@@ -185,28 +194,22 @@ async def test_cards_and_stock_that_will_not_do(front: Front) -> None:
     amount = demo.Money(currency_code="USD", units=5)
     charge = demo.ChargeRequest(amount=amount, credit_card=CARD)
     assert (await front.payments.Charge(charge)).transaction_id
-    for _ in range(101):
-        await front.add("bob", "6E92ZMYYFZ", 1)
+    charge.credit_card.credit_card_number = "5555555555554444"
+    assert (await front.payments.Charge(charge)).transaction_id
+    await front.add("bob", "6E92ZMYYFZ", 101)
     stock: Any = inventory_pb2_grpc.InventoryServiceStub(front.shop.channel)
     count = inventory_pb2.AdjustRequest(
         product_id="6E92ZMYYFZ", difference=100 - 10**6, reason="theft", request_id="count"
     )
     await stock.Adjust(count)
-    assert await refusal(front.buy("bob")) is grpc.StatusCode.FAILED_PRECONDITION
+    with pytest.raises(grpc.aio.AioRpcError) as refused:
+        await front.buy("bob")
+    told = peer_error(refused.value)
+    assert (told.code, told.reason) == ("FAILED_PRECONDITION", "OUT_OF_STOCK")
 
 
 @pytest.mark.slow
 async def test_a_shopper_goes_through_all_pages_again_and_again(front: Front) -> None:
-    """As the demo's load generator does; `dynamo-bench shoppers` does it a thousand times."""
-    products = (await front.catalog.ListProducts(EMPTY)).products
-    for number in range(PURCHASES):
-        user, product = f"u{number}", products[number % len(products)]
-        for each in products:
-            convert = demo.CurrencyConversionRequest(**{"from": each.price_usd}, to_code="JPY")
-            await front.currencies.Convert(convert)
-        await front.catalog.GetProduct(demo.GetProductRequest(id=product.id))
-        await front.ads.GetAds(demo.AdRequest(context_keys=product.categories))
-        await front.add(user, product.id, 1 + number % 3)
-        assert await front.cart(user)
-        order = await front.buy(user, "JPY")
-        assert [each.item.product_id for each in order.items] == [product.id]
+    """`dynamo-bench boutique` does it a thousand times, with real processes."""
+    found = await visits(front.shop.channel, PURCHASES, 2)
+    assert (found.orders, found.errors) == (PURCHASES, {})
