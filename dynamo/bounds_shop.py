@@ -84,6 +84,13 @@ SHOP: tuple[Bound, ...] = (
         f"{_INVENTORY_TEST}::test_a_stock_has_so_many_holds",
     ),
     Bound(
+        "stocks that a process remembers",
+        ("dynamo_shop.inventory.stocks:REMEMBERED_MAX",),
+        "the one that was seen longest ago is forgotten: it is read again",
+        "",
+        "unit/dynamo_shop/test_shop_stocks.py::test_a_process_remembers_so_many_stocks",
+    ),
+    Bound(
         "receipts and adjustments of a product that are remembered, 24 hours each",
         ("dynamo_shop.inventory.logic:CHANGES_MAX",),
         "another is refused: RESOURCE_EXHAUSTED",

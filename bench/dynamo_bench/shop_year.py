@@ -1,6 +1,6 @@
 """A year of real purchases through the doors of a running shop, as fast as it holds.
 
-customer by customer, many at once:  AddItems ─▶ PlaceOrder      Refund ─▶ Receive
+customer by customer, many at once:  AddItems ─▶ PlaceOrder      Refund ─▶ Advance ─▶ Receive
 in the end:                          orders, payments and stock ═ the plan
 
 Every call has a name made of the invoice, so one without an answer is repeated. What fails all the
@@ -35,7 +35,8 @@ from dynamo_protos.shop import (
 )
 
 STOCK = 10_000_000
-TIMEOUT_S, ATTEMPTS, PAUSE_S = 10.0, 60, 0.5
+TIMEOUT_S, ATTEMPTS, PAUSE_S = 10.0, 120, 0.5
+OFFERS_AT_ONCE = 64
 CURRENCY = "GBP"
 _REPEAT = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
 
@@ -67,6 +68,7 @@ class Year:
         self._orders: Any = order_pb2_grpc.OrderServiceStub(channel)
         self._payments: Any = payment_pb2_grpc.PaymentServiceStub(channel)
         self._products: dict[str, asyncio.Task[None]] = {}
+        self._offering = asyncio.Semaphore(OFFERS_AT_ONCE)
         self._order_ids: dict[str, str] = {}
         self._checkout_ms: list[float] = []
         self._found: list[str] = []
@@ -88,7 +90,9 @@ class Year:
                 done[type(step)] += 1
                 report(done.total())
 
-        await self._for_each(waiting, serve, at_once)
+        # Who has most to do begins first, or he would still be buying when all others are done.
+        busiest = sorted(waiting, key=lambda customer: -len(waiting[customer]))
+        await self._for_each(busiest, serve, at_once)
         seconds = time.perf_counter() - began
         await self._differences(plan, waiting, at_once)
         return Outcome(done[Purchase], done[Return], seconds, self._checkout_ms, self._found)
@@ -138,23 +142,27 @@ class Year:
         refund = payment_pb2.RefundRequest(
             payment_id=self._order_ids[back.purchase], amount=_money(amount), request_id=back.name
         )
-        await self._captured(refund.payment_id)
+        told = order_pb2.AdvanceRequest(  # never wholly: the delivery is not paid back
+            order_id=refund.payment_id,
+            payment_state=order_pb2.ORDER_PAYMENT_STATE_PARTIALLY_REFUNDED,
+        )
+        await self._sent(told.order_id)
         await _asked(self._payments.Refund, refund)
+        await _asked(self._orders.Advance, told)
         for id, count in back.pieces.items():
             goods = inventory_pb2.ReceiveRequest(
                 product_id=id, quantity=count, request_id=back.name
             )
             await _asked(self._stock.Receive, goods)
 
-    async def _captured(self, payment_id: str) -> Any:
-        """The payment once the money was taken, which is after the customer was told."""
+    async def _sent(self, order_id: str) -> None:
+        """Once it is paid and on its way, which is after the customer was told."""
+        get = order_pb2.GetOrderRequest(order_id=order_id)
         for _ in range(ATTEMPTS):
-            get = payment_pb2.GetPaymentRequest(payment_id=payment_id)
-            payment = await _asked(self._payments.GetPayment, get)
-            if payment.captured.units or payment.captured.nanos:
-                return payment
+            if (await _asked(self._orders.GetOrder, get)).tracking_id:
+                return
             await asyncio.sleep(PAUSE_S)
-        raise NotDone(f"payment {payment_id} is not captured")
+        raise NotDone(f"order {order_id} is not sent")
 
     def _offered(self, product: str) -> Awaitable[None]:
         """The product is in the catalog, and there is plenty of it."""
@@ -166,11 +174,12 @@ class Year:
         said = catalog_pb2.Product(
             product_id=product, name=product, price=_money(price_of(product))
         )
-        await _asked(self._catalog.PutProduct, catalog_pb2.PutProductRequest(product=said))
         received = inventory_pb2.ReceiveRequest(
             product_id=product, quantity=STOCK, request_id="first"
         )
-        await _asked(self._stock.Receive, received)
+        async with self._offering:
+            await _asked(self._catalog.PutProduct, catalog_pb2.PutProductRequest(product=said))
+            await _asked(self._stock.Receive, received)
 
     async def _differences(
         self, plan: Plan, steps: dict[str, list[Purchase | Return]], at_once: int
@@ -204,7 +213,10 @@ class Year:
             request = order_pb2.ListOrdersRequest(user_id=customer, limit=100, page_token=token)
             page = await _asked(self._orders.ListOrders, request)
             for order in page.orders:
-                payment = await self._captured(order.payment_id)
+                if not order.tracking_id:
+                    await self._sent(order.order_id)
+                get = payment_pb2.GetPaymentRequest(payment_id=order.payment_id)
+                payment = await _asked(self._payments.GetPayment, get)
                 total += _amount(payment.captured) - _amount(payment.refunded)
                 total -= _amount(order.shipping_cost)
                 ordered.update({line.product_id: line.quantity for line in order.lines})

@@ -1,6 +1,5 @@
 """`dynamo-bench shop-year`: real invoices bought in a running shop, and whether all adds up."""
 
-import asyncio
 import json
 import statistics
 from pathlib import Path
@@ -8,6 +7,7 @@ from typing import Annotated, Any
 
 import grpc.aio
 import typer
+import uvloop
 
 from dynamo_bench.progress import progress_bar
 from dynamo_bench.report import console
@@ -15,6 +15,7 @@ from dynamo_bench.retail import read_rows
 from dynamo_bench.retail_books import orders
 from dynamo_bench.shop_year import Outcome, Year
 from dynamo_bench.shop_year_plan import Plan
+from dynamo_bench.shopping.opened import OpenShop
 from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
 
 CARD = "4242 4242 4242 4242"
@@ -29,20 +30,30 @@ def shop_year(
         str, typer.Option(metavar="HOST:PORT", help="Its card vault.")
     ] = "127.0.0.1:7901",
     lines: Annotated[int | None, typer.Option(min=1, help="Only that many lines.")] = None,
-    at_once: Annotated[int, typer.Option(min=1, max=256, help="Customers at a time.")] = 16,
+    at_once: Annotated[int, typer.Option(min=1, max=256, help="Customers at a time.")] = 32,
+    own: Annotated[
+        bool, typer.Option("--own", help="Open a shop for it, and remove that at the end.")
+    ] = False,
     as_json: Annotated[
         bool, typer.Option("--json", help="One JSON object on stdout, nothing else.")
     ] = False,
 ) -> None:
     """Buy what customers of a real shop bought, bring back what they brought back, and compare."""
     plan = Plan(orders(read_rows(file, lines)))
-    outcome = asyncio.run(_run(plan, address, vault, at_once))
+    outcome = uvloop.run(_in_own(plan, at_once) if own else _run(plan, address, vault, at_once))
     facts = as_facts(plan, outcome)
     if as_json:
         typer.echo(json.dumps(facts))
+        for difference in outcome.differences[:SHOWN_MAX]:
+            typer.echo(difference, err=True)
     else:
         _show(facts, outcome)
     raise typer.Exit(1 if outcome.differences else 0)
+
+
+async def _in_own(plan: Plan, at_once: int) -> Outcome:
+    async with OpenShop() as shop:
+        return await _run(plan, shop.facts["shop"], shop.facts["vault"], at_once)
 
 
 async def _run(plan: Plan, address: str, vault: str, at_once: int) -> Outcome:

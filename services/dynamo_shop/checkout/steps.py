@@ -161,7 +161,8 @@ class Steps:
         return Succeeded(shipment.tracking_id)
 
     async def _record(self, purchase: Purchase, timeout_ms: float) -> Event:
-        """The order learns that it is paid and sent."""
+        """The order learns that it is paid and sent. Where an earlier attempt has told it, it may
+        have been delivered or paid back since, and does not go back."""
         (tracking_id,) = (entry.remark for entry in purchase.log.entries if entry.step is Step.SHIP)
         request = order_pb2.AdvanceRequest(
             order_id=purchase.order.order_id,
@@ -169,7 +170,14 @@ class Steps:
             fulfilment_state=order_pb2.FULFILMENT_STATE_SHIPPED,
             tracking_id=tracking_id,
         )
-        await asked(self._orders.Advance, request, timeout_ms)
+        try:
+            await asked(self._orders.Advance, request, timeout_ms)
+        except PeerFailed as error:
+            if error.reason != "ILLEGAL_TRANSITION":
+                raise
+            get = order_pb2.GetOrderRequest(order_id=request.order_id)
+            if (await asked(self._orders.GetOrder, get, timeout_ms)).tracking_id != tracking_id:
+                raise
         return Succeeded()
 
     async def _clear(self, purchase: Purchase, timeout_ms: float) -> Event:

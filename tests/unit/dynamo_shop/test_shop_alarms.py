@@ -4,8 +4,9 @@ import asyncio
 from typing import Any
 
 from shop_store import MemoryStore
+from virtual_loop import passing, run_virtually
 
-from dynamo_shop.common.alarms import AGAIN_MS, LATE_MS, RINGS_MAX, SLOT_MS, Alarms
+from dynamo_shop.common.alarms import AGAIN_MS, LATE_MS, RINGS_MAX, SLOT_MS, SWEEP_MS, Alarms
 from dynamo_shop.common.errors import Busy
 
 NOW_MS = 1_000 * SLOT_MS
@@ -107,3 +108,26 @@ async def test_what_several_processes_look_at_for_hours_has_one_alarm() -> None:
         await asyncio.gather(*(process.ring(look) for process in processes))
         now_ms += 2_000
     assert len([place for place in table.items if place[0] != b"hold"]) <= 2
+
+
+def test_a_watch_hears_a_burst_in_time_and_what_was_written_late_with_the_next_sweep() -> None:
+    async def run() -> None:
+        loop, seen = asyncio.get_running_loop(), set[str]()
+        table = MemoryStore().table("shop_alarm")
+        alarms = Alarms(table, "hold", lambda: NOW_MS + int(loop.time() * 1000))
+
+        async def look(id: str, since_ms: int) -> None:
+            await passing(0.3)
+            seen.add(id)
+
+        watching = loop.create_task(alarms.watch(look, 2))
+        for number in range(2 * RINGS_MAX + 1):
+            await alarms.set(str(number), NOW_MS + 1000)
+        await passing(20)
+        assert len(seen) == 2 * RINGS_MAX + 1
+        await alarms.set("late", NOW_MS - SLOT_MS)
+        await passing(SWEEP_MS / 1000)
+        assert "late" in seen
+        watching.cancel()
+
+    run_virtually(run())

@@ -9,7 +9,14 @@ from shop_town import Town, purchase
 from virtual_loop import passing, run_virtually
 
 from dynamo_protos import hipstershop_pb2 as demo
-from dynamo_protos.shop import cart_pb2, checkout_pb2, common_pb2, inventory_pb2, vault_pb2
+from dynamo_protos.shop import (
+    cart_pb2,
+    checkout_pb2,
+    common_pb2,
+    inventory_pb2,
+    order_pb2,
+    vault_pb2,
+)
 from dynamo_shop.checkout import orchestrator
 from dynamo_shop.common.errors import PeerFailed
 from dynamo_shop.hipstershop.checkout import JUST_NOW_MS
@@ -42,6 +49,44 @@ def test_one_key_is_one_order_and_one_answer() -> None:
         other = purchase("ann", "another")
         refused = await town.ask("checkout", "PlaceOrder", other)
         assert (refused.code, refused.reason) == ("FAILED_PRECONDITION", "IDEMPOTENCY_MISMATCH")
+
+    in_town(act)
+
+
+def test_who_finds_the_cart_emptied_by_the_same_key_is_told_that_purchase() -> None:
+    async def act(town: Town) -> None:
+        delays_s = [1.0]
+
+        async def first_is_slow(table: str, writes: bool) -> None:
+            await passing(delays_s.pop() if table == "shop_cart" and delays_s else 0.001)
+
+        town.shop.store.disturb = first_is_slow
+        await asyncio.gather(*(town.tab("ann", purchase("ann")) for _ in range(2)))
+        assert len(town.answers["ann"]) == 1
+
+    in_town(act)
+
+
+def test_a_purchase_ends_though_its_order_was_paid_back_before_a_step_is_repeated() -> None:
+    async def act(town: Town) -> None:
+        writes_left = 2
+
+        async def dies_at_record(table: str, writes: bool) -> None:
+            nonlocal writes_left
+            await passing(0.01)
+            if table == "shop_order" and writes and not (writes_left := writes_left - 1):
+                town.front.kill()
+
+        town.shop.store.disturb = dies_at_record
+        id = (await town.ask("checkout", "PlaceOrder", purchase("ann"))).order_id
+        await passing(2)
+        town.shop.start()
+        refunded = order_pb2.ORDER_PAYMENT_STATE_REFUNDED
+        back = order_pb2.AdvanceRequest(order_id=id, payment_state=refunded)
+        assert (await town.ask("order", "Advance", back)).payment_state == refunded
+        assert not town.mailbox.mails
+        await passing(30)
+        assert town.mailbox.mails == {id: 1}
 
     in_town(act)
 
@@ -159,5 +204,19 @@ def test_a_caller_without_keys_may_buy_later_what_was_not_there() -> None:
         await passing(JUST_NOW_MS / 1000 + 1)
         order = await town.ask("hipstershop", "PlaceOrder", request)
         assert order.order.items[0].item.quantity == 7
+
+    in_town(act)
+
+
+def test_a_product_that_one_replica_has_yet_to_hear_of_is_bought() -> None:
+    async def act(town: Town) -> None:
+        products = town.shop.store.table("shop_product")
+        batch_get = products.batch_get
+
+        async def behind(keys: list[str], *, r: int | None, timeout_ms: float) -> Any:
+            return await batch_get(keys if r == 2 else ["nothing"], timeout_ms=timeout_ms)
+
+        products.batch_get = behind
+        assert (await town.ask("checkout", "PlaceOrder", purchase("ann"))).state == CONFIRMED
 
     in_town(act)
