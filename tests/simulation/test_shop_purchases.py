@@ -11,17 +11,24 @@ import pytest
 from shop_bank import Bank
 from shop_seeds import seeds
 from shop_town import STOCK, Town
+from structlog.testing import capture_logs
 from virtual_loop import passing, run_virtually
 
-BUYERS, STEPS = 10, 12
+STEPS = 12
+SIZES = ((10, STOCK), (3, 1), (5, 3), (4, 2))
+"""Buyers, and what there is for them."""
 CROWD, CROWDS_STOCK, CROWD_EVERY = 200, 20, 50
 """One schedule of so many has a crowd, which takes as long as twenty others."""
 
 
+def size_of(seed: int) -> tuple[int, int]:
+    is_crowd = seed % CROWD_EVERY == CROWD_EVERY - 1
+    return (CROWD, CROWDS_STOCK) if is_crowd else SIZES[seed % len(SIZES)]
+
+
 async def disaster(seed: int) -> int:
     """How many were sold. The payment service dies like all others; the provider does not."""
-    is_crowd = seed % CROWD_EVERY == CROWD_EVERY - 1
-    buyers, stock = (CROWD, CROWDS_STOCK) if is_crowd else (BUYERS, STOCK)
+    buyers, stock = size_of(seed)
     town = Town(seed, faults=(0.02, 0.005, 0.06)[seed % 3], bank=Bank())
     await town.open(stock)
     town.shop.deaths = town.shop.chance.choice((0.0, 0.01, 0.05))
@@ -39,14 +46,20 @@ async def disaster(seed: int) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(16))
-def test_a_schedule_of_purchases_survives_anything(seed: int, record_property: Any) -> None:
-    record_property("simulated shops", {"schedules": 1, "orders": run_virtually(disaster(seed))})
+@pytest.mark.parametrize("seed", seeds(20))
+def test_a_schedule_of_purchases_survives_anything(
+    seed: int, record_property: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    with capture_logs() as logs:
+        orders = run_virtually(disaster(seed))
+    assert not [line for line in logs if line["log_level"] == "error"], "no look has a defect"
+    assert not caplog.text, "nor has a task that nobody waits for"
+    record_property("simulated shops", {"schedules": 1, "orders": orders})
 
 
 @pytest.mark.slow
 def test_in_spite_of_all_somebody_buys_the_last_one() -> None:
-    assert any(run_virtually(disaster(seed)) == STOCK for seed in range(16, 32))
+    assert any(run_virtually(disaster(seed)) == STOCK for seed in range(20, 48, len(SIZES)))
 
 
 async def death_after(saves: int) -> None:

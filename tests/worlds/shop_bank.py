@@ -12,7 +12,7 @@ from dynamo_shop.provider.logic import SUCCEEDED, Entry, Request, answered
 
 
 class Bank:
-    """Stands for both. The card `declined` is."""
+    """Stands for both. The card `declined` is, and the holder of `asking` is asked first."""
 
     def __init__(self) -> None:
         self.entries: list[Entry] = []
@@ -32,7 +32,7 @@ class Bank:
         return [each.payment_id for each in done if each.payment_id not in over]
 
     async def Describe(self, request: Any, timeout_ms: float) -> vault_pb2.Card:
-        last_four = "0002" if request.card_token == "declined" else "4242"
+        last_four = {"declined": "0002", "asking": "3155"}.get(request.card_token, "4242")
         return vault_pb2.Card(card_token=request.card_token, last_four=last_four)
 
     async def _carry_out(self, said: Any, timeout_ms: float, *, kind: str) -> Any:
@@ -47,5 +47,6 @@ class Bank:
         return provider_pb2.ProviderAnswer(result=known[0].result, reason=known[0].reason)
 
     Authorize = partialmethod(_carry_out, kind="authorize")
+    Confirm = partialmethod(_carry_out, kind="confirm")
     Capture = partialmethod(_carry_out, kind="capture")
     Void = partialmethod(_carry_out, kind="void")

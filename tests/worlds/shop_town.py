@@ -20,8 +20,8 @@ from dynamo_shop.checkout.saga import Stage
 from dynamo_shop.common.errors import PeerFailed
 
 STOCK = 6
-CALM_S = 1000.0
-"""Longer than anything is held."""
+RECOVERY_S, CLOSED_S, LAST_S = 130.0, 860.0, 10.0
+"""Together longer than anything is held. A shop that is closed costs nothing to simulate."""
 
 
 class Town:
@@ -63,6 +63,8 @@ class Town:
         add = cart_pb2.AddItemRequest(cart_id=name, product_id="mug", quantity=1, request_id="a")
         await self.ask("cart", "AddItem", add)
         request = purchase(name, "declined" if self.shop.chance.random() < 0.2 else "good")
+        if isinstance(self.payments, Bank) and self.shop.chance.random() < 0.2:
+            request.card_token = "asking"
         tabs = self.shop.chance.randint(1, 3)
         await asyncio.gather(*(self.tab(name, request) for _ in range(tabs)))
 
@@ -70,7 +72,12 @@ class Town:
         while True:
             answer = await self.ask("checkout", "PlaceOrder", request)
             assert not isinstance(answer, PeerFailed), answer
-            if answer.state != checkout_pb2.CHECKOUT_STATE_PENDING:
+            if answer.state == checkout_pb2.CHECKOUT_STATE_REQUIRES_ACTION:
+                request = purchase(name, request.card_token)
+                request.challenge_answer = self.shop.chance.choice(("yes", "yes", "no", ""))
+                if not request.challenge_answer:
+                    return  # he never comes back
+            elif answer.state != checkout_pb2.CHECKOUT_STATE_PENDING:
                 said = answer.SerializeToString(deterministic=True)
                 self.answers.setdefault(name, set()).add(said)
                 return
@@ -90,8 +97,12 @@ class Town:
         self.shop.faults = self.shop.deaths = 0.0
         for process in self.shop.processes:
             process.kill()
+        recovering = self.shop.start()
+        await passing(RECOVERY_S)
+        recovering.kill()
+        await passing(CLOSED_S)
         self.shop.start()
-        await passing(CALM_S)
+        await passing(LAST_S)
 
     def check(self) -> list[Any]:
         """What holds in the end; the orders."""

@@ -40,8 +40,9 @@ KEPT_MS = 24 * 3600 * 1000
 CREATED_MS = 2 * TIMEOUT_MS_MAX
 """So long after its alarm was set a purchase may still be written: as long as its call may last, by
 clocks that differ. Lowering it: a purchase may be left to a process that dies."""
-POLL_MS = 50
-"""Between two looks at a purchase that another process works on."""
+POLL_MS, SLOWEST_POLL_MS = 50, 800
+"""Between two looks at a purchase that another process works on, doubling: if that has died,
+all its customers wait for a whole lease."""
 RUNNING_MAX = 256
 """Purchases that one process works on. Raising it: more at once, each slower."""
 
@@ -92,6 +93,7 @@ class Orchestrator:
     async def settled(self, order_id: str, until: Deadline) -> Purchase:
         """The purchase once it is bought, has failed or waits for an answer, or as it is when the
         time runs out."""
+        pause_ms: float = POLL_MS
         while True:
             run = self._running.get(order_id)
             if run is not None:
@@ -101,8 +103,12 @@ class Orchestrator:
             if is_settled(purchase) or until.is_over(2 * POLL_MS):
                 return purchase
             if run is None:
-                await self._take_up(order_id, TimePassed(), until)
-                await asyncio.sleep(POLL_MS / 1000)
+                pause_ms = min(pause_ms, until.left_ms() - 2 * POLL_MS + 1)
+                if self._is_free(purchase):
+                    await self._take_up(order_id, TimePassed(), until)
+                    pause_ms = POLL_MS
+                await asyncio.sleep(pause_ms / 1000)
+                pause_ms = min(2 * pause_ms, SLOWEST_POLL_MS)
 
     async def look(self, order_id: str, since_ms: int) -> int | None:
         """What an alarm does: take up what nobody works on, and forget what is long over."""
@@ -141,11 +147,14 @@ class Orchestrator:
         due_ms = Saga(purchase.log).deadline()
         if isinstance(event, TimePassed) and (due_ms is None or due_ms > self._wall_ms()):
             return
-        holder, epoch, until_ms = purchase.lease
-        is_free = is_waiting(purchase) or holder == self._name or until_ms <= self._wall_ms()
-        if is_free and order_id not in self._running:
-            run = _Run(purchase._replace(lease=self._lease(epoch + 1)), item.version)
+        if self._is_free(purchase) and order_id not in self._running:
+            lease = self._lease(purchase.lease.epoch + 1)
+            run = _Run(purchase._replace(lease=lease), item.version)
             self._start(run, run.saga.handle(event, self._wall_ms()))
+
+    def _is_free(self, purchase: Purchase) -> bool:
+        holder, _, until_ms = purchase.lease
+        return is_waiting(purchase) or holder == self._name or until_ms <= self._wall_ms()
 
     def _start(self, run: "_Run", effects: list[Effect]) -> None:
         order_id = run.purchase.order.order_id

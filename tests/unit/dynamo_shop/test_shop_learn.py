@@ -76,3 +76,12 @@ async def test_all_is_written_though_some_answers_are_lost() -> None:
     assert related.items["a7"] == ["b7"]
     assert (len(related.items), related.writes["a7"], related.writes["a3"]) == (2 * BATCH, 1, 2)
     assert await learn([], related) == Learned(0, 0)
+
+
+async def test_what_was_learned_and_dropped_is_learned_again_the_same() -> None:
+    baskets: Any = [{f"p{number % 3}", f"q{number % 4}", "bag"} for number in range(30)]
+    first: Any = Related()
+    again: Any = Related()
+    assert (await learn(baskets, first)).products == 8
+    await learn(baskets[::-1], again)
+    assert again.items == first.items
