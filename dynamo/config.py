@@ -6,7 +6,7 @@ N, R and W stand always in this order.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from copy import copy
 from dataclasses import astuple, dataclass, field
 from functools import cached_property
@@ -39,6 +39,7 @@ __all__ = [
     "Limits",
     "NodeConfig",
     "NodeLimits",
+    "Shaping",
     "TableConfig",
     "Timing",
     "builtin",
@@ -151,6 +152,32 @@ class TableConfig:
 
 
 @dataclass(frozen=True)
+class Shaping:
+    """For experiments: a node holds back the frames it sends, as a slower network would."""
+
+    delays_ms: Mapping[str, float] = field(default_factory=dict, hash=False)
+    """One way, by the name of the node, or that with which a client introduces itself."""
+    clients_ms: float = 0
+    """To all other clients. They delay nothing themselves, so this is their whole round trip."""
+    scatter_ms: float = 0
+    """Each message to a node takes longer by a time of its own, exponential with this mean."""
+    lost_share: float = 0
+    """Of what goes to nodes: it is sent again 200 ms later, and all behind it waits."""
+
+    def validate(self, path: str) -> None:
+        """Raise ConfigError unless delays are a minute at most, and the share is one."""
+        if not isinstance(self.delays_ms, Mapping):
+            raise ConfigError(
+                f"{path}.delays_ms", f"{self.delays_ms!r} must say to whom, as {{n2: 35, n3: 40}}"
+            )
+        for name, delay_ms in self.delays_ms.items():
+            _check_number(f"{path}.delays_ms.{name}", delay_ms, 60_000)
+        _check_number(f"{path}.clients_ms", self.clients_ms, 60_000)
+        _check_number(f"{path}.scatter_ms", self.scatter_ms, 60_000)
+        _check_number(f"{path}.lost_share", self.lost_share, 1)
+
+
+@dataclass(frozen=True)
 class NodeConfig:
     """One member: where it listens, where it stands, what it keeps and how safely."""
 
@@ -182,6 +209,7 @@ class NodeConfig:
     interval_ms: int = 100
     """Pause between syncs under `interval`. Raising it: more to lose; lowering it: more syncs."""
     limits: NodeLimits = field(default_factory=NodeLimits)
+    shaping: Shaping = field(default_factory=Shaping)
 
     def __post_init__(self) -> None:
         port = self.port if isinstance(self.port, int) else 0
@@ -208,6 +236,7 @@ class NodeConfig:
         check_choice(f"{path}.durability", self.durability, get_args(Durability))
         check_integer(f"{path}.interval_ms", self.interval_ms, 1)
         self.limits.validate(f"{path}.limits")
+        self.shaping.validate(f"{path}.shaping")
 
     def ports(self) -> tuple[int, int, int]:
         """(frames, gRPC, metrics), all of them on `listens_at`."""
@@ -388,6 +417,11 @@ def check_cluster_id(id: object, path: str = "cluster.id") -> None:
             f"{id!r} must be 16 to 64 random hex digits (in quotes if all are decimal), or "
             f"`{LOCAL_ID}` for a cluster on one machine",
         )
+
+
+def _check_number(path: str, value: object, most: int) -> None:
+    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= most:
+        raise ConfigError(path, f"{value!r} must be a number from 0 to {most}")
 
 
 def _check_unique(what: str, values: Iterable[tuple[str, object]]) -> None:

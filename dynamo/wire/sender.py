@@ -11,6 +11,7 @@ msgpack is called once per tick.
 
 import asyncio
 import time
+from collections.abc import Callable
 from typing import Final, cast
 
 from dynamo.wire.ages import stamp_of
@@ -107,6 +108,11 @@ class Sender(asyncio.Protocol):
     def is_open(self) -> bool:
         """Whether what is sent has a chance to arrive."""
         return self._state == OPEN
+
+    def send_through(self, around: Callable[[asyncio.Transport], asyncio.Transport]) -> None:
+        """From now on frames go to what `around` makes of the transport."""
+        assert self._state == OPEN, "the handshake is no frame"
+        self._transport = around(self._transport)
 
     def abort(self, reason: str | None = None) -> None:
         """End at once; what was not yet written is dropped."""

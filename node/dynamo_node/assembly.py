@@ -9,11 +9,13 @@ import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
+from random import Random
 
 import structlog
 
 from dynamo.brain import Brain, JoinsAnew, Recalled, founders, recalled
-from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.config import ClusterConfig, NodeConfig, Shaping
 from dynamo.coordination.identity import Identity
 from dynamo.errors import CorruptData, StorageFailed
 from dynamo.membership.epochs import STATE
@@ -28,8 +30,10 @@ from dynamo.storage.port import Engine
 from dynamo.storage.recovery import Recovery
 from dynamo.types import NodeId
 from dynamo.wire.endpoints import LinkSet
+from dynamo.wire.handshake import Hello
 from dynamo.wire.limits import LinkLimits
-from dynamo.wire.link import Callbacks
+from dynamo.wire.link import Callbacks, Link
+from dynamo.wire.shaping import DelayLine, ShapedTransport, shape_to
 from dynamo_node.directory import CannotStart
 from dynamo_node.engines import condemn, opened_engine
 from dynamo_node.node import Node
@@ -86,9 +90,7 @@ async def running_node(
         stack.push_async_callback(_close_engine, opened, node)
         await stack.enter_async_context(driver)
         node.driver = driver
-        links = LinkSet(
-            Callbacks(node.hello, node.opened, node.received, node.lost), _limits(config, me)
-        )
+        links = LinkSet(_callbacks(node, me.shaping), _limits(config, me))
         await stack.enter_async_context(links)
         try:
             await links.listen(me.listens_at, me.ports()[0])
@@ -192,6 +194,22 @@ def _tell_differences(known: Topology, first: Topology) -> None:
 
 def _told(member: Member) -> str:
     return f"{member.node} (host {member.host}, zone {member.zone or '-'}, weight {member.weight})"
+
+
+def _callbacks(node: Node, shaping: Shaping) -> Callbacks:
+    """What links tell goes to the node; those that it keeps are shaped, if any are to be."""
+    plain = Callbacks(node.hello, node.opened, node.received, node.lost)
+    if shaping == Shaping():
+        return plain
+    log.warning("what this node sends is delayed on purpose (`shaping`)", **vars(shaping))
+
+    def opened(link: Link, hello: Hello) -> None:
+        node.opened(link, hello)
+        if link.is_open and (shape := shape_to(hello, shaping)):
+            line = DelayLine(shape, node.config.limits.frame_bytes_max, Random())
+            link.send_through(partial(ShapedTransport, line))
+
+    return plain._replace(on_open=opened)
 
 
 def _limits(config: ClusterConfig, me: NodeConfig) -> LinkLimits:

@@ -3,7 +3,7 @@
     cluster:   name, id, partitions (Q), hash
     defaults:  node: …, table: …      what every node and table has unless it says otherwise
     nodes:     NAME: port, grpc_port, metrics_port, address, listen_address, listen_port, host,
-                     zone, weight, data, durability, interval_ms, limits
+                     zone, weight, data, durability, interval_ms, limits, shaping
     tables:    NAME: id, n, r, w, conflict_rule, sloppy, value_bytes_max, siblings_max, ttl
     timing:    preset and what differs from it
     limits:    bounds that are equal on all nodes
@@ -24,6 +24,7 @@ from dynamo.config import (
     Limits,
     NodeConfig,
     NodeLimits,
+    Shaping,
     TableConfig,
     Timing,
 )
@@ -93,6 +94,10 @@ def _node(name: str, section: Section, defaults: Section) -> NodeConfig:
         merged["limits"] = NodeLimits(**{**shared, **own})
     except ConfigError as error:
         raise ConfigError(f"{path}.{error.path}", error.sentence) from error
+    merged["shaping"] = Shaping(
+        **_section(defaults, "defaults.node", "shaping", _names(Shaping))
+        | _section(section, path, "shaping", _names(Shaping))
+    )
     return NodeConfig(name=NodeId(name), **merged)
 
 
@@ -113,7 +118,7 @@ def _timing(root: Section) -> Timing:
     return Timing(**{**base, **section})
 
 
-def _names(kind: type[Limits] | type[NodeLimits] | type[Timing]) -> list[str]:
+def _names(kind: type[Limits | NodeLimits | Shaping | Timing]) -> list[str]:
     return [field.name for field in fields(kind)]
 
 

@@ -12,6 +12,7 @@ from dynamo.config import (
     Limits,
     NodeConfig,
     NodeLimits,
+    Shaping,
     TableConfig,
     Timing,
 )
@@ -95,8 +96,10 @@ def _node(node: NodeConfig, defaults: dict[str, Any]) -> dict[str, Any]:
     values = _differences(node, NodeConfig, defaults, _NODE_FIRST)
     if values.get("host") == node.name:
         del values["host"]
-    limits = _differences(values.pop("limits", NodeLimits()), NodeLimits, {})
-    return {**values, "limits": limits} if limits else values
+    for name, kind in (("limits", NodeLimits), ("shaping", Shaping)):
+        if name in values:
+            values[name] = _differences(values[name], kind, {})
+    return values
 
 
 def _timing(timing: Timing) -> dict[str, Any]:

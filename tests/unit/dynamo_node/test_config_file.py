@@ -13,6 +13,7 @@ from dynamo.config import (
     ConfigError,
     Limits,
     NodeLimits,
+    Shaping,
     TableConfig,
     builtin,
 )
@@ -176,3 +177,23 @@ def test_a_next_line_character_in_a_zone_is_read_back() -> None:
     config = builtin()
     nodes = tuple(replace(node, zone="a\x85b") for node in config.nodes)
     assert parse(render(replace(config, nodes=nodes))).nodes == nodes
+
+
+SHAPED = """\
+cluster: {name: far, id: local}
+defaults: {node: {shaping: {lost_share: 0.01}}}
+nodes:
+  n1: {port: 7400, shaping: {delays_ms: {n2: 35}}}
+"""
+
+
+def test_shaping_is_read_and_written() -> None:
+    config = parse(SHAPED)
+    assert config.node("n1").shaping == Shaping({"n2": 35}, lost_share=0.01)
+    assert parse(render(config)) == config
+
+
+@pytest.mark.parametrize("delays", ["35", "{n2: 35ms}", "{n2: -1}", "{n2: .nan}"])
+def test_what_is_no_delay_is_refused_with_its_line(delays: str) -> None:
+    with pytest.raises(ConfigFileError, match=r":4: nodes\.n1\.shaping\.delays_ms"):
+        parse(SHAPED.replace("{n2: 35}", delays))
