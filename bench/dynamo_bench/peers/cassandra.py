@@ -26,7 +26,9 @@ async def opened(stack: AsyncExitStack, wanted: Wanted) -> Peer:
     cluster = driver.Cluster([host for host, _, _ in places], port=port)
     stack.callback(cluster.shutdown)
     session = await asyncio.to_thread(cluster.connect)
-    session.default_timeout = TIMEOUT_S
+    nodes = cluster.metadata.all_hosts()
+    if len(nodes) != SERVERS:
+        raise Absent(f"the others have {SERVERS} servers each, this cluster has {len(nodes)}")
     for statement in MAKE:
         await answer(session.execute_async(statement))
     read, write = (
@@ -35,9 +37,10 @@ async def opened(stack: AsyncExitStack, wanted: Wanted) -> Peer:
     )
     for statement in (read, write):
         statement.consistency_level = levels.QUORUM
+    session.default_timeout = TIMEOUT_S
     sync = await _sync(session)
     return Peer(
-        name="Cassandra",
+        name=f"Cassandra {nodes[0].release_version}",
         writes=f"two of three nodes have it (commitlog_sync: {sync})",
         reads="two of three nodes",
         chosen="QUORUM for reads and writes, as ours, instead of ONE; the cluster's own "

@@ -12,13 +12,21 @@ import uvloop
 from dynamo_bench import report
 from dynamo_bench.machine import load_average, machine_facts
 from dynamo_bench.progress import steps
+from dynamo_bench.words import chosen
+from dynamo_bench.workloads import Workload
+from dynamo_bench.workloads.command import Json
 
 if TYPE_CHECKING:
     from dynamo_bench.peers.comparison import Measured, Plan
     from dynamo_bench.peers.peer import Peer, Wanted
 
 NAMES = ("dynamo-kv", "redis", "etcd", "cassandra", "dynamodb")
+ALL = ",".join(NAMES)
+WORKLOADS: tuple[Workload, ...] = ("put", "get", "mixed", "ycsb-a", "ycsb-b", "ycsb-c")
+"""Those that only read and overwrite: that much means the same in all these stores."""
 
+Only = Annotated[str, typer.Option(metavar="NAME[,…]", help="Stores to compare.")]
+Workloads = Annotated[str, typer.Option(metavar="NAME[,…]", help=f"Of {', '.join(WORKLOADS)}.")]
 Cassandra = Annotated[
     str | None, typer.Option(metavar="HOST[:PORT][,…]", help="A running Cassandra or ScyllaDB.")
 ]
@@ -35,9 +43,8 @@ Directory = Annotated[
 
 
 def peers(
-    only: Annotated[str, typer.Option(metavar="NAME[,…]", help="Stores to compare.")] = ",".join(
-        NAMES
-    ),
+    only: Only = ALL,
+    workloads: Workloads = "put,get,ycsb-a",
     rounds: Annotated[int, typer.Option(min=1, help="How often each is measured.")] = 3,
     seconds: Annotated[float, typer.Option(min=0.1, help="Of each measurement.")] = 10,
     concurrency: Annotated[int, typer.Option(min=1, help="Operations in flight.")] = 64,
@@ -47,28 +54,25 @@ def peers(
     dynamodb: DynamoDB = None,
     page: Page = None,
     directory: Directory = None,
-    as_json: Annotated[
-        bool, typer.Option("--json", help="One JSON object on stdout, nothing else.")
-    ] = False,
+    as_json: Json = False,
 ) -> None:
     """Measure this store beside others, each with three servers on this machine, in turn."""
     from dynamo_bench.peers.comparison import Plan, figures_table, page_of, settings_table
     from dynamo_bench.peers.peer import Wanted
 
-    names = only.split(",")
-    if unknown := [name for name in names if name not in NAMES]:
-        raise typer.BadParameter(f"{', '.join(unknown)}: none of {', '.join(NAMES)}")
+    names, loads = chosen(only, NAMES, "--only"), chosen(workloads, WORKLOADS, "--workloads")
     if concurrency > keys:
         raise typer.BadParameter("must not exceed --keys", param_hint="--concurrency")
-    plan, facts = Plan(rounds, seconds, keys, value_bytes, concurrency), machine_facts()
+    plan, facts = Plan(rounds, seconds, keys, value_bytes, concurrency, loads), machine_facts()
     with tempfile.TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as place:
         wanted = Wanted(Path(place), concurrency, cassandra, dynamodb)
         opened, absent, found = uvloop.run(_measured(names, wanted, plan))
     facts["load_average_after"] = load_average()
-    if page:
+    if page and opened:
+        page.parent.mkdir(parents=True, exist_ok=True)
         page.write_text(page_of(found, opened, absent, plan, facts))
     console = report.console(stderr=as_json)
-    for table in (figures_table(found), settings_table(opened)):
+    for table in (figures_table(found, plan), settings_table(opened)) if opened else ():
         console.print(table.for_terminal())
     for name, why in absent.items():
         console.print(f"not compared: {name}: {why}", markup=False, soft_wrap=True)
@@ -81,6 +85,7 @@ def peers(
         settings = {peer.name: peer.said for peer in opened}
         told = {"machine": facts, "figures": figures, "settings": settings, "absent": absent}
         typer.echo(json.dumps(told))
+    raise typer.Exit(0 if opened else 1)
 
 
 async def _measured(
@@ -90,5 +95,5 @@ async def _measured(
 
     tell = steps()
     async with AsyncExitStack() as stack:
-        opened, absent = await open_all(stack, names, wanted, tell)
+        opened, absent = await open_all(stack, names, wanted, plan, tell)
         return opened, absent, await compare(opened, plan, tell)

@@ -1,24 +1,32 @@
 """The same closed loop on each store, in turn.
 
-round 1:  puts: ours · Redis · etcd …   gets: ours · Redis · etcd …
+round 1:  puts: ours · Redis · etcd …   gets: ours · Redis · etcd …   ycsb-a: …
 round 2:  the same again
 
-Keys are dealt out to the workers, so that no two write one at a time.
+Every store is given the same actions in the same order, drawn as for `dynamo-bench run`. One that
+cannot be reached or filled is named and left out; the others are compared.
 """
 
 import asyncio
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
+from statistics import median
 from typing import Any, NamedTuple
 
+import numpy as np
+
+from dynamo_bench.cluster import CannotMeasure
 from dynamo_bench.in_flight import for_each
 from dynamo_bench.measure import Figures, Operate, closed_loop
 from dynamo_bench.paper.clusters import middle
 from dynamo_bench.paper.document import Column, Table, Value
 from dynamo_bench.peers import cassandra, dynamodb, etcd, ours, redis
 from dynamo_bench.peers.peer import Absent, Peer, Wanted
-from dynamo_bench.targets import WORKLOADS, CellWorkload
+from dynamo_bench.workloads import Workload
+from dynamo_bench.workloads.actions import drawn
+from dynamo_bench.workloads.mixes import profile_called
 
 ADAPTERS = {
     "dynamo-kv": ours.opened,
@@ -37,65 +45,87 @@ class Plan(NamedTuple):
     keys: int
     value_bytes: int
     in_flight: int
+    workloads: Sequence[Workload] = ("put", "get")
     settle_s: float = 1.0
     """Rest before each measurement, so that what one store does afterwards is not charged to the
     next."""
 
 
-Measured = Mapping[str, Mapping[CellWorkload, Sequence[Figures]]]
+class Turn(NamedTuple):
+    """One measurement of one store."""
+
+    figures: Figures
+    client_s: float
+    """Processor time of this process meanwhile, with all threads of the store's client."""
+
+    @property
+    def client_cores(self) -> float:
+        """Near 1 the client was the limit, not the servers: Python uses one core at a time."""
+        return self.client_s / self.figures.seconds
+
+    @property
+    def client_us(self) -> float:
+        """For each operation, whatever became of it."""
+        done = self.figures.operations + sum(self.figures.errors.values())
+        return 1e6 * self.client_s / max(done, 1)
+
+    def as_json(self) -> dict[str, object]:
+        """Side by side."""
+        took = {"client_cores": round(self.client_cores, 3), "client_us": round(self.client_us, 1)}
+        return {**self.figures.as_json(), **took}
+
+
+Measured = Mapping[str, Mapping[Workload, Sequence[Turn]]]
 """By the store's name and what was done; one for each round."""
 
 
 async def open_all(
-    stack: AsyncExitStack, names: Sequence[str], wanted: Wanted, tell: Callable[[str], None]
+    stack: AsyncExitStack,
+    names: Sequence[str],
+    wanted: Wanted,
+    plan: Plan,
+    tell: Callable[[str], None],
 ) -> tuple[list[Peer], dict[str, str]]:
-    """Those that are here, and why the others are not. Raises CannotMeasure."""
+    """Those that are here, filled, and why the others are not; of these nothing runs on."""
     peers, absent = [], {}
     for name in names:
         tell(f"starting {name}")
         try:
-            peers.append(await ADAPTERS[name](stack, wanted))
-        except Absent as error:
+            async with AsyncExitStack() as own:
+                peer = await ADAPTERS[name](own, wanted)
+                tell(f"filling {peer.name}")
+                await _fill(peer, plan)
+                stack.push_async_exit(own.pop_all())
+                peers.append(peer)
+        except (Absent, CannotMeasure) as error:
             absent[name] = str(error)
+        except Exception as error:  # every client has its own
+            absent[name] = f"it does not serve: {type(error).__name__}: {error}"
     return peers, absent
 
 
 async def compare(peers: Sequence[Peer], plan: Plan, tell: Callable[[str], None]) -> Measured:
-    """Fill all, then measure them in turn."""
-    value = os.urandom(plan.value_bytes)
-    for peer in peers:
-        tell(f"filling {peer.name}")
-        put = peer.put
-        keys = (_key(number) for number in range(plan.keys))
-        await for_each(keys, lambda key, put=put: put(key, value), in_flight=plan.in_flight)  # type: ignore[misc]
-    found: dict[str, dict[CellWorkload, list[Figures]]] = {
-        peer.name: {what: [] for what in WORKLOADS} for peer in peers
-    }
+    """Measure them in turn."""
+    found = {peer.name: {what: list[Turn]() for what in plan.workloads} for peer in peers}
     for number in range(1, plan.rounds + 1):
-        for what in WORKLOADS:
+        for what in plan.workloads:
             for peer in peers:
-                tell(f"round {number}/{plan.rounds}, {what}s, {peer.name}")
+                tell(f"round {number}/{plan.rounds}, {what}, {peer.name}")
+                workers = [_worker(peer, what, plan, seed=number)] * plan.in_flight
                 await asyncio.sleep(plan.settle_s)
-                workers = [
-                    _worker(peer, what, first, plan, value) for first in range(plan.in_flight)
-                ]
-                found[peer.name][what].append(await closed_loop(workers, plan.seconds))
+                found[peer.name][what].append(await _turn(workers, plan.seconds))
     return found
 
 
-def figures_table(found: Measured) -> Table:
-    """A line for each store."""
-    rows: list[list[Value]] = []
-    for name, of in found.items():
-        row: list[Value] = [name]
-        for what in WORKLOADS:
-            row += [middle(of[what], figure) for figure in ("ops_per_s", "p50_ms", "p99_ms")]
-        failed = sum(sum(each.errors.values()) for what in WORKLOADS for each in of[what])
-        rows.append([*row, failed])
-    columns = [Column("store")]
-    for what in WORKLOADS:
-        columns += [Column(f"{what}s/s", ",.0f"), Column("p50", ",.1f"), Column("p99, ms", ",.1f")]
-    return Table("Medians of all rounds", [*columns, Column("failed", ",.0f")], rows)
+def figures_table(found: Measured, plan: Plan) -> Table:
+    """A line for each workload on each store."""
+    rows = [[what, name, *_row(of[what])] for what in plan.workloads for name, of in found.items()]
+    columns = [
+        *(Column("workload"), Column("store"), Column("ops/s", ",.0f")),
+        *(Column("p50", ",.1f"), Column("p99, ms", ",.1f"), Column("failed", ",.0f")),
+        *(Column("client, of a core", ".0%"), Column("client, µs each", ",.0f")),
+    ]
+    return Table("Medians of all rounds", columns, rows)
 
 
 def settings_table(peers: Sequence[Peer]) -> Table:
@@ -118,26 +148,43 @@ def page_of(
         f"({machine['processor']}) for three servers of each store and one client process in "
         f"Python: {plan.keys:,} items of {plan.value_bytes:,} bytes, {plan.in_flight} operations "
         f"in flight, {plan.rounds} rounds of {plan.seconds:g} s, in turn. It is what a Python "
-        "application meets: of a quick server the client's own work is the larger part. Load "
+        "application meets: where the client takes most of a core, it is the limit. Load "
         f"average before it {machine['load_average'][0]}."
     )
     missing = [f"- Not compared: {name}: {why}" for name, why in absent.items()]
-    tables = [table.as_markdown() for table in (figures_table(found), settings_table(peers))]
+    tables = [table.as_markdown() for table in (figures_table(found, plan), settings_table(peers))]
     return "\n\n".join(["# Beside other stores", how, *tables, "\n".join(missing)]).rstrip() + "\n"
 
 
-def _worker(peer: Peer, what: CellWorkload, first: int, plan: Plan, value: bytes) -> Operate:
-    turns = _turns(first, plan)
-    if what == "get":
-        return lambda: peer.get(next(turns))
-    return lambda: peer.put(next(turns), value)
+async def _fill(peer: Peer, plan: Plan) -> None:
+    profile, value = profile_called("put", plan.keys), os.urandom(plan.value_bytes)
+    keys = (profile.action("update", number).key for number in range(plan.keys))
+    await for_each(keys, lambda key: peer.put(key, value), in_flight=plan.in_flight)
 
 
-def _turns(first: int, plan: Plan) -> Iterator[bytes]:
-    while True:
-        for number in range(first, plan.keys, plan.in_flight):
-            yield _key(number)
+def _worker(peer: Peer, what: Workload, plan: Plan, seed: int) -> Operate:
+    actions = drawn(profile_called(what, plan.keys), 1, 1, np.random.default_rng(seed))
+    value = os.urandom(plan.value_bytes)
+
+    def operate() -> Awaitable[object]:
+        kind, key, _, _ = next(actions)
+        return peer.get(key) if kind == "read" else peer.put(key, value)
+
+    return operate
 
 
-def _key(number: int) -> bytes:
-    return b"k%d" % number
+async def _turn(workers: Sequence[Operate], seconds: float) -> Turn:
+    began_s, spent_s = time.perf_counter(), time.process_time()
+    figures = await closed_loop(workers, seconds)
+    counting_s = time.perf_counter() - began_s - figures.seconds  # ours, not the client's
+    return Turn(figures, max(0.0, time.process_time() - spent_s - counting_s))
+
+
+def _row(turns: Sequence[Turn]) -> list[Value]:
+    figures = [turn.figures for turn in turns]
+    return [
+        *(middle(figures, name) for name in ("ops_per_s", "p50_ms", "p99_ms")),
+        sum(sum(each.errors.values()) for each in figures),
+        median(turn.client_cores for turn in turns),
+        median(turn.client_us for turn in turns),
+    ]

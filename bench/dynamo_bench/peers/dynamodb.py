@@ -10,12 +10,13 @@ REGION = "us-east-1"
 
 
 async def opened(stack: AsyncExitStack, wanted: Wanted) -> Peer:
-    """Raises Absent, CannotMeasure."""
+    """Raises Absent, CannotMeasure, and what the client raises."""
     if wanted.dynamodb is None:
         raise Absent("name a running endpoint: --dynamodb http://HOST:PORT")
     session, config = client("aiobotocore.session"), client("aiobotocore.config")
     how = config.AioConfig(
         max_pool_connections=wanted.in_flight,
+        connect_timeout=TIMEOUT_S,
         read_timeout=TIMEOUT_S,
         retries={"total_max_attempts": 1},
     )
@@ -23,6 +24,7 @@ async def opened(stack: AsyncExitStack, wanted: Wanted) -> Peer:
         "dynamodb", endpoint_url=wanted.dynamodb, region_name=REGION, config=how
     )
     database = await stack.enter_async_context(made)
+    await database.list_tables()  # nobody there, or no credentials: waiting would not help
     await until(lambda: _table(database), wanted.dynamodb)
 
     async def get(key: bytes) -> object:
@@ -36,7 +38,7 @@ async def opened(stack: AsyncExitStack, wanted: Wanted) -> Peer:
 
     return Peer(
         name="DynamoDB",
-        writes="the endpoint says so",
+        writes="the endpoint says so; its protocol tells neither of disks nor of servers",
         reads="strongly consistent",
         chosen="ConsistentRead, because ours sees every acknowledged write as well",
         get=get,

@@ -13,7 +13,7 @@ import pytest
 
 from dynamo_bench.measure import Figures
 from dynamo_bench.peers import cassandra, comparison, dynamodb, redis
-from dynamo_bench.peers.comparison import Plan, compare, figures_table, open_all, page_of
+from dynamo_bench.peers.comparison import Plan, Turn, compare, figures_table, open_all, page_of
 from dynamo_bench.peers.peer import Absent, Peer, Wanted, client, program
 
 PLAN = Plan(rounds=2, seconds=0.001, keys=6, value_bytes=10, in_flight=2, settle_s=0)
@@ -30,19 +30,12 @@ def peer(name: str, diary: list[str]) -> Peer:
     return Peer(name, "it is on disk", "one", "nothing", get, put)
 
 
-async def test_stores_are_filled_and_then_measured_in_turn() -> None:
+async def test_stores_are_measured_in_turn() -> None:
     diary: list[str] = []
     steps: list[str] = []
     found = await compare([peer("a", diary), peer("b", diary)], PLAN, steps.append)
-    assert diary[:6] == [f"a put k{number}" for number in range(6)]
     assert steps == [
-        *("filling a", "filling b"),
-        *(
-            f"round {n}/2, {what}s, {name}"
-            for n in (1, 2)
-            for what in ("put", "get")
-            for name in "ab"
-        ),
+        f"round {n}/2, {what}, {name}" for n in (1, 2) for what in ("put", "get") for name in "ab"
     ]
     assert [len(of[what]) for of in found.values() for what in ("put", "get")] == [2] * 4
 
@@ -57,7 +50,7 @@ async def test_what_is_absent_is_named_with_how_to_install_it(
     monkeypatch.setitem(comparison.ADAPTERS, "redis", opened)
     async with AsyncExitStack() as stack:
         names = ["redis", "cassandra", "dynamodb"]
-        peers, absent = await open_all(stack, names, Wanted(tmp_path, 1), lambda _: None)
+        peers, absent = await open_all(stack, names, Wanted(tmp_path, 1), PLAN, lambda _: None)
     assert peers == []
     assert absent["redis"] == (
         "the client no_such_client is missing: pip install 'dynamo-kv[peers]'"
@@ -68,10 +61,31 @@ async def test_what_is_absent_is_named_with_how_to_install_it(
         program("no-such-program", "some-server")
 
 
-def test_the_page_says_what_was_chosen() -> None:
-    figures = [Figures(100, 1.0, 1.0, 2.0, 3.0, {"TimeoutError": 2})]
+async def test_a_store_that_does_not_serve_is_stopped_and_named_and_the_others_are_filled(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    diary: list[str] = []
+
+    async def unreachable(stack: AsyncExitStack, wanted: Wanted) -> Peer:
+        stack.callback(diary.append, "given up")
+        raise LookupError("no host")
+
+    async def well(stack: AsyncExitStack, wanted: Wanted) -> Peer:
+        stack.callback(diary.append, "stopped")
+        return peer("a", diary)
+
+    monkeypatch.setattr(comparison, "ADAPTERS", {"far": unreachable, "a": well})
+    async with AsyncExitStack() as stack:
+        (_,), absent = await open_all(stack, ["far", "a"], Wanted(tmp_path, 1), PLAN, print)
+        assert diary == ["given up", *(f"a put item{number}" for number in range(6))]
+    assert diary[-1] == "stopped"
+    assert absent == {"far": "it does not serve: LookupError: no host"}
+
+
+def test_the_page_says_what_was_chosen_and_what_the_client_took() -> None:
+    figures = [Turn(Figures(98, 2.0, 1.0, 2.0, 3.0, {"TimeoutError": 2}), client_s=0.5)]
     found = {"a": {"put": figures, "get": figures}}
-    assert figures_table(found).rows == [["a", 100, 1, 2, 100, 1, 2, 4]]
+    assert figures_table(found, PLAN).rows[0] == ["put", "a", 49, 1, 2, 2, 0.25, 5000]
     machine = {"date": "2026-01-02T03", "cores": 2, "processor": "x", "load_average": [0.1]}
     page = page_of(found, [peer("a", [])], {"etcd": "etcd is missing"}, PLAN, machine)
     assert "| a | it is on disk | one | nothing |" in page
@@ -143,8 +157,11 @@ async def test_cassandra_is_asked_for_quorums(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     session, asked = Session(), []
+    nodes = [SimpleNamespace(release_version="5.0")] * 3
 
     class Cluster:
+        metadata = SimpleNamespace(all_hosts=lambda: nodes)
+
         def __init__(self, hosts: list[str], port: int) -> None:
             asked.append((hosts, port))
 
@@ -166,6 +183,9 @@ async def test_cassandra_is_asked_for_quorums(
     assert asked == [(["one", "two"], 9999), "shutdown"]
     assert "'replication_factor': 3" in session.said[0]
     assert "commitlog_sync: group" in there.writes
+    nodes.pop()
+    with pytest.raises(Absent, match="this cluster has 2"):
+        await cassandra.opened(AsyncExitStack(), Wanted(tmp_path, 1, cassandra="one"))
 
 
 async def test_an_error_of_cassandras_driver_is_raised() -> None:
