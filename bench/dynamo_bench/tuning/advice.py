@@ -26,6 +26,7 @@ class Advice(NamedTuple):
         choice = self.choice
         return {
             **{name: getattr(choice, name) for name in ("n", "r", "w")},
+            "sloppy": not choice.is_strict,
             "read_p99_ms": round(choice.read_p99_ms, 3),
             "write_p99_ms": round(choice.write_p99_ms, 3),
             "lacks": self.lacks,
@@ -69,11 +70,14 @@ def gives_up(choice: Choice, others: Sequence[Choice]) -> Iterator[str]:
     if max(r, w) > 1:
         what = "reads and writes" if r == w else "reads" if r > w else "writes"
         yield f"{what} need {max(r, w)} of the {n} copies"
+    if choice.is_strict:
+        yield "no node stands in for an owner (sloppy: false)"
     if (fewest := min(other.n for other in others)) < n:
         yield f"{n / fewest:.2g} times the disk of N={fewest}"
 
 
 def section(choice: Choice, table: str) -> str:
     """The table in cluster.yml."""
-    fields = f"{{id: 1, n: {choice.n}, r: {choice.r}, w: {choice.w}, conflict_rule: siblings}}"
-    return f"tables:\n  {table}: {fields}\n"
+    quorums = f"n: {choice.n}, r: {choice.r}, w: {choice.w}"
+    sloppy = "false" if choice.is_strict else "true"
+    return f"tables:\n  {table}: {{id: 1, {quorums}, conflict_rule: siblings, sloppy: {sloppy}}}\n"

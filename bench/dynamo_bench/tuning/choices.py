@@ -26,6 +26,14 @@ class Choice(NamedTuple):
     """So many ms after a write was acknowledged that share of reads misses it; by age."""
     failed: Mapping[str, float]
     """The share of operations that failed under each fault; empty: not measured."""
+    measured_strict: bool = False
+    """Whether that was with no node to stand in for an owner."""
+
+    @property
+    def is_strict(self) -> bool:
+        """Whether its table must be. R + W > N shows every write only if all who answer are owners:
+        a write that fallbacks have acknowledged may be at none of those that a read asks."""
+        return self.measured_strict or self.r + self.w > self.n
 
     def stale_after(self, age_ms: float) -> float:
         """The share of reads that begin so long after a write and miss it."""
@@ -49,6 +57,7 @@ def measured(cells: Iterable[Cell]) -> list[Choice]:
             cell.writing.p99_ms,
             _worse(cell),
             failed[cell.setup[1:4]],
+            not cell.setup.sloppy,
         )
         for cell in cells
         if cell.setup.fault == "none"

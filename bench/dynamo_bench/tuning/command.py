@@ -12,6 +12,7 @@ from rich.table import Table
 from dynamo_bench import report
 from dynamo_bench.cell import load_cells
 from dynamo_bench.pbs.command import Fit, Seeds, trials_of
+from dynamo_bench.words import COPIES, chosen
 
 if TYPE_CHECKING:  # numpy is not for those who only want help
     from dynamo_bench.tuning.advice import Advice
@@ -111,8 +112,14 @@ def _of_sweep(directory: Path, workload: str | None, delays: str | None) -> "lis
     from dynamo_bench.tuning.choices import measured
 
     cells = load_cells(directory)
+    if not cells:
+        raise typer.BadParameter(f"{directory} is empty; `dynamo-bench sweep` measures cells")
     workload = _only({cell.traffic.workload for cell in cells}, workload, "--workload")
-    delays = _only({cell.setup.delays for cell in cells}, delays, "--delays")
+    there = {cell.setup.delays for cell in cells}
+    if delays is None and there > {"none"}:
+        delays, others = "none", " or ".join(sorted(there - {"none"}))
+        typer.echo(f"For nodes side by side. For zones apart: --delays {others}.", err=True)
+    delays = _only(there, delays, "--delays")
     alike = [
         cell for cell in cells if (cell.traffic.workload, cell.setup.delays) == (workload, delays)
     ]
@@ -135,10 +142,7 @@ def _of_model(fit: str | None, seeds: str | None, ns: str) -> "list[Choice]":
     """Raises BadParameter, CannotMeasure, DynamoError."""
     from dynamo_bench.tuning.choices import expected
 
-    try:
-        counts = [int(each) for each in ns.split(",")]
-    except ValueError:
-        raise typer.BadParameter("numbers, please", param_hint="--n") from None
+    counts = chosen(ns, COPIES, "--n")
     return [each for n in counts for each in expected(trials_of(fit, seeds, None, n, TRIALS, 1))]
 
 
@@ -152,4 +156,4 @@ def _show(out: Console, found: "Sequence[Advice]", best: str | None) -> None:
             *(f"{choice.read_p99_ms:,.1f}", f"{choice.write_p99_ms:,.1f}", words),
         )
     out.print(table)
-    out.print(best or "None does all of that.", markup=False)
+    out.print(best or "None does all of that.", markup=False, soft_wrap=True)

@@ -62,7 +62,7 @@ def staleness(said: str) -> Stale:
     """0.1%@100ms, or 0.1% of all reads. Raises BadWant."""
     share, at, after = said.partition("@")
     try:
-        if share.endswith("%"):
+        if share.endswith("%") and 0 <= float(share[:-1]) <= 100:
             return Stale(float(share[:-1]) / 100, milliseconds(after) if at else None)
     except ValueError:
         pass
@@ -99,13 +99,13 @@ def lacks(choice: Choice, wants: Wants, traffic: Traffic) -> Iterator[str]:
 def _lost_with(choice: Choice, away: int, of: str) -> Iterator[str]:
     """What ends when so many nodes or zones do: acknowledged writes, if these had all their copies;
     and reads and writes, as it was measured, or else by the copies that are left. Copies are spread
-    over the zones."""
+    over the zones. What a sloppy sweep survived by fallbacks, a strict table does not."""
     who = f"{away} {of}{'s' * (away > 1)}"
     lost = away if of == "node" else away * ceil(choice.n / ZONES)
     if choice.w <= lost:
         yield f"writes may be lost with {who}"
     failed = choice.failed.get(FAULT_OF[of]) if away == 1 else None
-    if failed is None and choice.n - lost < max(choice.r, choice.w):
-        yield f"stops without {who}"
-    elif failed is not None and failed > FAILED_MAX:
+    if failed is not None and failed > FAILED_MAX:
         yield f"{failed:.1%} fail without {who}"
+    elif (failed is None or choice.is_strict) and choice.n - lost < max(choice.r, choice.w):
+        yield f"stops without {who}"

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import IO
 
 from dynamo_bench import retail
+from dynamo_bench.cluster import CannotMeasure
 from dynamo_bench.retail_books import orders
 from dynamo_bench.workloads.actions import Action, Profile
 from dynamo_bench.workloads.shopping import Timed, shopping
@@ -24,7 +25,7 @@ HEADER = ["at_s", "operation", "key", "bytes"]
 OPERATIONS = ("read", "update", "insert", "modify")
 
 
-class BadTrace(ValueError):
+class BadTrace(CannotMeasure):
     """The file is no trace; the message says where and why."""
 
 
@@ -32,10 +33,13 @@ def timed(file: Path | None = None) -> Iterator[Timed]:
     """All operations of a trace; without a file those of the invoices that are kept here. Raises
     BadTrace, BadRetailFile, OSError."""
     file = file or retail.SAMPLE
-    with _opened(file) as lines:
-        if next(csv.reader(lines), []) == HEADER:
-            yield from _operations(file, lines)
-            return
+    try:
+        with _opened(file) as lines:
+            if next(csv.reader(lines), []) == HEADER:
+                yield from _operations(file, lines)
+                return
+    except (UnicodeDecodeError, EOFError, csv.Error) as error:
+        raise BadTrace(f"{file} is no text of operations: {error}") from None
     if file.suffix != ".gz":
         raise BadTrace(f"{file}: the first line must be {','.join(HEADER)}")
     yield from shopping(orders(retail.read_rows(file)))
@@ -49,6 +53,8 @@ def profile_of(actions: Iterable[Action]) -> Profile:
         kinds[kind] += 1
         touched[key] += 1
         sizes[key] += size
+    if not touched:
+        raise BadTrace("the file has no operations of this workload")
     often = touched.most_common()
     return Profile(
         {kind: count / kinds.total() for kind, count in kinds.items()},

@@ -73,7 +73,8 @@ def test_between_two_ages_the_share_changes_evenly() -> None:
             ONE_AWAY,
             ["30.0% fail without 1 node"],
         ),
-        (SLOW._replace(failed={"node-down": 0.0}), ONE_AWAY, []),
+        (SLOW._replace(failed={"node-down": 0.0}), ONE_AWAY, ["stops without 1 node"]),
+        (SAFE._replace(failed={"node-down": 0.0}), ONE_AWAY, []),
     ],
 )
 def test_what_a_choice_lacks(choice: Choice, wants: Wants, told: list[str]) -> None:
@@ -88,6 +89,7 @@ def test_the_quickest_of_those_that_do_it_is_first_and_every_one_says_what_it_co
         "reads take 1 ms longer than they might",
         "writes take 4 ms longer",
         "reads and writes need 2 of the 3 copies",
+        "no node stands in for an owner (sloppy: false)",
     )
     assert found[1].gives_up == (
         "40.0% of reads right after a write miss it, 0.1 % after 20 ms",
@@ -103,6 +105,9 @@ def test_the_section_is_one_that_nodes_understand() -> None:
     *_, after = rest.partition("\n\n")
     (table,) = parse(f"{others}\n{section(SAFE, 'cart')}\n{after}").tables
     assert (table.name, table.n, table.r, table.w) == ("cart", 3, 2, 2)
+    assert not table.sloppy, "else R + W > N promises nothing"
+    assert "sloppy: true" in section(QUICK, "cart")
+    assert "sloppy: false" in section(QUICK._replace(measured_strict=True), "cart")
 
 
 def test_a_sweep_says_how_it_goes_and_what_a_fault_does() -> None:
@@ -146,7 +151,14 @@ def test_the_command_advises_by_a_sweep_and_by_published_delays(
     assert status("tune", str(tmp_path), "--read-p99", "1ms") == 1
     assert "no: read p99 5" in capsys.readouterr().out
     assert status("tune", str(tmp_path), "--delays", "none") == 2
+    near = CELL._replace(setup=setup._replace(delays="none"), kinds={"read": kind})
+    near.save(tmp_path / "near.json")
+    assert status("tune", str(tmp_path)) == 0, "the usual sweep has both"
+    assert "--delays wan" in capsys.readouterr().err
+    assert status("tune", "--n", "0") == 2
     trace = tmp_path / "trace.csv"
+    trace.write_bytes(b"\xff no trace")
+    assert status("tune", str(tmp_path), "--trace", str(trace)) == 1
     trace.write_text("at_s,operation,key,bytes\n0,update,k,9\n0.001,read,k,9\n")
     wanted = ("--stale", "0.1%", "--trace", str(trace), "--survive", "1-node")
     capsys.readouterr()
