@@ -21,6 +21,7 @@ from hdrh.histogram import HdrHistogram
 
 from dynamo_bench.measure import Figures, figures_of, histogram_of
 from dynamo_bench.pbs.curve import Curve
+from dynamo_bench.workloads.ladder import Rung
 
 FORMAT = 1
 READING = ("read", "scan")
@@ -61,6 +62,8 @@ class Traffic(NamedTuple):
     """Where it was taken from, if it was."""
     speed_up: float | None = None
     """Of a replay: so many times as fast as it was."""
+    duration_s: float | None = None
+    """For how long operations were begun; the last may end much later, or none succeed."""
 
 
 class Setup(NamedTuple):
@@ -108,11 +111,13 @@ class Cell(NamedTuple):
     sibling_share: float
     """Of all items read, those with more than one value."""
     capacity_per_s: float | None
-    """What a closed loop reached just after; None: not measured."""
+    """The most that closed loops reached just after; None: not measured."""
     curve: Curve | None
     """How stale reads were; None: not measured."""
     machine: Mapping[str, Any]
     """As `machine_facts` tells it."""
+    ladder: tuple[Rung, ...] = ()
+    """Those closed loops, with ever more in flight."""
 
     @property
     def total(self) -> Figures:
@@ -142,12 +147,7 @@ class Cell(NamedTuple):
 
     def of(self, names: Iterable[str]) -> Figures:
         """Of some kinds together."""
-        histogram, errors, seconds = histogram_of(), Counter[str](), 0.0
-        for kind in [self.kinds[name] for name in names if name in self.kinds]:
-            histogram.add(HdrHistogram.decode(kind.histogram))
-            errors.update(kind.figures.errors)
-            seconds = kind.figures.seconds
-        return figures_of(histogram, seconds, errors)
+        return figures_together(self.kinds[name] for name in names if name in self.kinds)
 
     def as_json(self) -> dict[str, Any]:
         """The document."""
@@ -159,6 +159,7 @@ class Cell(NamedTuple):
             "failed_share": round(self.failed_share, 6),
             "sibling_share": round(self.sibling_share, 6),
             "capacity_per_s": self.capacity_per_s,
+            "ladder": [rung._asdict() for rung in self.ladder],
             "drift": round(self.drift, 3),
             "steady": self.is_steady,
             "kinds": {name: kind.as_json() for name, kind in self.kinds.items()},
@@ -180,6 +181,7 @@ class Cell(NamedTuple):
             told["capacity_per_s"],
             Curve.from_json(told["curve"]) if told["curve"] else None,
             told["machine"],
+            tuple(Rung(**rung) for rung in told.get("ladder", ())),
         )
 
     @classmethod
@@ -187,14 +189,25 @@ class Cell(NamedTuple):
         """Read it back. Raises BadCell, OSError."""
         try:
             return cls.from_json(json.loads(file.read_text()))
-        except (KeyError, TypeError, ValueError) as error:
+        except (AttributeError, KeyError, TypeError, ValueError) as error:
             raise BadCell(f"{file} is no measurement: {error}") from error
 
     def save(self, file: Path) -> None:
         """Write it, all at once: whoever finds the file finds it whole."""
+        file.parent.mkdir(parents=True, exist_ok=True)
         unfinished = file.with_suffix(".unfinished")
         unfinished.write_text(json.dumps(self.as_json(), indent=1))
         unfinished.replace(file)
+
+
+def figures_together(kinds: Iterable[Kind]) -> Figures:
+    """Of several kinds of one measurement."""
+    histogram, errors, seconds = histogram_of(), Counter[str](), 0.0
+    for kind in kinds:
+        histogram.add(HdrHistogram.decode(kind.histogram))
+        errors.update(kind.figures.errors)
+        seconds = kind.figures.seconds
+    return figures_of(histogram, seconds, errors)
 
 
 def load_cells(directory: Path) -> list[Cell]:

@@ -34,10 +34,6 @@ class Way:
         """Whether nothing is wrong here."""
         return not (self.delay_s or self.bytes_per_s or self.held or self.cut)
 
-    def flow(self) -> "Flow":
-        """What the bytes of one connection go through on this way."""
-        return Flow(self)
-
 
 class Flow:
     """The bytes under way in one direction of one connection."""

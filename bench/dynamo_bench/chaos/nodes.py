@@ -52,13 +52,16 @@ class Nodes:
         joining: Sequence[str] = (),
         tables: Mapping[str, Any] = TABLES,
         timing: Mapping[str, Any] | str = "local",
+        shaping: Mapping[str, Any] | None = None,
     ) -> None:
         """`limits`: of nodes whose bounds differ from the built-in ones; `joining`: those of
-        `sites` that are no founders; `tables` and `timing` as in cluster.yml."""
+        `sites` that are no founders; `tables`, `timing` and each `shaping` as in cluster.yml."""
         self.directory, self._sites = directory, sites
         described = {name: _node(directory, name, site, durability) for name, site in sites.items()}
         for name, bounds in limits.items():
             described[name]["limits"] = bounds
+        for name, delays in (shaping or {}).items():
+            described[name]["shaping"] = delays
         self.zones = {name: zone_of(name) for name in sites}
         self.names = [name for name in sites if name not in joining]
         """Of the members."""

@@ -129,7 +129,7 @@ class Crossing:
         if self.far.has_ended:
             self.abort()
             return
-        self.near.flow, self.far.flow = to.flow(), back.flow()
+        self.near.flow, self.far.flow = Flow(to), Flow(back)
         said, self._said = self._said, b""
         self.near.take_in(said)
 

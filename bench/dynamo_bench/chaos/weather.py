@@ -10,10 +10,9 @@ CLIENTS = "clients"
 class Weather:
     """Each ordered pair's way; whoever changes one calls `changed`."""
 
-    def __init__(self, nodes: Iterable[str], way: Callable[[], Way] = Way) -> None:
-        """`way` makes each of them."""
+    def __init__(self, nodes: Iterable[str]) -> None:
         self._nodes = (*nodes, CLIENTS)
-        self._ways = {(a, b): way() for a in self._nodes for b in self._nodes if a != b}
+        self._ways = {(a, b): Way() for a in self._nodes for b in self._nodes if a != b}
         self.changed: Callable[[], None] = lambda: None
         """Called after every change."""
 

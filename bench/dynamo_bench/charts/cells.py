@@ -1,6 +1,7 @@
 """Charts of a sweep's cells: those of one load with one matrix of delays.
 
 throughput   latency against the most that a configuration takes
+load         latency against throughput, as more and more is asked of each
 staleness    reads that miss a write, over its age: measured, and by the model
 trade        what freshness costs: the Pareto front of staleness and latency
 faults       operations that succeeded while something was wrong
@@ -19,6 +20,7 @@ from dynamo_bench.cell import Cell
 from dynamo_bench.charts.drawing import TEXT_PT, Chart, Palette, figure, lined
 from dynamo_bench.charts.labels import Point, label
 from dynamo_bench.measure import Figures
+from dynamo_bench.workloads.ladder import Rung
 
 STALE_MIN = 1e-4
 """Shares of stale reads below it are drawn there: one in so many reads cannot be told from none."""
@@ -44,6 +46,8 @@ def charts_of(cells: Sequence[Cell]) -> dict[str, Chart]:
         stale = [cell for cell in calm if cell.curve and cell.setup.r + cell.setup.w <= n]
         if calm:
             found[f"throughput n{n}"] = partial(throughput, calm)
+            if all(cell.ladder for cell in calm):
+                found[f"load n{n}"] = partial(load, calm)
             found[f"trade n{n}"] = partial(trade, calm)
         if stale:
             found[f"staleness n{n}"] = partial(staleness, stale)
@@ -65,6 +69,32 @@ def throughput(cells: Sequence[Cell], palette: Palette) -> Figure:
         axes.xaxis.set_major_locator(MaxNLocator(nbins=5))  # names of more run into each other
         axes.xaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,.0f}"))
     reads.set_ylabel("99th percentile, ms")
+    return drawn
+
+
+def load(cells: Sequence[Cell], palette: Palette) -> Figure:
+    """Cells of one N, a chart for each R and a line for each W; all have the same scales."""
+    of_r = _by_r(cells)
+    drawn, (row,) = figure(columns=len(of_r))
+    for axes, (r, alike) in zip(row, of_r.items(), strict=True):
+        axes.sharey(row[0])
+        axes.set_yscale("log")
+        for cell in alike:
+            loads: list[Figures | Rung] = [cell.total, *cell.ladder]
+            points = [(at.ops_per_s, at.p99_ms) for at in loads if at.p99_ms]
+            how = {"marker": "o", "color": palette.series(cell.setup.w)}
+            axes.plot(*zip(*points, strict=True), label=f"W={cell.setup.w}", **how)
+        axes.set_title(f"R={r}")
+        axes.set_xlim(0, 1.1 * max(1, *map(_most_per_s, cells)))
+        axes.xaxis.set_major_locator(MaxNLocator(nbins=max(2, 9 // len(of_r))))
+        axes.xaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,.0f}"))
+        axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
+        axes.yaxis.set_minor_formatter(FuncFormatter(_some))
+        axes.label_outer()
+        lined(axes, palette)
+    drawn.legend(handles=row[0].lines, loc="outside upper right", ncols=len(of_r[min(of_r)]))
+    drawn.supxlabel("operations a second", size=TEXT_PT, color=palette.muted)
+    row[0].set_ylabel("99th percentile, ms")
     return drawn
 
 
@@ -95,10 +125,7 @@ def front(points: Sequence[Point]) -> list[Point]:
 
 def staleness(cells: Sequence[Cell], palette: Palette) -> Figure:
     """Cells of one N, a chart for each R: dots were measured, lines are the model's."""
-    of_r = {
-        r: [cell for cell in cells if cell.setup.r == r]
-        for r in sorted({cell.setup.r for cell in cells})
-    }
+    of_r = _by_r(cells)
     drawn, (row,) = figure(columns=len(of_r))
     highest = max(
         (max(step.observed, step.model or 0) for c in cells if c.curve for step in c.curve.steps),
@@ -152,6 +179,11 @@ def name_of(cell: Cell, among: Sequence[Cell]) -> str:
     """R1 W2, with N where it differs."""
     copies = f"N{cell.setup.n} " if len({other.setup.n for other in among}) > 1 else ""
     return f"{copies}R{cell.setup.r} W{cell.setup.w}"
+
+
+def _by_r(cells: Sequence[Cell]) -> dict[int, list[Cell]]:
+    rs = sorted({cell.setup.r for cell in cells})
+    return {r: [cell for cell in cells if cell.setup.r == r] for r in rs}
 
 
 def _scattered(

@@ -49,7 +49,7 @@ def report(
 
 def history(
     file: Annotated[
-        Path, typer.Argument(exists=True, dir_okay=False, help="What `make bench` has appended to.")
+        Path, typer.Argument(dir_okay=False, help="What `make bench` has appended to.")
     ] = HISTORY,
     out: Annotated[Path, typer.Option(dir_okay=False, help="The page.")] = Path("history.html"),
     pictures: Pictures = None,
@@ -60,9 +60,9 @@ def history(
     from dynamo_bench.charts import history as past
     from dynamo_bench.charts.drawing import png
 
-    runs = runs_of(file)
+    runs = runs_of(file) if file.exists() else []
     if not runs:
-        raise CannotMeasure(f"{file} is empty; `make bench` appends to it")
+        raise CannotMeasure(f"there is no run in {file} yet; `make bench` appends to it")
     out.write_text(past.history(runs), encoding="utf-8")
     typer.echo(f"{out}: {len(runs)} runs")
     if pictures:

@@ -5,7 +5,7 @@ experiments of the paper ─▶ their tables
 """
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
@@ -13,8 +13,8 @@ from dynamo_bench.cell import Cell
 from dynamo_bench.charts.cells import FAULTS, charts_of
 from dynamo_bench.charts.drawing import Chart
 from dynamo_bench.charts.page import figure_of, heading, items, page, paragraph, table_of
-from dynamo_bench.measure import Figures
 from dynamo_bench.paper.document import Found
+from dynamo_bench.sweep.report import FRESHNESS, SPEED, freshness, speed
 from dynamo_bench.tuning.advice import ranked
 from dynamo_bench.tuning.choices import Choice, measured
 from dynamo_bench.tuning.traffic import Traffic
@@ -24,7 +24,12 @@ CAPTIONS = {
     "throughput": (
         "Latency and throughput",
         "Down is quicker, right is more. Latencies at the rate of the sweep, the most operations "
-        "a second from a closed loop. Points without room for a name are in the table below.",
+        "a second from closed loops. Points without room for a name are in the table below.",
+    ),
+    "load": (
+        "Latency as the load grows",
+        "The first point of a line is the rate of the sweep; the others are closed loops, each "
+        "with four times as many in flight. Where it turns upwards the machines are the limit.",
     ),
     "trade": (
         "What freshness costs",
@@ -90,7 +95,10 @@ def report(cells: Sequence[Cell], experiments: Sequence[Found] = ()) -> str:
             title, caption = CAPTIONS[kind]
             copies = f", N={n[1:]}" if len({cell.setup.n for cell in section.cells}) > 1 else ""
             parts.append(figure_of(name, title + copies * (kind != "faults"), caption, chart))
-        parts.append(f"<details><summary>All figures</summary>{_figures(section.cells)}</details>")
+        parts.append(_figures("All latencies and rates", SPEED, speed, section.cells))
+        parts.append(
+            _figures("Stale reads, and by how many versions", FRESHNESS, freshness, section.cells)
+        )
     if experiments:
         parts.append(heading("The Dynamo paper's experiments on this store"))
     for found in experiments:
@@ -150,24 +158,9 @@ def _unsteady(cells: Sequence[Cell]) -> list[str]:
     return [paragraph(said, muted=True)]
 
 
-def _figures(cells: Sequence[Cell]) -> str:
-    headers = ["N", "R", "W", "meanwhile", "most/s", "failed", "siblings"]
-    percentiles = "p50", "p99", "p99.9 ms"
-    headers += [f"{what} {name}" for what in ("read", "write") for name in percentiles]
-    rows = [
-        [
-            *map(str, cell.setup[1:4]),
-            FAULTS.get(cell.setup.fault, cell.setup.fault),
-            f"{cell.capacity_per_s or 0:,.0f}",
-            f"{cell.failed_share:.2%}",
-            f"{cell.sibling_share:.2%}",
-            *_latencies(cell.reading),
-            *_latencies(cell.writing),
-        ]
-        for cell in cells
-    ]
-    return table_of(headers, rows, words=(3,))
-
-
-def _latencies(figures: Figures) -> list[str]:
-    return [f"{ms:,.1f}" for ms in (figures.p50_ms, figures.p99_ms, figures.p999_ms)]
+def _figures(
+    title: str, headers: Sequence[str], row: Callable[[Cell], list[str]], cells: Sequence[Cell]
+) -> str:
+    rows = [[*map(str, cell.setup[1:4]), FAULTS[cell.setup.fault], *row(cell)] for cell in cells]
+    table = table_of(["N", "R", "W", "meanwhile", *headers], rows, words=(3,))
+    return f"<details><summary>{title}</summary>{table}</details>"

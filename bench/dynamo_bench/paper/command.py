@@ -47,6 +47,7 @@ def paper(
         for table in found.tables:
             console.print(table.for_terminal())
     if page:
+        page.parent.mkdir(parents=True, exist_ok=True)
         page.write_text(page_of(found_in(out, NAMES)))
 
 

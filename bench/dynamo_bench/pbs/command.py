@@ -56,7 +56,7 @@ def predict(
     trials: Annotated[
         int, typer.Option(min=1000, max=10_000_000, help="Writes and reads that are drawn.")
     ] = 500_000,
-    seed: Annotated[int, typer.Option(min=0, help="Of all that is drawn.")] = 1,
+    seed: Annotated[int, typer.Option(min=0, help="Of all that the model draws.")] = 1,
     as_json: Annotated[
         bool, typer.Option("--json", help="One JSON object on stdout, nothing else.")
     ] = False,

@@ -12,15 +12,15 @@ import shutil
 import tempfile
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from functools import partial
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
 import numpy as np
 
+from dynamo.config import Shaping
 from dynamo.types import TableId
-from dynamo_bench.chaos.scattered import ScatteredWay
+from dynamo_bench.chaos.schedule import named
 from dynamo_bench.chaos.shaped import shaped_cluster
 from dynamo_bench.in_flight import both
 from dynamo_bench.pbs.curve import Curve, Step
@@ -48,7 +48,6 @@ TIMING = {
     "repair_delay_ms": NEVER_MS,
     "exchange_interval_ms": NEVER_MS,
 }
-LIMITS = {"operations_per_client_max": 4096}
 
 
 class Plan(NamedTuple):
@@ -88,15 +87,10 @@ async def _measured(
     """What readers saw, and what the nodes noted meanwhile."""
     tell(f"starting {plan.n} nodes")
     table = {"id": 1, "n": plan.n, "r": 1, "w": 1, "conflict_rule": "siblings", "sloppy": False}
+    shapings = dict.fromkeys(named(plan.n), Shaping(scatter_ms=plan.mean_ms))
     shaped = await stack.enter_async_context(
-        shaped_cluster(
-            *(directory, plan.n, partial(ScatteredWay, Random(plan.seed)), {"probe": table}),
-            *("memory", TIMING, LIMITS),
-        )
+        shaped_cluster(directory, shapings, {"probe": table}, "memory", TIMING)
     )
-    for way in shaped.between_nodes():
-        assert isinstance(way, ScatteredWay), "made so"
-        way.mean_s = plan.mean_ms / 1000
     async with connect(shaped.seeds) as database:
         ring = database.ring()
     tell(f"writing and reading for {plan.seconds:.0f} s")

@@ -1,9 +1,9 @@
 """`dynamo-bench sweep`: what may be said and what it means."""
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar, get_args
+from typing import TYPE_CHECKING, Annotated, get_args
 
 import typer
 import uvloop
@@ -17,17 +17,18 @@ from dynamo_bench.progress import progress_bar, steps
 from dynamo_bench.sweep.grid import Point, cell_s, grid
 from dynamo_bench.sweep.report import cell_tables
 from dynamo_bench.sweep.weather import DELAYS, FAULTS, BadDelays, matrix_called
+from dynamo_bench.words import COPIES, chosen
 from dynamo_bench.workloads import Workload
 from dynamo_bench.workloads.command import File
 from dynamo_bench.workloads.driver import Plan
+from dynamo_client import DynamoError
 
 if TYPE_CHECKING:  # numpy is not for those who only want help
     from dynamo_bench.sweep.measuring import Wanted
 
-T = TypeVar("T")
-
 QUICK_S = 3.0
-N_MAX = 9
+FAILED_IN_A_ROW_MAX = 3
+"""Cells that could not be measured; then it is no accident, and the sweep ends."""
 ALL_FAULTS, ALL_DELAYS = ",".join(FAULTS), ",".join(DELAYS)
 
 To = Annotated[Path, typer.Argument(file_okay=False, help="Each cell becomes a file in it.")]
@@ -75,9 +76,12 @@ def sweep(
     from dynamo_bench.sweep.measuring import Wanted
 
     if quick:
-        faults, delays, seconds = FAULTS[0], next(iter(DELAYS)), QUICK_S
+        faults, delays, seconds = FAULTS[0], next(iter(DELAYS)), min(seconds, QUICK_S)
     points = _points(n, workloads, faults, delays)
-    nodes = nodes or max(3, *[point.n for point in points])
+    copies = max(point.n for point in points)
+    nodes = nodes or max(3, copies)
+    if nodes < copies:
+        raise typer.BadParameter(f"{nodes} cannot hold {copies} copies", param_hint="--nodes")
     said = str(file.absolute()) if file else None
     load = Plan("ycsb-a", keys=keys, file=said, rate=rate, seconds=seconds)
     wanted = Wanted(nodes, load, not strict, durability, directory)
@@ -90,8 +94,8 @@ def sweep(
 
 
 def measure_all(points: Sequence[Point], wanted: "Wanted", to: Path, minutes: float) -> int:
-    """Measure what the directory lacks; how many cells are left when the time is over. Raises
-    CannotMeasure, also if it has been measured otherwise before."""
+    """Measure what the directory lacks; how many cells are left because they failed or the time
+    is over. Raises CannotMeasure if it has been measured otherwise before."""
     from dynamo_bench.sweep.measuring import measured
 
     lacking = [point for point in points if not _is_there(to / f"{point.name}.json", wanted)]
@@ -102,14 +106,21 @@ def measure_all(points: Sequence[Point], wanted: "Wanted", to: Path, minutes: fl
         async with ticking(progress, cell_s(wanted.load.seconds)):
             return await measured(point, wanted)
 
-    for done, point in enumerate(lacking):
-        if time.monotonic() >= until:
-            return len(lacking) - done
-        with progress_bar(f"{point.name} ({done + 1} of {len(lacking)})") as progress:
-            cell = uvloop.run(one(point, progress))
+    left, failed = len(lacking), 0
+    for number, point in enumerate(lacking, 1):
+        if time.monotonic() >= until or failed == FAILED_IN_A_ROW_MAX:
+            break
+        try:
+            with progress_bar(f"{point.name} ({number} of {len(lacking)})") as progress:
+                cell = uvloop.run(one(point, progress))
+        except (CannotMeasure, DynamoError) as error:
+            typer.echo(f"{point.name} could not be measured: {error}", err=True)
+            failed += 1
+            continue
         cell.save(to / f"{point.name}.json")
         tell(f"{point.name}: {cell.total.ops_per_s:,.0f}/s, {cell.failed_share:.1%} failed")
-    return 0
+        left, failed = left - 1, 0
+    return left
 
 
 def _is_there(file: Path, wanted: "Wanted") -> bool:
@@ -118,7 +129,7 @@ def _is_there(file: Path, wanted: "Wanted") -> bool:
     cell, load = Cell.load(file), wanted.load
     before = (*cell.setup[4:6], cell.setup.nodes, cell.traffic.rate, cell.traffic.processes)
     alike = before == (wanted.sloppy, wanted.durability, wanted.nodes, load.rate, load.processes)
-    if not alike or abs(cell.total.seconds - load.seconds) > load.seconds / 4:
+    if not alike or (cell.traffic.duration_s, cell.traffic.file) != (load.seconds, load.file):
         raise CannotMeasure(f"{file} was measured with other options; take another directory")
     return True
 
@@ -130,20 +141,10 @@ def _points(n: str, workloads: str, faults: str, delays: str) -> list[Point]:
             matrix_called(name)
     except BadDelays as error:
         raise typer.BadParameter(str(error), param_hint="--delays") from None
-    drawn = {name: name for name in get_args(Workload) if name != "replay"}
+    drawn = [name for name in get_args(Workload) if name != "replay"]
     return grid(
-        _chosen(workloads, drawn, "--workloads"),
-        _chosen(n, {str(n): n for n in range(1, N_MAX + 1)}, "--n"),
-        _chosen(faults, {name: name for name in FAULTS}, "--faults"),
+        chosen(workloads, drawn, "--workloads"),
+        chosen(n, COPIES, "--n"),
+        chosen(faults, FAULTS, "--faults"),
         delays.split(","),
     )
-
-
-def _chosen(said: str, known: Mapping[str, T], option: str) -> list[T]:
-    """What the words between commas mean."""
-    words = said.split(",")
-    if unknown := [word for word in words if word not in known]:
-        raise typer.BadParameter(
-            f"{', '.join(unknown)}: none of {', '.join(known)}", param_hint=option
-        )
-    return [known[word] for word in words]

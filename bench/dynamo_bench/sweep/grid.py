@@ -13,11 +13,15 @@ from typing import NamedTuple
 from dynamo_bench.cell import Fault
 from dynamo_bench.workloads import Workload
 
-START_S = 7.0
+START_S = 4.0
 """To start nodes and clients, write what they want to find, and stop them: on two idle cores."""
-CAPACITY_S = 2.0
-"""Of the closed loop at the end."""
+RUNG_WARM_UP_S, RUNG_S = 0.3, 1.0
+"""Of each closed loop at the end."""
+CAPACITY_S = 5.0
+"""Of all these in the mean: two where nodes are side by side, three where they are apart."""
 WARM_UP_S = 1.0
+VERSIONS = 3
+"""Of each item that is watched for stale reads: by so many a read can be seen to be behind."""
 
 
 class Point(NamedTuple):

@@ -12,7 +12,7 @@ import numpy as np
 from dynamo.config import Durability
 from dynamo.types import TableId
 from dynamo_bench.cell import Cell, Setup
-from dynamo_bench.chaos.lossy import LossyWay
+from dynamo_bench.chaos.schedule import named
 from dynamo_bench.chaos.shaped import Shaped, shaped_cluster
 from dynamo_bench.cluster import CannotMeasure
 from dynamo_bench.in_flight import both
@@ -20,18 +20,20 @@ from dynamo_bench.pbs.measured import store_at
 from dynamo_bench.pbs.observer import Observer, Schedule, Seen
 from dynamo_bench.pbs.store import Store, store_trials
 from dynamo_bench.pbs.verify import curves
-from dynamo_bench.sweep.grid import CAPACITY_S, WARM_UP_S, Point
-from dynamo_bench.sweep.weather import hurt_by, let_it_be, matrix_called
+from dynamo_bench.sweep.grid import RUNG_S, RUNG_WARM_UP_S, VERSIONS, WARM_UP_S, Point
+from dynamo_bench.sweep.weather import hurt_by, matrix_called, shapings, strike
 from dynamo_bench.workloads.driver import Driver, Plan
+from dynamo_bench.workloads.ladder import climbed
 from dynamo_client import connect
 
 TABLE = "load"
 AGES_MS = (0, 2, 5, 10, 20, 50, 100, 200, 400)
 WATCHED_PER_S = 25.0
 """Items written for the observer, and asked for at each age through each owner."""
-VERSIONS = 3
 SELDOM = 8
 """Where R + W > N no read should miss a write: so many times fewer are asked."""
+FILL_IN_FLIGHT = 500
+"""Many, for the zones are apart already when the items are written."""
 TICK_S = 0.002
 TRIALS = 100_000
 FAR_MS = 5.0
@@ -53,24 +55,25 @@ class Wanted(NamedTuple):
 async def measured(point: Point, wanted: Wanted) -> Cell:
     """Raises CannotMeasure, BadDelays, DynamoError, OSError."""
     matrix = matrix_called(point.delays)
-    timing = "wan" if max(map(max, matrix)) > FAR_MS else "local"
+    is_far = max(map(max, matrix)) > FAR_MS
+    timing = "wan" if is_far else "local"
     load = wanted.load._replace(workload=point.workload, table=TABLE, warm_up_s=WARM_UP_S)
     table = {"id": 1, "n": point.n, "r": point.r, "w": point.w, "sloppy": wanted.sloppy}
-    way = partial(LossyWay, Random(load.seed))
+    nodes, cut = shapings(named(wanted.nodes), point.fault, matrix), point.fault == "zone-cut"
     with TemporaryDirectory(prefix="dynamo-bench-", dir=wanted.directory) as place:
         directory = Path(place)
         async with (
             shaped_cluster(
-                directory, wanted.nodes, way, {TABLE: table}, wanted.durability, timing, {}
+                directory, nodes, {TABLE: table}, wanted.durability, timing, can_be_cut=cut
             ) as shaped,
             Driver(shaped.seeds, load, directory) as driver,
         ):
-            await driver.fill()
+            await driver.fill(FILL_IN_FLIGHT)
             async with connect(shaped.seeds) as database:
                 ring = database.ring()
             schedule = _schedule(point, load.seconds)
             observer = Observer(TableId(1), point.n, ring, schedule, Random(load.seed))
-            await let_it_be(shaped, point.fault, matrix)
+            await strike(shaped, point.fault)
             setup = Setup(
                 *(wanted.nodes, point.n, point.r, point.w, wanted.sloppy, wanted.durability),
                 *(point.fault, Path(point.delays).stem),
@@ -81,8 +84,9 @@ async def measured(point: Point, wanted: Wanted) -> Cell:
             # Not meanwhile: to draw them takes a core for as long as a hundredth of the operations.
             model = noted and store_trials(noted, TRIALS, np.random.default_rng(1))
             curve = next(iter(curves(seen, model)), None)
-            capacity_per_s = await driver.capacity_per_s(CAPACITY_S)
-            return cell._replace(curve=curve, capacity_per_s=capacity_per_s)
+            ladder = await climbed(partial(driver.rung, RUNG_WARM_UP_S, RUNG_S), is_far=is_far)
+            most = max(rung.ops_per_s for rung in ladder)
+            return cell._replace(curve=curve, capacity_per_s=most, ladder=ladder)
 
 
 def _schedule(point: Point, seconds: float) -> Schedule:

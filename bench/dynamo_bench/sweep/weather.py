@@ -8,6 +8,9 @@
 
 It is so from before the warm-up on: how long a cluster takes to notice, `dynamo-bench chaos` tells.
 Whoever is hurt is the last node, or its zone. Clients are beside the first.
+
+What is late or lost is the nodes' own shaping, from their start. A death and a cut come when the
+items are written.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,15 +19,17 @@ from typing import TypeAlias, get_args
 
 import yaml
 
+from dynamo.config import Shaping
 from dynamo_bench.cell import Fault
 from dynamo_bench.chaos.faults import SLOW_DELAY_S
-from dynamo_bench.chaos.lossy import LossyWay
 from dynamo_bench.chaos.schedule import ZONES, zone_of
 from dynamo_bench.chaos.shaped import Shaped
 from dynamo_bench.chaos.weather import CLIENTS
+from dynamo_bench.pbs.line import HELLO
 
 FAULTS: tuple[Fault, ...] = get_args(Fault)
 LOST_SHARE = 0.001
+DELAY_MS_MAX = 1000
 
 Matrix: TypeAlias = Sequence[Sequence[float]]
 """One-way delays in ms: from each zone (row) to each."""
@@ -50,8 +55,10 @@ def matrix_called(name: str) -> Matrix:
         found = [[float(each) for each in row] for row in rows]
     except (OSError, TypeError, ValueError, yaml.YAMLError) as error:
         raise BadDelays(f"{wanted}: {error}") from None
-    if [len(row) for row in found] != [ZONES] * ZONES or min(map(min, found)) < 0:
+    if [len(row) for row in found] != [ZONES] * ZONES:
         raise BadDelays(wanted)
+    if not all(0 <= each <= DELAY_MS_MAX for row in found for each in row):
+        raise BadDelays(f"{wanted}, each from 0 to {DELAY_MS_MAX}")
     return found
 
 
@@ -64,26 +71,33 @@ def hurt_by(fault: Fault, names: Sequence[str]) -> list[str]:
     return []
 
 
-async def let_it_be(shaped: Shaped, fault: Fault, matrix: Matrix) -> None:
-    """Put the zones so far apart, and do what the fault says."""
-    weather, names = shaped.weather, shaped.nodes.names
+def shapings(names: Sequence[str], fault: Fault, matrix: Matrix) -> dict[str, Shaping]:
+    """How each node delays what it sends. The observer of staleness is beside every one."""
     zones = {name: int(zone_of(name)[1:]) - 1 for name in names} | {CLIENTS: 0}
-    for a in zones:
-        for b in zones:
-            if a != b:
-                weather.way(a, b).delay_s = matrix[zones[a]][zones[b]] / 1000
-    victims, last = hurt_by(fault, names), names[-1]
-    others = [name for name in (*names, CLIENTS) if name not in victims]
+
+    def delay_ms(sender: str, receiver: str) -> float:
+        is_slow = fault == "slow-node" and names[-1] in (sender, receiver)
+        return matrix[zones[sender]][zones[receiver]] + (1000 * SLOW_DELAY_S if is_slow else 0)
+
+    return {
+        name: Shaping(
+            {other: delay_ms(name, other) for other in names if other != name} | {HELLO.name: 0},
+            clients_ms=delay_ms(CLIENTS, name) + delay_ms(name, CLIENTS),
+            lost_share=LOST_SHARE if fault == "lossy" else 0,
+        )
+        for name in names
+    }
+
+
+async def strike(shaped: Shaped, fault: Fault) -> None:
+    """Kill or cut off whom the fault hurts."""
+    weather, names = shaped.weather, shaped.nodes.names
+    victims = hurt_by(fault, names)
     if fault == "node-down":
-        await shaped.nodes.by_name[last].kill()
+        await shaped.nodes.by_name[victims[0]].kill()
     elif fault == "zone-cut":
+        assert weather is not None, "the cluster was made so that it can be cut"
+        others = [name for name in (*names, CLIENTS) if name not in victims]
         for way in (way for name in victims for way in weather.between(name, others)):
             way.held = True
-    elif fault == "slow-node":
-        for way in weather.between(last, [name for name in others if name != last]):
-            way.delay_s += SLOW_DELAY_S
-    elif fault == "lossy":
-        for way in shaped.between_nodes():
-            assert isinstance(way, LossyWay), "made so"
-            way.lost_share = LOST_SHARE
-    weather.changed()
+        weather.changed()

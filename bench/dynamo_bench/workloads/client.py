@@ -1,7 +1,7 @@
 """One client process of a load, led by `dynamo_bench.workloads.driver`.
 
-{"do": "fill"}                                            write its share of the items
-{"do": "learn"}                                           read those of the others
+{"do": "fill", "in_flight": 32}                           write its share of the items
+{"do": "learn", "in_flight": 32}                          read those of the others
 {"do": "work", "begin": T, "warm_up_s": 2, "seconds": 10, "in_flight": 32}   a closed loop
 {"do": "work", …, "rate": 300}                            by the clock, so many a second
 {"do": "work", …, "speed_up": 3600}                       a trace, so much faster than it was
@@ -34,7 +34,6 @@ from dynamo_bench.workloads.player import Notes, Player
 from dynamo_bench.workloads.trace import BadTrace, there_before, timed
 from dynamo_client import RAW, DynamoError, connect
 
-FILL_IN_FLIGHT = 32
 CONNECT_MS = 10_000
 
 
@@ -66,16 +65,16 @@ class Client:
         answer: Answer = await getattr(self, f"_{do}")(**order)
         return answer
 
-    async def _fill(self) -> Answer:
+    async def _fill(self, in_flight: int) -> Answer:
         mine = self._items[self._process - 1 :: self._processes]
-        await for_each(mine, self._player.fill, in_flight=FILL_IN_FLIGHT)
+        await for_each(mine, self._player.fill, in_flight=in_flight)
         return {"keys": len(self._items), "bytes": sum(item.size for item in self._items)}
 
-    async def _learn(self) -> Answer:
+    async def _learn(self, in_flight: int) -> Answer:
         """Else the first write of each would have to read it."""
         read, known = self._player.kept.read, self._player.kept.contexts
         others = [item for item in self._items if (item.key, item.sort_key) not in known]
-        await for_each(others, lambda a: read(a.key, a.sort_key), in_flight=FILL_IN_FLIGHT)
+        await for_each(others, lambda a: read(a.key, a.sort_key), in_flight=in_flight)
         return {}
 
     async def _work(

@@ -14,18 +14,19 @@ from typing import Any, NamedTuple
 
 from hdrh.histogram import HdrHistogram
 
-from dynamo_bench.cell import Cell, Kind, Setup, Traffic
+from dynamo_bench.cell import Cell, Kind, Setup, Traffic, figures_together
 from dynamo_bench.clients import Answer, Clients
 from dynamo_bench.load import Reads
 from dynamo_bench.machine import machine_facts
 from dynamo_bench.measure import Progress, figures_of, histogram_of, ticking
 from dynamo_bench.workloads import Distribution, Workload
+from dynamo_bench.workloads.ladder import Rung
 from dynamo_client import connect
 
 CLIENT = "dynamo_bench.workloads.client"
 LEAD_S = 0.2
 """Between the order to begin and the beginning."""
-CAPACITY_IN_FLIGHT = 64
+FILL_IN_FLIGHT = 32
 
 
 class Plan(NamedTuple):
@@ -73,18 +74,20 @@ class Driver:
     ) -> None:
         await self._clients.__aexit__(kind, error, trace)
 
-    async def fill(self) -> None:
+    async def fill(self, in_flight: int = FILL_IN_FLIGHT) -> None:
         """Write all items that the workload wants to find."""
-        filled = (await self._clients.all(do="fill"))[0]
+        filled = (await self._clients.all(do="fill", in_flight=in_flight))[0]
         self._keys, self._bytes = filled["keys"], filled["bytes"]
         if self._plan.processes > 1:
-            await self._clients.all(do="learn")
+            await self._clients.all(do="learn", in_flight=in_flight)
 
-    async def capacity_per_s(self, seconds: float) -> float:
-        """What a closed loop reaches."""
-        answers = await self._work(0, seconds, None, in_flight=self._share(CAPACITY_IN_FLIGHT))
-        rates = [kind.figures.ops_per_s for kind in together(answers).kinds.values()]
-        return round(sum(rates), 1)
+    async def rung(self, warm_up_s: float, seconds: float, in_flight: int) -> Rung:
+        """What a closed loop reaches. One operation begins for each that ends, so the rate is of
+        those begun in time: how long the last ones are waited for says nothing of it."""
+        answers = await self._work(warm_up_s, seconds, None, in_flight=self._share(in_flight))
+        total = figures_together(together(answers).kinds.values())
+        rate = round(total.operations / seconds, 1)
+        return Rung(in_flight, rate, total.p99_ms, round(total.failed_share, 6))
 
     async def measure(self, setup: Setup, progress: Progress | None = None) -> Cell:
         """Warm up, then measure."""
@@ -108,6 +111,7 @@ class Driver:
             distribution=plan.distribution,
             file=plan.file,
             speed_up=plan.speed_up,
+            duration_s=plan.seconds,
         )
         return Cell(traffic, setup, *noted, None, None, machine_facts())
 

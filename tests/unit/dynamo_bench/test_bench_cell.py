@@ -9,6 +9,7 @@ import pytest
 from dynamo_bench.cell import Cell, Kind, Setup, Traffic, load_cells
 from dynamo_bench.measure import figures_of, histogram_of
 from dynamo_bench.pbs.curve import Curve, Step
+from dynamo_bench.workloads.ladder import Rung
 
 
 def kind(latencies_s: list[float], **errors: int) -> Kind:
@@ -25,12 +26,13 @@ CELL = Cell(
     capacity_per_s=5000.0,
     curve=Curve(1, 2, 50, [Step(5.0, 0.5, 0.4), Step(9.0, 0.1, None)], [0.7, 0.3]),
     machine={"commit": "abc"},
+    ladder=(Rung(64, 4000.0, 20.0, 0.0), Rung(256, 5000.0, 70.0, 0.0)),
 )
 
 
 def test_it_is_read_back_as_it_was(tmp_path: Path) -> None:
-    CELL.save(tmp_path / "one.json")
-    assert load_cells(tmp_path) == [CELL]
+    CELL.save(tmp_path / "new" / "one.json")
+    assert load_cells(tmp_path / "new") == [CELL]
 
 
 def test_the_document_begins_with_the_figures_of_all_operations() -> None:

@@ -1,18 +1,20 @@
 """Which cells a sweep has, how long it takes, what is wrong in each; and one on real processes."""
 
-from functools import partial
 from pathlib import Path
-from random import Random
 from typing import cast
 
 import pytest
+from rich.console import Console
+from test_bench_cell import CELL
+from test_bench_cli import status
 
-from dynamo_bench.cell import Fault, load_cells
-from dynamo_bench.chaos.lossy import RESENT_S, LossyWay
+from dynamo_bench.cell import Cell, Fault, load_cells
 from dynamo_bench.chaos.nodes import Nodes
 from dynamo_bench.chaos.shaped import Shaped
 from dynamo_bench.chaos.weather import CLIENTS, Weather
 from dynamo_bench.cluster import CannotMeasure
+from dynamo_bench.pbs.line import HELLO
+from dynamo_bench.sweep import measuring
 from dynamo_bench.sweep.command import QUICK_S, measure_all
 from dynamo_bench.sweep.grid import Point, cell_s, grid
 from dynamo_bench.sweep.measuring import Wanted
@@ -22,8 +24,9 @@ from dynamo_bench.sweep.weather import (
     FAULTS,
     BadDelays,
     hurt_by,
-    let_it_be,
     matrix_called,
+    shapings,
+    strike,
 )
 from dynamo_bench.workloads.driver import Plan
 
@@ -55,18 +58,18 @@ class Daemon:
         self._killed.append(self._name)
 
 
-async def shaped(fault: Fault, delays: str = "none") -> tuple[Weather, list[str]]:
-    daemons, weather = Daemons(), Weather(NAMES, partial(LossyWay, Random(1)))
-    await let_it_be(Shaped(cast(Nodes, daemons), weather, {}), fault, matrix_called(delays))
+async def shaped(fault: Fault) -> tuple[Weather, list[str]]:
+    daemons, weather = Daemons(), Weather(NAMES)
+    await strike(Shaped(cast(Nodes, daemons), weather, {}), fault)
     return weather, daemons.killed
 
 
-async def test_zones_are_as_far_apart_as_the_matrix_says_and_clients_beside_the_first() -> None:
-    weather, _ = await shaped("slow-node", "wan")
-    assert weather.way("n1", "n2").delay_s == weather.way("n5", CLIENTS).delay_s == 0.035
-    assert weather.way("n1", "n4").delay_s == weather.way(CLIENTS, "n1").delay_s == 0
-    assert weather.way("n2", "n3").delay_s == 0.07
-    assert weather.way("n2", "n6").delay_s == weather.way("n6", "n2").delay_s == 0.07 + 0.08
+def test_zones_are_as_far_apart_as_the_matrix_says_and_clients_beside_the_first() -> None:
+    of = shapings(NAMES, "slow-node", matrix_called("wan"))
+    assert of["n1"].delays_ms == {"n2": 35, "n3": 40, "n4": 0, "n5": 35, "n6": 120, HELLO.name: 0}
+    assert of["n2"].delays_ms["n6"] == of["n6"].delays_ms["n2"] == 70 + 80
+    assert [each.clients_ms for each in of.values()] == [0, 70, 80, 0, 70, 240]
+    assert not any(each.lost_share for each in of.values())
 
 
 async def test_a_zone_is_cut_from_the_others_and_from_clients() -> None:
@@ -82,21 +85,39 @@ async def test_a_zone_is_cut_from_the_others_and_from_clients() -> None:
 async def test_one_node_is_dead_or_some_pieces_are_lost() -> None:
     weather, killed = await shaped("node-down")
     assert (killed, weather.is_clear) == (["n6"], True)
-    weather, _ = await shaped("lossy")
-    way = weather.way("n1", "n2")
-    assert isinstance(way, LossyWay)
-    assert way.lost_share > 0
+    assert all(each.lost_share for each in shapings(NAMES, "lossy", DELAYS["none"]).values())
 
 
-def test_what_is_lost_comes_later_and_all_behind_it_waits() -> None:
-    way = LossyWay(Random(1))
-    flow = way.flow()
-    way.lost_share = 1
-    flow.push(b"one", 0.0)
-    way.lost_share = 0
-    flow.push(b"two", 0.1)
-    assert flow.take(RESENT_S - 0.01) == (b"", False)
-    assert flow.take(RESENT_S) == (b"onetwo", False)
+def test_all_figures_of_a_cell_are_shown_within_80_columns() -> None:
+    console = Console(width=80)
+    with console.capture() as shown:
+        console.print(*cell_tables([CELL]))
+    words = " ".join(shown.get().split())
+    assert "3 1 2 1.0 1.0 1.0 100.0 100.0 100.0 5,000 2.00%" in words
+    assert "3 1 2 1.00% 50.0% 9 30.00% 0.00% 0.00%" in words, "30 % were one version behind"
+
+
+def test_a_cell_that_fails_is_left_for_next_time_and_the_others_are_not_measured_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked: list[Point] = []
+
+    async def measured(point: Point, wanted: Wanted) -> Cell:
+        asked.append(point)
+        if len(asked) == 1:
+            raise CannotMeasure("n1 does not serve")
+        return CELL._replace(traffic=CELL.traffic._replace(duration_s=wanted.load.seconds))
+
+    monkeypatch.setattr(measuring, "measured", measured)
+    points = grid(["ycsb-a"], [1], FAULTS[:2], ["none"])
+    load = Plan("ycsb-a", processes=2, rate=500, seconds=1)  # its last answer came after 2 s
+    wanted = Wanted(3, load, sloppy=False, durability="fsync", directory=None)
+    assert [measure_all(points, wanted, tmp_path, minutes=1) for _ in range(2)] == [1, 0]
+    assert asked == [*points, points[0]]
+
+
+def test_too_few_nodes_are_refused_before_any_is_started(tmp_path: Path) -> None:
+    assert status("sweep", str(tmp_path), "--nodes", "2") == 2
 
 
 def test_delays_may_be_those_of_a_file(tmp_path: Path) -> None:
@@ -115,7 +136,7 @@ def test_delays_may_be_those_of_a_file(tmp_path: Path) -> None:
 def test_a_cell_of_real_processes_is_measured_once(tmp_path: Path) -> None:
     load = Plan("ycsb-a", keys=64, rate=100, seconds=0.5)
     wanted = Wanted(2, load, sloppy=True, durability="fsync", directory=tmp_path)
-    point = Point("ycsb-a", 2, 1, 1, "none", "none")
+    point = Point("ycsb-a", 2, 1, 1, "none", "wan")
     (to := tmp_path / "cells").mkdir()
     assert measure_all([point], wanted, to, minutes=0) == 1, "no time, no cell"
     assert measure_all([point], wanted, to, minutes=1) == 0
@@ -125,9 +146,9 @@ def test_a_cell_of_real_processes_is_measured_once(tmp_path: Path) -> None:
     assert cell.capacity_per_s
     assert cell.curve
     assert cell.curve.reads > 50
+    assert cell.curve.steps[0].observed > 0.2, "the other owner is 35 ms away"
     assert cell.curve.steps[-1].observed == 0
-    (table,) = cell_tables([cell])
-    assert table.row_count == 1
+    assert [table.row_count for table in cell_tables([cell])] == [1, 1]
     assert measure_all([point], wanted, to, minutes=0) == 0, "it is there"
     with pytest.raises(CannotMeasure, match="with other options"):
         measure_all([point], wanted._replace(nodes=3), to, minutes=0)

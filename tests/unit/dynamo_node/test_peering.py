@@ -1,6 +1,7 @@
 """Who starts meets those who are there at once, and waits for nobody who is not."""
 
 import asyncio
+import time
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,7 +11,7 @@ import pytest
 import structlog
 
 from dynamo.brain import founders
-from dynamo.config import ClusterConfig, builtin
+from dynamo.config import ClusterConfig, Shaping, builtin
 from dynamo.membership.epochs import STATE, stored_state
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
@@ -150,3 +151,13 @@ async def test_who_was_away_when_it_left_is_told_so(member: str, gone: str) -> N
         assert left.brain.topology.members == ("n1", "n2", "n3", "n4")
         while gone in left.brain.topology.members:
             await left.members_changed.wait()
+
+
+@pytest.mark.slow
+async def test_links_are_as_slow_as_the_nodes_were_told() -> None:
+    config, shaping = builtin(2), Shaping({"n1": 15, "n2": 15}, clients_ms=20)
+    config = replace(config, nodes=tuple(replace(node, shaping=shaping) for node in config.nodes))
+    async with LocalCluster(config=config) as cluster, connect(cluster.seeds) as database:
+        began = time.monotonic()
+        await database.table("cart").put("alice", ["apples"])
+        assert time.monotonic() - began >= 0.048, "to the other owner, back, and to the client"

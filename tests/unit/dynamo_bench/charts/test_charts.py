@@ -18,6 +18,7 @@ from dynamo_bench.charts.report import report
 from dynamo_bench.measure import figures_of, histogram_of
 from dynamo_bench.pbs.curve import Curve, Step
 from dynamo_bench.runs import append_run, runs_of
+from dynamo_bench.workloads.ladder import Rung
 
 ROOM = Box(0, 0, 400, 300)
 MACHINE = {"date": "2026-01-02T03:04:05+00:00", "cores": 2, "processor": "<fast>"}
@@ -34,7 +35,8 @@ def cell(r: int, w: int, fault: str = "none") -> Cell:
         Traffic("ycsb-a", "load", 1000, 1000, 1, None, 300.0, "client", 1.0),
         Setup(3, 3, r, w, True, "fsync", fault),
         {"read": kind(0.002 * r), "update": kind(0.004 * w, 10 if fault != "none" else 0)},
-        *(1.0, 0.0, 5000.0 / (r + w), Curve(r, w, 100, steps, [1.0]), MACHINE),
+        *(1.0, 0.0, 5000.0 / (r + w), Curve(r, w, 100, steps, [0.875, 0, 0.125]), MACHINE),
+        (Rung(64, 5000.0 / (r + w), 30.0, 0.0),),
     )
 
 
@@ -69,7 +71,7 @@ def test_the_front_has_what_nothing_beats() -> None:
 @pytest.mark.slow
 def test_a_drawing_takes_its_colours_from_the_page(tmp_path: Path) -> None:
     charts = charts_of([cell(1, 1), cell(2, 2), cell(1, 1, "node-down")])
-    assert list(charts) == ["throughput n3", "trade n3", "staleness n3", "faults"]
+    assert list(charts) == ["throughput n3", "load n3", "trade n3", "staleness n3", "faults"]
     drawn = svg("one", charts["faults"])
     assert "var(--ink)" in drawn
     assert "var(--bad)" in drawn
@@ -85,7 +87,8 @@ def test_a_report_says_what_to_take_and_needs_no_other_file() -> None:
     assert "<strong>N=3 R=2 W=2</strong> if every read must show the last write" in written
     assert "<strong>N=3 R=1 W=1</strong> if nothing counts but speed" in written
     assert "&lt;fast&gt;" in written
-    assert written.count("<figure>") == 3
+    assert written.count("<figure>") == 4
+    assert "12.50%" in written, "so many reads were two versions behind"
     assert not re.search(r'(src|href)="(?!#)', written)
     ids = re.findall(r' id="([^"]+)"', written)
     assert len(ids) == len(set(ids))

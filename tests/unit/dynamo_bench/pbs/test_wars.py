@@ -1,12 +1,13 @@
 """The model against all that was published of it: Bailis et al., VLDB 2012, sections 3 to 5."""
 
 from functools import cache
+from itertools import product
 
 import numpy as np
 import pytest
 
 from dynamo_bench.pbs.fits import PUBLISHED, Exponential, Fit, Mixture, Samples, fit_called
-from dynamo_bench.pbs.wars import Cell, Trials, cells, p_all_missed, wars
+from dynamo_bench.pbs.wars import Cell, Trials, cells, drawn, p_all_missed, wars
 
 TRIALS = 200_000
 LATENCY_DIFFERS = 0.08
@@ -108,6 +109,29 @@ def test_more_replicas_are_less_consistent_at_once_and_about_as_soon() -> None:
     stale_at_0 = [np.mean(each > 0) for each in hidden]
     assert stale_at_0 == sorted(stale_at_0)
     assert all(45.3 * 0.95 < np.quantile(each, 0.999) < 53.7 * 1.15 for each in hidden)
+
+
+@pytest.mark.parametrize("n", [2, 3, 5])
+@pytest.mark.parametrize("name", PUBLISHED)
+def test_every_r_and_w_is_what_section_4_says_of_one_trial_at_a_time(name: str, n: int) -> None:
+    """The paper has tables of N = 3 alone; its definition holds for all. The same delays."""
+    fit, count, random = fit_called(name), 100, np.random.default_rng(1)
+    found = wars(fit, n, count, np.random.default_rng(1))
+    delays = np.array([drawn(each, (n, count), random) for each in fit[:4]])
+    writers, readers = (random.integers(n, size=count) for _ in range(2))
+    for trial in range(count):
+        near = writers[trial], writers[trial], readers[trial], readers[trial]
+        ws, acks, rs, answers = (
+            [ms + fit.remote_ms * (replica != own) for replica, ms in enumerate(way)]
+            for way, own in zip(delays[:, :, trial], near, strict=True)
+        )
+        commits = sorted(ws[replica] + acks[replica] for replica in range(n))
+        replies = sorted((rs[replica] + answers[replica], replica) for replica in range(n))
+        assert list(found.committed[:, trial]) == commits
+        assert list(found.answered[:, trial]) == [ms for ms, _ in replies]
+        for r, w in product(range(1, n + 1), repeat=2):
+            is_stale = all(commits[w - 1] + rs[at] < ws[at] for _, at in replies[:r])
+            assert (found.hidden_ms(r, w)[trial] > 0) == is_stale
 
 
 @pytest.mark.parametrize(("w_ms", "at_0", "sure_ms"), [(0.25, 0.94, 1), (10, 0.41, 65)])
