@@ -60,9 +60,11 @@ def history(
     from dynamo_bench.charts import history as past
     from dynamo_bench.charts.drawing import png
 
-    runs = runs_of(file) if file.exists() else []
+    if not file.exists():
+        raise typer.BadParameter(f"{file} does not exist; `make bench` begins it")
+    runs = runs_of(file)
     if not runs:
-        raise CannotMeasure(f"there is no run in {file} yet; `make bench` appends to it")
+        raise CannotMeasure(f"{file} is empty; `make bench` appends to it")
     out.write_text(past.history(runs), encoding="utf-8")
     typer.echo(f"{out}: {len(runs)} runs")
     if pictures:
