@@ -63,7 +63,8 @@ class Pages:
         return copying.page(source, message, now_ms) + copying.advance(up, now_ms)
 
     def _copied(self, key: ItemKey, record: bytes) -> bool:
-        """Another owner's record, or register; whether it said anything new."""
+        """Another owner's record, or register; whether it said anything new. A page has all
+        tables, also those whose N leaves this node out: no delete would ever reach such a copy."""
         if is_register_key(key):
             return self._acceptors.copy(item_of_register(key), record)
-        return self._replica.absorb(key, record, copied=True)
+        return self._scope.owns(key) and self._replica.absorb(key, record, copied=True)

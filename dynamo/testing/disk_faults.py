@@ -136,7 +136,7 @@ class DiskFaults:
         self._lost_beside_hints = self._cluster.keeps_hints()
 
     def _owns(self, machine: Machine, key: ItemKey) -> bool:
-        """A rebuilt node may also hold items of tables whose N is too small for it."""
+        """A node may also hold what it owned before."""
         if is_register_key(key):
             key = item_of_register(key)
         if self._cluster.is_dropped(key):

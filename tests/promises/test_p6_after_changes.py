@@ -251,3 +251,20 @@ def _said_to(world: Deleted, at: NodeId, source: NodeId, message: Any) -> Any:
     now = Instant(world.cluster.now_ms, 1_700_000_000_000)
     (effect,) = world.cluster.brains[at].handle(Received(source, (message,)), now)
     return effect.message  # type: ignore[union-attr]
+
+
+def test_a_rebuilt_node_brings_nothing_back_when_a_larger_n_makes_it_an_owner() -> None:
+    """Simulator, seed 746: it had copied whole partitions, also what it did not own."""
+    cluster = BrainCluster(sloppy=False, exchange_interval_ms=200, tombstone_age_ms=300)
+    assert cluster.order(N1, "alter table", "cart", {"n": 2}) is not None
+    cluster.pass_ms(LONG_MS, 100)
+    for key in SOME:
+        cluster.written(N1, key, b"old")
+    owned = [key for key in SOME if cluster.stores[N3].get(cluster.key_of(key)[1])]
+    assert 0 < len(owned) < len(SOME)
+    cluster.lose_disk(N3)
+    for _ in range(40):
+        cluster.pass_ms(50)
+        held = [key for key in SOME if cluster.stores[N3].get(cluster.key_of(key)[1])]
+        assert {*held} <= {*owned}, "no delete would reach the others"
+    assert held == owned
