@@ -43,9 +43,15 @@ class DeadNodes:
         return noticed_ms, lambda: None
 
     def _replace(self, dead: NodeId, rng: Random) -> None:
-        """Order what leads to a ring without it, until there is one."""
+        """Order what leads to a ring without it, until there is one. Where there can be none, a new
+        machine gets its name."""
         members = self._cluster.topology.members
         if dead not in members:
+            return
+        if self._is_needed():
+            machine = self._cluster.machines[dead]
+            machine.is_dead = False
+            machine.start()
             return
         self._cluster.world.at(AGAIN_MS, self._replace, dead, rng)
         operator = self._cluster.accepting(rng.choice(members))
@@ -62,3 +68,9 @@ class DeadNodes:
             self._members.order(operator, "cancel")
         else:
             self._members.order(operator, "leave", dead)
+
+    def _is_needed(self) -> bool:
+        """Whether some table has a copy on every member, and nobody is left who could join."""
+        topology = self._cluster.topology
+        is_tight = not topology.is_joint and topology.ring.holders <= topology.ring.n_max
+        return is_tight and not self._members.strangers(topology)
