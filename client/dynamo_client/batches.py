@@ -242,7 +242,7 @@ class BatchOperations(Operations):
         """An item on which R replicas agree. What has siblings, or was never there, is merged like
         any other read."""
         key, data = batch.keys[place], batch.records[place]
-        seen = None if data is None else self._glances.at(data)
+        seen = None if data is None or batch.has_documents else self._glances.at(data)
         try:
             if data is not None and seen is not None:
                 payload, stamp, end = seen
@@ -417,6 +417,7 @@ class _Reads:
     def __init__(self, of: Handle, places: list[Place], r: object, deadline_ms: float) -> None:
         self.of, self.places, self.r, self.deadline_ms = of, places, r, deadline_ms
         self.codec, id = of.codec, of.table
+        self.has_documents = places[0].table.conflict_rule == "crdt"
         self.keys: list[ItemKey] = [
             item_key(partition, id, key, sort_key) for _, key, sort_key, partition, _ in places
         ]

@@ -50,6 +50,8 @@ def all_decoded(codec: Codec, payloads: Iterable[bytes]) -> list[Any]:
 
 
 def _raw(value: Any) -> bytes:
+    if type(value) is bytes:
+        return value
     if not isinstance(value, bytes | bytearray | memoryview):
         raise TypeError(f"it is {type(value).__name__}, not bytes")
     return bytes(value)

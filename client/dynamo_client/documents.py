@@ -205,8 +205,12 @@ class Map(Part):
 
 
 async def as_plain(reading: Coroutine[Any, Any, Item], codec: Codec) -> Item:
+    """`plain_item` of what is being read."""
+    return plain_item(await reading, codec)
+
+
+def plain_item(item: Item, codec: Codec) -> Item:
     """An item's document as one plain value: a number, a set, a dict …"""
-    item = await reading
     return Item([plain(codec, item.values, ())] if item.found else [], item.context)
 
 

@@ -9,6 +9,7 @@ from typing import Any, Unpack
 from dynamo.errors import DeadlineExceeded, DynamoError, Failure, InvalidRequest, Unavailable
 from dynamo.messages_query import QueryDone
 from dynamo.spans import Span
+from dynamo.tuples import made
 from dynamo.types import TableId
 from dynamo_client.attempts import late_after
 from dynamo_client.batches import Write
@@ -21,6 +22,7 @@ from dynamo_client.documents import (
     Map,
     Set,
     as_plain,
+    plain_item,
     plain_value,
 )
 from dynamo_client.entries import Entries
@@ -32,7 +34,6 @@ from dynamo_client.item_operations import Carried, ItemOperations
 from dynamo_client.links import JITTER
 from dynamo_client.lives import Ttl
 from dynamo_client.operations import REMOVED, Handle, Wanted, Within
-from dynamo_client.side_by_side import check_size, fates
 
 Key = str | bytes
 """Text stands for its UTF-8."""
@@ -42,6 +43,7 @@ Merge = Callable[[list[Any]], Any | Awaitable[Any]]
 
 PAUSE_MS_MIN, PAUSE_MS_MAX = 5.0, 200.0
 """Between two tries of an update, doubling, with jitter."""
+_LEFT_OUT = tuple(Write(None, None))
 
 
 class Table:
@@ -315,9 +317,10 @@ class Table:
         """
         wanted = pairs_of(keys)
         handle = self._handle._replace(blocking_repair=blocking_repair)
+        found = await self._operations.get_batch(handle, wanted, r, self._within(timeout_ms))
         if self._documents:
-            return await self._get_documents(handle, wanted, r, self._until(timeout_ms))
-        return await self._operations.get_batch(handle, wanted, r, self._within(timeout_ms))
+            return [self._plain(each) for each in found]
+        return found
 
     async def batch_put(
         self,
@@ -339,22 +342,12 @@ class Table:
         wanted = [write if isinstance(write, Write) else _write_of(write) for write in writes]
         return await self._operations.put_batch(self._handle, wanted, w, self._within(timeout_ms))
 
-    async def _get_documents(
-        self, handle: Handle, wanted: list[tuple[Key, Key]], r: int | None, within: Within
-    ) -> list[Item | DynamoError]:
-        size = 0
-
-        async def read(key: Key, sort_key: Key) -> Item:
-            nonlocal size
-            item = await self._operations.get(handle, key, sort_key, r, within)
-            size += sum(len(entry.payload or b"") for entry in item.values)
-            check_size(size)
-            return item
-
-        def get(key: Key, sort_key: Key) -> Awaitable[Item]:
-            return as_plain(read(key, sort_key), self.codec)
-
-        return await fates([partial(get, *pair) for pair in wanted])
+    def _plain(self, found: Item | DynamoError) -> Item | DynamoError:
+        """What a batch has found of a document, as `get` would tell it."""
+        try:
+            return plain_item(found, self.codec) if isinstance(found, Item) else found
+        except DynamoError as error:
+            return error
 
     async def _update_once(
         self,
@@ -397,4 +390,4 @@ def pairs_of(keys: Iterable[Key | tuple[Key, Key]]) -> list[tuple[Key, Key]]:
 def _write_of(given: Any) -> Write:
     if not isinstance(given, tuple) or not 2 <= len(given) <= 5:
         raise InvalidRequest("a write of a batch is (key, value[, context[, sort key[, ttl]]])")
-    return Write(*given)
+    return made(Write, given + _LEFT_OUT[len(given) :])
