@@ -45,7 +45,7 @@ HOT_MODULES = [
     *("dynamo/wire/sender.py", "node/dynamo_node/node.py", "node/dynamo_node/storing.py"),
     *("dynamo/merkle/tree.py", "dynamo/siblings/fingerprint.py"),
     *("dynamo/ring/hashing.py", "dynamo/ring/joint.py", "dynamo/ring/ring.py"),
-    *("dynamo/siblings/codec.py", "dynamo/siblings/record.py"),
+    *("dynamo/siblings/codec.py", "dynamo/siblings/record.py", "dynamo/siblings/overwrite.py"),
     *("dynamo/siblings/ends.py", "dynamo/siblings/expiry.py", "dynamo/siblings/patch.py"),
     *(
         "dynamo/storage/key_index.py",

@@ -12,7 +12,6 @@ that nobody who merges, compares or hands over records meets it:
     FF FF FF FF FF FE · item key
 """
 
-from struct import Struct
 from typing import Final
 
 from dynamo.limits import Limits
@@ -26,7 +25,6 @@ ITEM_KEY_BYTES_MIN: Final = 8
 """Partition, table and the end of an empty partition key."""
 
 _END: Final = b"\x00\x01"
-_table_at: Final = Struct(">I").unpack_from
 _REGISTERS: Final = b"\xff" * 5 + b"\xfe"
 REGISTERS: Final = ItemKey(_REGISTERS), ItemKey(b"\xff" * 6)
 """(after, until), both excluded, of all keys of registers."""
@@ -61,8 +59,7 @@ def partition_of_key(key: ItemKey) -> PartitionId:
 
 def table_of_key(key: ItemKey) -> TableId:
     """The table in an item key."""
-    table: TableId = _table_at(key, 2)[0]
-    return table
+    return TableId(key[2] << 24 | key[3] << 16 | key[4] << 8 | key[5])
 
 
 def partition_bounds(partition: PartitionId) -> tuple[ItemKey, ItemKey]:

@@ -41,9 +41,11 @@ def put_of(batch: BatchPut, id: int, write: WriteOfBatch) -> Put:
     """One of the writes of a batch, under an id of its own."""
     _, _, deadline_ms, epoch, table, _, w, strict = batch
     key, sort_key, context, payload, operation, retried, ttl_ms = write
-    where = PUT, id, deadline_ms, epoch, table, key, sort_key
-    what = context, payload, operation, w, strict, retried, ttl_ms
-    return made(Put, where + what)
+    fields = (
+        PUT, id, deadline_ms, epoch, table, key, sort_key,
+        context, payload, operation, w, strict, retried, ttl_ms,
+    )  # fmt: skip
+    return made(Put, fields)
 
 
 def put_done(id: int, context: bytes, stamp: Stamp) -> PutDone:

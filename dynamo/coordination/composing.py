@@ -32,6 +32,7 @@ from dynamo.siblings.codec import (
     encode_context,
     encode_record,
 )
+from dynamo.siblings.overwrite import sole_of
 from dynamo.siblings.patch import patch_of
 from dynamo.siblings.record import (
     OPERATION_BYTES,
@@ -55,6 +56,8 @@ from dynamo.types import ItemKey, OperationId, PartitionId, Stamp
 
 COUNTER_MAX: Final = 1 << 62
 """Of a dot: 2**30 starts of a node away."""
+_GROWTH_BYTES: Final = 512
+"""More than a write adds to a record beside its payload: an actor twice, an id, some numbers."""
 
 
 COUNTED_ONCE: Final = (
@@ -156,18 +159,13 @@ def composed(
     now, from when on a value lives that ends; `held`: all that this node has of the item, where it
     is no owner."""
     table, away = scope.tables[request.table], held is not None
-    context, operation = request.context, request.operation
+    operation = request.operation
     try:
         data = scope.store.get(key) if held is None else held(key)
-        known = scope.recent.find(key, data)
-        if known is not None:
-            record = known.record
-        else:
-            record = scope.nothing(key) if data is None else decode_record(data)
-        if known is not None and known.context == context:
-            seen = known.seen
-        else:
-            seen = _seen(key, context, record)
+        usual = None if away else _overwritten(scope, table, request, partition, key, data)
+        if usual is not None:
+            return usual
+        record, seen = _decoded(scope, key, data, request.context)
     except InvalidContext as error:
         return Failure(Code.INVALID_CONTEXT, str(error))
     except CorruptData as error:
@@ -190,6 +188,48 @@ def composed(
             record = tried_again(record, each, scope.window)
         data = encode_record(record)
     return _composed(scope, table, request, key, record, seen, data, base)
+
+
+def _overwritten(
+    scope: Scope,
+    table: TableConfig,
+    request: Put,
+    partition: PartitionId,
+    key: ItemKey,
+    data: bytes | None,
+) -> Composed | None:
+    """The first attempt to replace an item's only value, by one who saw it; None for any other
+    write, and for one that might meet a limit."""
+    context, payload, operation = request.context, request.payload, request.operation
+    if data is None or context is None or payload is None or request.retried:
+        return None
+    if request.ttl_ms or table.ttl_ms or table.conflict_rule == "crdt":
+        return None
+    if len(data) + len(payload) + _GROWTH_BYTES > scope.limits.record_bytes_max:
+        return None
+    sole, identity = sole_of(data), scope.identity
+    if sole is None or sole.context(key) != context or not sole.takes(operation):
+        return None
+    highest = sole.vector.get(identity.actor, 0)
+    if highest < identity.forgotten_up_to(partition):
+        return None
+    dot, stamp = identity.next_dot(partition, highest), _stamp(operation, sole.stamp)
+    after = sole.overwrite((dot.actor, dot.counter, stamp, operation, payload), scope.window)
+    return Composed(after, sole.context(key), stamp, 0, data[:DIGEST_BYTES])
+
+
+def _decoded(
+    scope: Scope, key: ItemKey, data: bytes | None, context: bytes | None
+) -> tuple[Record, Seen]:
+    """What is here, and what the writer saw of it. Raises InvalidContext, CorruptData."""
+    known = scope.recent.find(key, data)
+    if known is None:
+        record = scope.nothing(key) if data is None else decode_record(data)
+    elif known.context == context:
+        return known.record, known.seen
+    else:
+        record = known.record
+    return record, _seen(key, context, record)
 
 
 def _written(

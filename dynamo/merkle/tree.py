@@ -76,14 +76,18 @@ class HashTree:
 
     def children(self, node: int) -> bytes:
         """The hashes of an inner node's children, for `differing` on another replica."""
-        first = first_child(node)
-        return _CHILDREN.pack(*self._nodes()[first : first + FANOUT])
+        return _CHILDREN.pack(*self._below(node))
 
     def differing(self, node: int, theirs: bytes) -> list[int]:
         """The children of an inner node whose hash differs from that in `theirs`."""
         first = first_child(node)
-        both = zip(self._nodes()[first : first + FANOUT], _CHILDREN.unpack(theirs), strict=True)
+        both = zip(self._below(node), _CHILDREN.unpack(theirs), strict=True)
         return [first + place for place, (one, other) in enumerate(both) if one != other]
+
+    def _below(self, node: int) -> "array[int]":
+        """The hashes of an inner node's children; leaves need no folding."""
+        first = first_child(node)
+        return (self._hashes if is_leaf(first) else self._nodes())[first : first + FANOUT]
 
     def _nodes(self) -> "array[int]":
         """All hashes, those of inner nodes folded from the leaves' (about 50 us after a change)."""

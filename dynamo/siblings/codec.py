@@ -18,6 +18,7 @@ from typing import Final
 
 import mmh3
 import msgpack
+from msgspec.msgpack import Encoder
 
 from dynamo.config import ConflictRule
 from dynamo.errors import CorruptData, InvalidContext
@@ -54,7 +55,7 @@ CONTEXT_BYTES_MAX: Final = 64 << 10
 
 _digest: Final = mmh3.mmh3_x64_128_digest
 _tag: Final = mmh3.mmh3_32_digest
-_pack: Final = msgpack.Packer(autoreset=True).pack
+_pack: Final = Encoder().encode
 _unpack: Final = msgpack.unpackb
 
 
@@ -64,11 +65,17 @@ def encode_record(record: Record) -> bytes:
     mark, known = mark_of(record), gaps or None
     if ends:
         last = operations, retried, ends, values
-        body = _pack((EXPIRING_FORMAT, mark, vector, known, floor, *last))
-    elif retried:
-        body = _pack((RETRIED_FORMAT, mark, vector, known, floor, operations, retried, values))
-    else:
-        body = _pack((RECORD_FORMAT, mark, vector, known, floor, operations, values))
+        return with_digest((EXPIRING_FORMAT, mark, vector, known, floor, *last))
+    if retried:
+        return with_digest(
+            (RETRIED_FORMAT, mark, vector, known, floor, operations, retried, values)
+        )
+    return with_digest((RECORD_FORMAT, mark, vector, known, floor, operations, values))
+
+
+def with_digest(fields: tuple[object, ...]) -> bytes:
+    """The record that has these fields (see above)."""
+    body = _pack(fields)
     data: bytes = _digest(body)[:DIGEST_BYTES] + body
     return data
 
@@ -88,9 +95,12 @@ def mark_of(record: Record) -> bytes:
     dots.sort()
     known = sorted(vector.items()), sorted(gaps.items()) if gaps else None, dots
     if ends:
-        told: tuple[object, ...] = (*known, retried, sorted(ends.items()))
-    else:
-        told = (*known, retried) if retried else known
+        return marked((*known, retried, sorted(ends.items())))
+    return marked((*known, retried) if retried else known)
+
+
+def marked(told: tuple[object, ...]) -> bytes:
+    """The mark of vector, gaps, live dots and what else there is, each in order."""
     mark: bytes = _digest(_pack(told))[:MARK_BYTES]
     return mark
 
@@ -192,8 +202,12 @@ def verified(data: bytes) -> bool:
 def encode_context(item: ItemKey, seen: Seen) -> bytes:
     """The opaque token that a read or a put of `item` returns."""
     (vector, gaps), stamp, operations = seen
-    packed: bytes = _pack((vector, gaps or None, stamp, operations))
-    body: bytes = CONTEXT_FORMAT + _tag(item) + packed
+    return context_of(item, (vector, gaps or None, stamp, operations))
+
+
+def context_of(item: ItemKey, fields: tuple[object, ...]) -> bytes:
+    """The context that has these fields (see above)."""
+    body: bytes = CONTEXT_FORMAT + _tag(item) + _pack(fields)
     return body + _tag(body)
 
 

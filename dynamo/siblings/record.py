@@ -305,6 +305,24 @@ def operation_stamp(operation: OperationId) -> int:
     return stamp
 
 
+def is_cut_due(count: int, window: Window) -> bool:
+    """Whether a list of so many ids is looked through."""
+    return count > OPERATIONS_MIN and (count % CUT_EVERY == 0 or count > window.operations_max)
+
+
+def outdated(ordered: list[OperationId], newest: int, window: Window) -> int:
+    """How many of these ids, the oldest first, are forgotten; `newest`: the item's last stamp."""
+    excess = len(ordered) - OPERATIONS_MIN
+    oldest = max(0, newest - (window.retry_window_ms << LOGICAL_BITS)).to_bytes(8, "big")
+    cut = 0
+    if len(ordered) > window.operations_max:
+        fewer = max(OPERATIONS_MIN, window.operations_max - CUT_EVERY)
+        cut = len(ordered) - min(fewer, window.operations_max)
+    while cut < excess and ordered[cut] < oldest:  # an id begins with its stamp
+        cut += 1
+    return cut
+
+
 _OPERATION: Final = struct.Struct(">QQI")
 _first_word: Final = struct.Struct(">Q").unpack_from
 
@@ -383,10 +401,7 @@ def _bounded(
     ends: Expiries,
 ) -> Record:
     """The record with its list of ids cut to the window, and the floor raised to the cut."""
-    count = len(operations)
-    if not retried and (
-        count <= OPERATIONS_MIN or (count % CUT_EVERY and count <= window.operations_max)
-    ):
+    if not retried and not is_cut_due(len(operations), window):
         return made(Record, (history, floor, operations, values, retried, ends))
     ordered = sorted(operations)
     newest = operation_stamp(ordered[-1]) if ordered else 0
@@ -394,14 +409,7 @@ def _bounded(
         retried = _still_kept(operations, values, retried)
         kept = set(retried)
         ordered = [operation for operation in ordered if operation not in kept]
-    excess = len(ordered) - OPERATIONS_MIN
-    oldest = max(0, newest - (window.retry_window_ms << LOGICAL_BITS)).to_bytes(8, "big")
-    cut = 0
-    if len(ordered) > window.operations_max:
-        fewer = max(OPERATIONS_MIN, window.operations_max - CUT_EVERY)
-        cut = len(ordered) - min(fewer, window.operations_max)
-    while cut < excess and ordered[cut] < oldest:  # an id begins with its stamp
-        cut += 1
+    cut = outdated(ordered, newest, window)
     if not cut:
         return made(Record, (history, floor, operations, values, retried, ends))
     floor = max(floor, operation_stamp(ordered[cut - 1]))

@@ -14,7 +14,8 @@ from collections import deque
 from collections.abc import Hashable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final
-from zlib import crc32
+
+from zlib_ng.zlib_ng import crc32
 
 from dynamo.errors import CorruptData
 from dynamo.ports import COPIED, DAMAGED_KEYS_MAX, DISK_FULL, MEMORY_FULL, Changed, Written

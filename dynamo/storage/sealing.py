@@ -6,7 +6,7 @@ Law: the crc32 of anything followed by its own crc32 is one constant, whatever i
 opening takes one pass over the bytes as they lie, and a value read from under another key fails.
 """
 
-from zlib import crc32
+from zlib_ng.zlib_ng import crc32
 
 from dynamo.errors import CorruptData
 

@@ -20,9 +20,10 @@ that recovery can look for sound groups behind a bad one.
 import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple
-from zlib import crc32
 
 import msgpack
+from msgspec.msgpack import encode
+from zlib_ng.zlib_ng import crc32
 
 from dynamo.errors import CorruptData, StorageFailed
 from dynamo.storage.files import SECTOR_BYTES
@@ -85,8 +86,7 @@ def require_format(found: int) -> None:
 
 def encode_writes(writes: Writes) -> bytes:
     """A group's payload."""
-    packed: bytes = msgpack.packb(writes)
-    return packed
+    return encode(writes)
 
 
 def decode_writes(payload: bytes) -> Writes:

@@ -19,6 +19,7 @@ from struct import Struct
 from typing import Any, Final
 
 import msgpack
+from msgspec.msgpack import Encoder
 
 from dynamo.errors import ProtocolViolation, ValueTooLarge
 
@@ -44,7 +45,7 @@ ELEMENTS_MAX: Final = 1 << 16
 
 _ARRAY_HEADER_BYTES: Final = 5
 
-_pack: Final = msgpack.Packer(autoreset=True).pack
+_pack: Final = Encoder().encode
 _unpackb: Final = msgpack.unpackb
 _read_header: Final = Struct(">IBQ").unpack_from
 _write_header: Final = Struct(">IBQ").pack
@@ -75,7 +76,7 @@ class FrameEncoder:
         """The frames that carry `messages` (bytes: packed already, if `some_packed`), in order,
         sent at `stamp`.
 
-        Raises ValueTooLarge if a message fits in no frame, and what msgpack raises for values
+        Raises ValueTooLarge if a message fits in no frame, and what msgspec raises for values
         that it cannot pack; then nothing is encoded.
         """
         if not some_packed and len(messages) <= ELEMENTS_MAX:

@@ -58,7 +58,7 @@ CORE_LIBRARY = (
     *("__future__", "abc", "array", "binascii", "bisect", "collections", "contextlib", "copy"),
     *("dataclasses", "enum", "fractions", "functools", "hashlib", "heapq", "itertools", "math"),
     *("operator", "re", "statistics", "string", "struct", "types", "typing", "zlib"),
-    *("base64", "json", "mmh3", "msgpack"),
+    *("base64", "json", "mmh3", "msgpack", "msgspec"),
 )
 """What decides without clock, chance, files, network or threads; all else is for the shells."""
 
