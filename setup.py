@@ -10,6 +10,8 @@ from them, never beside the source, where it would go on shadowing a file that w
 import os
 import sys
 import sysconfig
+import tomllib
+from pathlib import Path
 
 from setuptools import setup
 
@@ -69,7 +71,10 @@ COMPILER = "mypy==2.4.1"
 if os.environ.get("DYNAMO_COMPILE") != "1":
     setup()
 elif "egg_info" in sys.argv or "dist_info" in sys.argv:
-    setup(setup_requires=[COMPILER])  # the installer asks what it must fetch before it builds
+    # The installer asks what it must fetch before it builds; the compiler reads what we import.
+    project = tomllib.loads(Path("pyproject.toml").read_text("utf-8"))["project"]
+    imported = [*project["dependencies"], *project["optional-dependencies"]["node"]]
+    setup(setup_requires=[COMPILER, *imported])
 else:
     from mypyc.build import mypycify
 
@@ -78,5 +83,6 @@ else:
     variables["CFLAGS"] = variables["CFLAGS"].replace("-Wall", "")
     level = os.environ.get("DYNAMO_OPTIMIZE", "3")  # 0: compiled in a fifth of the time, for tests
     base = f"build/{level}"  # each its own, so that two may be built at a time
-    modules = mypycify(HOT_MODULES, opt_level=level, debug_level="0", target_dir=base)
+    arguments = ["--follow-imports=silent", *HOT_MODULES]  # the others may lack their type stubs
+    modules = mypycify(arguments, opt_level=level, debug_level="0", target_dir=base)
     setup(ext_modules=modules, options={"build": {"build_base": base}})
