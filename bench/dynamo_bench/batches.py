@@ -1,9 +1,10 @@
-"""Batches beside single operations: items a second, in turn, over one connection.
+"""Batches beside single operations: items a second, in turn, each on a cluster of its own.
 
     round 1:  puts, 64 in flight · batches of 100 puts, 8 in flight · gets · batches of gets
     round 2:  the same again
 
 The ratio of a row is the median of the rounds' ratios: what else the machine does, it does to both.
+In one cluster a checkpoint would write the items of both, in the time of the quicker one.
 """
 
 import asyncio

@@ -191,10 +191,14 @@ def batches(
     facts, console = machine_facts(), report.console(stderr=as_json)
 
     async def measured() -> batching.Rounds:
-        async with Cluster(directory) as cluster, connect(cluster.seeds) as database:
-            table = database.table("cart", codec=RAW)
-            alone = Load(table, keys, value_bytes)
-            together = batching.BatchLoad(table, keys, value_bytes)
+        async with (
+            Cluster(directory) as one,
+            Cluster(directory) as other,
+            connect(one.seeds) as of_singles,
+            connect(other.seeds) as of_batches,
+        ):
+            alone = Load(of_singles.table("cart", codec=RAW), keys, value_bytes)
+            together = batching.BatchLoad(of_batches.table("cart", codec=RAW), keys, value_bytes)
             await alone.fill()
             await together.fill()
             plan = batching.Plan(rounds, seconds)
