@@ -33,6 +33,7 @@ from dynamo.types import ItemKey, NodeId, OperationId
 from dynamo_client.arguments import as_context, as_flag, as_key, as_quorum
 from dynamo_client.codecs import RAW, encoded
 from dynamo_client.coordinated import MARGIN_MS
+from dynamo_client.glance import glance
 from dynamo_client.item import Item
 from dynamo_client.lives import ttl_ms_of
 from dynamo_client.operations import (
@@ -142,7 +143,7 @@ class BatchOperations(Operations):
                     told[place] = _after(told[place], answer)
         finally:
             self._room.leave(len(puts))
-        late = [place for place, answer in enumerate(told) if isinstance(answer, Failure)]
+        late = [place for place, answer in enumerate(told) if type(answer) is Failure]
         if late:
             again = [self._put_alone(puts[i], told[i], w, deadline_ms) for i in late]
             for place, answer in zip(late, await asyncio.gather(*again), strict=True):
@@ -242,7 +243,7 @@ class BatchOperations(Operations):
         """An item on which R replicas agree. What has siblings, or was never there, is merged like
         any other read."""
         key, data = batch.keys[place], batch.records[place]
-        seen = None if data is None or batch.has_documents else self._glances.at(data)
+        seen = None if data is None or batch.has_documents else glance(data)
         try:
             if data is not None and seen is not None:
                 payload, stamp, end = seen
@@ -293,7 +294,7 @@ class BatchOperations(Operations):
     def _puts_of(self, of: Handle, writes: Sequence[Write]) -> list[_Put]:
         """The writes, checked."""
         places = self._places(of, [(key, sort_key) for key, _, _, sort_key, _ in writes])
-        if len({place[1:3] for place in places}) < len(places):
+        if len({(place.key, place.sort_key) for place in places}) < len(places):
             raise InvalidRequest("an item stands twice in the batch: which value is the newer one?")
         id, codec, clock, now_ms = of.table, of.codec, self._clock, self._calls.now_ms()
         most = places[0].table.value_bytes_max or self._router.view.limits.value_bytes_max
@@ -318,7 +319,7 @@ class BatchOperations(Operations):
         told = await self._coordinate(BATCH_PUT, places, writes, sizes, body, deadline_ms)
         now_ms = self._calls.now_ms()
         return [
-            answer if isinstance(answer, Failure) else self._acknowledged(place, answer, now_ms)
+            answer if type(answer) is Failure else self._acknowledged(place, answer, now_ms)
             for place, answer in zip(places, told, strict=True)
         ]
 
@@ -486,7 +487,7 @@ def _by_item(told: list[Any], answers: list[tuple[Portion, Any]]) -> list[Any]:
 
 def _was_lost(answer: Any) -> bool:
     """Whether a coordinator was lost or silent: another one is there for its items."""
-    return isinstance(answer, Failure) and answer.code in (Code.NOT_SERVING, Code.DEADLINE_EXCEEDED)
+    return type(answer) is Failure and answer.code in (Code.NOT_SERVING, Code.DEADLINE_EXCEEDED)
 
 
 def _after(before: Failure, answer: Any) -> Any:

@@ -1,4 +1,4 @@
-"""What a reader wants of a record, for a sixth of what decoding it costs.
+"""What a reader wants of a record, for a fraction of what decoding it costs.
 
     digest · [format, mark, vector, gaps, floor, operations, …, [value]]
                       skipped ──────────────────────────────▶   read
@@ -9,81 +9,42 @@ are all that is used. The layout is that of `dynamo.siblings.codec`; a test hold
 
 from typing import Any, Final, TypeAlias
 
-import msgpack
+from msgspec import Raw
+from msgspec.msgpack import Decoder
 
 from dynamo.coordination.reading import Read
-from dynamo.siblings.codec import (
-    DIGEST_BYTES,
-    EXPIRING_FORMAT,
-    MARK_AT,
-    MARK_BYTES,
-    RECORD_FORMAT,
-    RETRIED_FORMAT,
-)
+from dynamo.siblings.codec import DIGEST_BYTES, EXPIRING_FORMAT, RECORD_FORMAT, RETRIED_FORMAT
 from dynamo.siblings.ends import NEVER
-
-GLANCE_BYTES_MAX: Final = 64 << 10
-"""Larger records are decoded: that is cheap beside their bytes. Raising it: each client keeps as
-much memory for good, and twice that after large ones; lowering it: more records are decoded."""
 
 Seen: TypeAlias = tuple[bytes | None, int, int]
 """Payload, stamp, when it ends."""
 
-_SKIPPED: Final = {
-    bytes((0x90 | length, form, 0xC4, MARK_BYTES)): length - (4 if form == EXPIRING_FORMAT else 3)
-    for form, length in ((RECORD_FORMAT, 7), (RETRIED_FORMAT, 8), (EXPIRING_FORMAT, 9))
+_SOLE: TypeAlias = tuple[tuple[Raw, Raw, int, bytes, bytes | None]]
+_SHAPES: Final[dict[int, Any]] = {
+    RECORD_FORMAT: tuple[int, Raw, Raw, Raw, Raw, Raw, _SOLE],
+    RETRIED_FORMAT: tuple[int, Raw, Raw, Raw, Raw, Raw, Raw, _SOLE],
+    EXPIRING_FORMAT: tuple[int, Raw, Raw, Raw, Raw, Raw, Raw, dict[bytes, int], _SOLE],
 }
-"""How many parts lie behind the mark and before what is read, by what lies before the mark: how
-many parts there are, the format, and how long the mark is."""
+_DECODERS: Final = {form: Decoder(shape).decode for form, shape in _SHAPES.items()}
 
 
-class Glances:
-    """Looks at records, one at a time: each lies in the same place meanwhile."""
+def glance(data: bytes) -> Seen | None:
+    """What is seen of a record with exactly one value; None: decode it."""
+    try:
+        form = data[DIGEST_BYTES + 1]
+        parts: tuple[Any, ...] = _DECODERS[form](data[DIGEST_BYTES:])
+    except Exception:  # whatever is said of bytes that are no record, or one with other parts
+        return None
+    value: tuple[Any, ...] = parts[-1][0]
+    _, _, stamp, operation, payload = value
+    return payload, stamp, parts[-2].get(operation, NEVER) if form == EXPIRING_FORMAT else NEVER
 
-    __slots__ = ("_reader",)
 
-    def __init__(self) -> None:
-        self._reader = _reader()
-
-    def at(self, data: bytes) -> Seen | None:
-        """What is seen of a record with exactly one value; None: decode it."""
-        if len(data) > GLANCE_BYTES_MAX:
+def glance_at_all(read: Read) -> tuple[bytes, Seen] | None:
+    """The record that all answers are, and what is seen of it; None: merge them."""
+    first = read.answers[0][1]
+    for _, data in read.answers:
+        if data != first:
             return None
-        try:
-            return _seen(self._reader, data)
-        except Exception:  # whatever is said of bytes that are no record, or one with other parts
-            self._reader = _reader()
-            return None
-
-    def at_all(self, read: Read) -> tuple[bytes, Seen] | None:
-        """The record that all answers are, and what is seen of it; None: merge them."""
-        first = read.answers[0][1]
-        for _, data in read.answers:
-            if data != first:
-                return None
-        seen = None if first is None else self.at(first)
-        return None if first is None or seen is None else (first, seen)
-
-
-def _seen(reader: Any, data: bytes) -> Seen:
-    """Raises anything for anything else."""
-    skipped = _SKIPPED[data[DIGEST_BYTES:MARK_AT]]
-    reader.feed(data)
-    reader.read_bytes(MARK_AT + MARK_BYTES)
-    for _ in range(skipped):
-        reader.skip()
-    expiries = reader.unpack() if data[DIGEST_BYTES + 1] == EXPIRING_FORMAT else {}
-    ((_, _, stamp, operation, payload),) = reader.unpack()
-    end = expiries.get(operation, NEVER)
-    is_value = type(stamp) is int and (payload is None or type(payload) is bytes)
-    if reader.read_bytes(1) or not is_value or type(end) is not int:
-        raise ValueError("no record with one value")
-    return payload, stamp, end
-
-
-def _reader() -> Any:
-    """A place for one record."""
-    most = GLANCE_BYTES_MAX
-    return msgpack.Unpacker(
-        use_list=False, strict_map_key=False, read_size=most, max_buffer_size=2 * most
-    )
+    seen = None if first is None else glance(first)
+    return None if first is None or seen is None else (first, seen)

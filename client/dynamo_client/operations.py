@@ -38,7 +38,7 @@ from dynamo_client.arguments import as_context, as_flag, as_key, as_quorum
 from dynamo_client.codecs import RAW, Codec, decoded, encoded
 from dynamo_client.coordinated import Coordinated
 from dynamo_client.errors import Closed, OutcomeUnknown
-from dynamo_client.glance import Glances
+from dynamo_client.glance import glance_at_all
 from dynamo_client.item import Context, Item
 from dynamo_client.lives import ttl_ms_of
 from dynamo_client.reading import ReplicaRead
@@ -131,7 +131,7 @@ class Operations:
 
     def __init__(self, router: Router, reads: Reads) -> None:
         self._router, self._calls, self._clock = router, router.calls, router.clock
-        self._reads, self._glances = reads, Glances()
+        self._reads = reads
 
     def place(
         self, id: TableId, whose: object, whose_sort: object, *, strict: bool = False
@@ -356,7 +356,7 @@ class Operations:
         """What R replicas say: mostly the same, and mostly one value."""
         now_ms = self._calls.now_ms()
         wall_ms, rule = self._clock.wall_ms(now_ms), place.table.conflict_rule
-        seen = None if rule == "crdt" else self._glances.at_all(read)
+        seen = None if rule == "crdt" else glance_at_all(read)
         if seen is not None:
             data, (payload, stamp, end) = seen
             self._clock.observe(stamp, now_ms)

@@ -83,10 +83,12 @@ def sole_of(data: bytes) -> Sole | None:
     if data[DIGEST_BYTES : DIGEST_BYTES + 2] != _PLAIN:
         return None
     try:
-        _, _, vector, _, floor, raw, values = _decode(data[DIGEST_BYTES:])
-    except (DecodeError, UnicodeDecodeError):
+        parts: tuple[Any, ...] = _decode(data[DIGEST_BYTES:])
+    except (DecodeError, UnicodeDecodeError, RecursionError):
         return None
-    _, _, stamp, operation, _ = values[0]
+    _, _, vector, _, floor, raw, values = parts
+    value: tuple[Any, ...] = values[0]
+    _, _, stamp, operation, _ = value
     packed = bytes(raw)
     count, header_bytes = len(packed) // _ENTRY_BYTES, len(packed) % _ENTRY_BYTES
     if packed[:header_bytes] != _map_header(count) or packed.find(operation) >= 0:

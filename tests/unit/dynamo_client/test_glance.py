@@ -9,7 +9,7 @@ from dynamo.siblings.codec import DIGEST_BYTES, RECORD_FORMAT, decode_record, en
 from dynamo.siblings.ends import NEVER
 from dynamo.siblings.record import Record, Value, highest_stamp, operation_id, siblings
 from dynamo.types import Actor, Stamp
-from dynamo_client.glance import GLANCE_BYTES_MAX, Glances
+from dynamo_client.glance import glance
 
 payloads = st.none() | st.binary(max_size=40)
 stamps = st.integers(0, (1 << 63) - 1)
@@ -29,13 +29,12 @@ def record(written: list[tuple[bytes | None, int]]) -> Record:
 def test_a_glance_agrees_with_decoding(written: list[tuple[bytes | None, int]]) -> None:
     data = encode_record(record(written))
     decoded = decode_record(data)
-    glances = Glances()
-    seen = glances.at(data)
+    seen = glance(data)
     if len(written) == 1:
         assert seen == (siblings(decoded)[0].payload, highest_stamp(decoded), NEVER)
         ending = decoded._replace(expiries={decoded.values[0].operation: 5})
-        assert glances.at(encode_record(ending)) == (*seen[:2], 5)
-        assert glances.at(data) == seen, "the one before is gone"
+        assert glance(encode_record(ending)) == (*seen[:2], 5)
+        assert glance(encode_record(decoded._replace(retried=(*ending.expiries,)))) == seen
     else:
         assert seen is None
 
@@ -44,14 +43,11 @@ def test_a_glance_agrees_with_decoding(written: list[tuple[bytes | None, int]]) 
 @example(bytes(DIGEST_BYTES) + b"\x80")  # a map
 @example(bytes(DIGEST_BYTES) + msgpack.packb((RECORD_FORMAT, 0, 0, 0, 0, 0, {1: 1})))
 def test_a_glance_at_anything_else_says_nothing(data: bytes) -> None:
-    glances, sound = Glances(), encode_record(record([(b"value", 7)]))
-    assert glances.at(data) is None
-    assert glances.at(sound + data[:1]) == (None if data else (b"value", 7, NEVER))
-    assert glances.at(sound) == (b"value", 7, NEVER), "nothing of the others is left"
+    sound = encode_record(record([(b"value", 7)]))
+    assert glance(data) is None
+    assert glance(sound + data[:1]) == (None if data else (b"value", 7, NEVER))
 
 
-def test_a_large_record_is_left_to_who_decodes() -> None:
-    glances, small, large = Glances(), bytes(GLANCE_BYTES_MAX // 2), bytes(GLANCE_BYTES_MAX)
-    for _ in range(5):
-        assert glances.at(encode_record(record([(small, 7)]))) == (small, 7, NEVER)
-        assert glances.at(encode_record(record([(large, 7)]))) is None
+def test_a_large_value_is_seen_whole() -> None:
+    large = bytes(1 << 20)
+    assert glance(encode_record(record([(large, 7)]))) == (large, 7, NEVER)
