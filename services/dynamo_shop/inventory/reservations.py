@@ -47,7 +47,7 @@ class Reservations:
     async def reserve(self, id: str, wanted: Reservation, until: Deadline) -> Reservation:
         """Hold all or nothing. Raises Precluded, Refused, DynamoError."""
         await self.alarms.set(id, wanted.expires_ms, until.left_ms())
-        seen = await self._stocks.guesses([product_id for product_id, _ in wanted.lines], until)
+        seen = await self._stocks.guesses([product_id for product_id, _ in wanted.lines], id, until)
         try:
             version = await self._records.put(
                 id, as_value(wanted), if_absent=True, timeout_ms=until.left_ms()

@@ -40,9 +40,13 @@ class Stocks:
         """As it is now."""
         return self._told(product_id, await self._table.get(product_id, timeout_ms=until.left_ms()))
 
-    async def guesses(self, product_ids: Sequence[str], until: Deadline) -> dict[str, Seen]:
-        """Each as it was at some time before this returns."""
-        seen = {id: self._remembered[id] for id in product_ids if id in self._remembered}
+    async def guesses(
+        self, product_ids: Sequence[str], reservation_id: str, until: Deadline
+    ) -> dict[str, Seen]:
+        """Each as it was at some time before this returns. That one holds for the reservation is
+        never guessed: the hold may be that of a forgotten one with the same id."""
+        known = {id: self._remembered[id] for id in product_ids if id in self._remembered}
+        seen = {id: each for id, each in known.items() if reservation_id not in each.stock.holds}
 
         async def read(id: str) -> None:
             seen[id] = await self.read(id, until)

@@ -14,7 +14,7 @@ from dynamo_shop.common.errors import Precluded
 from dynamo_shop.common.service import Host
 from dynamo_shop.inventory import stocks
 from dynamo_shop.inventory.logic import LINES_MAX, wanted
-from dynamo_shop.inventory.reservations import Reservations
+from dynamo_shop.inventory.reservations import KEPT_MS, Reservations
 
 
 class Depot:
@@ -22,8 +22,9 @@ class Depot:
 
     def __init__(self) -> None:
         self.asked: Counter[str] = Counter()
+        self.now_ms = 10**12
         self.store = MemoryStore(self._count)
-        host: Any = Host(None, self.store, None, lambda: 10**12)  # type: ignore[arg-type]
+        host: Any = Host(None, self.store, None, lambda: self.now_ms)  # type: ignore[arg-type]
         self.one, self.other = Reservations(host), Reservations(host)
 
     async def _count(self, table: str, writes: bool) -> None:
@@ -62,6 +63,17 @@ async def test_what_is_remembered_neither_refuses_nor_sells_nor_leaves_a_hold() 
     await depot.other.commit("c", Deadline(3000))
     (stock,) = await depot.one.stocks(["mug"], Deadline(3000))
     assert (stock.on_hand, list(stock.holds)) == (2, ["a"])
+
+
+async def test_a_remembered_hold_does_not_serve_a_later_reservation_of_its_id() -> None:
+    depot = Depot()
+    await receive(depot.one, "mug", 1)
+    await reserve(depot.one, "r", mug=1)
+    await depot.other.commit("r", Deadline(3000))
+    depot.now_ms += 2 * KEPT_MS
+    assert await depot.other.look("r", 10**12) is None
+    with pytest.raises(Precluded, match="not enough"):
+        await depot.one.reserve("r", wanted({"mug": 1}, 60_000, depot.now_ms), Deadline(3000))
 
 
 async def test_a_process_remembers_so_many_stocks(monkeypatch: pytest.MonkeyPatch) -> None:
