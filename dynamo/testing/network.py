@@ -8,6 +8,9 @@ A connection that breaks loses an unknown last part of what each side sent, whic
 loses. While one of its ways is silent, what is sent that way waits. Stronger than TCP, for the sake
 of the machines: while a fault asks for it, a message arrives twice, or overtakes those before it on
 the same connection. What arrives went through the bytes of the wire.
+
+A client's put never arrives twice, also where a node passes it on: that a refused one is `not
+applied` rests on TCP, for nobody keeps a refusal (seed 3122).
 """
 
 from collections import Counter
@@ -17,6 +20,7 @@ from typing import Any, Protocol
 
 from msgpack import Packer, unpackb
 
+from dynamo.messages import PUT
 from dynamo.testing.world import World
 
 Messages = tuple[Any, ...]
@@ -153,7 +157,8 @@ class Connection:
         if route.duplicate and not exactly and route.rng.random() < route.duplicate:
             network.counts["duplicated"] += 1
             later = due - world.now + network.latency_ms(route)
-            world.at(later, self._arrive, 1 - side, messages, world.now)
+            if again := tuple(message for message in messages if message[0] != PUT):
+                world.at(later, self._arrive, 1 - side, again, world.now)
 
     def close(self, side: int, reason: str) -> None:
         """End it from one side: what was sent before still arrives, then the news."""

@@ -10,7 +10,7 @@ from collections.abc import Callable
 import pytest
 
 from dynamo.testing.faults import KINDS
-from dynamo.testing.runs import Summary, run_seeds
+from dynamo.testing.runs import Summary, run_seed, run_seeds
 from dynamo.testing.swarm import drawn
 
 SEEDS, CHUNK = 150, 10
@@ -38,3 +38,10 @@ def test_every_kind_of_fault_is_drawn_often() -> None:
     kinds = Counter(kind for seed in range(SEEDS) for kind in drawn(seed).kinds)
     assert set(kinds) == set(KINDS)
     assert min(kinds.values()) >= SEEDS // 5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [347, 698, 746, 3122])
+def test_seeds_that_once_failed(seed: int) -> None:
+    """docs/simulator.md tells what each found."""
+    assert not run_seed(seed).violation
