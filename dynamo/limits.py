@@ -159,7 +159,8 @@ class Timing:
     tombstone_age_ms: int = 86_400_000
     """A tombstone stays at least so long, and until all owners have had it. Raising it: more of
     them are kept; lowering it: `outcome` of a deleted item's writes and late retries are sooner
-    answered `unknown`. It must exceed `retry_window_ms` and what clients' clocks differ by."""
+    answered `unknown`. It must exceed `retry_window_ms` and what clients' clocks differ by; and the
+    hour for which a session remembers, else its reads of what others have deleted fail."""
     reconnect_delay_ms_min: int = 50
     reconnect_delay_ms_max: int = 2000
     """Backoff between attempts to reach a peer, doubling, with jitter. Raising: a returned node is

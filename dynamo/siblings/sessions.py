@@ -52,6 +52,9 @@ class Remembered(NamedTuple):
     history: History
     gone: bool
     at_s: float
+    deleted: History = EMPTY
+    """A deletion that was seen before, of which the write after it knew nothing: its coordinator
+    has missed it, or all owners have removed the tombstone."""
 
 
 NEVER = Remembered(EMPTY, True, 0.0)
@@ -77,8 +80,8 @@ class Memory:
         while True:
             forgot = self._forgot or len(newest) < len(self._seen)
             items = [
-                (key, encode_context(NO_ITEM, Seen(history, 0, ())), gone, at_s)
-                for key, (history, gone, at_s) in newest
+                (key, _packed(history), gone, at_s, *([_packed(deleted)] if deleted.vector else []))
+                for key, (history, gone, at_s, deleted) in newest
             ]
             body: bytes = msgpack.packb((FORMAT, forgot, items))
             token = body + crc32(body).to_bytes(CHECK_BYTES, "big")
@@ -101,9 +104,13 @@ class Memory:
         except InvalidContext:  # longer than any that is accepted: what it says is not known here
             self._forgot = True
             return
-        if not anew:
-            history = history.union(before.history)
-        self._keep(key, Remembered(history, gone, self._clock()))
+        deleted = EMPTY if anew or history.descends(before.deleted) else before.deleted
+        if not anew and not history.descends(before.history):
+            if before.gone and not gone:
+                deleted = deleted.union(before.history)
+            else:  # what a delete does not cover is still there
+                history, gone = history.union(before.history), before.gone
+        self._keep(key, Remembered(history, gone, self._clock(), deleted))
 
     def wrote(self, key: Key, context: bytes, *, gone: bool = False) -> None:
         """A write was acknowledged, with this context or without any."""
@@ -115,7 +122,7 @@ class Memory:
     def touched(self, key: Key) -> None:
         """It lives on: a replica that shows nothing may have missed that."""
         if (before := self.seen(key)) is not None:
-            self._keep(key, Remembered(before.history, False, self._clock()))
+            self._keep(key, before._replace(gone=False, at_s=self._clock()))
 
     def forget(self, key: Key) -> None:
         """More was written than is known here: it is read where every acknowledged write is."""
@@ -150,12 +157,13 @@ class Memory:
                 raise ValueError("another format")
             if len(items) > TOKEN_ITEMS_MAX:
                 raise ValueError("too many items")
-            for (table, key, sort_key), context, gone, at_s in items:
+            for (table, key, sort_key), context, gone, at_s, *more in items:
                 kinds = [type(part) for part in (table, key, sort_key, gone, at_s)]
                 if kinds != [int, bytes, bytes, bool, float]:
                     raise ValueError("not an item")
                 history = opened_context(context).history
-                self._seen[table, key, sort_key] = Remembered(history, gone, at_s)
+                deleted = opened_context(*more).history if more else EMPTY
+                self._seen[table, key, sort_key] = Remembered(history, gone, at_s, deleted)
         except (ValueError, TypeError, InvalidRequest, msgpack.UnpackException) as error:
             raise InvalidRequest("a session's token is what `token()` has given") from error
         self._forgot = forgot
@@ -181,7 +189,7 @@ class Look:
         # Where nothing lives any more it may have been touched, which fewer replicas need not know.
         if _shows(context, found, seen) and (is_whole or found or seen.gone):
             self._memory.note(self._key, context, gone=not found)
-        elif seen.gone and r == self._every:
+        elif r == self._every and (seen.gone or _covers(context, seen.history)):
             # All owners have forgotten the deletion that was seen: this is newer.
             self._memory.note(self._key, context, gone=not found, anew=True)
         else:
@@ -213,7 +221,15 @@ def _shows(context: bytes, found: bool, seen: Remembered) -> bool:
     """Whether what was read is no older than what was seen."""
     if seen is NEVER or (seen.gone and not found):
         return True
+    return _covers(context, seen.history.union(seen.deleted))
+
+
+def _packed(history: History) -> bytes:
+    return encode_context(NO_ITEM, Seen(history, 0, ()))
+
+
+def _covers(context: bytes, history: History) -> bool:
     try:
-        return bool(context) and opened_context(context).history.descends(seen.history)
+        return bool(context) and opened_context(context).history.descends(history)
     except InvalidContext:  # longer than any that is accepted
         return True

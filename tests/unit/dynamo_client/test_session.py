@@ -299,3 +299,20 @@ def test_a_context_that_nobody_accepts_is_forgotten_and_the_write_stands() -> No
     memory = Memory(time.time)
     memory.note(KEY, b"longer than any" * 10_000)
     assert memory.seen(KEY) is None, "read at a quorum"
+
+
+async def test_what_a_delete_with_an_old_context_has_left_must_still_be_shown() -> None:
+    memory = Memory(time.time)
+    memory.wrote(KEY, context(6))
+    memory.wrote(KEY, context(5), gone=True)
+    assert (await read(over(Replicas(GONE, context(6)), memory))).found
+
+
+async def test_a_write_after_a_deletion_that_all_owners_have_forgotten_is_read() -> None:
+    memory = Memory(time.time)
+    memory.note(KEY, context(6), gone=True)
+    memory.wrote(KEY, context(2, "y"))
+    replicas = Replicas(GONE, context(2, "y"), context(1, "y"), *[context(2, "y")] * 3)
+    session = over(replicas, Memory(time.time, memory.token()))
+    assert (await read(session)).context == context(2, "y")
+    assert replicas.asked == [None, 2, 3, 2, 3], "once all owners show it, and nothing older"
