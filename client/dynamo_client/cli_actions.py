@@ -59,7 +59,8 @@ async def put(
     """Write in place of what `context` covers, of what is there now, or of nothing."""
     notes = (STORED_AS_TEXT,) if _reads_like_json(value) else ()
     if db.is_strong(target.table):
-        return (await strong.put(db, target, value, if_version, ttl))._replace(notes=notes)
+        answer = await strong.put(db, target, value, if_version, ttl)
+        return answer._replace(notes=answer.notes or notes)
     _only_strong(target, if_version)
     table = db.table(target.table, lenient(), strict=target.strict)
     if context is None and not blind:

@@ -422,6 +422,6 @@ def _expected(if_absent: bool, if_version: int | None) -> int:
         raise InvalidRequest("either `if_absent` or `if_version` is asked, not both")
     if if_version is None:
         return NO_VALUE if if_absent else ANY_VERSION
-    if type(if_version) is not int or if_version < 0:
-        raise InvalidRequest(f"a version is a number from 0, not {if_version!r}")
+    if type(if_version) is not int or not 0 <= if_version < 1 << 63:
+        raise InvalidRequest(f"a version is a number from 0 to 2**63 - 1, not {if_version!r}")
     return if_version

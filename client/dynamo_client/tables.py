@@ -10,6 +10,7 @@ from typing import Any
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.messages_members import ASK_CHANGE, CHANGE_IS, ChangeIs
 from dynamo.schema import table_as_value
+from dynamo.wire.frames import pack_message
 from dynamo_client.router import Router
 from dynamo_client.single import Single
 
@@ -20,7 +21,11 @@ AGAIN_S = 0.05
 async def order(
     router: Router, action: str, fields: tuple[object, ...], epoch: int, timeout_ms: float
 ) -> ChangeIs:
-    """Have it carried out; the verdict. Raises Unavailable."""
+    """Have it carried out; the verdict. Raises Unavailable, InvalidRequest."""
+    try:
+        pack_message(fields)
+    except (TypeError, ValueError, OverflowError) as error:
+        raise InvalidRequest(f"`{action}` cannot be asked with {fields!r}: {error}") from None
     peer, now_ms = router.anyone(), router.calls.now_ms()
     if peer is None:
         raise Failure(Code.NOT_SERVING, "no node is linked").error()

@@ -114,6 +114,16 @@ def test_strong_tables_have_versions(dynamo: Dynamo) -> None:
     assert dynamo("put", "cart", "alice", "5", "--if-version", "0").exit_code == 2
 
 
+def test_a_conflict_is_told(dynamo: Dynamo) -> None:
+    assert "has version 0" in dynamo("put", "ledger", "seat", "bob", "--if-version", "7").stderr
+
+
+def test_numbers_that_no_message_can_carry_are_wrong_usage(dynamo: Dynamo) -> None:
+    huge = str(1 << 70)
+    assert dynamo("put", "ledger", "seat", "bob", "--if-version", huge).exit_code == 2
+    assert dynamo("table", "create", "wide", f"n={huge}").exit_code == 2
+
+
 def test_a_lock_on_the_command_line(dynamo: Dynamo) -> None:
     assert dynamo("put", "ledger", "lock", "me", "--if-version", "0", "--ttl", "30s").exit_code == 0
     assert dynamo("touch", "ledger", "lock", "--ttl", "1m").stdout == "touched\n"
