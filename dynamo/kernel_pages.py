@@ -11,7 +11,7 @@ from typing import Any
 from dynamo.background import Background
 from dynamo.coordination.scope import Scope
 from dynamo.errors import CorruptData
-from dynamo.keys import is_register_key, item_of_register
+from dynamo.keys import is_register_key, item_of_register, table_of_key
 from dynamo.messages import Disconnect, ReplicaPage
 from dynamo.paxos.acceptors import Acceptors
 from dynamo.repair.dropped import Dropped
@@ -67,4 +67,6 @@ class Pages:
         tables, also those whose N leaves this node out: no delete would ever reach such a copy."""
         if is_register_key(key):
             return self._acceptors.copy(item_of_register(key), record)
-        return self._scope.owns(key) and self._replica.absorb(key, record, copied=True)
+        if table_of_key(key) in self._scope.tables and not self._scope.owns(key):
+            return False
+        return self._replica.absorb(key, record, copied=True)
