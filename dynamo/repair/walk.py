@@ -19,7 +19,6 @@ from dynamo.merkle.tree import FIRST_LEAF, ROOT, is_leaf
 from dynamo.messages import REPLICA_PUT, ReplicaPage, ReplicaPut
 from dynamo.messages_exchange import (
     COMPARE_NODES,
-    KEYS_AT_ONCE_MAX,
     LIST_ITEMS,
     NODES_AT_ONCE_MAX,
     READ_ITEMS,
@@ -42,6 +41,9 @@ are not. Raising it: more bytes before a large repair; lowering it: needless lis
 TREES_AT_ONCE = 16
 """Trees gone down at one time, with one pause for all. Raising it: sooner through when many differ
 a little; lowering it: less memory for the leaves found, at most 1,024 of each tree."""
+RECORDS_AT_ONCE = 32
+"""Records read, and pushed, between two rests. The governor lengthens only the rests: whoever meets
+a step waits for all of it. Raising it: sooner equal, a higher p99 meanwhile."""
 PUSH_BYTES_MAX = 1 << 20
 """Records pushed before the other side is heard again, and one more."""
 NOBODY = 0
@@ -183,14 +185,16 @@ class Walker(NamedTuple):
             after = end
 
     def _repair(self, push: list[ItemKey], read: list[ItemKey]) -> Story[None]:
-        """Read what may be newer there, push what they lack; a page of each at a time."""
+        """Read what may be newer there, push what they lack; some of each at a time."""
         while push or read:
-            asked, read = read[:KEYS_AT_ONCE_MAX], read[KEYS_AT_ONCE_MAX:]
+            asked, read = read[:RECORDS_AT_ONCE], read[RECORDS_AT_ONCE:]
             question = ReadItems(READ_ITEMS, self.next_id(), tuple(asked))
             page: ReplicaPage = yield Ask(question, tuple(self._pushed(push)))
             push += self._merged(dict(page.items), asked)
             if page.items and not page.last:
                 read = asked[_place(asked, page.items[-1][0]) + 1 :] + read
+            if push or read:
+                yield Pause(self.pause_ms())
 
     def _removed(self, name: TreeName, key: ItemKey, taken: dict[Actor, int]) -> bool:
         """Whether this is a tombstone which the other side had and removed; then it is here too."""
@@ -210,8 +214,8 @@ class Walker(NamedTuple):
 
     def _pushed(self, push: list[ItemKey]) -> Iterable[ReplicaPut]:
         """Take from the keys as many as may be pushed at once."""
-        size = 0
-        while push and size < PUSH_BYTES_MAX:
+        size, left = 0, max(len(push) - RECORDS_AT_ONCE, 0)
+        while len(push) > left and size < PUSH_BYTES_MAX:
             key = push.pop()
             if (record := self.trees.held(key)) is not None:
                 size += len(record)
