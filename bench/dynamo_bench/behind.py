@@ -33,6 +33,9 @@ from dynamo_client import Unavailable, connect
 NAMES = ("n1", "n2", "n3")
 BACK = "n3"
 LOOK_S = 0.25
+LOOK_SHARE = 0.1
+"""Of the time so far, until the next look whether all are equal. Each holds up the node and this
+process for some milliseconds; four a second would be the p99 that is to be measured."""
 EQUAL_WITHIN_S = 300.0
 WRITERS = 128
 HARD_WORKERS = 128
@@ -229,7 +232,7 @@ async def _until_equal(nodes: Nodes) -> CaughtUp:
         if age_s < took - LOOK_S:
             moved = [value for name, value in told.items() if name.startswith(LINK_BYTES)]
             return CaughtUp(took - age_s, sum(moved))
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(max(LOOK_S, took * LOOK_SHARE))
     raise CannotMeasure(f"{BACK} was not equal with the others in {EQUAL_WITHIN_S:.0f} s")
 
 
