@@ -9,7 +9,8 @@
                         kernel of epoch e + 1, over the same store, links and clocks
 
 Law:      a partition that this node owns counts here after an epoch was adopted only if it counted
-          before, or was copied while its change was under way; any other is rebuilt first.
+          before, or was copied while its change was under way, or is its own by a larger N alone;
+          any other is rebuilt first.
           Where tables are strong, a life after a lost disk copies all when an epoch names it.
           Who was no member for a time joins as somebody new, with an empty store (`JoinsAnew`):
           nobody asked it for what it held when writes were denied and tombstones removed, and all
@@ -223,14 +224,20 @@ class Brain:
         """The partitions that count here when the ring `after` takes the place of the kernel's."""
         ring, transfers = kernel.scope.ring, self._transfers
         owned = ring.primaries_of(self._identity.node, ring.n_max)
-        counting = frozenset(owned) - frozenset(kernel.missing())
-        if after.owners == ring.owners:
-            # Of what it owns by a larger N alone, more than R and W are asked until all is in sync.
-            widened = after.primaries_of(self._identity.node, after.n_max)
-            return counting.union(widened).difference(kernel.missing())
-        if transfers is None:
+        counting = self._widened(kernel, after).union(owned).difference(kernel.missing())
+        if transfers is None or after.owners == ring.owners:
             return counting
         return (counting | transfers.gained).difference(transfers.lacking())
+
+    def _widened(self, kernel: Kernel, after: Ring) -> frozenset[PartitionId]:
+        """What this node comes to own by a larger N alone, whatever epochs it has skipped. It
+        counts at once, for more than R and W are asked until this node has said to be in sync;
+        but a life before a lost disk may have said so."""
+        me, n = self._identity.node, kernel.scope.ring.n_max
+        has_been_here = me in kernel.scope.rings.members and not self._waits_for_vote
+        if after.n_max <= n or not has_been_here:
+            return frozenset()
+        return frozenset(after.primaries_of(me, after.n_max)).difference(after.primaries_of(me, n))
 
     def _kernel_for(
         self,
