@@ -112,8 +112,13 @@ class OsFiles:
 
         The zeros matter: a write into room that was only reserved must journal that it is now
         written, at every fdatasync, which was measured to cost 40 % of the log's speed.
+
+        What cannot fit is not tried: ext4 takes all that is free before it refuses, and for that
+        moment every other write to the disk fails.
         """
         path = f"{self._path}/{name}"
+        if size > self.free_bytes():
+            raise DiskFull(f"cannot create {path}: {os.strerror(errno.ENOSPC)}")
         try:
             handle = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o644)
             try:

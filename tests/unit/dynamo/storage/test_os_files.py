@@ -1,5 +1,7 @@
 """The real directory: zeros that are written, names that are sorted, errors that are ours."""
 
+import errno
+import os
 from pathlib import Path
 
 import pytest
@@ -47,10 +49,33 @@ def test_the_directory_is_held_until_released(files: OsFiles, tmp_path: Path) ->
     OsFiles(str(tmp_path)).release()
 
 
-def test_a_file_too_large_for_the_disk_leaves_nothing(files: OsFiles) -> None:
-    with pytest.raises((DiskFull, StorageFailed)):
+@pytest.fixture
+def refused(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """The sizes for which the file system was asked; it gives none."""
+    sizes: list[int] = []
+
+    def allocate(handle: int, offset: int, size: int) -> None:
+        sizes.append(size)
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(os, "posix_fallocate", allocate)
+    return sizes
+
+
+def test_a_file_too_large_for_the_disk_does_not_fill_it_even_for_a_moment(
+    files: OsFiles, refused: list[int]
+) -> None:
+    with pytest.raises(DiskFull):
         files.create("huge", files.free_bytes() + (1 << 40))
-    assert files.list() == []
+    assert (files.list(), refused) == ([], [])
+
+
+def test_a_file_whose_room_others_took_first_leaves_nothing(
+    files: OsFiles, refused: list[int]
+) -> None:
+    with pytest.raises(DiskFull):
+        files.create("log", 4096)
+    assert (files.list(), refused) == ([], [4096])
 
 
 def test_foreign_errors_become_ours(files: OsFiles, tmp_path: Path) -> None:
