@@ -62,7 +62,8 @@ HOT_MODULES = [
     *("client/dynamo_client/attempts.py", "client/dynamo_client/clock.py"),
     *("client/dynamo_client/coordinated.py", "client/dynamo_client/batches.py"),
     *("client/dynamo_client/portions.py", "client/dynamo_client/arguments.py"),
-    "client/dynamo_client/lives.py",
+    *("client/dynamo_client/lives.py", "client/dynamo_client/batch_items.py"),
+    "client/dynamo_client/codecs.py",
 ]
 """What a put or a get runs through in a node or a client, and no more: the rest gains nothing."""
 
@@ -81,6 +82,8 @@ else:
     # To look for warnings in generated code takes the compiler two minutes.
     variables = sysconfig.get_config_vars()
     variables["CFLAGS"] = variables["CFLAGS"].replace("-Wall", "")
+    if sys.platform == "linux":  # else no function of a shared library is inlined in another
+        variables["CFLAGS"] += " -fno-semantic-interposition"
     level = os.environ.get("DYNAMO_OPTIMIZE", "3")  # 0: compiled in a fifth of the time, for tests
     base = f"build/{level}"  # each its own, so that two may be built at a time
     arguments = ["--follow-imports=silent", *HOT_MODULES]  # the others may lack their type stubs

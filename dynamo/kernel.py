@@ -212,7 +212,7 @@ class Kernel:
         schema = tenure.schema if tenure else NO_SCHEMA
         dropped = Dropped(known.trees, self.hints, schema, scope.ring.partitions)
         # The council first: by which epoch a node asks is its first word on a link.
-        self._batches = Batches(scope, self._copy)
+        self._batches = Batches(scope, self._copy, self._replica.get_many)
         batches = BatchPart(
             self._batches, self._replica.put_many, lambda: bool(self._counting.unconfirmed)
         )

@@ -6,7 +6,7 @@ still means something. So the hot path pays one append, and memory is bounded by
 operations times their timeout.
 """
 
-from collections.abc import Hashable
+from collections.abc import Container, Hashable
 from heapq import heappop, heappush
 from typing import Generic, TypeVar
 
@@ -39,6 +39,13 @@ class TimerWheel(Generic[Token]):
         while self._order and self._order[0] * self._grain_ms <= now_ms:
             tokens += self._buckets.pop(heappop(self._order))
         return tokens
+
+    def skip_to(self, waiting: Container[Token]) -> None:
+        """Drop the earliest buckets as long as they hold none of these tokens: for whom to be woken
+        in vain is dear."""
+        order, buckets = self._order, self._buckets
+        while order and not any(token in waiting for token in buckets[order[0]]):
+            del buckets[heappop(order)]
 
     def deadline(self) -> float | None:
         """When `due` has something next."""

@@ -1,7 +1,7 @@
 """Many items at once: each node is asked once for all that it has to do with.
 
     get ─▶ by replica: records of some, digests of others ─▶ equal ─▶ Item
-    put ─▶ by coordinator, the first linked owner ─────────▶ PutDone ─▶ context
+    put ─▶ by owners, to one of them who coordinates ──────▶ PutDone ─▶ context
               └─ whatever meets trouble goes on alone, as a single get or put of the same operation
 
 Law: what a caller learns of an item is what a single operation would have told (decision 027).
@@ -12,9 +12,16 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from dynamo.coordination.reading import Read
-from dynamo.errors import ERRORS, Code, DynamoError, Failure, InvalidRequest, ValueTooLarge
-from dynamo.keys import item_key
-from dynamo.messages import FAILED, failure_of, parse
+from dynamo.errors import (
+    ERRORS,
+    Code,
+    DynamoError,
+    Failure,
+    InvalidRequest,
+    ProtocolViolation,
+    ValueTooLarge,
+)
+from dynamo.messages import GET_DONE, PUT_DONE, Failed, failure_of, parse
 from dynamo.messages_batches import (
     BATCH_BYTES_MAX,
     BATCH_DONE,
@@ -24,22 +31,21 @@ from dynamo.messages_batches import (
     ITEMS_AT_ONCE_MAX,
     REPLICA_GETS,
     REPLICA_RECORDS,
+    WriteOfBatch,
     runs_of,
 )
 from dynamo.ring import partition_of, token_of
-from dynamo.siblings.codec import DIGEST_BYTES
-from dynamo.tuples import made
-from dynamo.types import ItemKey, NodeId, OperationId
+from dynamo.tuples import has_types
+from dynamo.types import NodeId
 from dynamo_client.arguments import as_context, as_flag, as_key, as_quorum
+from dynamo_client.batch_items import Findings, Found, Places
 from dynamo_client.codecs import RAW, encoded
 from dynamo_client.coordinated import MARGIN_MS
 from dynamo_client.glance import glance
-from dynamo_client.item import Item
 from dynamo_client.lives import ttl_ms_of
 from dynamo_client.operations import (
     Handle,
     Operations,
-    Place,
     Reads,
     Within,
     item_of,
@@ -52,14 +58,12 @@ from dynamo_client.router import Router, first_linked
 
 FAILED_ROUNDS: Final = 3
 """After so many rounds in which a replica failed, what is left of a batch is read one by one."""
-REFUSED: Final = 1000
-"""More than any replicas can make up for: an item of which one refuses, or for which too few are
-linked, is read alone."""
+_NOBODY: Final = Failure(Code.NOT_SERVING, "no owner is linked")
+_DONE: Final = (int, int, bytes, int)
+"""The fields of a PutDone."""
 
-Found: TypeAlias = Item | DynamoError
-"""What a batch says of an item that was read."""
 Written: TypeAlias = bytes | DynamoError
-"""Of one that was written: its context, or why there is none."""
+"""What a batch says of an item that was written: its context, or why there is none."""
 
 
 class Write(NamedTuple):
@@ -73,16 +77,17 @@ class Write(NamedTuple):
     """As for `Table.put`."""
 
 
-class _Put(NamedTuple):
-    """The same in bytes, and as an operation."""
+class _Asked(NamedTuple):
+    """What coordinators are asked."""
 
-    place: Place
-    payload: bytes
-    covered: bytes | None
-    operation: OperationId
-    ttl: Any
-    is_open: bool = False
-    """It was tried before, and may have been applied."""
+    kind: int
+    places: Places
+    items: list[Any]
+    """Each as it stands in a message."""
+    sizes: list[int]
+    how: tuple[Any, ...]
+    """What follows them there."""
+    deadline_ms: float
 
 
 class BatchOperations(Operations):
@@ -102,13 +107,13 @@ class BatchOperations(Operations):
         if not keys:
             return []
         places = self._places(of, keys)
-        quorum = as_quorum("R", r, places[0].table)
-        batch = _Reads(of, places, r, deadline_ms)
+        quorum = as_quorum("R", r, places.table)
+        batch = Findings(of, places, r, deadline_ms)
         if self._reads == "server" or of.blocking_repair is not False:
             repair = as_flag("blocking_repair", of.blocking_repair)
             await self._ask_coordinators(batch, 0 if r is None else quorum, repair)
         else:
-            todo = [*range(len(places))]
+            todo = [*range(len(keys))]
             while todo and batch.failures < FAILED_ROUNDS:
                 todo = await self._ask_replicas(batch, todo)
             self._clock.observe(batch.newest, self._calls.now_ms())
@@ -127,39 +132,29 @@ class BatchOperations(Operations):
         deadline_ms = within.deadline_ms or self.deadline_ms(within.timeout_ms)
         if not writes:
             return []
-        puts = self._puts_of(of, writes)
-        size = sum([len(put.payload) for put in puts])
-        if size > BATCH_BYTES_MAX:
-            raise ValueTooLarge(f"the values have {size} bytes, a batch at most {BATCH_BYTES_MAX}")
-        asked_w = 0 if w is None else as_quorum("W", w, puts[0].place.table)
-        await self._enter(len(puts), deadline_ms)
+        puts = self._puts_of(of, writes, w, deadline_ms)
+        await self._enter(len(writes), deadline_ms)
         try:
-            told = await self._ask_to_write(puts, asked_w, deadline_ms)
-            lost = [place for place, answer in enumerate(told) if _was_lost(answer)]
-            if lost:
-                mine = [puts[place]._replace(is_open=told[place].unknown) for place in lost]
-                later = await self._ask_to_write(mine, asked_w, deadline_ms)
-                for place, answer in zip(lost, later, strict=True):
-                    told[place] = _after(told[place], answer)
+            told = await self._ask_to_write(puts)
         finally:
-            self._room.leave(len(puts))
-        late = [place for place, answer in enumerate(told) if type(answer) is Failure]
+            self._room.leave(len(writes))
+        late = [place for place, answer in enumerate(told) if type(answer) is not bytes]
         if late:
-            again = [self._put_alone(puts[i], told[i], w, deadline_ms) for i in late]
+            again = [self._put_alone(puts, at, told[at], w, writes[at].ttl) for at in late]
             for place, answer in zip(late, await asyncio.gather(*again), strict=True):
                 told[place] = answer
         return told
 
     # reading
 
-    async def _ask_replicas(self, batch: "_Reads", todo: list[int]) -> list[int]:
+    async def _ask_replicas(self, batch: Findings, todo: list[int]) -> list[int]:
         """Ask R owners of each item, the first one for its record. Returns those to be asked again:
         whose records did not fit in an answer, or whose replica has failed."""
         portions = self._to_replicas(batch, todo)
         answers = await self._asker.answers_to(portions)
         return self._taken(batch, todo, [*zip(portions, answers, strict=True)])
 
-    def _to_replicas(self, batch: "_Reads", todo: list[int]) -> list[Portion]:
+    def _to_replicas(self, batch: Findings, todo: list[int]) -> list[Portion]:
         """Whom to ask for what. Items with the same owners are asked of the same ones."""
         whole: dict[Peer, list[int]] = {}
         brief: dict[Peer, list[int]] = {}
@@ -169,7 +164,7 @@ class BatchOperations(Operations):
         n, quorum = table.n, as_quorum("R", batch.r, table) + table.extra
         doubtful = self._doubtful()
         for at in todo:
-            partition = places[at].partition
+            partition = places.partitions[at]
             owners = router.owners(partition, n)
             found = lists_of.get(owners)
             if found is None:
@@ -193,7 +188,7 @@ class BatchOperations(Operations):
         return portions
 
     def _taken(
-        self, batch: "_Reads", todo: list[int], told: list[tuple[Portion, Any]]
+        self, batch: Findings, todo: list[int], told: list[tuple[Portion, Any]]
     ) -> list[int]:
         """Take in what the replicas say, each to its portion; the items to be asked for again."""
         again: set[int] = set()
@@ -225,7 +220,7 @@ class BatchOperations(Operations):
         return {peer for peer in peers if peer.link is None or peer.is_suspect(now_ms)}
 
     def _to_replica(
-        self, batch: "_Reads", peer: Peer, brief: list[int], whole: list[int]
+        self, batch: Findings, peer: Peer, brief: list[int], whole: list[int]
     ) -> list[Portion]:
         """What one replica is asked: first for digests, which always fit in an answer."""
         places = brief + whole
@@ -239,7 +234,7 @@ class BatchOperations(Operations):
             portions.append(Portion(self._calls, peer, kinds, body, asked, *until))
         return portions
 
-    def _show(self, batch: "_Reads", place: int, wall_ms: int) -> None:
+    def _show(self, batch: Findings, place: int, wall_ms: int) -> None:
         """An item on which R replicas agree. What has siblings, or was never there, is merged like
         any other read."""
         key, data = batch.keys[place], batch.records[place]
@@ -254,24 +249,24 @@ class BatchOperations(Operations):
             else:
                 read = Read(1)
                 read.answers.append((NodeId(""), data))
-                found = self._found(batch.places[place], batch.codec, key, read)
+                found = self._found(batch.places.at(place), batch.codec, key, read)
         except DynamoError as error:
             batch.take(place, error, 0)
         else:
             batch.take(place, found, 0 if data is None else len(data))
 
-    async def _ask_coordinators(self, batch: "_Reads", quorum: int, repair: bool) -> None:
+    async def _ask_coordinators(self, batch: Findings, quorum: int, repair: bool) -> None:
         """Nodes ask the replicas."""
         body = (quorum, batch.of.strict, repair)
-        items = [(at.key, at.sort_key) for at in batch.places]
+        items = batch.places.pairs()
+        gets = _Asked(BATCH_GET, batch.places, items, [0] * len(items), body, batch.deadline_ms)
         await self._enter(len(items), batch.deadline_ms)
         try:
-            told = await self._coordinate(
-                *(BATCH_GET, batch.places, items, [0] * len(items), body, batch.deadline_ms)
-            )
+            told = await self._coordinate(gets, [*range(len(items))])
         finally:
             self._room.leave(len(items))
-        for place, answer in enumerate(told):
+        for place, raw in enumerate(told):
+            answer = _parsed(raw, GET_DONE)
             if isinstance(answer, Failure):
                 if answer.code is Code.VALUE_TOO_LARGE:  # else it is read alone
                     batch.take(place, answer.error(), 0)
@@ -282,8 +277,8 @@ class BatchOperations(Operations):
                 found = error
             batch.take(place, found, sum([len(payload) for payload in answer.payloads]))
 
-    async def _get_alone(self, batch: "_Reads", place: int) -> Found:
-        at, within = batch.places[place], Within(0.0, batch.deadline_ms)
+    async def _get_alone(self, batch: Findings, place: int) -> Found:
+        at, within = batch.places.at(place), Within(0.0, batch.deadline_ms)
         try:
             return await self.get(batch.of, at.key, at.sort_key, batch.r, within)
         except DynamoError as error:
@@ -291,43 +286,63 @@ class BatchOperations(Operations):
 
     # writing
 
-    def _puts_of(self, of: Handle, writes: Sequence[Write]) -> list[_Put]:
-        """The writes, checked."""
-        places = self._places(of, [(key, sort_key) for key, _, _, sort_key, _ in writes])
-        if len({(place.key, place.sort_key) for place in places}) < len(places):
+    def _puts_of(
+        self, of: Handle, writes: Sequence[Write], w: object, deadline_ms: float
+    ) -> _Asked:
+        """The writes, checked, each as an operation."""
+        places = self._places(of, [(write.key, write.sort_key) for write in writes])
+        if not places.are_distinct():
             raise InvalidRequest("an item stands twice in the batch: which value is the newer one?")
         id, codec, clock, now_ms = of.table, of.codec, self._clock, self._calls.now_ms()
-        most = places[0].table.value_bytes_max or self._router.view.limits.value_bytes_max
-        puts: list[_Put] = []
+        most = places.table.value_bytes_max or self._router.view.limits.value_bytes_max
+        items: list[WriteOfBatch] = []
+        sizes: list[int] = []
         for at, (_, value, context, _, ttl) in enumerate(writes):
-            place, payload = places[at], encoded(codec, value)
+            key, sort_key, payload = places.keys[at], places.sort_keys[at], encoded(codec, value)
             if len(payload) > most:
-                self.check(place, payload)  # says so
-            _, key, sort_key, _, _ = place
-            operation = clock.operation(now_ms, 0, (id, key, sort_key))
-            puts.append(made(_Put, (place, payload, as_context(context), operation, ttl, False)))
-        return puts
+                self.check(places.at(at), payload)  # says so
+            seen, operation = as_context(context), clock.operation(now_ms, 0, (id, key, sort_key))
+            items.append((key, sort_key, seen, payload, operation, False, ttl_ms_of(ttl)))
+            sizes.append(len(payload))
+        if (size := sum(sizes)) > BATCH_BYTES_MAX:
+            raise ValueTooLarge(f"the values have {size} bytes, a batch at most {BATCH_BYTES_MAX}")
+        how = 0 if w is None else as_quorum("W", w, places.table), of.strict
+        return _Asked(BATCH_PUT, places, items, sizes, how, deadline_ms)
 
-    async def _ask_to_write(self, puts: list[_Put], w: int, deadline_ms: float) -> list[Any]:
-        """Of each write its context, or a failure."""
-        writes = [
-            (key, sort_key, covered, payload, operation, is_open, ttl_ms_of(ttl))
-            for (_, key, sort_key, _, _), payload, covered, operation, ttl, is_open in puts
-        ]
-        places, sizes = [put.place for put in puts], [len(put.payload) for put in puts]
-        body = (w, places[0].strict)
-        told = await self._coordinate(BATCH_PUT, places, writes, sizes, body, deadline_ms)
-        now_ms = self._calls.now_ms()
-        return [
-            answer if type(answer) is Failure else self._acknowledged(place, answer, now_ms)
-            for place, answer in zip(places, told, strict=True)
-        ]
+    async def _ask_to_write(self, puts: _Asked) -> list[Any]:
+        """Of each write its context, or a failure; another coordinator follows a lost one."""
+        every = [*range(len(puts.items))]
+        told = await self._coordinate(puts, every)
+        lost = [at for at in self._take_contexts(puts.places, every, told) if _was_lost(told[at])]
+        if lost:
+            for at in lost:
+                puts.items[at] = _tried(puts.items[at], told[at])
+            later = await self._coordinate(puts, lost)
+            self._take_contexts(puts.places, lost, later)
+            for at in lost:
+                told[at] = _after(told[at], later[at])
+        return told
+
+    def _take_contexts(self, places: Places, todo: list[int], told: list[Any]) -> list[int]:
+        """Put a context or a failure in the place of each answer; where the failures are."""
+        id, clock, now_ms = places.table.id, self._clock, self._calls.now_ms()
+        failed: list[int] = []
+        for at in todo:
+            answer: tuple[Any, ...] = told[at]
+            if has_types(answer, _DONE, _DONE) and answer[0] == PUT_DONE:
+                clock.wrote((id, places.keys[at], places.sort_keys[at]), answer[3], now_ms)
+                told[at] = answer[2]
+            else:
+                told[at] = _parsed(answer, PUT_DONE)
+                failed.append(at)
+        return failed
 
     async def _put_alone(
-        self, put: _Put, failure: Failure, w: object, deadline_ms: float
+        self, puts: _Asked, at: int, failure: Failure, w: object, ttl: Any
     ) -> Written:
         """Go on with a write that met trouble: the same operation, so that it is one write."""
-        place, payload, covered, operation, ttl, _ = put
+        place, deadline_ms = puts.places.at(at), puts.deadline_ms
+        _, _, covered, payload, operation, _, _ = puts.items[at]
         is_final = not failure.unknown and issubclass(ERRORS[failure.code], InvalidRequest)
         if failure.code is Code.OVERLOADED:
             is_final = not self._calls.retries.spend()
@@ -342,56 +357,41 @@ class BatchOperations(Operations):
 
     # both
 
-    def _places(self, of: Handle, keys: Sequence[tuple[object, object]]) -> list[Place]:
+    def _places(self, of: Handle, keys: Sequence[tuple[object, object]]) -> Places:
         """`place` of each (key, sort key), with all that they have in common looked up once."""
         id, strict, view = of.table, of.strict, self._router.view
         table, partitions, limits = view.table_by_id(id), view.ring.partitions, view.limits
         key_bytes_max, sort_key_bytes_max = limits.key_bytes_max, limits.sort_key_bytes_max
-        places: list[Place] = []
+        places = Places(table, strict)
         for whose, whose_sort in keys:
             key, sort_key = as_key(whose), as_key(whose_sort)
             if not 0 < len(key) <= key_bytes_max or len(sort_key) > sort_key_bytes_max:
                 self.place(id, key, sort_key)  # says what is wrong
-            partition = partition_of(token_of(id, key), partitions)
-            places.append(made(Place, (table, key, sort_key, partition, strict)))
+            places.keys.append(key)
+            places.sort_keys.append(sort_key)
+            places.partitions.append(partition_of(token_of(id, key), partitions))
         return places
 
-    async def _coordinate(
-        self,
-        kind: int,
-        places: list[Place],
-        items: Sequence[Any],
-        sizes: list[int],
-        how: tuple[Any, ...],
-        deadline_ms: float,
-    ) -> list[Any]:
-        """Every item's answer by the first linked owner, as a message or a failure."""
-        portions = self._to_coordinators(kind, places, items, sizes, how, deadline_ms)
+    async def _coordinate(self, asked: _Asked, todo: list[int]) -> list[Any]:
+        """What a linked owner says of each of these items, unparsed, or a failure; each in
+        its place in the whole batch."""
+        portions = self._to_coordinators(asked, todo)
         answers = await self._asker.answers_to(portions)
-        nobody = Failure(Code.NOT_SERVING, "no owner is linked")
-        return _by_item([nobody] * len(places), [*zip(portions, answers, strict=True)])
+        return _by_item([_NOBODY] * len(asked.items), [*zip(portions, answers, strict=True)])
 
-    def _to_coordinators(
-        self,
-        kind: int,
-        places: list[Place],
-        items: Sequence[Any],
-        sizes: list[int],
-        how: tuple[Any, ...],
-        deadline_ms: float,
-    ) -> list[Portion]:
-        """Whom to ask for what. Items with the same owners have the same coordinator."""
+    def _to_coordinators(self, what: _Asked, todo: list[int]) -> list[Portion]:
+        """Whom to ask for what. Items with the same owners, as many as fill a message, have the
+        coordinator of the first of them."""
+        kind, places, items, sizes, how, deadline_ms = what
         calls, router, now_ms = self._calls, self._router, self._calls.now_ms()
         by_peer: dict[Peer, list[int]] = {}
-        by_owners: dict[tuple[Peer, ...], list[int]] = {}
-        table = places[0].table
-        for number, place in enumerate(places):
-            owners = router.owners(place.partition, table.n)
-            mine = by_owners.get(owners)
-            if mine is None:
-                peer = first_linked(owners, (), now_ms, to_write=kind == BATCH_PUT)
-                mine = by_owners[owners] = [] if peer is None else by_peer.setdefault(peer, [])
-            mine.append(number)
+        table, to_write = places.table, kind == BATCH_PUT
+        for alike in self._by_owners(places, todo, to_write and router.view.rings.target is None):
+            for first in range(0, len(alike), ITEMS_AT_ONCE_MAX):
+                owners = router.owners(places.partitions[alike[first]], table.n)
+                peer = first_linked(owners, (), now_ms, to_write=to_write)
+                if peer is not None:
+                    by_peer.setdefault(peer, []).extend(alike[first : first + ITEMS_AT_ONCE_MAX])
         left_ms = max(1, int(deadline_ms - now_ms - MARGIN_MS))
         head = (left_ms, router.view.ring.epoch, table.id)
         portions: list[Portion] = []
@@ -403,6 +403,20 @@ class BatchOperations(Operations):
                 portions.append(Portion(calls, peer, (kind, BATCH_DONE), body, asked, *until))
         return portions
 
+    def _by_owners(self, places: Places, todo: list[int], in_any_order: bool) -> list[list[int]]:
+        """Items that have the same owners; `in_any_order` of preference: N times fewer groups."""
+        router, n = self._router, places.table.n
+        groups: dict[object, list[int]] = {}
+        group_of: dict[tuple[Peer, ...], list[int]] = {}
+        for number in todo:
+            owners = router.owners(places.partitions[number], n)
+            group = group_of.get(owners)
+            if group is None:
+                name = frozenset(owners) if in_any_order else owners
+                group = group_of[owners] = groups.setdefault(name, [])
+            group.append(number)
+        return [*groups.values()]
+
     async def _enter(self, items: int, deadline_ms: float) -> None:
         """Wait until coordinators can be asked for so many items more. Raises Unavailable."""
         try:
@@ -410,60 +424,6 @@ class BatchOperations(Operations):
         except TimeoutError:
             message = "too many items of other batches are on their way"
             raise Failure(Code.DEADLINE_EXCEEDED, message).error() from None
-
-
-class _Reads:
-    """What is found of a batch's items."""
-
-    def __init__(self, of: Handle, places: list[Place], r: object, deadline_ms: float) -> None:
-        self.of, self.places, self.r, self.deadline_ms = of, places, r, deadline_ms
-        self.codec, id = of.codec, of.table
-        self.has_documents = places[0].table.conflict_rule == "crdt"
-        self.keys: list[ItemKey] = [
-            item_key(partition, id, key, sort_key) for _, key, sort_key, partition, _ in places
-        ]
-        self.records: list[bytes | None] = [None] * len(places)
-        self.missing = [REFUSED] * len(places)
-        """How many replicas more must have the same; at first more than there are."""
-        self.found: list[Found | None] = [None] * len(places)
-        self.newest = self.failures = 0
-        """The highest stamp; rounds in which a replica failed."""
-        self._bytes = 0
-
-    def take_records(
-        self,
-        items: list[int],
-        brief: int,
-        found: tuple[bytes | None, ...],
-        refused: tuple[int, ...],
-    ) -> None:
-        """What a replica has of the items for whose records it was asked, behind the first ones."""
-        records, missing = self.records, self.missing
-        for at in range(brief, len(found)):
-            place = items[at]
-            records[place] = found[at]
-            missing[place] -= 1
-        for at in refused:
-            if at < len(items):
-                self.missing[items[at]] += REFUSED
-
-    def compare(
-        self, items: list[int], found: tuple[bytes | None, ...], refused: tuple[int, ...]
-    ) -> None:
-        """Digests of other replicas count where they are those of the records."""
-        records, missing = self.records, self.missing
-        for at, place in enumerate(items[: len(found)]):
-            record = records[place]
-            if found[at] == (None if record is None else record[:DIGEST_BYTES]):
-                missing[place] -= 1
-
-    def take(self, place: int, found: Found, size: int) -> None:
-        """Keep it, unless that is more than a batch may hold."""
-        self._bytes += size
-        if self._bytes > BATCH_BYTES_MAX:
-            told = f"the batch has found more than {BATCH_BYTES_MAX} bytes; read this item alone"
-            found = ValueTooLarge(told)
-        self.found[place] = found
 
 
 def _check_count(items: int) -> None:
@@ -478,16 +438,33 @@ def _by_item(told: list[Any], answers: list[tuple[Portion, Any]]) -> list[Any]:
             for number in portion.items:
                 told[number] = answer
             continue
-        messages = answer.answers
+        messages: tuple[Any, ...] = answer.answers
         for at, number in enumerate(portion.items):
-            message: Any = parse(messages[at])
-            told[number] = failure_of(message) if message[0] == FAILED else message
+            told[number] = messages[at]
     return told
 
 
-def _was_lost(answer: Any) -> bool:
+def _parsed(answer: Any, kind: int) -> Any:
+    """An item's answer of that kind, or its failure. Raises ProtocolViolation."""
+    if isinstance(answer, Failure):
+        return answer
+    message = parse(answer)
+    if isinstance(message, Failed):
+        return failure_of(message)
+    if message[0] != kind:
+        raise ProtocolViolation(f"an answer of kind {message[0]} was not asked for")
+    return message
+
+
+def _was_lost(failure: Failure) -> bool:
     """Whether a coordinator was lost or silent: another one is there for its items."""
-    return type(answer) is Failure and answer.code in (Code.NOT_SERVING, Code.DEADLINE_EXCEEDED)
+    return failure.code in (Code.NOT_SERVING, Code.DEADLINE_EXCEEDED)
+
+
+def _tried(write: WriteOfBatch, failure: Failure) -> WriteOfBatch:
+    """A write for its second attempt."""
+    key, sort_key, context, payload, operation, _, ttl_ms = write
+    return key, sort_key, context, payload, operation, failure.unknown, ttl_ms
 
 
 def _after(before: Failure, answer: Any) -> Any:

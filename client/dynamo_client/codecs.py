@@ -5,7 +5,7 @@ The store knows only bytes; which codec wrote them is agreed between the applica
 
 import json
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import msgpack
 
@@ -27,7 +27,7 @@ class Codec(NamedTuple):
 def encoded(codec: Codec, value: Any) -> bytes:
     """The bytes of a value. Raises CannotEncode."""
     try:
-        payload = codec.encode(value)
+        payload = cast(Any, codec.encode)(value)  # anybody's function: it may make anything
     except Exception as error:
         raise CannotEncode(f"{codec.name} cannot write the value: {error}") from error
     if type(payload) is not bytes:

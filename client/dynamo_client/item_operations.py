@@ -7,7 +7,8 @@ from dynamo.messages_query import QueryDone
 from dynamo.messages_streams import WatchDone
 from dynamo.spans import Span, Walk
 from dynamo.types import ItemKey, NodeId
-from dynamo_client.batches import Found, Write, Written
+from dynamo_client.batch_items import Found
+from dynamo_client.batches import Write, Written
 from dynamo_client.item import Item
 from dynamo_client.operations import Handle, Wanted, Within
 

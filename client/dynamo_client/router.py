@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from dynamo.errors import DynamoError, Failure
 from dynamo.messages import ASK_CLUSTER, CLUSTER_IS, ClusterIs
+from dynamo.ring.hashing import PARTITIONS_MAX
 from dynamo.types import NodeId, PartitionId
 from dynamo_client.calls import Calls
 from dynamo_client.clock import ClusterClock
@@ -34,7 +35,8 @@ class Router:
     def __init__(self, calls: Calls, links: Links, clock: ClusterClock, view: View) -> None:
         self.calls, self.links, self.clock = calls, links, clock
         self.view = view
-        self._owners: dict[tuple[PartitionId, int], tuple[Peer, ...]] = {}
+        self._owners: dict[int, tuple[Peer, ...]] = {}
+        """By N and partition in one number, which is found sooner than a pair."""
         self._refreshing: asyncio.Task[None] | None = None
         self._suspected_ms = 0.0
         self._newest = 0
@@ -45,12 +47,13 @@ class Router:
     def owners(self, partition: PartitionId, n: int) -> tuple[Peer, ...]:
         """The preference list's first N, linked or not; while the partition moves, those before and
         after."""
-        owners = self._owners.get((partition, n))
+        where = n * PARTITIONS_MAX + partition
+        owners = self._owners.get(where)
         if owners is None:
             # Who asks may have found its table when that, or another, had more owners.
             nodes = self.view.rings.owners(partition, min(n, self.view.ring.n_max))
             owners = tuple(self._kept(node) for node in nodes)
-            self._owners[partition, n] = owners
+            self._owners[where] = owners
         return owners
 
     def peer(self, node: NodeId) -> Peer | None:

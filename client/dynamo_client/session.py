@@ -38,7 +38,8 @@ from dynamo.siblings.sessions import (
 )
 from dynamo.spans import Span, Walk
 from dynamo.types import ItemKey, NodeId
-from dynamo_client.batches import BatchOperations, Found, Write, Written
+from dynamo_client.batch_items import Found
+from dynamo_client.batches import BatchOperations, Write, Written
 from dynamo_client.codecs import Codec
 from dynamo_client.item import Item
 from dynamo_client.item_operations import ItemOperations

@@ -10,12 +10,14 @@ that serve single ones: then this node is the client, and the answers come back 
 shares is what a single operation spends most on (decision 027).
 """
 
-from typing import Any, Final, Protocol
+from collections.abc import Callable
+from typing import Any, Final, Protocol, TypeAlias
 
 from dynamo.coordination.decisions import BATCHES, Ids
-from dynamo.coordination.grouped import Alone, GroupedPuts, Outcome
+from dynamo.coordination.grouped import Alone, Batch, GroupedPuts, Outcome
 from dynamo.coordination.scope import Scope
 from dynamo.errors import Code, Failure
+from dynamo.keys import table_of_key
 from dynamo.messages import (
     DIGEST_ONLY,
     GET,
@@ -24,7 +26,6 @@ from dynamo.messages import (
     Get,
     GetDone,
     Message,
-    PutDone,
     ReplicaDigest,
     ReplicaGet,
     ReplicaRecord,
@@ -45,7 +46,6 @@ from dynamo.messages_batches import (
     ReplicaRecords,
 )
 from dynamo.messages_made import put_of
-from dynamo.tuples import made
 from dynamo.types import Instant, NodeId
 
 RETRY_AFTER_MS: Final = 50
@@ -58,27 +58,22 @@ class Copies(Protocol):
         """Its answer to a reader."""
 
 
-class _Batch:
-    """One message's items, until all are answered."""
-
-    __slots__ = ("answers", "bytes", "id", "left", "source")
-
-    def __init__(self, source: Source, id: int, items: int) -> None:
-        self.source, self.id, self.left = source, id, items
-        self.answers: list[Message | None] = [None] * items
-        self.bytes = 0
+Owned: TypeAlias = Callable[[ReplicaGets], list[bytes | None] | None]
+"""What it says of many items that it owns; None if it has to be asked for each."""
 
 
 class Batches:
     """All batches that this node works on."""
 
-    def __init__(self, scope: Scope, copies: Copies) -> None:
-        self._scope, self._copies = scope, copies
+    def __init__(self, scope: Scope, copies: Copies, owned: Owned) -> None:
+        self._scope, self._copies, self._owned = scope, copies, owned
+        self._narrow = {id for id, table in scope.tables.items() if table.n < scope.ring.n_max}
+        """Tables of which this node may be no owner in a partition that it holds."""
         self._groups = GroupedPuts(scope, self._decided)
         self._ids = Ids(BATCHES, scope.identity.first_request())
-        self._open: dict[tuple[Source, int], _Batch] = {}
-        self._items: dict[int, tuple[_Batch, int]] = {}
-        """By the id of an item's own request: its batch, and where in that it stands."""
+        self._open: dict[tuple[Source, int], Batch] = {}
+        self._items: dict[int, tuple[Batch, int]] = {}
+        """By the id of an item that goes alone: its batch, and where in that it stands."""
         self._doubtful: set[int] = set()
         """Items that replicas may hold whatever their own request is told."""
         self._of: dict[Source, int] = {}
@@ -101,14 +96,12 @@ class Batches:
                 answer = failed(id, _TOO_MUCH)
             else:
                 batch.bytes += size
-        batch.answers[place] = answer
-        batch.left -= 1
-        return [] if batch.left else [self._done(batch)]
+        return [self._done(batch)] if batch.take(place, answer) else []
 
     def validate(self) -> None:
         """Assert that every batch waits for as many items as it lacks answers."""
         left = sum(batch.left for batch in self._open.values())
-        assert left == len(self._items), "an item's answer has no place"
+        assert left == len(self._items) + self.in_flight(), "an item's answer has no place"
         assert all(batch.left for batch in self._open.values()), "an answered batch still waits"
         assert self._doubtful <= self._items.keys(), "an answered item is still in doubt"
         self._groups.validate()
@@ -119,12 +112,10 @@ class Batches:
         batch = self._begun(source, message.id, len(writes))
         if batch is None or isinstance(batch, Send):
             return [] if batch is None else [batch]
-        puts = [
-            put_of(message, self._item(batch, place), write) for place, write in enumerate(writes)
-        ]
+        puts = [put_of(message, place, write) for place, write in enumerate(writes)]
         if alone:
-            return [Send(self._scope.me, put) for put in puts]
-        return self._decided(self._groups.begin(puts, now))
+            return [self._alone(Alone(batch, put, False, True)) for put in puts]
+        return self._decided(self._groups.begin(batch, puts, now))
 
     def stored(self, node: NodeId, message: ReplicaPutsStored, now: Instant) -> list[Any]:
         """A replica has a group durably."""
@@ -157,19 +148,24 @@ class Batches:
         return self._groups.in_flight()
 
     def _decided(self, outcomes: list[Outcome]) -> list[Any]:
-        """Answers to their places, items to the machines of single puts, the rest as it is."""
+        """Answers to their clients, items to the machines of single puts, the rest as it is."""
         decisions: list[Any] = []
         for outcome in outcomes:
-            kind = type(outcome)
-            if kind is PutDone or kind is Failed:
-                decisions += self.settled(outcome)
+            if isinstance(outcome, Batch):
+                decisions.append(self._done(outcome))
             elif isinstance(outcome, Alone):
-                if outcome.is_open and outcome.is_awaited:
-                    self._doubtful.add(outcome.put.id)
-                decisions.append(Send(self._scope.me, outcome.put))
+                decisions.append(self._alone(outcome))
             else:
                 decisions.append(outcome)
         return decisions
+
+    def _alone(self, alone: Alone) -> Send:
+        """An item as a request of its own."""
+        batch, put, is_open, is_awaited = alone
+        id = self._item(batch, put.id) if is_awaited else self._ids.next()
+        if is_open and is_awaited:
+            self._doubtful.add(id)
+        return Send(self._scope.me, put._replace(id=id))
 
     def get(self, source: Source, message: BatchGet) -> list[Send]:
         """A client's gets."""
@@ -187,13 +183,22 @@ class Batches:
 
     def read(self, source: Source, message: ReplicaGets) -> list[Send]:
         """What this replica has of many items, as far as one message goes."""
+        narrow, scope = self._narrow, self._scope
+        doubtful = [key for key in message.keys if table_of_key(key) in narrow] if narrow else []
+        found = self._owned(message) if all(scope.owns(key) for key in doubtful) else None
+        if found is None:
+            return self._read_each(source, message)
+        return [Send(source, ReplicaRecords(REPLICA_RECORDS, message.id, tuple(found), ()))]
+
+    def _read_each(self, source: Source, message: ReplicaGets) -> list[Send]:
+        """The same where some are damaged, not rebuilt yet, or kept for others."""
         _, id, brief, keys = message
         found: list[bytes | None] = []
         refused: list[int] = []
         size = 0
         for place, key in enumerate(keys):
             known = DIGEST_ONLY if place < brief else None
-            asked = made(ReplicaGet, (REPLICA_GET, id, key, known))
+            asked = ReplicaGet(REPLICA_GET, id, key, known)
             answer = self._copies(source, asked)
             if type(answer) is ReplicaRecord:
                 found.append(answer.record)
@@ -208,7 +213,7 @@ class Batches:
         records = ReplicaRecords(REPLICA_RECORDS, id, tuple(found), tuple(refused))
         return [Send(source, records)]
 
-    def _begun(self, source: Source, id: int, items: int) -> _Batch | Send | None:
+    def _begun(self, source: Source, id: int, items: int) -> Batch | Send | None:
         """A new batch, why it is refused, or None: it came twice, and one answer will do."""
         if (source, id) in self._open:
             return None
@@ -219,20 +224,20 @@ class Batches:
             full = Failure(Code.OVERLOADED, message, retry_after_ms=RETRY_AFTER_MS)
             self._scope.count_refusal(full)
             return Send(source, failed(id, full))
-        batch = _Batch(source, id, items)
+        batch = Batch(source, id, items)
         if not items:
             return Send(source, BatchDone(BATCH_DONE, id, ()))
         self._open[source, id] = batch
         self._of[source] = held + items
         return batch
 
-    def _item(self, batch: _Batch, place: int) -> int:
+    def _item(self, batch: Batch, place: int) -> int:
         """The id of an item's own request."""
         id = self._ids.next()
         self._items[id] = batch, place
         return id
 
-    def _done(self, batch: _Batch) -> Send:
+    def _done(self, batch: Batch) -> Send:
         """All that the client is told."""
         source = batch.source
         del self._open[source, batch.id]

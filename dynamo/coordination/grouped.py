@@ -29,7 +29,7 @@ from dynamo.coordination.puts import GAPS_MAX
 from dynamo.coordination.scope import Scope
 from dynamo.errors import Code, Failure
 from dynamo.keys import partition_of_key
-from dynamo.messages import Broadcast, Failed, Put, PutDone, failed
+from dynamo.messages import Broadcast, Message, Put, Source, failed
 from dynamo.messages_batches import BYTES_AT_ONCE_TARGET, REPLICA_PUTS, ReplicaPuts
 from dynamo.messages_made import put_done
 from dynamo.ports import BARRIER
@@ -37,9 +37,27 @@ from dynamo.timers import TimerWheel
 from dynamo.types import Instant, ItemKey, NodeId, PartitionId
 
 
+class Batch:
+    """One message's items, until all are answered."""
+
+    __slots__ = ("answers", "bytes", "id", "left", "source")
+
+    def __init__(self, source: Source, id: int, items: int) -> None:
+        self.source, self.id, self.left = source, id, items
+        self.answers: list[Message | None] = [None] * items
+        self.bytes = 0
+
+    def take(self, place: int, answer: Message) -> bool:
+        """An item's answer; whether it was the last one."""
+        self.answers[place] = answer
+        self.left -= 1
+        return self.left == 0
+
+
 class Alone(NamedTuple):
     """An item that is to go on as a single put."""
 
+    batch: Batch
     put: Put
     is_open: bool
     """Replicas may hold it already."""
@@ -47,8 +65,8 @@ class Alone(NamedTuple):
     """Somebody is still to be told."""
 
 
-Outcome: TypeAlias = PutDone | Failed | Alone | Decision
-"""The first two are an item's answer, under the id of its own request."""
+Outcome: TypeAlias = Batch | Alone | Decision
+"""The first has all its answers now."""
 
 
 class _Item:
@@ -64,12 +82,13 @@ class _Group:
     """Items with the same owners."""
 
     __slots__ = (
-        *("answered", "differs", "got", "items", "needed", "owners", "pending"),
+        *("answered", "batch", "differs", "got", "items", "needed", "owners", "pending"),
         *("size", "started_ms", "until_ms", "whole"),
     )
 
     def __init__(
         self,
+        batch: Batch,
         owners: tuple[NodeId, ...],
         needed: int,
         now_ms: float,
@@ -77,7 +96,7 @@ class _Group:
         whole: bool,
     ) -> None:
         """`whole`: no owner is absent."""
-        self.owners, self.needed = owners, needed
+        self.batch, self.owners, self.needed = batch, owners, needed
         self.started_ms, self.until_ms = now_ms, until_ms
         self.items: list[_Item | None] = []
         """None: it goes on alone."""
@@ -100,33 +119,33 @@ class GroupedPuts:
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._in_flight = 0
 
-    def begin(self, puts: list[Put], now: Instant) -> list[Outcome]:
-        """Puts into one table, of one client and one deadline."""
+    def begin(self, batch: Batch, puts: list[Put], now: Instant) -> list[Outcome]:
+        """The puts of a batch; the id of each is its place there."""
         scope, outcomes = self._scope, list[Outcome]()
         table = scope.tables.get(puts[0].table)
         if table is None or not self._is_calm(puts[0]):
-            return [Alone(put, False, True) for put in puts]
+            return [Alone(batch, put, False, True) for put in puts]
         usual = Usual(scope, table, now.wall_ms)
         needed, now_ms = puts[0].w or table.w, now.monotonic_ms
         until_ms = now_ms + scope.timeout_ms(puts[0].deadline_ms)
         asked: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}
         groups: dict[tuple[NodeId, ...], _Group] = {}
         for put in puts:
-            partition, key = scope.place(table.id, put.key, put.sort_key)
+            partition, key = scope.place(put.table, put.key, put.sort_key)
             owners = scope.owners(partition, table)
             present = asked.get(owners)
             if present is None:
                 present = asked[owners] = self._to_ask(owners, partition, put, needed)
             made = self._composed(put, partition, key, now, usual) if present else None
             if made is None:
-                outcomes.append(Alone(put, False, True))
+                outcomes.append(Alone(batch, put, False, True))
                 continue
             group = groups.get(present)
             if group is None or group.size > BYTES_AT_ONCE_TARGET:
                 if group is not None:
                     self._ship(group, outcomes)
-                group = _Group(present, needed, now_ms, until_ms, len(present) == len(owners))
-                groups[present] = group
+                whole = len(present) == len(owners)
+                group = groups[present] = _Group(batch, present, needed, now_ms, until_ms, whole)
             group.items.append(_Item(put, key, made))
             group.size += len(made.data)
         for group in groups.values():
@@ -202,6 +221,7 @@ class GroupedPuts:
                 self._fail(group, Code.DEADLINE_EXCEEDED, now_ms, outcomes)
             elif self._can_be_stood_in_for(group):
                 self._end(id, group, now_ms, outcomes)
+        self._timers.skip_to(self._open)  # this deadline makes all background parts look at theirs
         return outcomes
 
     def deadline(self) -> float | None:
@@ -288,8 +308,9 @@ class GroupedPuts:
         scope, group.answered = self._scope, True
         items = [item for item in group.items if item is not None]
         for item in items:
-            composed = item.composed
-            outcomes.append(put_done(item.put.id, composed.context, composed.stamp))
+            place, composed = item.put.id, item.composed
+            if group.batch.take(place, put_done(place, composed.context, composed.stamp)):
+                outcomes.append(group.batch)
         if items:
             scope.gate.leave(scope.me, len(items))
         scope.meters.put_ok.observe(now_ms - group.started_ms, len(items))
@@ -323,7 +344,7 @@ class GroupedPuts:
             self._in_flight -= 1
         left_ms = max(1, int(group.until_ms - now_ms))
         put = item.put._replace(deadline_ms=left_ms, retried=True)
-        outcomes.append(Alone(put, True, not group.answered))
+        outcomes.append(Alone(group.batch, put, True, not group.answered))
 
     def _fail(self, group: _Group, code: Code, now_ms: float, outcomes: list[Outcome]) -> None:
         """Nobody knows what becomes of it."""
@@ -334,7 +355,8 @@ class GroupedPuts:
         failure = Failure(code, "", needed, group.got, asked, causes, unknown=True)
         for item in group.items:
             if item is not None:
-                outcomes.append(failed(item.put.id, failure))
+                if group.batch.take(item.put.id, failed(item.put.id, failure)):
+                    outcomes.append(group.batch)
                 outcomes.append(NeedsRepair(item.key))
                 self._scope.meters.put_unknown.observe(now_ms - group.started_ms)
                 self._scope.gate.leave(self._scope.me)

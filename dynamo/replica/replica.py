@@ -45,7 +45,13 @@ from dynamo.messages import (
     Send,
     Source,
 )
-from dynamo.messages_batches import REPLICA_PUTS_STORED, ReplicaPuts, ReplicaPutsStored
+from dynamo.messages_batches import (
+    BYTES_AT_ONCE_TARGET,
+    REPLICA_PUTS_STORED,
+    ReplicaGets,
+    ReplicaPuts,
+    ReplicaPutsStored,
+)
 from dynamo.messages_exchange import Floor
 from dynamo.messages_made import ack, replica_digest, replica_record
 from dynamo.meters import Meters
@@ -338,6 +344,25 @@ class Replica:
             return ReplicaRefused(REPLICA_REFUSED, id, CORRUPT)
         self._meters.replica_get_ok.count_instant()
         return replica_record(id, record)
+
+    def get_many(self, message: ReplicaGets) -> list[bytes | None] | None:
+        """Digests and records, as far as a message goes; None if `get` would refuse any."""
+        _, _, brief, keys = message
+        found: list[bytes | None] = []
+        store, size = self._store, 0
+        for place, key in enumerate(keys):
+            if partition_of_key(key) not in self._ready:
+                return None
+            try:
+                data = store.head(key, DIGEST_BYTES) if place < brief else store.get(key)
+            except CorruptData:
+                return None
+            found.append(data)
+            size += 0 if data is None else len(data)
+            if size > BYTES_AT_ONCE_TARGET:
+                break
+        self._meters.replica_get_ok.observe(0.0, len(found))
+        return found
 
     def once_durable(self, key: ItemKey, answer: Send) -> list[Effect]:
         """What `get` has answered about an item, at once or as soon as no crash takes it back."""

@@ -25,11 +25,10 @@ class RecentWrites:
     def put(self, key: bytes | str, record: bytes | None) -> None:
         """Make `record` the newest under `key`, or note its removal."""
         entries = self.entries
-        if key in entries:
-            old = entries[key]
-            if old is not None:
-                self.bytes -= len(old)
-        else:
+        old = entries.get(key)
+        if old is not None:
+            self.bytes -= len(old)
+        elif key not in entries:
             self.bytes += ENTRY_BYTES + len(key)
         if record is not None:
             self.bytes += len(record)

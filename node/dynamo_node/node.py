@@ -404,7 +404,7 @@ _WEIGHTS: Final[dict[type[Any], Callable[[Any], int]]] = {
     ReplicaMerged: lambda told: len(told.record or b""),
     GetDone: lambda told: sum(map(len, told.payloads)),
     BatchDone: lambda told: sum(map(weight_of, told.answers)),
-    ReplicaRecords: lambda told: sum([len(record or b"") for record in told.found]),
+    ReplicaRecords: lambda told: sum(map(len, filter(None, told.found))),
     StrongDone: lambda told: len(told.payload or b""),
     Holding: lambda told: len(told.value or b""),
     QueryDone: _weight_of_page,

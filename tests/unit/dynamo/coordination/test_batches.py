@@ -14,6 +14,7 @@ from dynamo.messages import Disconnect, Effect, Failed, GetDone, PutDone, Receiv
 from dynamo.messages_batches import (
     BATCH_GET,
     BATCH_PUT,
+    BYTES_AT_ONCE_TARGET,
     ITEMS_AT_ONCE_MAX,
     REPLICA_GETS,
     BatchDone,
@@ -160,13 +161,12 @@ def test_a_replica_that_does_not_count_says_where() -> None:
     assert answer.refused == (0, 1)
 
 
-def test_a_replica_says_as_much_as_fits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(batches, "BYTES_AT_ONCE_TARGET", 150)
+def test_a_replica_says_as_much_as_fits() -> None:
     world = KernelWorld()
     world.link_all()
     keys = owned(world, 4)
-    written(world, keys, b"v" * 100)
-    assert len(records(world, 0, keys).found) == 1
+    written(world, keys, b"v" * (BYTES_AT_ONCE_TARGET // 2))
+    assert len(records(world, 0, keys).found) == 2
 
 
 def test_runs_of_neighbours_fit_in_messages() -> None:
