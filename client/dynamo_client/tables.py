@@ -44,7 +44,8 @@ async def change_table(
 ) -> None:
     """`create`, `alter` or `drop` a table. Who loses to another order tries again.
 
-    Raises InvalidRequest with the reason if it cannot be, Unavailable if no majority decided.
+    Raises InvalidRequest with the reason if it cannot be, Unavailable if no majority decided, or
+    a change of members was under way all the time.
     """
     if type(name) is not str:
         raise InvalidRequest(f"a table's name is text, not {type(name).__name__}")
@@ -66,7 +67,8 @@ async def change_table(
             return
         if verdict == "refused":
             raise InvalidRequest(text)
-        if verdict == "open" or left_ms <= 1.0:
+        # An attempt without time for its answer would make a known outcome unknown.
+        if verdict == "open" or until_ms - router.calls.now_ms() <= 2 * AGAIN_S * 1000:
             is_open |= verdict == "open"
             raise Failure(Code.NOT_SERVING, text, unknown=is_open).error()
         await asyncio.sleep(AGAIN_S)

@@ -21,7 +21,7 @@ from itertools import count
 from typing import Any
 
 from dynamo.background import Durable, Handler, Part
-from dynamo.errors import InvalidRequest
+from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.limits import Limits
 from dynamo.membership.change import Change, Quorum, Report
 from dynamo.membership.epochs import (
@@ -367,8 +367,9 @@ class Council(Part):
         now_ms = now.monotonic_ms
         try:
             topology = self._wanted(message)
-        except InvalidRequest as error:
-            refused = ChangeIs(CHANGE_IS, message.id, "refused", self.topology.epoch, str(error))
+        except (InvalidRequest, Unavailable) as error:
+            verdict = "busy" if isinstance(error, Unavailable) else "refused"
+            refused = ChangeIs(CHANGE_IS, message.id, verdict, self.topology.epoch, str(error))
             return [Send(source, refused)]
         ticket = next(self._tickets)
         self._asked[ticket] = (source, message.id)
@@ -377,13 +378,12 @@ class Council(Part):
         return self._done(self._epochs.propose(ticket, topology, now_ms + PROPOSAL_MS, now_ms))
 
     def _wanted(self, order: AskChange) -> Topology:
-        """The epoch that an order comes to. Raises InvalidRequest."""
+        """The epoch that an order comes to. Raises InvalidRequest, Unavailable."""
         if order.action not in TABLE_ORDERS:
             return wanted(*(order, self.topology, self._change, self.addresses(), self._me))
         if not self.is_voter:
-            raise InvalidRequest(
-                f"{self._me.node} has lost its disk and has no vote yet; try again"
-            )
+            told = f"{self._me.node} has lost its disk and has no vote yet; try again"
+            raise Failure(Code.NOT_SERVING, told).error()
         return with_tables(order, self.topology, self._limits)
 
     def _told(self, told: Told) -> list[Any]:

@@ -8,7 +8,7 @@ given again. So it need not name the epoch that it was thought of in.
 
 from typing import Any
 
-from dynamo.errors import InvalidRequest
+from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.limits import Limits
 from dynamo.membership.topology import Topology, with_schema
 from dynamo.messages_members import AskChange
@@ -18,11 +18,11 @@ TABLE_ORDERS = ("create table", "alter table", "drop table")
 
 
 def with_tables(order: AskChange, topology: Topology, limits: Limits) -> Topology:
-    """The epoch to be decided. `limits`: the cluster's. Raises InvalidRequest with a sentence."""
+    """The epoch to be decided. `limits`: the cluster's. Raises InvalidRequest with a sentence,
+    Unavailable if it may be ordered later."""
     if topology.is_joint:
-        raise InvalidRequest(
-            f"a change of members is under way ({topology.change}); tables are changed after it"
-        )
+        told = f"a change of members is under way ({topology.change}); tables are changed after it"
+        raise Failure(Code.NOT_SERVING, told).error()
     name, options = _told(order)
     schema = _changed(order.action, name, options, topology, limits)
     made = with_schema(topology, schema, f"{order.action} {name}")

@@ -4,8 +4,9 @@ isort:skip_file
 Which tables a cluster has. A majority of the members decides each order, and nobody restarts.
 
 Errors are those of kv.proto. An order without a deadline gets five seconds. What cannot be is
-refused with the reason (INVALID_ARGUMENT). An order that lost to another one of the same moment is
-UNAVAILABLE and not applied: repeat it. Where the outcome is unknown, Describe tells.
+refused with the reason (INVALID_ARGUMENT). An order that lost to another one of the same moment, or
+met a change of members or a node without a vote, is UNAVAILABLE and not applied: repeat it.
+Where the outcome is unknown, Describe tells.
 """
 
 from collections import abc as _abc

@@ -82,7 +82,7 @@ def test_orders_that_cannot_be_carried_out_say_why() -> None:
     assert cluster.epochs() == {N1: 1, N2: 1, N3: 1, N4: 1}
     cluster.hold(N4)
     cluster.join(N1, N4)
-    assert "a change of members is under way" in ordered(cluster, N1, "create", "orders")
+    assert ordered(cluster, N1, "create", "orders") == "busy", "that is not the caller's fault"
 
 
 def test_clients_are_told_of_another_epoch_without_asking() -> None:

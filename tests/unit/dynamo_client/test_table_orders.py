@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from fake_cluster import FakeCluster, Rule, fake_cluster, hang_up, reply
+from fake_cluster import FakeCluster, Rule, fake_cluster, hang_up, reply, silent
 
 from dynamo.errors import InvalidRequest, Unavailable, UnknownTable
 from dynamo.messages import ASK_CLUSTER
@@ -116,3 +116,13 @@ async def test_a_node_that_tells_of_another_epoch_is_asked_about_it(
     async with asyncio.timeout(5):
         while len(cluster.requests(ASK_CLUSTER)) == before:
             await asyncio.sleep(0)
+
+
+async def test_an_order_that_is_put_off_to_the_end_is_not_applied_and_says_why(
+    db: Database, cluster: FakeCluster
+) -> None:
+    """A last attempt without any time made its outcome unknown."""
+    answer_orders(cluster, reply(CHANGE_IS, "busy", 1, "a change is under way"), silent)
+    with pytest.raises(Unavailable, match="under way") as told:
+        await db.create_table("orders", timeout_ms=100)
+    assert told.value.outcome == "not applied"
