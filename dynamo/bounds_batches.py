@@ -34,5 +34,12 @@ BATCHES: tuple[Bound, ...] = (
         "",
         f"{_CLIENT_BATCHES_TEST}::test_a_batch_that_finds_no_room_writes_nothing",
     ),
+    Bound(
+        "items of a session's batch over gRPC that are read again at a time",
+        ("dynamo_node.grpc_sessions:READS_AGAIN_MAX",),
+        "the others wait, until the call's deadline",
+        "",
+        "integration/test_grpc_sessions.py::test_so_many_items_of_a_batch_are_read_again_at_once",
+    ),
 )
 """At a node and in a client."""

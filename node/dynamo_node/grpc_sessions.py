@@ -13,8 +13,9 @@ from typing import NamedTuple, TypeAlias
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.messages import GET, Get, GetDone
-from dynamo.messages_batches import BATCH_ITEMS_MAX
+from dynamo.messages_batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 from dynamo.siblings.sessions import BEHIND, PAUSE_MS_MAX, PAUSE_MS_MIN, Key, Look, Memory, first_r
+from dynamo_node.grpc_batches import TOO_MUCH
 from dynamo_node.grpc_documents import response_of
 from dynamo_node.grpc_failures import failure_in, info_of
 from dynamo_node.grpc_service import (
@@ -27,6 +28,10 @@ from dynamo_node.grpc_service import (
     left_ms,
 )
 from dynamo_protos import kv_pb2
+
+READS_AGAIN_MAX = 16
+"""Items of one batch that are read again at a time. Raising it: more values in memory that have not
+been counted yet; lowering it: a batch that met a stale replica takes longer."""
 
 Read: TypeAlias = kv_pb2.GetRequest | kv_pb2.BatchGetRequest
 Carrying: TypeAlias = Read | Write | kv_pb2.TouchRequest | kv_pb2.BatchPutRequest
@@ -69,9 +74,10 @@ class SessionService(KvService):
         if (session := await self._session(request, context, None)) is None:
             return await super().Get(request, context)
         (look,) = session.looks(request, request)
-        response = await super().Get(request, context)
-        if failure := await self._catch_up(response, session, look, request, request):
-            await abort(context, failure, None)
+        first = await super().Get(request, context)
+        response = await self._caught_up(first, session, look, request, request)
+        if isinstance(response, Failure):
+            await abort(context, response, None)
         response.session = session.memory.token()
         return response
 
@@ -80,16 +86,33 @@ class SessionService(KvService):
         request: kv_pb2.BatchGetRequest,
         context: Context[kv_pb2.BatchGetRequest, kv_pb2.BatchGetResponse],
     ) -> kv_pb2.BatchGetResponse:
-        """Items that show less than was seen are read again, each by itself."""
+        """Items that show less than was seen are read again, within the bytes of a batch."""
         if (session := await self._session(request, context, None)) is None:
             return await super().BatchGet(request, context)
         looks = session.looks(request, *request.items[:BATCH_ITEMS_MAX])  # more are refused
         response = await super().BatchGet(request, context)
-        for item, look, result in zip(request.items, looks, response.results, strict=True):
-            if not result.HasField("item"):
-                continue
-            if failure := await self._catch_up(result.item, session, look, request, item):
-                result.failure.CopyFrom(info_of(failure, kv_pb2.OUTCOME_UNSPECIFIED, ""))
+        waiting = zip(request.items, looks, response.results, strict=True)
+        room = max(0, BATCH_BYTES_MAX - sum(_size(result.item) for result in response.results))
+
+        async def work() -> None:
+            nonlocal room
+            for item, look, result in waiting:
+                if not result.HasField("item"):
+                    continue
+                first = result.item
+                if (shown := await self._caught_up(first, session, look, request, item)) is first:
+                    continue
+                room += _size(first)
+                if isinstance(shown, Failure) or (size := _size(shown)) > room:
+                    failure = shown if isinstance(shown, Failure) else TOO_MUCH
+                    result.failure.CopyFrom(info_of(failure, kv_pb2.OUTCOME_UNSPECIFIED, ""))
+                else:
+                    room -= size
+                    result.item.CopyFrom(shown)
+
+        async with asyncio.TaskGroup() as tasks:
+            for _ in range(min(READS_AGAIN_MAX, len(looks))):
+                tasks.create_task(work())
         response.session = session.memory.token()
         return response
 
@@ -173,10 +196,10 @@ class SessionService(KvService):
             await abort(context, Failure(Code.INVALID_REQUEST, str(error)), operation)
         return Session(memory, table, asyncio.get_running_loop().time() + left_ms(context) / 1000)
 
-    async def _catch_up(
+    async def _caught_up(
         self, shown: kv_pb2.GetResponse, session: Session, look: Look, how: Read, item: Item
-    ) -> Failure | None:
-        """Read into `shown` until the session takes it; or why it never did."""
+    ) -> kv_pb2.GetResponse | Failure:
+        """`shown`, or the first later read that the session takes; or why it took none."""
         place, pause_ms = (session.table.id, item.key, item.sort_key), 0.0
 
         async def read() -> GetDone | Failure:
@@ -194,5 +217,10 @@ class SessionService(KvService):
                 if answer.code != Code.QUORUM_NOT_REACHED or not look.does_with_fewer():
                     return answer
             self.ids.learn(answer.stamp)
-            shown.CopyFrom(response_of(session.table, answer))
-        return None
+            shown = response_of(session.table, answer)
+        return shown
+
+
+def _size(shown: kv_pb2.GetResponse) -> int:
+    """The bytes of an item's values, or of a document's parts."""
+    return sum(map(len, shown.values)) + sum(field.ByteSize() for field in shown.fields)

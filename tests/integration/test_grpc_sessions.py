@@ -1,5 +1,6 @@
 """Sessions over gRPC, before a kernel whose reads at a small R show what was there at first."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Any
@@ -13,6 +14,7 @@ from dynamo.config import TableConfig, builtin
 from dynamo.errors import Code, Failure
 from dynamo.messages import Get, failed
 from dynamo.messages_batches import BatchGet
+from dynamo_node import grpc_sessions
 from dynamo_node.door import Answer, Request
 from dynamo_node.grpc_edge import start_grpc
 from dynamo_protos import kv_pb2, kv_pb2_grpc
@@ -28,10 +30,15 @@ class Lagging(KernelDoor):
         self._empty = KernelDoor(builtin(1))
         self.stale, self.asked = 0, list[int]()
         self.kv: Any = None
+        self.reading = self.most_reading = 0
 
     async def call(self, message: Request, deadline_ms: int) -> Answer:
         if isinstance(message, Get | BatchGet):
             self.asked.append(message.r)
+            self.reading += 1
+            self.most_reading = max(self.most_reading, self.reading)
+            await asyncio.sleep(0)
+            self.reading -= 1
             if message.r == 3:
                 return failed(0, Failure(Code.QUORUM_NOT_REACHED))
             message = message._replace(r=1)
@@ -88,3 +95,27 @@ async def test_every_kind_of_call_carries_it(node: Lagging) -> None:
     node.stale = 1
     last = await kv.Get(kv_pb2.GetRequest(**likes, r=1, session=last.session))
     assert last.fields[0].counter == 2
+
+
+async def read_again(node: Lagging, count: int) -> Any:
+    """The results of a batch of items of ten bytes, none of which is found at first."""
+    items = [{"key": b"%d" % number} for number in range(count)]
+    writes = [{**item, "value": bytes(10)} for item in items]
+    put = await node.kv.BatchPut(kv_pb2.BatchPutRequest(table="cart", writes=writes, session=b""))
+    node.stale = 1
+    request = kv_pb2.BatchGetRequest(table="cart", items=items, r=1, session=put.session)
+    return (await node.kv.BatchGet(request)).results
+
+
+async def test_so_many_items_of_a_batch_are_read_again_at_once(node: Lagging) -> None:
+    assert all(each.item.found for each in await read_again(node, 20))
+    assert 1 < node.most_reading == grpc_sessions.READS_AGAIN_MAX
+
+
+async def test_what_is_read_again_counts_against_the_bytes_of_a_batch(
+    node: Lagging, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(grpc_sessions, "BATCH_BYTES_MAX", 20)
+    results = await read_again(node, 3)
+    assert [each.item.found for each in results] == [True, True, False]
+    assert results[2].failure.code == kv_pb2.FAILURE_CODE_VALUE_TOO_LARGE
