@@ -33,7 +33,7 @@ RINGS_MAX = 200
 LOOKS_AT_ONCE = 16
 """Lowering it: in a busy shop alarms are set faster than they are looked at."""
 SWEEP_MS, RECENT_MS = 30_000, 3_000
-"""So often all open slots are read; rounds between begin RECENT_MS before the last that left none.
+"""So often all open slots are read; rounds between begin RECENT_MS before where the last one ended.
 Raising the first: an alarm that is written after its time waits longer; lowering it: the store goes
 through the tombstones of all that has rung for minutes more often."""
 AGAIN_MS = 5_000
@@ -74,7 +74,7 @@ class Alarms:
         while True:
             with suppress(DynamoError):
                 now_ms = self._wall_ms()
-                if swept_ms <= self._rung_ms <= now_ms < swept_ms + SWEEP_MS:
+                if max(swept_ms, self._rung_ms) <= now_ms < swept_ms + SWEEP_MS:
                     await self._ring_recent(look)
                 else:
                     await self.ring(look)
@@ -87,27 +87,30 @@ class Alarms:
         now_ms, stored_ms, rung = self._wall_ms(), await self._stored_ms(), 0
         latest_ms = (now_ms - LATE_MS - SLOT_MS) // SLOT_MS * SLOT_MS
         start_ms = latest_ms if stored_ms is None else min(stored_ms, latest_ms)
+        rung_ms = now_ms
         for slot_ms in range(start_ms, now_ms + 1, SLOT_MS):
-            rung_here = await self._ring_slot(slot_ms, now_ms, look)
-            rung += rung_here
+            rung_here, reached_ms = await self._ring_slot(slot_ms, now_ms, look)
+            rung, rung_ms = rung + rung_here, min(rung_ms, reached_ms)
             is_over = rung_here == 0 and slot_ms + SLOT_MS + LATE_MS < now_ms
             if is_over and slot_ms == start_ms:
                 start_ms += SLOT_MS
         if start_ms != stored_ms:
             await self._table.put(self._kind, start_ms, sort_key=_START)
-        self._rung_ms = now_ms if rung < RINGS_MAX else 0
+        self._rung_ms = rung_ms
         return rung
 
     async def _ring_recent(self, look: Look) -> None:
         """Look at what has become due since the last round."""
-        now_ms, from_ms, rung = self._wall_ms(), self._rung_ms - RECENT_MS, 0
+        now_ms, from_ms = self._wall_ms(), self._rung_ms - RECENT_MS
+        rung_ms = now_ms
         for slot_ms in range(from_ms // SLOT_MS * SLOT_MS, now_ms + 1, SLOT_MS):
-            rung += await self._ring_slot(max(slot_ms, from_ms), now_ms, look)
-        if rung < RINGS_MAX:
-            self._rung_ms = now_ms
+            _, reached_ms = await self._ring_slot(max(slot_ms, from_ms), now_ms, look)
+            rung_ms = min(rung_ms, reached_ms)
+        self._rung_ms = rung_ms
 
-    async def _ring_slot(self, from_ms: int, now_ms: int, look: Look) -> int:
-        """Look at what is due in one slot, from a time in it."""
+    async def _ring_slot(self, from_ms: int, now_ms: int, look: Look) -> tuple[int, int]:
+        """Look at what is due in one slot, from a time in it; how much that was, and up to when
+        nothing is left."""
         slot, start, stop = self._slot(from_ms), _sort_key(from_ms, ""), _sort_key(now_ms + 1, "")
 
         async def ring(entry: Entry) -> None:
@@ -120,7 +123,7 @@ class Alarms:
         found = self._table.query(slot, start=start, stop=stop, limit=RINGS_MAX)
         due = [entry async for entry in found]
         await for_each(due, ring, LOOKS_AT_ONCE)
-        return len(due)
+        return len(due), now_ms if len(due) < RINGS_MAX else int(due[-1].sort_key[:_DIGITS])
 
     async def _set(
         self, id: str, due_ms: int, since_ms: int, timeout_ms: float | None = None

@@ -131,3 +131,31 @@ def test_a_watch_hears_a_burst_in_time_and_what_was_written_late_with_the_next_s
         watching.cancel()
 
     run_virtually(run())
+
+
+def test_a_backlog_is_worked_off_without_going_through_all_that_has_rung() -> None:
+    async def run() -> None:
+        loop, seen, starts_ms = asyncio.get_running_loop(), set[str](), list[int]()
+        table = MemoryStore().table("shop_alarm")
+        alarms = Alarms(table, "hold", lambda: NOW_MS + int(loop.time() * 1000))
+        query, first_ms = table.query, NOW_MS - SLOT_MS
+
+        def noted(slot: str, **how: Any) -> Any:
+            starts_ms.append(int(how["start"].rstrip("/")))
+            return query(slot, **how)
+
+        async def look(id: str, since_ms: int) -> None:
+            seen.add(id)
+
+        table.query = noted
+        for number in range(3 * RINGS_MAX):
+            await alarms.set(str(number), first_ms + 50 * number)
+        watching = loop.create_task(alarms.watch(look, 2))
+        await passing(1)
+        starts_ms.clear()
+        await passing(4)
+        watching.cancel()
+        assert len(seen) == 3 * RINGS_MAX
+        assert min(starts_ms) > first_ms
+
+    run_virtually(run())
