@@ -65,8 +65,9 @@ class SessionServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Create(self, request, context):
-        """Opens a session; the answer has its id, which the service makes and tells nobody else. A repeated
-        Create makes another session; the first, whose id nobody has, expires.
+        """Opens a session; the answer has its id, which the service makes and tells nobody else. Repeated with
+        its idempotency key it answers with the same session as it is now, which may have ended. Without a key
+        it makes another; the first, whose id nobody has, expires.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -32,8 +32,9 @@ class SessionServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> SessionServiceAsyncStub: ...
     Create: _grpc.UnaryUnaryMultiCallable[_session_pb2.CreateSessionRequest, _session_pb2.Session]
-    """Opens a session; the answer has its id, which the service makes and tells nobody else. A repeated
-    Create makes another session; the first, whose id nobody has, expires.
+    """Opens a session; the answer has its id, which the service makes and tells nobody else. Repeated with
+    its idempotency key it answers with the same session as it is now, which may have ended. Without a key
+    it makes another; the first, whose id nobody has, expires.
     """
     Get: _grpc.UnaryUnaryMultiCallable[_session_pb2.GetSessionRequest, _session_pb2.Session]
     """The session in whatever state it is; NOT_FOUND if there never was one."""
@@ -50,8 +51,9 @@ class SessionServiceStub:
 class SessionServiceAsyncStub(SessionServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Create: _aio.UnaryUnaryMultiCallable[_session_pb2.CreateSessionRequest, _session_pb2.Session]  # type: ignore[assignment]
-    """Opens a session; the answer has its id, which the service makes and tells nobody else. A repeated
-    Create makes another session; the first, whose id nobody has, expires.
+    """Opens a session; the answer has its id, which the service makes and tells nobody else. Repeated with
+    its idempotency key it answers with the same session as it is now, which may have ended. Without a key
+    it makes another; the first, whose id nobody has, expires.
     """
     Get: _aio.UnaryUnaryMultiCallable[_session_pb2.GetSessionRequest, _session_pb2.Session]  # type: ignore[assignment]
     """The session in whatever state it is; NOT_FOUND if there never was one."""
@@ -71,8 +73,9 @@ class SessionServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _session_pb2.CreateSessionRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_session_pb2.Session, _abc.Awaitable[_session_pb2.Session]]:
-        """Opens a session; the answer has its id, which the service makes and tells nobody else. A repeated
-        Create makes another session; the first, whose id nobody has, expires.
+        """Opens a session; the answer has its id, which the service makes and tells nobody else. Repeated with
+        its idempotency key it answers with the same session as it is now, which may have ended. Without a key
+        it makes another; the first, whose id nobody has, expires.
         """
 
     @_abc_1.abstractmethod

@@ -52,7 +52,7 @@ class VaultServiceServicer(object):
     def Tokenize(self, request, context):
         """Keeps a card, encrypted, and gives the token that stands for it everywhere else; a card has one. The security code is
         checked and forgotten. INVALID_ARGUMENT with reason CARD_INVALID for a number that cannot be one, a
-        brand other than Visa and MasterCard, or a card that has expired. The same card again gets another token.
+        brand other than Visa and MasterCard, or a card that has expired. The same card again gets the same token.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -34,7 +34,7 @@ class VaultServiceStub:
     Tokenize: _grpc.UnaryUnaryMultiCallable[_vault_pb2.TokenizeRequest, _vault_pb2.Card]
     """Keeps a card, encrypted, and gives the token that stands for it everywhere else; a card has one. The security code is
     checked and forgotten. INVALID_ARGUMENT with reason CARD_INVALID for a number that cannot be one, a
-    brand other than Visa and MasterCard, or a card that has expired. The same card again gets another token.
+    brand other than Visa and MasterCard, or a card that has expired. The same card again gets the same token.
     """
     Describe: _grpc.UnaryUnaryMultiCallable[_vault_pb2.DescribeRequest, _vault_pb2.Card]
     """What may be shown of a card."""
@@ -45,7 +45,7 @@ class VaultServiceAsyncStub(VaultServiceStub):
     Tokenize: _aio.UnaryUnaryMultiCallable[_vault_pb2.TokenizeRequest, _vault_pb2.Card]  # type: ignore[assignment]
     """Keeps a card, encrypted, and gives the token that stands for it everywhere else; a card has one. The security code is
     checked and forgotten. INVALID_ARGUMENT with reason CARD_INVALID for a number that cannot be one, a
-    brand other than Visa and MasterCard, or a card that has expired. The same card again gets another token.
+    brand other than Visa and MasterCard, or a card that has expired. The same card again gets the same token.
     """
     Describe: _aio.UnaryUnaryMultiCallable[_vault_pb2.DescribeRequest, _vault_pb2.Card]  # type: ignore[assignment]
     """What may be shown of a card."""
@@ -59,7 +59,7 @@ class VaultServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_vault_pb2.Card, _abc.Awaitable[_vault_pb2.Card]]:
         """Keeps a card, encrypted, and gives the token that stands for it everywhere else; a card has one. The security code is
         checked and forgotten. INVALID_ARGUMENT with reason CARD_INVALID for a number that cannot be one, a
-        brand other than Visa and MasterCard, or a card that has expired. The same card again gets another token.
+        brand other than Visa and MasterCard, or a card that has expired. The same card again gets the same token.
         """
 
     @_abc_1.abstractmethod

@@ -1,6 +1,7 @@
 """The methods of `shop.v1.SessionService`: parse, read or change the item, render. No rule is here.
 
-A session's id leaves this file only in answers to whoever has it or has just made it.
+A session's id leaves this file only in answers to whoever has it, its idempotency key, or has just
+made it.
 """
 
 import secrets
@@ -9,10 +10,12 @@ from collections.abc import Callable
 from dynamo_protos.shop import session_pb2, session_pb2_grpc
 from dynamo_shop.common.calls import changes, reads
 from dynamo_shop.common.clock import Deadline
+from dynamo_shop.common.errors import NotThere, Underway
 from dynamo_shop.common.ids import check_id
 from dynamo_shop.common.joined import Joined
 from dynamo_shop.common.service import Host, Service
 from dynamo_shop.common.tables import TableSpec
+from dynamo_shop.session.keys import KEYS, first_choice, session_id_of
 from dynamo_shop.session.logic import (
     ID_BYTES,
     Session,
@@ -51,18 +54,33 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
         )
         eras = host.tables.table(ERAS.name)
         self._eras = Joined[int](eras, lambda values: max(values, default=0), int)
+        self._keys = host.tables.strong(KEYS.name)
 
     @changes
     async def Create(
         self, request: session_pb2.CreateSessionRequest, timeout_ms: float
     ) -> session_pb2.Session:
-        """A session with a new id."""
+        """A session with a new id, or the one that its key has made."""
         check_id("user_id", request.user_id)
-        until, session_id = Deadline(timeout_ms), secrets.token_hex(ID_BYTES)
+        until, key = Deadline(timeout_ms), request.idempotency_key
         session = created(request.user_id, request.ttl_ms, self._wall_ms())
-        era = await self._eras.read(request.user_id, until.left_ms())
-        value = as_value(session._replace(era=era))
-        await self._table.put(store_key(session_id), value, timeout_ms=until.left_ms())
+        salt = secrets.token_bytes(ID_BYTES)
+
+        async def opened() -> bytes:
+            era = await self._eras.read(request.user_id, until.left_ms())
+            place, value = store_key(session_id_of(key, salt)), as_value(session._replace(era=era))
+            await self._table.put(place, value, timeout_ms=until.left_ms())
+            return salt
+
+        # The session is written before its key: a repetition only reads it, and revives nothing.
+        asked = ["create", session.user_id, session.ttl_ms]
+        first = await (first_choice(self._keys, key, asked, opened, until) if key else opened())
+        session_id = session_id_of(key, first)
+        if first != salt:
+            try:
+                session = await self._read(session_id, until)
+            except NotThere:
+                raise Underway("the session of this key has not reached all replicas") from None
         return self._rendered(session_id, session)
 
     @reads
@@ -97,8 +115,16 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
     ) -> session_pb2.RevokeAllResponse:
         """A new era for a user."""
         check_id("user_id", request.user_id)
-        now_ms = self._wall_ms()
-        await self._eras.changed(request.user_id, lambda era: max(era + 1, now_ms), timeout_ms)
+        user_id, now_ms, until = request.user_id, self._wall_ms(), Deadline(timeout_ms)
+
+        async def next_era() -> int:
+            return max(await self._eras.read(user_id, until.left_ms()) + 1, now_ms)
+
+        if key := request.idempotency_key:
+            first = await first_choice(self._keys, key, ["revoke all", user_id], next_era, until)
+            await self._eras.changed(user_id, lambda era: max(era, first), until.left_ms())
+        else:
+            await self._eras.changed(user_id, lambda era: max(era + 1, now_ms), timeout_ms)
         return session_pb2.RevokeAllResponse()
 
     async def _read(self, session_id: str, until: Deadline) -> Session:
@@ -126,5 +152,5 @@ SERVICE = Service(
     grpc_names=("shop.v1.SessionService",),
     make=SessionService,
     register=session_pb2_grpc.add_SessionServiceServicer_to_server,
-    tables=(SESSIONS, ERAS),
+    tables=(SESSIONS, ERAS, KEYS),
 )
