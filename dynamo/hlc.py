@@ -17,6 +17,8 @@ LOGICAL_BITS: Final = 16
 SET_BACK_MS: Final = 2_000
 """A wall clock that is so much behind what it was, beyond the skew bound, was set back. Raising it:
 writes are refused for longer until time has caught up; lowering it: more stamps that go back."""
+STAMP_AHEAD: Final = "ahead of this node's clock"
+"""In the refusal of a stamp beyond the skew bound; a client that reads it compares clocks anew."""
 
 
 class HybridClock:

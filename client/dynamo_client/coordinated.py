@@ -12,6 +12,7 @@ from math import inf
 from typing import Any, Final
 
 from dynamo.errors import Code, Failure
+from dynamo.hlc import STAMP_AHEAD
 from dynamo.messages import FAILED, Failed, failure_of, parse
 from dynamo.messages_strong import STRONG_DONE
 from dynamo.types import NodeId, PartitionId
@@ -131,6 +132,8 @@ class Coordinated:
         failure = failure_of(parsed)
         if self._attempts.is_write and failure.code in REFUSALS:
             peer.refused_write(now_ms, failure.retry_after_ms)
+            if STAMP_AHEAD in failure.message:
+                self._router.suspect_clock()
         step = self._attempts.refused(peer.node, failure, self._others())
         if failure.code == Code.WRONG_RING:
             self._await_ring(now_ms)

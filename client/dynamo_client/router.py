@@ -2,12 +2,13 @@
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 
 from dynamo.errors import DynamoError, Failure
 from dynamo.messages import ASK_CLUSTER, CLUSTER_IS, ClusterIs
 from dynamo.types import NodeId, PartitionId
 from dynamo_client.calls import Calls
-from dynamo_client.clock import ClusterClock
+from dynamo_client.clock import NODES_COMPARED, ClusterClock
 from dynamo_client.links import Links
 from dynamo_client.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client.single import Single
@@ -36,6 +37,7 @@ class Router:
         self.view = view
         self._owners: dict[tuple[PartitionId, int], tuple[Peer, ...]] = {}
         self._refreshing: asyncio.Task[None] | None = None
+        self._comparing: asyncio.Task[None] | None = None
         self._suspected_ms = 0.0
         self._newest = 0
         """The newest epoch heard of."""
@@ -91,6 +93,12 @@ class Router:
             self._suspected_ms = now_ms
             self.refresh()
 
+    def suspect_clock(self) -> None:
+        """A node found a stamp too far ahead: learn the clock anew, but not all the time."""
+        if self._comparing is None or self._comparing.done():
+            loop = asyncio.get_running_loop()
+            self._comparing = loop.create_task(self._compare_clocks(), name="compare clocks")
+
     async def keep_fresh(self) -> None:
         """Refresh now and then, and let old opinions about nodes fade, until cancelled."""
         while True:
@@ -102,9 +110,27 @@ class Router:
 
     async def close(self) -> None:
         """Stop refreshing."""
-        if self._refreshing is not None:
-            self._refreshing.cancel()
-            await asyncio.wait([self._refreshing])
+        for task in (self._refreshing, self._comparing):
+            if task is not None:
+                task.cancel()
+                await asyncio.wait([task])
+
+    async def _compare_clocks(self) -> None:
+        """Several are asked and learned in one step: who refused may be the one that is wrong."""
+        calls, sent_ms = self.calls, self.calls.now_ms()
+        told: list[tuple[NodeId, int, float, float]] = []
+
+        async def ask(peer: Peer) -> None:
+            question = Single(calls, peer, ASK_CLUSTER, CLUSTER_IS, sent_ms + REFRESH_TIMEOUT_MS)
+            with suppress(DynamoError):
+                if isinstance(answer := await calls.run(question, sent_ms, ahead=True), ClusterIs):
+                    told.append((peer.node, answer.wall_ms, sent_ms, calls.now_ms()))
+
+        linked = [peer for peer in self.links.peers.values() if peer.link is not None]
+        await asyncio.gather(*map(ask, linked[:NODES_COMPARED]))
+        for reading in told:
+            self.clock.learn(*reading)
+        await asyncio.sleep(SUSPICION_MS / 1000)
 
     async def _refresh(self) -> None:
         """Ask, and ask again while who answers knows less than was heard of."""

@@ -44,7 +44,7 @@ def test_a_stamp_beyond_the_bound_is_refused_and_changes_nothing() -> None:
     done(cluster.put("n1", KEY, b"now", table=SESSION))
     late = cluster.operation(BEYOND_MS)
     failure = refused(cluster.put("n2", KEY, b"then", table=SESSION, operation=late))
-    assert (failure.code, failure.unknown) == (Code.INVALID_REQUEST, False)
+    assert (failure.code, failure.unknown) == (Code.NOT_SERVING, False)
     done(cluster.put("n3", KEY, b"later", table=SESSION))
     assert values(cluster, "n1") == [b"later"]
 
@@ -56,6 +56,12 @@ def test_a_node_whose_own_clock_is_behind_sends_writers_elsewhere() -> None:
     assert refused(cluster.put("n1", KEY, b"now", table=SESSION)).code == Code.NOT_SERVING
     done(cluster.put("n2", KEY, b"now", table=SESSION))
     assert values(cluster, "n1") == [b"now"]
+
+
+def test_a_node_whose_clock_has_just_jumped_back_does_not_blame_the_writer() -> None:
+    cluster = KernelCluster()
+    cluster.machines[NodeId("n1")].clock_ahead_ms = -BEYOND_MS
+    assert refused(cluster.put("n1", KEY, b"now", table=SESSION)).code == Code.NOT_SERVING
 
 
 def test_a_node_tells_how_far_the_clocks_of_others_are_ahead() -> None:

@@ -3,8 +3,8 @@ of strong items, snapshots and exports."""
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import count
@@ -17,7 +17,7 @@ from dynamo.config import TableConfig
 from dynamo.siblings import sessions
 from dynamo.testing.scenario import TABLES, Shape
 from dynamo.types import TableId
-from dynamo_client import Conflict, Database, InvalidRequest, OutcomeUnknown, Unavailable, backups
+from dynamo_client import Conflict, Database, OutcomeUnknown, Unavailable, backups
 from dynamo_client.links import RECONNECT_MS_MAX
 
 pytestmark = pytest.mark.slow
@@ -29,18 +29,6 @@ SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in ran
 KEYS = [b"k%d" % number for number in range(6)]
 
 
-@contextmanager
-def may_fail() -> Iterator[None]:
-    """For the world's reasons. One is a node whose clock has jumped back by more than the bound:
-    until it has compared it with others it takes the writer's for wrong (decision 005)."""
-    try:
-        with suppress(Unavailable):
-            yield
-    except InvalidRequest as error:
-        if "ahead of this node's clock" not in str(error):
-            raise
-
-
 async def in_sessions(simulation: Simulation, db: Database) -> int:
     """Of each item one session writes rising numbers and another only reads, both at R=1 and going
     on from their token each time. How many reads were answered."""
@@ -50,7 +38,7 @@ async def in_sessions(simulation: Simulation, db: Database) -> int:
         for number in range(1, 80):
             session = db.session(token)
             table = session.table(name)
-            with may_fail():
+            with suppress(Unavailable):
                 if writes:
                     context, least = await table.put("k", number, context), number
                 item = await table.get("k", r=1)
@@ -139,7 +127,7 @@ async def backed_up(directory: Path, simulation: Simulation, db: Database) -> Ow
     async def write(name: str) -> None:
         table = db.strong(name) if db.is_strong(name) else db.table(name)
         for number in count():
-            with may_fail():
+            with suppress(Unavailable):
                 await table.put(key := b"%d" % number, key)
                 acknowledged.add((name, key))
             await simulation.passing(25)

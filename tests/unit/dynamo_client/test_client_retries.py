@@ -14,6 +14,7 @@ from fake_cluster import (
     lost_answer,
     noticed,
     owners_of,
+    pass_minutes,
     refuse,
     reply,
     silent,
@@ -29,6 +30,7 @@ from dynamo_client import (
     Overloaded,
     QuorumNotReached,
     TooManySiblings,
+    Unavailable,
     calls,
     connect,
 )
@@ -399,3 +401,21 @@ async def test_an_open_write_that_others_refuse_waits_for_its_owners(failure: Fa
         await first.start(port)
         await writing
         assert marks(cluster) == [False, True, True, True]
+
+
+@pytest.mark.parametrize("in_batch", [False, True])
+async def test_who_is_ahead_of_all_nodes_learns_the_clock_anew(
+    db: Database, cluster: FakeCluster, in_batch: bool
+) -> None:
+    await linked(db)
+    pass_minutes(db, 60)
+    cart, before = db.table("cart"), len(cluster.requests(ASK_CLUSTER))
+    if in_batch:
+        (told,) = await cart.batch_put([("k", 1)], timeout_ms=150)
+        assert isinstance(told, Unavailable)
+    else:
+        with pytest.raises(Unavailable, match="ahead of this node's clock"):
+            await cart.put("k", 1, timeout_ms=150)
+    await cart.put("k", 2)
+    assert (await cart.get("k")).values == [2]
+    assert len(cluster.requests(ASK_CLUSTER)) == before + len(cluster.nodes), "each one once"

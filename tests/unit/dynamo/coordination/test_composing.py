@@ -57,7 +57,7 @@ def sent(cluster: KernelCluster, **changes: object) -> Failure:
         ({"w": 4}, Code.INVALID_QUORUM),
         ({"w": -1}, Code.INVALID_QUORUM),
         ({"operation": OperationId(b"short")}, Code.INVALID_REQUEST),
-        ({"operation": operation_id(BIRTH_MS + 60_000 << 16, 1, 1)}, Code.INVALID_REQUEST),
+        ({"operation": operation_id(BIRTH_MS + 60_000 << 16, 1, 1)}, Code.NOT_SERVING),
         ({"context": b"garbage"}, Code.INVALID_CONTEXT),
         ({"epoch": 2}, Code.WRONG_RING),
     ],
