@@ -235,6 +235,6 @@ SHOP_OTHER_LIMITS: dict[str, str] = {
     "dynamo_shop.common.failures:MESSAGE_BYTES_MAX": "one text, cut",
     "dynamo_shop.common.failures:OPERATION_CHARS_MAX": "one text, left out",
     "dynamo_shop.common.ids:ID_CHARS_MAX": "one argument, refused",
-    "dynamo_shop.payment.servicer:ANSWER_CHARS_MAX": "one argument, refused",
+    "dynamo_shop.common.ids:ANSWER_CHARS_MAX": "one argument, refused",
 }
 """Names that end in `max` and bound nothing that grows while the shop runs."""

@@ -22,7 +22,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from dynamo_client import MSGPACK
+from dynamo_shop.common.cart_contexts import as_context, names_in
 from dynamo_shop.common.errors import Full, Refused
 
 LINES_MAX = 500
@@ -185,7 +185,7 @@ def line_removed(cart: Cart, product_id: str, request_id: str, now_ms: int) -> C
 def context_of(cart: Cart) -> bytes:
     """What `cleared` takes for all that this cart shows: the same bytes for the same marks, in
     whatever order they came, for purchases are told apart by them."""
-    return MSGPACK.encode(sorted(cart.marks))
+    return as_context(cart.marks)
 
 
 def cleared(cart: Cart, context: bytes, request_id: str, now_ms: int) -> Cart:
@@ -194,10 +194,7 @@ def cleared(cart: Cart, context: bytes, request_id: str, now_ms: int) -> Cart:
     What was bought must leave it, however often it was changed that day: where too many changes are
     remembered the oldest are forgotten. It must leave also where this side has yet to hear of it.
     """
-    try:
-        ids = {str(id) for id in MSGPACK.decode(context)}
-    except (TypeError, ValueError) as error:
-        raise Refused("context", f"this is no context of a cart: {error}") from error
+    ids = names_in(context)
     if _is_done(cart, request_id, None):
         return cart
     seen = _remembering(cart, now_ms)

@@ -10,12 +10,12 @@ shop_featured   "featured", product id    -> nothing: which products may be feat
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import Any
 
-from dynamo_client import DynamoError
+from dynamo_client import DynamoError, InvalidRequest
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
 from dynamo_shop.catalog.logic import Product, as_value, check, check_batch, found, without
 from dynamo_shop.common.calls import changes, reads
 from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import Full, NotThere
+from dynamo_shop.common.errors import Full, NotThere, Refused
 from dynamo_shop.common.failures import once_begun
 from dynamo_shop.common.ids import check_id
 from dynamo_shop.common.money import as_message, from_message
@@ -86,10 +86,15 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         limit = request.limit or PAGE_DEFAULT
         if not 1 <= limit <= PAGE_MAX:
             raise Full(f"limit {limit} is not within 1 to {PAGE_MAX}")
-        entries = self._table.scan(
-            limit=limit, after=request.page_token or None, timeout_ms=timeout_ms
-        )
-        products = [found(entry.values) async for entry in entries]
+        try:
+            entries = self._table.scan(
+                limit=limit, after=request.page_token or None, timeout_ms=timeout_ms
+            )
+            products = [found(entry.values) async for entry in entries]
+        except InvalidRequest:
+            if not request.page_token:
+                raise
+            raise Refused("page_token", "this is no page_token of ListProducts") from None
         return catalog_pb2.ListProductsResponse(
             products=_sold(products), next_page_token=entries.cursor or b""
         )

@@ -11,7 +11,7 @@ from dynamo_shop.common.calls import changes, reads
 from dynamo_shop.common.clock import Deadline
 from dynamo_shop.common.errors import NotThere, Precluded
 from dynamo_shop.common.failures import once_begun
-from dynamo_shop.common.ids import check_card_token, check_id
+from dynamo_shop.common.ids import check_answer, check_card_token, check_id
 from dynamo_shop.common.recipients import check_email, check_texts
 from dynamo_shop.common.service import Host, Service
 
@@ -47,6 +47,7 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
         for name in ("idempotency_key", "user_id", "cart_id"):
             check_id(name, getattr(request, name))
         check_card_token(request.card_token)
+        check_answer("challenge_answer", request.challenge_answer)
         check_email("email", request.email)
         check_texts(request.email, request.address)
         until, order_id = (

@@ -39,11 +39,11 @@ from dynamo_shop.checkout.saga import (
 )
 from dynamo_shop.common.clock import Deadline
 from dynamo_shop.common.errors import PeerFailed, Unsettled
+from dynamo_shop.common.failures import REFUSALS
 from dynamo_shop.common.peers import Peers, asked
 
 HOLD_MS = CHALLENGE_MS + 300_000
 """Longer than a saga may take before its pivot; then goods that it left held come back."""
-_NEVER = ("FAILED_PRECONDITION", "INVALID_ARGUMENT", "NOT_FOUND")
 
 PaymentState = payment_pb2.PaymentState
 
@@ -80,7 +80,7 @@ class Steps:
         try:
             return await self._calls[step](purchase, timeout_ms)
         except PeerFailed as error:
-            if error.code in _NEVER:
+            if error.code in REFUSALS:
                 return Refused(error.reason)
             return Failed(f"{error.reason}: {error}")
 

@@ -72,6 +72,9 @@ STATUS: tuple[tuple[type[Exception], StatusCode], ...] = (
 """The first row that fits counts. What the store calls an invalid request is none of the caller's:
 the rules have looked at that; so it is INTERNAL."""
 
+REFUSALS = ("FAILED_PRECONDITION", "INVALID_ARGUMENT", "NOT_FOUND")
+"""Codes of what was not done, and will not be if it is asked for again."""
+
 DOMAIN = "shop.v1"
 RETRY_AFTER_MS = 50
 """What a caller is asked to wait where the shop itself is busy."""
@@ -174,6 +177,7 @@ def peer_error(error: grpc.aio.AioRpcError) -> PeerFailed:
         status = rpc_status.from_call(error)
         for detail in status.details if status else ():
             detail.Unpack(known)
-    unknown = known.metadata.get("outcome", "unknown") == "unknown"
+    unsaid = "not applied" if error.code().name in REFUSALS else "unknown"
+    unknown = known.metadata.get("outcome", unsaid) == "unknown"
     reason = known.reason or error.code().name
     return PeerFailed(error.code().name, reason, error.details() or reason, unknown)

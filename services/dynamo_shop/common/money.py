@@ -68,7 +68,7 @@ def total(currency_code: str, amounts: Iterable[Money]) -> Money:
 def from_message(field: str, said: common_pb2.Money) -> Money:
     """The amount of a request. Raises Refused, which names the field."""
     if not _CURRENCY.fullmatch(said.currency_code):
-        told = f"{said.currency_code[:16]!r} is no currency code: three capital letters"
+        told = f"{said.currency_code[:4]!r} is no currency code: three capital letters"
         raise Refused(f"{field}.currency_code", told)
     if abs(said.units) > UNITS_MAX:
         raise Refused(f"{field}.units", f"units {said.units} are beyond {UNITS_MAX:,}")

@@ -11,8 +11,10 @@ from dynamo_shop.common.errors import Full, Refused
 TEXT_CHARS_MAX = 320
 """Of an address's lines and an email: the longest address that mail knows."""
 
-_SIGNS = r"[^\s@,;:<>()\[\]\\\"\x00-\x20\x7f-\U0010ffff]+"
-_EMAIL = re.compile(rf"{_SIGNS}@{_SIGNS}")
+_ATOM = r"[A-Za-z0-9!#$%&'*+/=?^_`{|}~-]+"
+DOT_ATOM = rf"(?!.*=\?){_ATOM}(?:\.{_ATOM})*"
+"""Either side of an @ (RFC 5322, 3.2.3). Without `=?`: a header would decode what follows it."""
+_EMAIL = re.compile(rf"{DOT_ATOM}@{DOT_ATOM}")
 
 
 def check_texts(email: str, address: common_pb2.Address) -> None:

@@ -26,7 +26,7 @@ def converted(amount: Money, to_currency_code: str, rates: Mapping[str, Decimal]
         ("to_currency_code", to_currency_code),
     ):
         if code not in rates:
-            raise Refused(field, f"there is no exchange rate for {code[:16]!r}")
+            raise Refused(field, f"there is no exchange rate for {code[:4]!r}")
     if amount.currency_code == to_currency_code:
         return amount.rounded()
     with localcontext(prec=60):

@@ -4,6 +4,7 @@ Its Message-ID is made of the order's id. Who sends again after a lost answer se
 and mail servers and readers that know the id show it once.
 """
 
+import re
 from datetime import UTC, datetime
 from email.message import EmailMessage
 from email.utils import format_datetime
@@ -12,8 +13,10 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from dynamo_protos.shop import common_pb2
 from dynamo_protos.shop.order_pb2 import Order
+from dynamo_shop.common.errors import Refused
+from dynamo_shop.common.ids import check_id
 from dynamo_shop.common.money import DECIMALS, from_message
-from dynamo_shop.common.recipients import check_email
+from dynamo_shop.common.recipients import DOT_ATOM, check_email
 
 SENDER = "orders@shop.invalid"
 DOMAIN = "shop.invalid"
@@ -35,12 +38,22 @@ _TEMPLATES.filters["money"] = _money
 
 
 def confirmation(order: Order) -> EmailMessage:
-    """The mail of an order. Raises Refused if there is nobody to send it to."""
+    """The mail of an order. Raises Refused for what no header can say."""
     check_email("order.email", order.email)
+    check_id("order.order_id", order.order_id)
+    if not re.fullmatch(DOT_ATOM, order.order_id):
+        raise Refused("order.order_id", f"{order.order_id!r} cannot stand in a Message-ID")
     mail = EmailMessage()
     mail["From"], mail["To"] = SENDER, order.email
     mail["Subject"] = f"Your order {order.order_id}"
     mail["Message-ID"] = f"<{order.order_id}@{DOMAIN}>"
-    mail["Date"] = format_datetime(datetime.fromtimestamp(order.placed_ms / 1000, UTC))
+    mail["Date"] = _date(order.placed_ms)
     mail.set_content(_TEMPLATES.get_template("confirmation.txt.j2").render(order=order))
     return mail
+
+
+def _date(placed_ms: int) -> str:
+    try:
+        return format_datetime(datetime.fromtimestamp(placed_ms / 1000, UTC))
+    except ValueError:
+        raise Refused("order.placed_ms", f"{placed_ms} is in no calendar") from None

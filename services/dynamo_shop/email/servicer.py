@@ -36,14 +36,20 @@ class EmailService(email_pb2_grpc.EmailServiceServicer):
                 local_hostname=DOMAIN,
                 timeout=timeout_ms / 1000,
             )
-        except aiosmtplib.SMTPRecipientsRefused as error:
-            raise Precluded(
-                "MAIL_REFUSED", f"the mail server refuses the address: {error}"
-            ) from None
         except (aiosmtplib.SMTPException, OSError) as error:
+            if _is_refused_for_good(error):
+                told = f"the mail server refuses the address: {error}"
+                raise Precluded("MAIL_REFUSED", told) from None
             told = f"the mail server at {host}:{port} did not take it: {error}"
             raise PeerFailed("UNAVAILABLE", "MAIL_NOT_SENT", told, unknown=True) from None
         return email_pb2.SendOrderConfirmationResponse(message_id=mail["Message-ID"])
+
+
+def _is_refused_for_good(error: Exception) -> bool:
+    """Codes below 500 mean "later": many servers say so to every sender who is new to them."""
+    return isinstance(error, aiosmtplib.SMTPRecipientsRefused) and all(
+        recipient.code >= 500 for recipient in error.recipients
+    )
 
 
 SERVICE = Service(

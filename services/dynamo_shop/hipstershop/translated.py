@@ -63,7 +63,7 @@ def native_card(card: demo.CreditCardInfo) -> vault_pb2.TokenizeRequest:
     """A card on its way to the vault, and nowhere else."""
     return vault_pb2.TokenizeRequest(
         number=card.credit_card_number,
-        security_code=str(card.credit_card_cvv),
+        security_code=f"{card.credit_card_cvv:03}",  # a number has lost its leading zeros
         expiration_year=card.credit_card_expiration_year,
         expiration_month=card.credit_card_expiration_month,
     )

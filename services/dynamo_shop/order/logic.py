@@ -59,6 +59,8 @@ def confirmed(said: Order) -> Order:
     if not 1 <= len(said.lines) <= LINES_MAX:
         raise Full(f"{len(said.lines)} lines are not 1 to {LINES_MAX}")
     check_texts(said.email, said.address)
+    if said.tracking_id:
+        check_id("order.tracking_id", said.tracking_id)
     _check_total(said)
     order = Order()
     order.CopyFrom(said)
@@ -93,7 +95,9 @@ def is_same(order: Order, said: Order) -> bool:
 
 def advanced(order: Order, wanted: order_pb2.AdvanceRequest) -> Order:
     """The order after the steps that are asked for; what is done already changes nothing. Raises
-    Precluded."""
+    Precluded, Refused."""
+    if wanted.tracking_id:
+        check_id("tracking_id", wanted.tracking_id)
     after = Order()
     after.CopyFrom(order)
     after.state = _next("order", ORDER, order.state, wanted.state)

@@ -7,8 +7,8 @@ from dynamo_protos.shop import payment_pb2, payment_pb2_grpc, vault_pb2, vault_p
 from dynamo_shop.common.alarms import ALARMS
 from dynamo_shop.common.calls import changes, reads
 from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import NotThere, Refused
-from dynamo_shop.common.ids import check_id
+from dynamo_shop.common.errors import NotThere
+from dynamo_shop.common.ids import check_answer, check_id
 from dynamo_shop.common.money import Money, as_message, from_message
 from dynamo_shop.common.peers import asked
 from dynamo_shop.common.service import Host, Service
@@ -17,7 +17,6 @@ from dynamo_shop.payment.events import NO_MONEY, OPEN, Event, Intent, Phase, Ste
 from dynamo_shop.payment.fulfilling import PAYMENTS, Payments
 from dynamo_shop.payment.logic import ALL, Payment, State
 
-ANSWER_CHARS_MAX = 256
 RING_INTERVAL_S = 5.0
 """Between two looks for what callers have left. Raising it: it stays open for longer."""
 
@@ -74,8 +73,7 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
         self, request: payment_pb2.ConfirmActionRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
         """The answer to a challenge."""
-        if len(request.answer) > ANSWER_CHARS_MAX:
-            raise Refused("answer", f"an answer has at most {ANSWER_CHARS_MAX} characters")
+        check_answer("answer", request.answer)
         return await self._done(Step.CONFIRM, request, NO_MONEY, request.answer, timeout_ms)
 
     @changes

@@ -55,6 +55,10 @@ def created(known: Shipment | None, shipment_id: str, lines: Sequence[tuple[str,
     check_id("shipment_id", shipment_id)
     if not 1 <= len(lines) <= LINES_MAX:
         raise Full(f"{len(lines)} lines are not 1 to {LINES_MAX}")
+    for product_id, quantity in lines:
+        check_id("lines.product_id", product_id)
+        if quantity < 1:
+            raise Refused("lines.quantity", f"{quantity} of {product_id!r} cannot be sent")
     wanted = Shipment(shipment_id, State.CREATED, tuple(lines))
     if known is None:
         return wanted

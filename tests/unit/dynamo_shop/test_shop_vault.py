@@ -108,7 +108,7 @@ def test_a_card_opens_with_its_key_and_token_only() -> None:
 
 
 @pytest.mark.parametrize(
-    "token", ["", VISA, "4242 4242 4242 4242", "4242-4242-4242-4242", "x" * 65]
+    "token", ["", VISA, "4242 4242 4242 4242", "4242-4242-4242-4242", f"card-{VISA}", "x" * 65]
 )
 def test_a_number_is_no_token(token: str) -> None:
     """Whoever confuses the two has neither repeated nor stored what was meant to stay here."""
