@@ -1,21 +1,21 @@
 """Whose a cart's content is: of two purchases that would buy the same things, one is refused.
 
-cart id -> (order id, digest of what it buys)        the last one that claimed it
+cart id -> [order id]        the last one that claimed it
 
 A customer has two tabs open and buys in both. Each purchase has a name of its own, so only what is
 in the cart tells that they are one wish. A purchase that failed has no claim; one that went through
-has emptied the cart of what it bought, and what was added since has another digest.
+has emptied the cart of what it bought, and what was added since has other names.
 
 One that waits for its card's holder holds up nobody: he may have given up, and buys with another
 card. Who claims the cart then has it, and the one that waited must still have it when it goes on.
 """
 
-import hashlib
 from collections.abc import Awaitable, Callable
 
 from dynamo_client import Conflict
 from dynamo_shop.checkout.purchase import Purchase, is_waiting
 from dynamo_shop.checkout.saga import Event, Refused, Stage, Succeeded
+from dynamo_shop.common.cart_contexts import names_in
 from dynamo_shop.common.clock import Deadline
 from dynamo_shop.common.service import Host
 from dynamo_shop.common.tables import TableSpec
@@ -33,12 +33,12 @@ class Claims:
         self._claims, self._find = host.tables.strong(CLAIMS.name), find
 
     async def claim(self, purchase: Purchase, until: Deadline) -> Event:
-        """Refused if another purchase has the same things."""
-        mine = [purchase.order.order_id, hashlib.sha256(purchase.cart_context).digest()]
+        """Refused if another purchase has any of the same things."""
+        mine = [purchase.order.order_id]
         while True:
             item = await self._claims.get(purchase.cart_id, timeout_ms=until.left_ms())
-            is_anothers = item.found and item.value != mine and item.value[1] == mine[1]
-            if is_anothers and await self._is_at_work(item.value[0], until):
+            rival = await self._rival(purchase, item.value[0], until) if item.found else None
+            if _is_at_work(rival):
                 return Refused("CART_SOLD")
             try:
                 await self._claims.put(
@@ -46,7 +46,7 @@ class Claims:
                 )
             except Conflict:
                 continue
-            if is_anothers and await self._is_at_work(item.value[0], until):
+            if rival and _is_at_work(await self._find(rival.order.order_id, until)):
                 return Refused("CART_SOLD")  # its holder has answered just now
             return Succeeded()
 
@@ -55,10 +55,14 @@ class Claims:
         item = await self._claims.get(purchase.cart_id, timeout_ms=until.left_ms())
         return item.found and item.value[0] == purchase.order.order_id
 
-    async def _is_at_work(self, order_id: str, until: Deadline) -> bool:
-        """Whether a purchase has bought, or is about to."""
+    async def _rival(self, purchase: Purchase, order_id: str, until: Deadline) -> Purchase | None:
+        """The purchase of that id, if it is another one and wants any of the same additions."""
+        if order_id == purchase.order.order_id:
+            return None
         other = await self._find(order_id, until)
-        return not (other is None or other.log.stage is Stage.FAILED or is_waiting(other))
+        if other and names_in(other.cart_context) & names_in(purchase.cart_context):
+            return other
+        return None
 
     async def forget(self, purchase: Purchase, until: Deadline) -> None:
         """The purchase is long over."""
@@ -67,3 +71,8 @@ class Claims:
             await self._claims.delete(
                 purchase.cart_id, if_version=item.version, timeout_ms=until.left_ms()
             )
+
+
+def _is_at_work(purchase: Purchase | None) -> bool:
+    """Whether a purchase has bought, or is about to."""
+    return not (purchase is None or purchase.log.stage is Stage.FAILED or is_waiting(purchase))

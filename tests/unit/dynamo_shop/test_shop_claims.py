@@ -1,11 +1,12 @@
 """A customer whose bank asks first, and who meanwhile buys the same in another tab."""
 
+import asyncio
 from typing import Any
 
 import pytest
 from shop_payments import Payments
 from shop_town import Town, purchase
-from virtual_loop import run_virtually
+from virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2, checkout_pb2, payment_pb2
 
@@ -55,5 +56,32 @@ def test_who_pays_in_another_tab_does_not_buy_twice(adds_more: bool) -> None:
         assert (answer.state, answer.reason) == (checkout_pb2.CHECKOUT_STATE_FAILED, "CART_SOLD")
         assert len(town.shop.store.strong("shop_order").told()) == 1
         assert not payments.open(), "nothing stays set aside"
+
+    run_virtually(run())
+
+
+class Slow(Payments):
+    """The bank takes a second."""
+
+    async def Authorize(self, request: Any, timeout_ms: float) -> payment_pb2.Payment:
+        await passing(1)
+        return await super().Authorize(request, timeout_ms)
+
+
+def test_who_adds_more_while_the_bank_is_slow_does_not_buy_the_first_twice() -> None:
+    async def run() -> None:
+        town = Town(1, faults=0.0)
+        town.front.servicers["payment"] = Slow()
+        await town.open()
+        await add(town, "a")
+        first = asyncio.ensure_future(town.tab("ann", purchase("ann")))
+        await passing(0.5)
+        await add(town, "b")
+        other = purchase("ann")
+        other.idempotency_key = "too-early"
+        assert (await town.ask("checkout", "PlaceOrder", other, 5)).reason == "CART_SOLD"
+        await first
+        other.idempotency_key = "the-rest"
+        assert (await town.ask("checkout", "PlaceOrder", other, 5)).order.lines[0].quantity == 1
 
     run_virtually(run())
