@@ -50,3 +50,4 @@ class Bank:
     Confirm = partialmethod(_carry_out, kind="confirm")
     Capture = partialmethod(_carry_out, kind="capture")
     Void = partialmethod(_carry_out, kind="void")
+    Refund = partialmethod(_carry_out, kind="refund")

@@ -172,7 +172,7 @@ class Orchestrator:
                 event = await self._performed(run, effects)
                 if event is None:
                     event = await self._paused(run)
-                effects = run.saga.handle(event, self._wall_ms()) if event else []
+                effects = [] if event is None else run.saga.handle(event, self._wall_ms())
         except Conflict:
             structlog.get_logger().info("overtaken", order=run.purchase.order.order_id)
         except (DynamoError, ShopError) as error:

@@ -4,7 +4,11 @@ CLAIM ─▶ RESERVE ─▶ FRAUD ─▶ AUTHORIZE ─▶ TAKE ══▶ CONFIRM
                RELEASE ◀─ VOID ◀─┘          └─ the pivot: what is held is sold, if it still is
 
 Before the pivot a step that is refused, or that nobody answers in time, has all begun steps undone,
-in reverse, also those whose fate is unknown. Behind it everything is repeated until it is done.
+in reverse, also those whose fate is unknown. Behind it everything is repeated until it is done;
+but where CAPTURE, SHIP or RECORD is refused, somebody has called payment, parcel or order off:
+
+RECALL ─▶ RESTOCK ─▶ CANCEL ─▶ REPAY        a refusal ends it there: a person has to decide
+
 Every step has the same key in all attempts, and its participant does it once; so a saga may be
 resumed at any point, even by two at a time.
 
@@ -32,12 +36,19 @@ class Step(Enum):
     MAIL = "mail"
     VOID = "void"
     RELEASE = "release"
+    RECALL = "recall"
+    RESTOCK = "restock"
+    CANCEL = "cancel"
+    REPAY = "repay"
 
 
 BUYING = (Step.CLAIM, Step.RESERVE, Step.FRAUD, Step.AUTHORIZE, Step.TAKE)
 FINISHING = (Step.CONFIRM, Step.CLEAR, Step.CAPTURE, Step.SHIP, Step.RECORD, Step.MAIL)
 """The cart is cleared first: who buys again at once must not find there what he has just bought."""
 UNDOES = {Step.AUTHORIZE: Step.VOID, Step.RESERVE: Step.RELEASE}
+MAY_BE_CALLED_OFF = (Step.CAPTURE, Step.SHIP, Step.RECORD)
+CANCELLING = (Step.RECALL, Step.RESTOCK, Step.CANCEL, Step.REPAY)
+"""The parcel first: if that has left, neither goods nor money go back by themselves."""
 
 BUY_MS = 60_000
 """So long steps before the pivot are repeated. Raising it: goods are held longer for nothing."""
@@ -55,6 +66,11 @@ class Stage(Enum):
     DONE = "done"
     UNDOING = "undoing"
     FAILED = "failed"
+    CANCELLING = "cancelling"
+    CANCELLED = "cancelled"
+
+
+ENDS = (Stage.DONE, Stage.FAILED, Stage.CANCELLED)
 
 
 class Entry(NamedTuple):
@@ -75,7 +91,7 @@ class Log(NamedTuple):
     until_ms: int
     """Steps before the pivot are not repeated after this."""
     reason: str = ""
-    """Why it failed."""
+    """Why it failed, or was cancelled."""
     challenge: str = ""
     answer: str = ""
 
@@ -146,7 +162,7 @@ class Saga:
 
     def handle(self, event: Event, now_ms: int) -> list[Effect]:
         """What is to be done now, in this order."""
-        if self.log.stage in (Stage.DONE, Stage.FAILED):
+        if self.log.stage in ENDS:
             return []
         match event:
             case TimePassed():
@@ -161,15 +177,13 @@ class Saga:
             case Succeeded(remark):
                 return [*self._closed("done", remark, now_ms), *self._next(now_ms)]
             case Refused(reason):
-                if self.log.stage is not Stage.BUYING:
-                    return self._closed("unknown", f"refused: {reason}", now_ms)
-                return [*self._closed("refused", reason, now_ms), *self._undo(reason, now_ms)]
+                return self._refused(reason, now_ms)
             case Failed(remark):
                 return self._closed("unknown", remark, now_ms)
 
     def deadline(self) -> int | None:
         """When to come back with TimePassed, if nothing else happens; None: never."""
-        if self.log.stage in (Stage.DONE, Stage.FAILED):
+        if self.log.stage in ENDS:
             return None
         last = self.log.entries[-1]
         if last.state == "waiting":
@@ -184,7 +198,7 @@ class Saga:
         log, steps = self.log, [entry.step for entry in self.log.entries]
         assert len(set(steps)) == len(steps), "a step has one entry, however often it is tried"
         done = {entry.step for entry in log.entries if entry.state == "done"}
-        if log.stage in (Stage.FINISHING, Stage.DONE):
+        if log.stage in (Stage.FINISHING, Stage.DONE, Stage.CANCELLING, Stage.CANCELLED):
             assert set(BUYING) <= done, "what is finished was bought"
         if log.stage is Stage.DONE:
             assert set(FINISHING) <= done, "all was finished"
@@ -215,6 +229,16 @@ class Saga:
         self.log = self.log._replace(entries=(*self.log.entries[:-1], started))
         return [Save(self.log), Call(last.step)]
 
+    def _refused(self, reason: str, now_ms: int) -> list[Effect]:
+        if self.log.stage is Stage.BUYING:
+            return [*self._closed("refused", reason, now_ms), *self._undo(reason, now_ms)]
+        if self.log.stage is Stage.CANCELLING:
+            return [*self._closed("refused", reason, now_ms), *self._ended(Stage.CANCELLED)]
+        if self.log.entries[-1].step in MAY_BE_CALLED_OFF:
+            self.log = self.log._replace(stage=Stage.CANCELLING, reason=reason)
+            return [*self._closed("refused", reason, now_ms), *self._started(Step.RECALL, now_ms)]
+        return self._closed("unknown", f"refused: {reason}", now_ms)
+
     def _closed(self, state: str, remark: str, now_ms: int) -> list[Effect]:
         """The open step's entry says how it ended; durable where nothing follows that saves."""
         last = self.log.entries[-1]._replace(state=state, remark=remark, at_ms=now_ms)
@@ -226,10 +250,10 @@ class Saga:
         stage, step = self.log.stage, self.log.entries[-1].step
         if stage is Stage.UNDOING:
             return self._undo_next(now_ms)
-        order = (*BUYING, *FINISHING)
+        order = CANCELLING if stage is Stage.CANCELLING else (*BUYING, *FINISHING)
         place = order.index(step) + 1
         if place == len(order):
-            return self._ended(Stage.DONE)
+            return self._ended(Stage.CANCELLED if stage is Stage.CANCELLING else Stage.DONE)
         if order[place] is Step.CONFIRM:
             self.log = self.log._replace(stage=Stage.FINISHING)
         return self._started(order[place], now_ms)

@@ -4,7 +4,7 @@ answer                                  -> Succeeded, Challenged, Refused(reason
 what a service will never do            -> Refused(its reason)
 no answer, no quorum, too busy, …       -> Failed: nobody knows, ask again with the same key
 
-Each request has a name made of the order's id, the same at every attempt.
+Each request has a name made of the order's id, the same at every attempt but for CLEAR.
 """
 
 import hashlib
@@ -26,6 +26,7 @@ from dynamo_protos.shop import (
     shipping_pb2,
     shipping_pb2_grpc,
 )
+from dynamo_shop.checkout.cancelling import Cancelling, where_legal
 from dynamo_shop.checkout.claims import Claims
 from dynamo_shop.checkout.purchase import Purchase
 from dynamo_shop.checkout.saga import (
@@ -59,6 +60,7 @@ class Steps:
         self._shipping = peers.stub("shipping", shipping_pb2_grpc.ShippingServiceStub)
         self._carts = peers.stub("cart", cart_pb2_grpc.CartServiceStub)
         self._mails = peers.stub("email", email_pb2_grpc.EmailServiceStub)
+        cancelling = Cancelling(peers)
         self._calls: dict[Step, Callable[[Purchase, float], Awaitable[Event]]] = {
             Step.CLAIM: self._claim,
             Step.RESERVE: self._reserve,
@@ -73,6 +75,10 @@ class Steps:
             Step.MAIL: self._mail,
             Step.VOID: self._void,
             Step.RELEASE: self._release,
+            Step.RECALL: cancelling.recall,
+            Step.RESTOCK: cancelling.restock,
+            Step.CANCEL: cancelling.cancel,
+            Step.REPAY: cancelling.repay,
         }
 
     async def call(self, step: Step, purchase: Purchase, timeout_ms: float) -> Event:
@@ -147,10 +153,16 @@ class Steps:
         request = payment_pb2.CaptureRequest(
             payment_id=order.payment_id, request_id=f"{order.order_id}:capture"
         )
-        payment = await asked(self._payments.Capture, request, timeout_ms)
+        with where_legal():
+            payment = await asked(self._payments.Capture, request, timeout_ms)
+            if payment.captured != order.total:
+                return Failed("the provider has not answered yet")
+            return Succeeded()
+        get = payment_pb2.GetPaymentRequest(payment_id=order.payment_id)
+        payment = await asked(self._payments.GetPayment, get, timeout_ms)
         if payment.captured != order.total:
-            return Failed("the provider has not answered yet")
-        return Succeeded()
+            return Refused("PAYMENT_VOIDED")
+        return Succeeded("somebody else has captured it")
 
     async def _ship(self, purchase: Purchase, timeout_ms: float) -> Event:
         order = purchase.order
@@ -170,21 +182,29 @@ class Steps:
             fulfilment_state=order_pb2.FULFILMENT_STATE_SHIPPED,
             tracking_id=tracking_id,
         )
-        try:
+        with where_legal():
             await asked(self._orders.Advance, request, timeout_ms)
-        except PeerFailed as error:
-            if error.reason != "ILLEGAL_TRANSITION":
-                raise
-            get = order_pb2.GetOrderRequest(order_id=request.order_id)
-            if (await asked(self._orders.GetOrder, get, timeout_ms)).tracking_id != tracking_id:
-                raise
-        return Succeeded()
+            return Succeeded()
+        get = order_pb2.GetOrderRequest(order_id=request.order_id)
+        order = await asked(self._orders.GetOrder, get, timeout_ms)
+        if _is_called_off(order):
+            return Refused("ORDER_CANCELLED")
+        if order.payment_state != order_pb2.ORDER_PAYMENT_STATE_AUTHORIZED:
+            request.ClearField("payment_state")
+        if order.fulfilment_state != order_pb2.FULFILMENT_STATE_UNFULFILLED:
+            request.ClearField("fulfilment_state")
+        with where_legal():
+            await asked(self._orders.Advance, request, timeout_ms)
+            return Succeeded()
+        return Failed("the order was changed meanwhile")
 
     async def _clear(self, purchase: Purchase, timeout_ms: float) -> Event:
+        """Clearing twice does no harm, so each attempt has a name of its own: a customer chooses
+        names in his cart too, and could take one that he foresees."""
         request = cart_pb2.ClearObservedRequest(
             cart_id=purchase.cart_id,
             context=purchase.cart_context,
-            request_id=f"{purchase.order.order_id}:clear",
+            request_id=f"{purchase.order.order_id}:clear:{purchase.log.entries[-1].at_ms}",
         )
         await asked(self._carts.ClearObserved, request, timeout_ms)
         return Succeeded()
@@ -204,9 +224,10 @@ class Steps:
         request = payment_pb2.VoidRequest(
             payment_id=order.payment_id, request_id=f"{order.order_id}:void"
         )
-        payment = await asked(self._payments.Void, request, timeout_ms)
-        if payment.pending:
-            return Failed("the provider has not answered yet")
+        with where_legal():  # else a forgotten purchase of the same key has captured it
+            payment = await asked(self._payments.Void, request, timeout_ms)
+            if payment.pending:
+                return Failed("the provider has not answered yet")
         return Succeeded()
 
     async def _release(self, purchase: Purchase, timeout_ms: float) -> Event:
@@ -219,6 +240,14 @@ def _lines(order: order_pb2.Order) -> list[common_pb2.Line]:
     return [
         common_pb2.Line(product_id=line.product_id, quantity=line.quantity) for line in order.lines
     ]
+
+
+def _is_called_off(order: order_pb2.Order) -> bool:
+    """Whether an order that was not sent never will be."""
+    if order.fulfilment_state != order_pb2.FULFILMENT_STATE_UNFULFILLED:
+        return order.fulfilment_state == order_pb2.FULFILMENT_STATE_CANCELLED
+    is_void = order.payment_state == order_pb2.ORDER_PAYMENT_STATE_VOIDED
+    return is_void or order.state == order_pb2.ORDER_STATE_CANCELLED
 
 
 def _authorized(payment: payment_pb2.Payment) -> Event:

@@ -77,6 +77,13 @@ def test_the_pivot_is_never_given_up() -> None:
     assert through(machine, Refused("RESERVATION_OVER")) == [Step.VOID]
 
 
+def test_nothing_is_given_back_for_a_parcel_that_has_left() -> None:
+    machine = Saga(begun(0))
+    assert through(machine, *[SUCCESS] * 9)[-1] is Step.RECORD
+    assert through(machine, Refused("ORDER_CANCELLED"), Refused("SHIPMENT_SENT")) == [Step.RECALL]
+    assert (machine.log.stage, machine.deadline()) == (Stage.CANCELLED, None)
+
+
 def test_a_challenge_is_waited_for_and_answered() -> None:
     machine = Saga(begun(0))
     assert through(machine, *[SUCCESS] * 3, Challenged("who?"))[-1] is Step.AUTHORIZE
@@ -123,7 +130,7 @@ def test_whatever_happens_all_that_was_begun_ends(events: list[Event], tick_ms: 
             if machine.log.entries[-1].state == "started" or event != SUCCESS:
                 machine.handle(event, now_ms)
                 machine.validate()
-    assert machine.log.stage in (Stage.DONE, Stage.FAILED)
+    assert machine.log.stage in saga.ENDS
 
 
 @pytest.mark.parametrize("value", [None, [], ["buying", [], 0, "", "", ""][:3]])
