@@ -14,7 +14,7 @@ from dynamo_shop.common.peers import Peers
 from dynamo_shop.common.tables import open_tables
 from dynamo_shop.demo.story import Story
 from dynamo_shop.demo.telling import as_json, show
-from dynamo_shop.options import PeerOptions, Seeds, peers_of
+from dynamo_shop.options import Address, PeerOptions, Seeds, beside, peers_of
 from dynamo_shop.order.servicer import ORDERS
 from dynamo_shop.recommendation.servicer import RELATED
 from dynamo_shop.services import SHOP
@@ -22,7 +22,7 @@ from dynamo_shop.up.plan import USUAL_DIRECTORY
 
 
 def demo(
-    address: Annotated[str, typer.Option(metavar="HOST:PORT", help="The shop.")] = SHOP,
+    address: Address = SHOP,
     peer: PeerOptions = None,
     data: Annotated[
         Path, typer.Option(help="Of `dynamo-shop up`, to show the mail.")
@@ -30,7 +30,7 @@ def demo(
     to_machines: Annotated[bool, typer.Option("--json", help="One JSON object.")] = False,
 ) -> None:
     """Buy something in a running shop, and show what every service knows of it."""
-    others = {"vault": _next_to(address), **peers_of(peer)}
+    others = {**beside(address), **peers_of(peer)}
     asyncio.run(_told(address, others, data / "mails", to_machines))
 
 
@@ -76,11 +76,3 @@ async def _told(address: str, others: dict[str, str], mails: Path, to_machines: 
 
 def _say(text: str) -> None:
     print(f"dynamo-shop: {text}", file=sys.stderr, flush=True)
-
-
-def _next_to(address: str) -> str:
-    """Where `dynamo-shop up` has the vault."""
-    host, _, port = address.rpartition(":")
-    if not host or not port.isdecimal() or not 0 < int(port) < 65_535:
-        raise typer.BadParameter(f"--address {address!r} is not HOST:PORT")
-    return f"{host}:{int(port) + 1}"

@@ -14,12 +14,14 @@ from dynamo_shop.common.process import run_server
 from dynamo_shop.common.serve import ServeOptions, serve
 from dynamo_shop.common.tables import open_tables
 from dynamo_shop.options import (
+    Address,
     Listen,
     MetricsPort,
     PeerOptions,
     Port,
     ReadyFile,
     Seeds,
+    beside,
     log_as_json,
     peers_of,
 )
@@ -27,7 +29,7 @@ from dynamo_shop.payment.fulfilling import PAYMENTS
 from dynamo_shop.payment.replay import Account, Replay
 from dynamo_shop.provider.ledger import Ledger
 from dynamo_shop.provider.servicer import Behaviour, provider_service
-from dynamo_shop.services import ELSEWHERE, SHOP
+from dynamo_shop.services import SHOP
 from dynamo_shop.vault.sealing import key_of
 from dynamo_shop.vault.servicer import vault_service
 
@@ -84,13 +86,15 @@ def replay(
     ] = False,
     as_json: Annotated[bool, typer.Option("--json", help="One JSON object.")] = False,
     seeds: Seeds = "127.0.0.1:7400",
+    address: Address = SHOP,
     peer: PeerOptions = None,
 ) -> None:
     """Make all payments anew from their events, and count them.
 
     Exit status 1 if --verify finds a difference.
     """
-    account = asyncio.run(_replayed(verify, seeds, {**ELSEWHERE, **peers_of(peer)}))
+    peers = Peers(address, {**beside(address), **peers_of(peer)})
+    account = asyncio.run(_replayed(verify, seeds, peers))
     if as_json:
         print(json.dumps(_as_json(account), indent=2))
     else:
@@ -99,10 +103,10 @@ def replay(
         raise typer.Exit(DIFFERENT)
 
 
-async def _replayed(verify: bool, seeds: str, peers: dict[str, str]) -> Account:
-    async with connect(seeds) as database, Peers(SHOP, peers) as others:
+async def _replayed(verify: bool, seeds: str, peers: Peers) -> Account:
+    async with connect(seeds) as database, peers:
         tables = await open_tables(database, [PAYMENTS])
-        look = Replay(tables.strong(PAYMENTS.name), others)
+        look = Replay(tables.strong(PAYMENTS.name), peers)
         return await (look.verify() if verify else look.count())
 
 

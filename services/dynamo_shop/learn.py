@@ -7,9 +7,10 @@ A product that the baskets say nothing of keeps what was learned before.
 
 import csv
 import gzip
+import zlib
 from collections import defaultdict
-from collections.abc import Collection
-from contextlib import suppress
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 from typing import IO, NamedTuple
@@ -49,7 +50,7 @@ def baskets_in(file: Path) -> list[Collection[str]]:
     """What each invoice of a CSV has, packed or not. Raises Refused, OSError."""
     baskets: defaultdict[str, set[str]] = defaultdict(set)
     with _opened(file) as text:
-        rows = csv.DictReader(text)
+        rows = csv.DictReader(text, restval="")
         if not {"InvoiceNo", "StockCode"} <= set(rows.fieldnames or ()):
             raise Refused("FILE", f"{file} has no columns InvoiceNo and StockCode")
         for row in rows:
@@ -84,10 +85,14 @@ async def _write(related: Table, batch: list[tuple[str, list[str]]]) -> None:
     raise failed[0]
 
 
-def _opened(file: Path) -> IO[str]:
-    """The text of a file."""
+@contextmanager
+def _opened(file: Path) -> Iterator[IO[str]]:
+    """The text of a file, also a spreadsheet's: ids are ASCII, whatever other columns are in."""
     with file.open("rb") as data:
         is_packed = data.read(2) == _GZIP
-    if is_packed:
-        return gzip.open(file, "rt", encoding="utf-8", newline="")
-    return file.open(encoding="utf-8", newline="")
+    opener = gzip.open if is_packed else open
+    try:
+        with opener(file, "rt", encoding="utf-8-sig", errors="replace", newline="") as text:
+            yield text
+    except (EOFError, csv.Error, gzip.BadGzipFile, zlib.error) as error:
+        raise Refused("FILE", f"{file} is damaged: {error}") from error

@@ -8,9 +8,15 @@ from typing import Annotated, TypeAlias
 import structlog
 import typer
 
+from dynamo_shop.services import ELSEWHERE, SERVICES
+
+PEERS = (*SERVICES, *ELSEWHERE, "smtp")
+"""What `--peer` may name."""
+
 Seeds: TypeAlias = Annotated[
     str, typer.Option(envvar="DYNAMO_SEEDS", help="Nodes of the cluster, HOST:PORT[,…].")
 ]
+Address: TypeAlias = Annotated[str, typer.Option(metavar="HOST:PORT", help="The shop.")]
 Listen: TypeAlias = Annotated[str, typer.Option(help="Where to listen.")]
 Port: TypeAlias = Annotated[int, typer.Option(min=0, max=65_535, help="Port; 0: any free one.")]
 MetricsPort: TypeAlias = Annotated[
@@ -31,11 +37,26 @@ def peers_of(said: Iterable[str] | None) -> dict[str, str]:
     return dict(_peer(each) for each in said or ())
 
 
+def beside(shop: str) -> dict[str, str]:
+    """Where `dynamo-shop up` has the vault and the provider of the shop at `--address`."""
+    if not _is_address(shop):
+        raise typer.BadParameter(f"--address {shop!r} is not HOST:PORT")
+    host, _, port = shop.rpartition(":")
+    return {"vault": f"{host}:{int(port) + 1}", "provider": f"{host}:{int(port) + 2}"}
+
+
 def _peer(said: str) -> tuple[str, str]:
     name, _, address = said.partition("=")
-    if not name or ":" not in address:
+    if not name or not _is_address(address):
         raise typer.BadParameter(f"--peer {said!r} is not NAME=HOST:PORT")
+    if name not in PEERS:
+        raise typer.BadParameter(f"--peer {name!r} is none of {', '.join(PEERS)}")
     return name, address
+
+
+def _is_address(said: str) -> bool:
+    host, _, port = said.rpartition(":")
+    return bool(host) and port.isdecimal() and 0 < int(port) <= 65_535
 
 
 def log_as_json() -> None:

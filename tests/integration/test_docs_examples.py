@@ -13,6 +13,7 @@ import signal
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -25,7 +26,7 @@ ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(
     r"^(?P<indent> *)```python\n(?P<body>.*?)^(?P=indent)```", re.MULTILINE | re.DOTALL
 )
-SEED, SHOP = "127.0.0.1:7400", "127.0.0.1:7900"
+SEED, SHOP, VAULT = "127.0.0.1:7400", "127.0.0.1:7900", "127.0.0.1:7901"
 
 
 class Example(NamedTuple):
@@ -94,11 +95,23 @@ def seed() -> Iterator[str]:
 
 
 @pytest.fixture(scope="module")
-def shop(seed: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The services of `dynamo-shop serve` on that cluster."""
-    file = tmp_path_factory.mktemp("shop") / "ready"
+def shop(seed: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
+    """All that a purchase needs, on that cluster: its addresses by the usual ones."""
+    here, seeds = tmp_path_factory.mktemp("shop"), f"--seeds={seed}"
+    with (
+        _served(here, "vault", seeds, f"--key-file={here}/key") as vault,
+        _served(here, "provider", "--notify=", f"--ledger={here}/ledger") as bank,
+        _served(here, "serve", seeds, f"--peer=vault={vault}", f"--peer=provider={bank}") as rest,
+    ):
+        yield {SHOP: rest, VAULT: vault}
+
+
+@contextmanager
+def _served(directory: Path, command: str, *options: str) -> Iterator[str]:
+    """The address of a process of `dynamo-shop`."""
+    file = directory / command
     program = Program(
-        *(sys.executable, "-P", "-m", "dynamo_shop", "serve", "--seeds", seed),
+        *(sys.executable, "-P", "-m", "dynamo_shop", command, *options),
         *("--port", "0", "--ready-file", str(file)),
     )
     try:
@@ -119,7 +132,7 @@ def test_an_example_runs(
         return
     places = {SEED: seed}
     if SHOP in example.text:
-        places[SHOP] = request.getfixturevalue("shop")
+        places |= request.getfixturevalue("shop")
     tree = ast.fix_missing_locations(_At(places).visit(example.tree()))
     space: dict[str, Any] = {"__name__": "__main__"}
     exec(compile(tree, example.path, "exec"), space)

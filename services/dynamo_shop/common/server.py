@@ -99,7 +99,8 @@ async def start_server(
     try:
         port = server.add_insecure_port(place)
     except RuntimeError as error:
-        raise CannotServe(f"{place} cannot be used for gRPC: {error}") from error
+        why = "it is in use, or not ours to listen on; choose another --port or --host"
+        raise CannotServe(f"{place} cannot be used for gRPC: {why}") from error
     world.peers.found_at(f"{place.rpartition(':')[0]}:{port}")
     running = [Running(service, service.make(world)) for service in services]
     for service, servicer in running:

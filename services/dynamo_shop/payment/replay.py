@@ -21,7 +21,7 @@ from dynamo_shop.payment.streams import Streams, sort_key
 CALL_MS = 10_000
 ORDERS_AT_ONCE = 32
 """Raising it: faster from afar; lowering it: less taken from customers."""
-NO_ORDER_SERVICE = ("UNAVAILABLE", "UNIMPLEMENTED")
+NO_SERVICE = ("UNAVAILABLE", "UNIMPLEMENTED")
 
 
 @dataclass
@@ -44,6 +44,7 @@ class Replay:
 
     def __init__(self, table: StrongTable, peers: Peers) -> None:
         self._table, self._streams = table, Streams(table)
+        self._provider = peers.address("provider")
         self._ledger_page = peers.stub("provider", provider_pb2_grpc.ProviderServiceStub).ListLedger
         self._order = peers.stub("order", order_pb2_grpc.OrderServiceStub).GetOrder
         self._account = Account()
@@ -125,7 +126,7 @@ class Replay:
         try:
             await self._found("nobody")
         except PeerFailed as error:
-            if error.code not in NO_ORDER_SERVICE:
+            if error.code not in NO_SERVICE:
                 raise
             return None
         return 0
@@ -133,10 +134,20 @@ class Replay:
     async def _read_on(self, ledger: Ledger) -> None:
         """All entries since the last that it has."""
         while True:
-            page = await asked(
-                self._ledger_page, provider_pb2.ListLedgerRequest(after=ledger.last), CALL_MS
-            )
+            page = await self._page(provider_pb2.ListLedgerRequest(after=ledger.last))
             for entry in page.entries:
                 ledger.add(entry)
             if not page.entries:
                 return
+
+    async def _page(
+        self, request: provider_pb2.ListLedgerRequest
+    ) -> provider_pb2.ListLedgerResponse:
+        try:
+            return await asked(self._ledger_page, request, CALL_MS)
+        except PeerFailed as error:
+            if error.code not in NO_SERVICE:
+                raise
+            missing = f"no payment provider answers at {self._provider}"
+            told = f"{missing}; give the shop's --address, or --peer provider=HOST:PORT"
+            raise PeerFailed(error.code, error.reason, told, error.unknown) from error

@@ -12,6 +12,8 @@ from dynamo_client import InvalidRequest
 from dynamo_shop.cli import main
 from dynamo_shop.common.errors import CannotServe
 from dynamo_shop.common.tables import TableSpec, open_tables
+from dynamo_shop.options import beside
+from dynamo_shop.up.plan import Plan
 
 COMMANDS = ("rebuild", "replay", "provider", "vault", "serve")
 Answer = tuple[int, str, str]
@@ -46,6 +48,24 @@ def test_wrong_usage_is_told(command: Callable[..., Answer], arguments: list[str
     status, _, err = command(*arguments)
     assert status == 2
     assert "Traceback" not in err
+
+
+@pytest.mark.parametrize(
+    ("option", "told"),
+    [
+        ("--peer=providr=127.0.0.1:1", "'providr' is none of cart"),
+        ("--peer=provider=127.0.0.1:x", "is not NAME=HOST:PORT"),
+        ("--address=7900", "is not HOST:PORT"),
+    ],
+)
+def test_a_mistyped_place_is_told(command: Callable[..., Answer], option: str, told: str) -> None:
+    status, _, err = command("replay", "--seeds", "127.0.0.1:1", option)
+    assert (status, told in err) == (2, True)
+
+
+def test_vault_and_provider_are_looked_for_where_up_has_them(tmp_path: Path) -> None:
+    plan = Plan(8900, tmp_path)
+    assert beside(plan.shop) == {"vault": plan.vault, "provider": plan.provider}
 
 
 def test_a_cluster_that_does_not_answer_is_told(command: Callable[..., Answer]) -> None:
@@ -94,7 +114,7 @@ def test_the_provider_wants_no_cluster(command: Callable[..., Answer], tmp_path:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
         status, _, err = command("provider", "--ledger", str(tmp_path / "ledger"), "--port", port)
-    assert (status, "cannot be used for gRPC" in err) == (1, True)
+    assert (status, "cannot be used for gRPC: it is in use" in err) == (1, True)
 
 
 @pytest.mark.parametrize(

@@ -55,6 +55,20 @@ def test_invoices_of_a_file_are_baskets(tmp_path: Path) -> None:
         baskets_in(plain)
 
 
+def test_a_spreadsheets_file_is_read(tmp_path: Path) -> None:
+    """It has a byte order mark, Latin-1, and a row that ends early."""
+    file = tmp_path / "a.csv"
+    file.write_bytes(b"\xef\xbb\xbfInvoiceNo,StockCode,Price\n1,mug,\xa33\n2\n")
+    assert baskets_in(file) == [{"mug"}]
+
+
+def test_a_packed_file_that_was_cut_off_is_refused(tmp_path: Path) -> None:
+    file = tmp_path / "a.csv.gz"
+    file.write_bytes(gzip.compress(CSV.encode())[:-12])
+    with pytest.raises(Refused, match="is damaged"):
+        baskets_in(file)
+
+
 def test_so_many_baskets_are_looked_at(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(learning, "BASKETS_MAX", 1)
     file = tmp_path / "a.csv"

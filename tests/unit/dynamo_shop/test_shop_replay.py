@@ -12,6 +12,7 @@ from shop_world import running_shop
 
 from dynamo_protos.shop import order_pb2, order_pb2_grpc
 from dynamo_shop.cli_payment import _as_json, _as_lines
+from dynamo_shop.common.errors import PeerFailed
 from dynamo_shop.common.money import Money
 from dynamo_shop.common.peers import Peers
 from dynamo_shop.payment.replay import Account, Replay
@@ -117,3 +118,10 @@ async def test_orders_that_believe_something_else(tmp_path: Path) -> None:
             "p: 10 EUR by its events, 11 EUR by its order",
             "p: CAPTURED by its events, AUTHORIZED by its order",
         ]
+
+
+async def test_a_provider_that_is_not_there_is_named(tmp_path: Path) -> None:
+    async with books(tmp_path) as town:
+        town.place = "127.0.0.1:1"
+        with pytest.raises(PeerFailed, match=f"no payment provider answers at {town.place}"):
+            await town.verified()
