@@ -158,30 +158,22 @@ class BatchOperations(Operations):
         """Whom to ask for what. Items with the same owners are asked of the same ones."""
         whole: dict[Peer, list[int]] = {}
         brief: dict[Peer, list[int]] = {}
-        lists_of: dict[tuple[Peer, ...], tuple[int, list[list[int]]]] = {}
         router, places, missing = self._router, batch.places, batch.missing
         table = router.view.table_by_id(batch.of.table)  # it may have been altered since
         n, quorum = table.n, as_quorum("R", batch.r, table) + table.extra
         doubtful = self._doubtful()
-        for at in todo:
-            partition = places.partitions[at]
-            owners = router.owners(partition, n)
-            found = lists_of.get(owners)
-            if found is None:
-                needed, asked = quorum + router.extra(partition, n), [*owners]
-                if doubtful:
-                    asked = [peer for peer in owners if peer.link is not None]
-                    asked.sort(key=doubtful.__contains__)
-                lists = [
-                    (brief if place else whole).setdefault(peer, [])
-                    for place, peer in enumerate(asked[:needed])
-                ]
-                found = lists_of[owners] = needed, (lists if len(asked) >= needed else [])
-            needed, lists = found
-            if lists:
+        # One replica alone is the first owner, who has single writes before the others.
+        for alike in self._by_owners(places, todo, n, quorum > 1):
+            partition = places.partitions[alike[0]]
+            needed = quorum + router.extra(partition, n)
+            asked = [peer for peer in router.owners(partition, n) if peer.link is not None]
+            if len(asked) < needed:
+                continue
+            asked.sort(key=doubtful.__contains__)
+            for place, peer in enumerate(asked[:needed]):
+                (brief if place else whole).setdefault(peer, []).extend(alike)
+            for at in alike:
                 missing[at] = needed
-                for each in lists:
-                    each.append(at)
         portions: list[Portion] = []
         for peer in {**whole, **brief}:
             portions += self._to_replica(batch, peer, brief.get(peer, []), whole.get(peer, []))
@@ -380,18 +372,16 @@ class BatchOperations(Operations):
         return _by_item([_NOBODY] * len(asked.items), [*zip(portions, answers, strict=True)])
 
     def _to_coordinators(self, what: _Asked, todo: list[int]) -> list[Portion]:
-        """Whom to ask for what. Items with the same owners, as many as fill a message, have the
-        coordinator of the first of them."""
+        """Whom to ask for what. Items with the same owners have the first one's coordinator."""
         kind, places, items, sizes, how, deadline_ms = what
         calls, router, now_ms = self._calls, self._router, self._calls.now_ms()
         by_peer: dict[Peer, list[int]] = {}
         table, to_write = places.table, kind == BATCH_PUT
-        for alike in self._by_owners(places, todo, to_write and router.view.rings.target is None):
-            for first in range(0, len(alike), ITEMS_AT_ONCE_MAX):
-                owners = router.owners(places.partitions[alike[first]], table.n)
-                peer = first_linked(owners, (), now_ms, to_write=to_write)
-                if peer is not None:
-                    by_peer.setdefault(peer, []).extend(alike[first : first + ITEMS_AT_ONCE_MAX])
+        for alike in self._by_owners(places, todo, table.n, to_write):
+            owners = router.owners(places.partitions[alike[0]], table.n)
+            peer = first_linked(owners, (), now_ms, to_write=to_write)
+            if peer is not None:
+                by_peer.setdefault(peer, []).extend(alike)
         left_ms = max(1, int(deadline_ms - now_ms - MARGIN_MS))
         head = (left_ms, router.view.ring.epoch, table.id)
         portions: list[Portion] = []
@@ -403,19 +393,29 @@ class BatchOperations(Operations):
                 portions.append(Portion(calls, peer, (kind, BATCH_DONE), body, asked, *until))
         return portions
 
-    def _by_owners(self, places: Places, todo: list[int], in_any_order: bool) -> list[list[int]]:
-        """Items that have the same owners; `in_any_order` of preference: N times fewer groups."""
-        router, n = self._router, places.table.n
+    def _by_owners(
+        self, places: Places, todo: list[int], n: int, in_any_order: bool
+    ) -> list[list[int]]:
+        """Items that have the same owners, as many at a time as fill a message; `in_any_order` of
+        preference, which makes fewer messages. While partitions move each is for itself."""
+        router = self._router
+        is_moving = router.view.rings.target is not None
         groups: dict[object, list[int]] = {}
-        group_of: dict[tuple[Peer, ...], list[int]] = {}
+        group_of: dict[object, list[int]] = {}
         for number in todo:
-            owners = router.owners(places.partitions[number], n)
-            group = group_of.get(owners)
+            partition = places.partitions[number]
+            owners = router.owners(partition, n)
+            exact: object = partition if is_moving else owners
+            group = group_of.get(exact)
             if group is None:
-                name = frozenset(owners) if in_any_order else owners
-                group = group_of[owners] = groups.setdefault(name, [])
+                name = frozenset(owners) if in_any_order and not is_moving else exact
+                group = group_of[exact] = groups.setdefault(name, [])
             group.append(number)
-        return [*groups.values()]
+        return [
+            items[first : first + ITEMS_AT_ONCE_MAX]
+            for items in groups.values()
+            for first in range(0, len(items), ITEMS_AT_ONCE_MAX)
+        ]
 
     async def _enter(self, items: int, deadline_ms: float) -> None:
         """Wait until coordinators can be asked for so many items more. Raises Unavailable."""

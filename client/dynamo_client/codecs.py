@@ -5,7 +5,7 @@ The store knows only bytes; which codec wrote them is agreed between the applica
 
 import json
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
 import msgpack
 
@@ -37,6 +37,8 @@ def encoded(codec: Codec, value: Any) -> bytes:
 
 def decoded(codec: Codec, payload: bytes) -> Any:
     """The value of these bytes. Raises CannotDecode."""
+    if codec is RAW:
+        return payload
     try:
         return codec.decode(payload)
     except Exception as error:
@@ -72,7 +74,7 @@ lists."""
 JSON = Codec("json", _json, json.loads)
 """Text that other languages and people read; no bytes."""
 
-RAW = Codec("raw", _raw, bytes)
+RAW: Final = Codec("raw", _raw, bytes)
 """Bytes, untouched."""
 
 CODECS = {codec.name: codec for codec in (MSGPACK, JSON, RAW)}

@@ -214,8 +214,8 @@ def _overwritten(
     highest = sole.vector.get(identity.actor, 0)
     if highest < identity.forgotten_up_to(partition):
         return None
-    dot, stamp = identity.next_dot(partition, highest), _stamp(operation, sole.stamp)
-    after = sole.overwrite((dot.actor, dot.counter, stamp, operation, payload), scope.window)
+    counter, stamp = identity.next_counter(partition, highest), _stamp(operation, sole.stamp)
+    after = sole.overwrite((identity.actor, counter, stamp, operation, payload), scope.window)
     return Composed(after, sole.context(key), stamp, 0, data[:DIGEST_BYTES])
 
 

@@ -57,9 +57,13 @@ class Identity:
         `above`: the highest counter that the item's record has seen of this node. Only a forged
         context can have brought one that was never issued; then this item goes on above it.
         """
+        return made(Dot, (self.actor, self.next_counter(partition, above)))
+
+    def next_counter(self, partition: PartitionId, above: int) -> int:
+        """The same without this node's name."""
         counter = self._counters[partition] + 1
         self._counters[partition] = counter
-        return made(Dot, (self.actor, max(counter, above + 1)))
+        return max(counter, above + 1)
 
     def first_request(self) -> int:
         """Where this start's request ids begin, apart from those of all other starts: a replica

@@ -31,7 +31,7 @@ from dynamo_client import (
     QuorumNotReached,
     ValueTooLarge,
     Write,
-    batches,
+    batch_items,
     connect,
 )
 from dynamo_client.calls import Calls
@@ -69,12 +69,12 @@ def in_flight(db: Database) -> int:
     return db._router.calls.in_flight + sum(peer.in_flight for peer in peers)
 
 
-async def test_each_node_is_asked_once(db: Database, cluster: FakeCluster) -> None:
+async def test_few_nodes_are_asked_each_once(db: Database, cluster: FakeCluster) -> None:
     cart = db.table("cart")
     assert all_written(await cart.batch_put([(key, key) for key in KEYS]))
-    assert len(cluster.requests(BATCH_PUT)) == 3
+    assert len(cluster.requests(BATCH_PUT)) == 1
     assert values(await cart.batch_get(KEYS)) == KEYS
-    assert len(cluster.requests(REPLICA_GETS)) == 3
+    assert len(cluster.requests(REPLICA_GETS)) == 2
     assert cluster.requests(PUT) == cluster.requests(REPLICA_GET) == []
     assert in_flight(db) == 0
 
@@ -234,7 +234,7 @@ async def test_what_a_batch_cannot_hold_is_to_be_read_alone(
 ) -> None:
     table = db.table("cart", RAW)
     await table.batch_put([(key, bytes(1000)) for key in KEYS[:4]])
-    monkeypatch.setattr(batches, "BATCH_BYTES_MAX", 2500)
+    monkeypatch.setattr(batch_items, "BATCH_BYTES_MAX", 2500)
     found = await table.batch_get(KEYS[:4])
     assert [type(item) for item in found] == [Item, Item, ValueTooLarge, ValueTooLarge]
 
