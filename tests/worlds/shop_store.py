@@ -39,7 +39,7 @@ class Fault(Enum):
     LATE = "applied after its caller was told that nobody can tell"
 
 
-LAST_WINS = ("shop_alarm", "shop_featured", "shop_order_of_user", "shop_product")
+LAST_WINS = ("shop_alarm", "shop_featured", "shop_order_of_user")
 """Tables of the rule `lww`."""
 
 DOCUMENTS = ("shop_cart",)

@@ -98,14 +98,15 @@ class CatalogServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def PutProduct(self, request, context):
-        """Writes a whole product; the last one to write wins, a repetition over what others wrote too.
+        """Writes a product, whole or some fields, and answers with all of it. Of changes at the same time those of different
+        fields all stay, of one field the later. A repetition is a new change.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteProduct(self, request, context):
-        """Removes a product, also one that is not there; the last one to write wins.
+        """Removes a product, also one that is not there. Only a whole PutProduct brings it back.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -40,9 +40,11 @@ class CatalogServiceStub:
     ListProducts: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.ListProductsRequest, _catalog_pb2.ListProductsResponse]
     """All products, in no certain order, page by page."""
     PutProduct: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.PutProductRequest, _catalog_pb2.Product]
-    """Writes a whole product; the last one to write wins, a repetition over what others wrote too."""
+    """Writes a product, whole or some fields, and answers with all of it. Of changes at the same time those of different
+    fields all stay, of one field the later. A repetition is a new change.
+    """
     DeleteProduct: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.DeleteProductRequest, _catalog_pb2.DeleteProductResponse]
-    """Removes a product, also one that is not there; the last one to write wins."""
+    """Removes a product, also one that is not there. Only a whole PutProduct brings it back."""
 
 @_typing.type_check_only
 class CatalogServiceAsyncStub(CatalogServiceStub):
@@ -56,9 +58,11 @@ class CatalogServiceAsyncStub(CatalogServiceStub):
     ListProducts: _aio.UnaryUnaryMultiCallable[_catalog_pb2.ListProductsRequest, _catalog_pb2.ListProductsResponse]  # type: ignore[assignment]
     """All products, in no certain order, page by page."""
     PutProduct: _aio.UnaryUnaryMultiCallable[_catalog_pb2.PutProductRequest, _catalog_pb2.Product]  # type: ignore[assignment]
-    """Writes a whole product; the last one to write wins, a repetition over what others wrote too."""
+    """Writes a product, whole or some fields, and answers with all of it. Of changes at the same time those of different
+    fields all stay, of one field the later. A repetition is a new change.
+    """
     DeleteProduct: _aio.UnaryUnaryMultiCallable[_catalog_pb2.DeleteProductRequest, _catalog_pb2.DeleteProductResponse]  # type: ignore[assignment]
-    """Removes a product, also one that is not there; the last one to write wins."""
+    """Removes a product, also one that is not there. Only a whole PutProduct brings it back."""
 
 class CatalogServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -99,7 +103,9 @@ class CatalogServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _catalog_pb2.PutProductRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_catalog_pb2.Product, _abc.Awaitable[_catalog_pb2.Product]]:
-        """Writes a whole product; the last one to write wins, a repetition over what others wrote too."""
+        """Writes a product, whole or some fields, and answers with all of it. Of changes at the same time those of different
+        fields all stay, of one field the later. A repetition is a new change.
+        """
 
     @_abc_1.abstractmethod
     def DeleteProduct(
@@ -107,6 +113,6 @@ class CatalogServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _catalog_pb2.DeleteProductRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_catalog_pb2.DeleteProductResponse, _abc.Awaitable[_catalog_pb2.DeleteProductResponse]]:
-        """Removes a product, also one that is not there; the last one to write wins."""
+        """Removes a product, also one that is not there. Only a whole PutProduct brings it back."""
 
 def add_CatalogServiceServicer_to_server(servicer: CatalogServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

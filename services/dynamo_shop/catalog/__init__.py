@@ -1,1 +1,1 @@
-"""The catalog: products, the last write of each."""
+"""The catalog: products, merged field by field."""

@@ -1,10 +1,4 @@
-"""A product: what it may say, and how it is stored. The last one to write it wins.
-
-The merge is the store's own (`conflict_rule: lww`, decision 005): a product is written whole, by
-few and seldom, and half of one version beside half of another would be a product that nobody
-wrote. A removal is a write as well, of a value that says so; carts that hold the product still show
-what it was.
-"""
+"""A product: what it may say, and how it is stored. Siblings of one: merging.py."""
 
 from collections.abc import Sequence
 from typing import Any, NamedTuple
@@ -15,7 +9,8 @@ from dynamo_shop.common.ids import check_id
 from dynamo_shop.common.money import NANOS, Money
 
 PRODUCT_BYTES_MAX = 64 * 1024
-"""As stored. Raising it: with BATCH_MAX it must stay below the 4 MiB that gRPC clients take."""
+"""Of a write, without stamps. Raising it: with BATCH_MAX it must stay below the 4 MiB that gRPC
+clients take."""
 CATEGORIES_MAX = 32
 BATCH_MAX = 50
 """Products read at once, each a read of its own in the store."""
@@ -36,8 +31,15 @@ class Product(NamedTuple):
     is_removed: bool = False
 
 
-REMOVED = [_FORMAT]
-"""What is stored in place of a product that was removed before anybody knew what it was."""
+_CHANGEABLE = {name.removeprefix("is_"): name for name in Product._fields[1:-1]}
+"""All but the id and the removal, by what callers call them."""
+
+
+def fields_of(names: Sequence[str]) -> list[str]:
+    """The fields that a request names. Raises Refused."""
+    if not set(names) <= _CHANGEABLE.keys():
+        raise Refused("only", f"the fields that can be changed are {', '.join(_CHANGEABLE)}")
+    return [_CHANGEABLE[name] for name in names]
 
 
 def check(product: Product) -> None:
@@ -64,15 +66,8 @@ def check_batch(product_ids: Sequence[str]) -> None:
         check_id("product_id", product_id)
 
 
-def found(values: Sequence[Any]) -> Product | None:
-    """The product that a read found, if there is one. Raises Unreadable."""
-    if len(values) > 1:
-        raise Unreadable(f"the catalog's table keeps {len(values)} siblings; its rule must be lww")
-    return from_value(values[0]) if values else None
-
-
 def as_value(product: Product) -> list[Any]:
-    """What is stored; `from_value` is its inverse."""
+    """What is stored before the stamps; `from_value` is its inverse."""
     return [
         _FORMAT,
         *product[:4],
@@ -83,19 +78,11 @@ def as_value(product: Product) -> list[Any]:
     ]
 
 
-def without(values: Sequence[Any]) -> list[Any]:
-    """What is stored once the product is removed."""
-    product = found(values)
-    return REMOVED if product is None else as_value(product._replace(is_removed=True))
-
-
-def from_value(value: Any) -> Product | None:
-    """The product of a stored value; None if nobody knows what it was. Raises Unreadable."""
-    if value == REMOVED:
-        return None
+def from_value(value: Any) -> Product:
+    """The product that a stored value begins with. Raises Unreadable."""
     try:
-        format, product_id, name, description, picture, price, categories, *flags = value
-        is_featured, is_removed = map(bool, flags or (False, False))
+        format, product_id, name, description, picture, price, categories, *rest = value
+        is_featured, is_removed = map(bool, rest[:2])
         currency_code, units, nanos = price
         money = Money(str(currency_code), int(units) * NANOS + int(nanos))
         texts = tuple(str(category) for category in categories)

@@ -1,7 +1,7 @@
 """The methods of `shop.v1.CatalogService`: parse, read or write tables, render. No rule is here.
 
 A write reads first, from so many replicas that the last write is among the answers: then it is the
-later one by the context it carries, whatever the clocks of two services say.
+later one by its stamps, whatever the clocks of two services say.
 
 shop_product    product id                -> the product; decides what is true
 shop_featured   "featured", product id    -> nothing: which products may be featured
@@ -12,7 +12,8 @@ from typing import Any
 
 from dynamo_client import DynamoError, InvalidRequest
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
-from dynamo_shop.catalog.logic import Product, as_value, check, check_batch, found, without
+from dynamo_shop.catalog.logic import Product, check, check_batch, fields_of
+from dynamo_shop.catalog.merging import NOTHING, Stamped, found, joined
 from dynamo_shop.common.calls import changes, reads
 from dynamo_shop.common.clock import Deadline
 from dynamo_shop.common.errors import Full, NotThere, Refused
@@ -23,7 +24,7 @@ from dynamo_shop.common.read_models import ReadModel, Row
 from dynamo_shop.common.service import Host, Service
 from dynamo_shop.common.tables import Tables, TableSpec
 
-PRODUCTS = TableSpec("shop_product", "lww", {"r": 1})
+PRODUCTS = TableSpec("shop_product", "siblings", {"r": 1})
 FEATURED = TableSpec("shop_featured", "lww")
 
 FEATURED_MAX = 50
@@ -36,7 +37,7 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     """The servicer."""
 
     def __init__(self, host: Host) -> None:
-        self.calls = host.calls
+        self.calls, self._wall_ms = host.calls, host.wall_ms
         self._table = host.tables.table(PRODUCTS.name)
         self._featured = host.tables.table(FEATURED.name)
         self._r = host.tables.r_of_last_write(PRODUCTS.name)
@@ -103,15 +104,19 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     async def PutProduct(
         self, request: catalog_pb2.PutProductRequest, timeout_ms: float
     ) -> catalog_pb2.Product:
-        """A whole product."""
-        product, until = _parsed(request.product), Deadline(timeout_ms)
-        check(product)
-        id = product.product_id
-        if product.is_featured:
+        """A whole product, or some fields of one."""
+        fields, until = fields_of(request.only), Deadline(timeout_ms)
+        said = _parsed(request.product, has_price=not fields or "price" in fields)
+        id = said.product_id
+        check_id("product.product_id", id)
+        if not fields:
+            check(said)
+        if said.is_featured and (not fields or "is_featured" in fields):
+            if fields:  # what will be refused takes no place
+                item = await self._table.get(id, r=self._r, timeout_ms=until.left_ms())
+                joined(item.values).put(said, fields, self._wall_ms())
             await self._featured.put(_FEATURED, None, sort_key=id, timeout_ms=until.left_ms())
-        before = await self._written(id, lambda _: as_value(product), until)
-        if not product.is_featured:
-            await self._not_featured(before, until)
+        product = await self._written(id, lambda old, now_ms: old.put(said, fields, now_ms), until)
         return _rendered(product)
 
     @changes
@@ -120,16 +125,8 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     ) -> catalog_pb2.DeleteProductResponse:
         """No product any more."""
         check_id("product_id", request.product_id)
-        until = Deadline(timeout_ms)
-        await self._not_featured(await self._written(request.product_id, without, until), until)
+        await self._written(request.product_id, Stamped.removed, Deadline(timeout_ms))
         return catalog_pb2.DeleteProductResponse()
-
-    async def _not_featured(self, before: Product | None, until: Deadline) -> None:
-        """The place that a product had is free for others."""
-        if before is not None and before.is_featured:
-            id = before.product_id
-            with once_begun():
-                await self._featured.delete(_FEATURED, sort_key=id, timeout_ms=until.left_ms())
 
     async def _several(self, product_ids: Sequence[str], timeout_ms: float) -> list[Product]:
         """Those that are sold, in this order. One replica may have yet to hear of a new product,
@@ -156,25 +153,31 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         return found((await self._table.get(product_id, timeout_ms=timeout_ms)).values)
 
     async def _written(
-        self, product_id: str, change: Callable[[list[Any]], list[Any]], until: Deadline
-    ) -> Product | None:
-        """The product as it was before."""
-        before: list[Any] = []
+        self, id: str, change: Callable[[Stamped, int], Stamped], until: Deadline
+    ) -> Product:
+        """The product as written; a place that it had among the featured is free for others."""
+        before = after = NOTHING
 
         def changed(values: list[Any]) -> list[Any]:
-            before[:] = values
-            return change(values)
+            nonlocal before, after
+            before = joined(values)
+            after = change(before, self._wall_ms())
+            return after.as_value()
 
-        await self._table.update(product_id, changed, r=self._r, timeout_ms=until.left_ms())
-        return found(before)
+        await self._table.update(id, changed, r=self._r, timeout_ms=until.left_ms())
+        product = after.product
+        if before.product.is_featured and (product.is_removed or not product.is_featured):
+            with once_begun():
+                await self._featured.delete(_FEATURED, sort_key=id, timeout_ms=until.left_ms())
+        return product
 
 
 def _sold(products: Iterable[Product | None]) -> list[catalog_pb2.Product]:
     return [_rendered(product) for product in products if product and not product.is_removed]
 
 
-def _parsed(said: catalog_pb2.Product) -> Product:
-    price = from_message("product.price", said.price)
+def _parsed(said: catalog_pb2.Product, *, has_price: bool) -> Product:
+    price = from_message("product.price", said.price) if has_price else NOTHING.product.price
     texts = (said.product_id, said.name, said.description, said.picture)
     return Product(*texts, price, tuple(said.categories), said.featured)
 

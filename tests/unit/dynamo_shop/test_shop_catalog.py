@@ -1,24 +1,27 @@
 """The rules of a product: what it may say, and how it is stored."""
 
+import asyncio
 from typing import Any
 
+import grpc.aio
 import pytest
+from shop_world import FakeTables, running_shop
 
 from dynamo_client import MSGPACK
+from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.catalog.logic import (
     BATCH_MAX,
     CATEGORIES_MAX,
     PRODUCT_BYTES_MAX,
-    REMOVED,
     Product,
     as_value,
     check,
     check_batch,
-    found,
     from_value,
 )
+from dynamo_shop.catalog.merging import NOTHING, found
 from dynamo_shop.common.errors import Full, Refused, Unreadable
-from dynamo_shop.common.money import Money
+from dynamo_shop.common.money import Money, as_message
 
 MUG = Product("mug-1", "Mug", "For tea.", "mug.jpg", Money.of("USD", "8.99"), ("kitchen",))
 
@@ -68,7 +71,7 @@ def test_a_stored_product_reads_back() -> None:
 
 def test_a_removed_product_is_not_found() -> None:
     assert found([]) is None
-    assert found([MSGPACK.decode(MSGPACK.encode(REMOVED))]) is None
+    assert found([MSGPACK.decode(MSGPACK.encode(NOTHING.removed(1).as_value()))]) is None
 
 
 @pytest.mark.parametrize("value", [None, 5, [], [2], [2, *as_value(MUG)[1:]], ["apples"]])
@@ -77,6 +80,48 @@ def test_what_is_no_product_is_told(value: object) -> None:
         from_value(value)
 
 
-def test_siblings_are_not_chosen_from() -> None:
-    with pytest.raises(Unreadable, match="must be lww"):
+def test_siblings_without_stamps_are_not_chosen_from() -> None:
+    with pytest.raises(Unreadable, match="without a stamp"):
         found([as_value(MUG), as_value(MUG)])
+
+
+def test_a_change_beside_a_removal_brings_nothing_back() -> None:
+    mug, cup = NOTHING.replaced(MUG, 1), MUG._replace(name="Cup")
+    for removed in (mug.removed(2), NOTHING.removed(2)):
+        both = removed.merged(mug.replaced(cup, 3))
+        assert both.product == cup._replace(is_removed=True)
+        assert both.replaced(cup, 0).product == cup
+
+
+async def test_two_who_edit_one_product_both_have_their_way() -> None:
+    tables, both_write = FakeTables(), asyncio.Barrier(2)
+    tables.known.clear()
+
+    async def side_by_side(table: str, writes: bool) -> None:
+        if writes:
+            await both_write.wait()
+
+    async def put(*only: str, **said: Any) -> Any:
+        product = catalog_pb2.Product(product_id="mug", **said)
+        request = catalog_pb2.PutProductRequest(product=product, only=only)
+        return await shop.catalog.PutProduct(request)
+
+    async with running_shop(tables=tables) as shop:
+        with pytest.raises(grpc.aio.AioRpcError, match="NOT_FOUND"):
+            await put("featured", featured=True)
+        assert not tables.told()["shop_featured"]
+        old, new = as_message(MUG.price), as_message(Money.of("EUR", 5))
+        await put(name="Mug", price=old)
+        calm, tables.disturb = tables.disturb, side_by_side
+        await asyncio.gather(put(name="Cup", price=old), put("price", price=new))
+        tables.disturb = calm
+        assert len(shop.product_table.told()[b"mug", b""]) == 2
+        read = await shop.catalog.GetProduct(catalog_pb2.GetProductRequest(product_id="mug"))
+        assert (read.name, read.price) == ("Cup", new)
+        read.featured = True
+        assert await put("featured", featured=True) == read
+        assert len(shop.product_table.told()[b"mug", b""]) == 1
+        assert tables.told()["shop_featured"]
+        for wrong in ("name", "removed"):
+            with pytest.raises(grpc.aio.AioRpcError, match="INVALID_ARGUMENT"):
+                await put(wrong)
