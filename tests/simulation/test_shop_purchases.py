@@ -1,7 +1,8 @@
 """Purchases while requests and answers are lost, the store fails and every process may die.
 
 In the end no more is sold than there was, nothing is held, what was taken from cards is what was
-bought, each order has its mail, and one key is one purchase (Town.check).
+bought, each order has its mail, and one key is one purchase (Town.check). Of what is called off
+in time, goods and money are back.
 """
 
 import asyncio
@@ -26,23 +27,28 @@ def size_of(seed: int) -> tuple[int, int]:
     return (CROWD, CROWDS_STOCK) if is_crowd else SIZES[seed % len(SIZES)]
 
 
-async def disaster(seed: int) -> int:
-    """How many were sold. The payment service dies like all others; the provider does not."""
+async def disaster(seed: int) -> tuple[int, int]:
+    """How many were sold, and cancelled. The payment service dies too; the provider does not."""
     buyers, stock = size_of(seed)
     town = Town(seed, faults=(0.02, 0.005, 0.06)[seed % 3], bank=Bank())
     await town.open(stock)
     town.shop.deaths = town.shop.chance.choice((0.0, 0.01, 0.05))
     within_s = town.shop.chance.choice((0.0, 0.1)) * buyers
+    regrets = town.shop.chance.choice((0.0, 0.5))
 
     async def buyer(number: int) -> None:
         await passing(town.shop.chance.uniform(0, within_s))
-        await town.buyer(f"b{number}")
+        buying = asyncio.ensure_future(town.buyer(f"b{number}"))
+        if town.shop.chance.random() < regrets:
+            await town.call_off(f"b{number}", buying)
+        await buying
 
     disasters = asyncio.ensure_future(town.disasters())
     await asyncio.gather(*map(buyer, range(buyers)))
     disasters.cancel()
     await town.calm()
-    return len(town.check())
+    sold = len(town.check())
+    return sold, len(town.shop.store.strong("shop_order").items) - sold
 
 
 @pytest.mark.slow
@@ -51,15 +57,20 @@ def test_a_schedule_of_purchases_survives_anything(
     seed: int, record_property: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     with capture_logs() as logs:
-        orders = run_virtually(disaster(seed))
+        orders, cancelled = run_virtually(disaster(seed))
     assert not [line for line in logs if line["log_level"] == "error"], "no look has a defect"
     assert not caplog.text, "nor has a task that nobody waits for"
-    record_property("simulated shops", {"schedules": 1, "orders": orders})
+    record_property("simulated shops", {"schedules": 1, "orders": orders, "cancelled": cancelled})
 
 
 @pytest.mark.slow
 def test_in_spite_of_all_somebody_buys_the_last_one() -> None:
-    assert any(run_virtually(disaster(seed)) == STOCK for seed in range(20, 48, len(SIZES)))
+    assert any(run_virtually(disaster(seed))[0] == STOCK for seed in range(20, 48, len(SIZES)))
+
+
+@pytest.mark.slow
+def test_somebody_calls_a_purchase_off_in_time() -> None:
+    assert any(run_virtually(disaster(seed))[1] for seed in range(20))
 
 
 async def death_after(saves: int) -> None:

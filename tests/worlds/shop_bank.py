@@ -7,7 +7,7 @@ from functools import partialmethod
 from typing import Any
 
 from dynamo_protos.shop import common_pb2, provider_pb2, vault_pb2
-from dynamo_shop.common.money import as_message, from_message
+from dynamo_shop.common.money import Money, as_message, from_message
 from dynamo_shop.provider.logic import SUCCEEDED, Entry, Request, answered
 
 
@@ -18,12 +18,14 @@ class Bank:
         self.entries: list[Entry] = []
 
     def captured(self) -> dict[str, common_pb2.Money]:
-        """What was taken, by payment."""
-        return {
-            entry.request.payment_id: as_message(entry.request.amount)
-            for entry in self.entries
-            if (entry.request.kind, entry.result) == ("capture", SUCCEEDED)
-        }
+        """What was taken and not paid back, by payment."""
+        kept: dict[str, Money] = {}
+        for request in (entry.request for entry in self.entries if entry.result == SUCCEEDED):
+            if sign := {"capture": 1, "refund": -1}.get(request.kind):
+                id, amount = request.payment_id, request.amount
+                before = kept[id].nanos if id in kept else 0
+                kept[id] = Money(amount.currency_code, before + sign * amount.nanos)
+        return {id: as_message(amount) for id, amount in kept.items() if amount.nanos}
 
     def open(self) -> list[str]:
         """What is set aside and neither taken nor given back."""

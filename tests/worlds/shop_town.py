@@ -15,11 +15,15 @@ from dynamo_protos.shop import (
     common_pb2,
     inventory_pb2,
     order_pb2,
+    payment_pb2,
+    shipping_pb2,
 )
-from dynamo_shop.checkout.saga import Stage
+from dynamo_shop.checkout.purchase import order_id_of
+from dynamo_shop.checkout.saga import ENDS, Stage
 from dynamo_shop.common.errors import PeerFailed
 
 STOCK = 6
+LOOK_S = 0.05
 RECOVERY_S, CLOSED_S, LAST_S = 130.0, 860.0, 10.0
 """Together longer than anything is held. A shop that is closed costs nothing to simulate."""
 
@@ -36,6 +40,8 @@ class Town:
         self.shop = ShopInOne(seed, faults=faults, others=others)
         self.front: Any = self.shop.start()
         self.answers: dict[str, set[bytes]] = {}
+        self.called_off: set[str] = set()
+        """Orders of which somebody tried it."""
 
     async def ask(self, service: str, method: str, request: Any, timeout: float = 2.0) -> Any:
         """Repeat until there is an answer or a refusal."""
@@ -82,6 +88,22 @@ class Town:
                 self.answers.setdefault(name, set()).add(said)
                 return
 
+    async def call_off(self, name: str, buying: "asyncio.Future[None]") -> None:
+        """Once somebody's order is there, race his purchase for order, payment or parcel."""
+        id, orders = order_id_of(name, "buy"), self.shop.store.strong("shop_order")
+        while (id.encode(), b"") not in orders.items:
+            if buying.done():
+                return
+            await asyncio.wait([buying], timeout=LOOK_S)
+        cancelled = order_pb2.ORDER_STATE_CANCELLED
+        calls = (
+            ("order", "Advance", order_pb2.AdvanceRequest(order_id=id, state=cancelled)),
+            ("payment", "Void", payment_pb2.VoidRequest(payment_id=id, request_id="by-hand")),
+            ("shipping", "CancelShipment", shipping_pb2.CancelShipmentRequest(shipment_id=id)),
+        )
+        self.called_off.add(id)
+        await self.ask(*self.shop.chance.choice(calls))
+
     async def disasters(self) -> None:
         """Processes die and others are started."""
         while True:
@@ -105,21 +127,24 @@ class Town:
         await passing(LAST_S)
 
     def check(self) -> list[Any]:
-        """What holds in the end; the orders."""
+        """What holds in the end; the orders that stand."""
         told = self.shop.store.told()
-        orders = [
+        placed = [
             order_pb2.Order.FromString(data) for ((_, data),) in told.get("shop_order", {}).values()
         ]
+        orders = [order for order in placed if order.state != order_pb2.ORDER_STATE_CANCELLED]
+        assert {order.order_id for order in placed if order not in orders} <= self.called_off
         ((_, on_hand, shipped, holds, _),) = told["shop_stock"][b"mug", b""]
-        assert (on_hand, shipped, holds) == (self.stock - len(orders), len(orders), [])
+        assert (on_hand, shipped, holds) == (self.stock - len(orders), len(placed), [])
         assert len(orders) <= self.stock
         sagas = [value[6][0] for (value,) in told.get("shop_saga", {}).values()]
-        assert set(sagas) <= {Stage.DONE.value, Stage.FAILED.value}
+        assert set(sagas) <= {stage.value for stage in ENDS}
+        assert sagas.count(Stage.CANCELLED.value) == len(placed) - len(orders)
         assert sagas.count(Stage.DONE.value) == len(orders)
         assert self.payments.captured() == {order.payment_id: order.total for order in orders}
         assert not self.payments.open(), "nothing is set aside for nothing"
         assert set(self.mailbox.mails) == {order.order_id for order in orders}
-        bought = {order.user_id for order in orders}
+        bought = {order.user_id for order in placed}
         for name, answers in self.answers.items():
             (answer,) = answers
             state = checkout_pb2.Checkout.FromString(answer).state

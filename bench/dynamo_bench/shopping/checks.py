@@ -26,7 +26,7 @@ from dynamo_protos.shop import (
     provider_pb2,
 )
 
-FINAL = ("done", "failed")
+FINAL = ("done", "failed", "cancelled")
 LOOK_S = 0.5
 """Between two looks at what is not over."""
 AT_ONCE = 32

@@ -85,6 +85,9 @@ class Story:
         yield Scene("held", said, await self._stocks(ids))
         checkout = await customer.buy(form, answer="yes")
         saga = await self._ended(checkout.order_id)
+        if saga.stage == "cancelled":
+            yield Scene("saga", "The answer is yes, but somebody has called it off", [saga])
+            return
         said = "The answer is yes, and it is bought. This is what the purchase did"
         yield Scene("saga", said, [saga])
         events = await self._events(checkout.order_id)
@@ -154,7 +157,7 @@ class Story:
         request, until = checkout_pb2.GetSagaRequest(order_id=order_id), Deadline(TIME_MS)
         while True:
             saga = await patiently(self._checkout.GetSaga, request, until)
-            if saga.stage in ("done", "failed") or until.is_over(1000):
+            if saga.stage in ("done", "failed", "cancelled") or until.is_over(1000):
                 return saga
             await asyncio.sleep(LOOK_S)
 
