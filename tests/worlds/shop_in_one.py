@@ -105,6 +105,10 @@ class Process:
         """What `Peers` has: any process that is alive answers."""
         return _Stub(self._shop, name)
 
+    def missing(self, *names: str) -> list[str]:
+        """All are there."""
+        return []
+
     def address(self, name: str) -> str:
         """Nobody listens anywhere."""
         return "127.0.0.1:1"

@@ -12,6 +12,7 @@ from dynamo_shop.common.clock import Deadline
 from dynamo_shop.common.errors import NotThere, Precluded
 from dynamo_shop.common.failures import once_begun
 from dynamo_shop.common.ids import check_answer, check_card_token, check_id
+from dynamo_shop.common.peers import nowhere
 from dynamo_shop.common.recipients import check_email, check_texts
 from dynamo_shop.common.service import Host, Service
 
@@ -25,6 +26,7 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
     def __init__(self, host: Host) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._quotes, self._orchestrator = Quotes(host.peers), Orchestrator(host)
+        self._missing = host.peers.missing(*SERVICE.needs)
 
     @reads
     async def CreateQuote(
@@ -43,7 +45,9 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
     async def PlaceOrder(
         self, request: checkout_pb2.PlaceOrderRequest, timeout_ms: float
     ) -> checkout_pb2.Checkout:
-        """One purchase for one key."""
+        """One purchase for one key; none is begun or taken up that could not be finished."""
+        if self._missing:
+            raise nowhere(self._missing)
         for name in ("idempotency_key", "user_id", "cart_id"):
             check_id(name, getattr(request, name))
         check_card_token(request.card_token)
@@ -172,6 +176,7 @@ def _rendered(purchase: Purchase) -> checkout_pb2.Checkout:
 SERVICE = Service(
     name="checkout",
     grpc_names=("shop.v1.CheckoutService",),
+    needs=("cart", "catalog", "currency", "email", "inventory", "order", "payment", "shipping"),
     make=CheckoutService,
     register=checkout_pb2_grpc.add_CheckoutServiceServicer_to_server,
     tables=(SAGAS, CLAIMS, ALARMS),

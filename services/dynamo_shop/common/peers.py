@@ -6,9 +6,9 @@ No service imports another one: what they know of each other are the .proto file
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeVar, cast
 
 import grpc
 import grpc.aio
@@ -36,6 +36,8 @@ class Peers:
     def __init__(self, default: str = "", others: Mapping[str, str] | None = None) -> None:
         self._default, self._others = default, dict(others or {})
         self._channels: dict[str, grpc.aio.Channel] = {}
+        self._here: frozenset[str] | None = None
+        """The services at the default address, where that is known."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -49,9 +51,16 @@ class Peers:
         for channel in self._channels.values():
             await channel.close()
 
-    def found_at(self, address: str) -> None:
-        """From now on the services without an address of their own are here."""
-        self._default = self._default or address
+    def found_at(self, address: str, names: Iterable[str]) -> None:
+        """From now on these services are here, unless they have an address of their own."""
+        if not self._default:
+            self._default, self._here = address, frozenset(names)
+
+    def missing(self, *names: str) -> list[str]:
+        """Those of these that are neither in this process nor said to be elsewhere."""
+        if self._here is None:
+            return []
+        return [name for name in names if name not in self._here and name not in self._others]
 
     def address(self, name: str) -> str:
         """Where a service is; also one that does not speak gRPC, such as `smtp`."""
@@ -59,10 +68,18 @@ class Peers:
 
     def stub(self, name: str, kind: Callable[[grpc.aio.Channel], Stub]) -> Stub:
         """A stub for a service, over the one connection to where it is."""
+        if self.missing(name):
+            return cast(Stub, _Nowhere(name))
         address = self.address(name)
         if address not in self._channels:
             self._channels[address] = grpc.aio.insecure_channel(address, options=_ARGUMENTS)
         return kind(self._channels[address])
+
+
+def nowhere(names: Iterable[str]) -> PeerFailed:
+    """What a call is told that needs peers which are missing."""
+    told = f"neither served by this process nor named by --peer NAME=HOST:PORT: {', '.join(names)}"
+    return PeerFailed("UNAVAILABLE", "PEER_MISSING", told, unknown=False)
 
 
 async def asked(
@@ -86,3 +103,16 @@ async def patiently(
             if error.code not in PASSING or until.is_over(AGAIN_MS):
                 raise
         await asyncio.sleep(AGAIN_MS / 1000)
+
+
+class _Nowhere:
+    """The stub of a missing service: every method says so."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __getattr__(self, method: str) -> Callable[..., Awaitable[None]]:
+        return self._refuse
+
+    async def _refuse(self, request: object, timeout: float) -> None:
+        raise nowhere([self._name])

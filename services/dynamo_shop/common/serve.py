@@ -14,7 +14,7 @@ import structlog
 
 from dynamo_client import connect
 from dynamo_shop.common.calls import Calls
-from dynamo_shop.common.peers import Peers
+from dynamo_shop.common.peers import Peers, nowhere
 from dynamo_shop.common.process import ready_file, stop_signal
 from dynamo_shop.common.server import ShopServer, start_server
 from dynamo_shop.common.service import Host, Running, Service
@@ -49,7 +49,7 @@ async def serve(options: ServeOptions) -> None:
             stack.enter_context(world.calls.metrics.served(options.host, options.metrics_port))
         server = await start_server(options.services, world, options.host, options.port)
         stack.push_async_callback(server.stop, GRACE_S)
-        await stack.enter_async_context(_working(server.running))
+        await stack.enter_async_context(_working(_able(server.running, peers)))
         await stack.enter_async_context(_watched(server, tables))
         with ready_file(options.ready_file, options.host, server.port):
             log.info("serving", host=options.host, port=server.port)
@@ -66,6 +66,18 @@ async def _tables(options: ServeOptions) -> AsyncIterator[Tables]:
         return
     async with connect(options.seeds) as database:
         yield await open_tables(database, needed)
+
+
+def _able(running: Sequence[Running], peers: Peers) -> list[Running]:
+    """Those that have all their peers. Others would take work from processes that can finish it."""
+    able = []
+    for each in running:
+        if missing := peers.missing(*each.service.needs):
+            told = f"calls of {each.service.name} fail where they need what is {nowhere(missing)}"
+            structlog.get_logger().warning(told)
+        else:
+            able.append(each)
+    return able
 
 
 @asynccontextmanager

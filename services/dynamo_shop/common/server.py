@@ -101,7 +101,7 @@ async def start_server(
     except RuntimeError as error:
         why = "it is in use, or not ours to listen on; choose another --port or --host"
         raise CannotServe(f"{place} cannot be used for gRPC: {why}") from error
-    world.peers.found_at(f"{place.rpartition(':')[0]}:{port}")
+    world.peers.found_at(f"{place.rpartition(':')[0]}:{port}", (each.name for each in services))
     running = [Running(service, service.make(world)) for service in services]
     for service, servicer in running:
         service.register(servicer, server)

@@ -51,6 +51,8 @@ class Service:
     tables: tuple[TableSpec, ...] = ()
     read_models: tuple[ReadModel, ...] = ()
     """Those of its tables that can be made anew from the others."""
+    needs: tuple[str, ...] = ()
+    """The peers that it calls; while one of them is nowhere, its work is not begun."""
     work: Callable[[Any], Awaitable[None]] | None = None
     """What its servicer does beside calls, until it is cancelled."""
 

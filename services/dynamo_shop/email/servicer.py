@@ -8,6 +8,7 @@ import aiosmtplib
 from dynamo_protos.shop import email_pb2, email_pb2_grpc
 from dynamo_shop.common.calls import changes
 from dynamo_shop.common.errors import PeerFailed, Precluded
+from dynamo_shop.common.peers import nowhere
 from dynamo_shop.common.service import Host, Service
 from dynamo_shop.email.logic import DOMAIN, confirmation
 
@@ -27,6 +28,8 @@ class EmailService(email_pb2_grpc.EmailServiceServicer):
     ) -> email_pb2.SendOrderConfirmationResponse:
         """Until a server has taken it."""
         mail = confirmation(request.order)
+        if missing := self._peers.missing(SMTP):
+            raise nowhere(missing)
         host, _, port = self._peers.address(SMTP).rpartition(":")
         try:
             await aiosmtplib.send(
@@ -55,6 +58,7 @@ def _is_refused_for_good(error: Exception) -> bool:
 SERVICE = Service(
     name="email",
     grpc_names=("shop.v1.EmailService",),
+    needs=(SMTP,),
     make=EmailService,
     register=email_pb2_grpc.add_EmailServiceServicer_to_server,
 )

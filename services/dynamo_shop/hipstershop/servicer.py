@@ -252,6 +252,19 @@ def _register(servicer: Any, server: grpc.aio.Server) -> None:
 SERVICE = Service(
     name="hipstershop",
     grpc_names=tuple(each.full_name for each in demo.DESCRIPTOR.services_by_name.values()),
+    needs=(
+        "ads",
+        "cart",
+        "catalog",
+        "checkout",
+        "currency",
+        "email",
+        "order",
+        "payment",
+        "recommendation",
+        "shipping",
+        "vault",
+    ),
     make=Demo,
     register=_register,
 )

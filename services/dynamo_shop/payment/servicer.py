@@ -201,6 +201,7 @@ def _event(number: int, event: Event) -> payment_pb2.PaymentEvent:
 SERVICE = Service(
     name="payment",
     grpc_names=("shop.v1.PaymentService",),
+    needs=("provider", "vault"),
     make=PaymentService,
     register=payment_pb2_grpc.add_PaymentServiceServicer_to_server,
     tables=(PAYMENTS, ALARMS),

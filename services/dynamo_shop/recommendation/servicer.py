@@ -71,6 +71,7 @@ class RecommendationService(recommendation_pb2_grpc.RecommendationServiceService
 SERVICE = Service(
     name="recommendation",
     grpc_names=("shop.v1.RecommendationService",),
+    needs=("catalog",),
     make=RecommendationService,
     register=recommendation_pb2_grpc.add_RecommendationServiceServicer_to_server,
     tables=(RELATED,),
