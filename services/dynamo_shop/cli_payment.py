@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from dynamo_client import connect
+from dynamo_shop.common.errors import CannotServe, PeerFailed
 from dynamo_shop.common.peers import Peers
 from dynamo_shop.common.process import run_server
 from dynamo_shop.common.serve import ServeOptions, serve
@@ -26,12 +27,12 @@ from dynamo_shop.options import (
     peers_of,
 )
 from dynamo_shop.payment.fulfilling import PAYMENTS
-from dynamo_shop.payment.replay import Account, Replay
+from dynamo_shop.payment.replay import CALL_MS, Account, Replay
 from dynamo_shop.provider.ledger import Ledger
 from dynamo_shop.provider.servicer import Behaviour, provider_service
 from dynamo_shop.services import SHOP
 from dynamo_shop.vault.sealing import key_of
-from dynamo_shop.vault.servicer import vault_service
+from dynamo_shop.vault.servicer import CARDS, vault_service
 
 DIFFERENT = 1
 """The exit status if accounts differ."""
@@ -53,6 +54,8 @@ def vault(
 ) -> None:
     """Keep cards, encrypted, in a process that nothing else runs in."""
     log_as_json()
+    if key_file.parent.is_dir() and not key_file.exists():
+        asyncio.run(_check_no_cards(seeds, key_file))
     services = [vault_service(key_of(key_file))]
     run_server(serve(ServeOptions(services, seeds, host, port, {}, ready_file, metrics_port)))
 
@@ -91,7 +94,7 @@ def replay(
 ) -> None:
     """Make all payments anew from their events, and count them.
 
-    Exit status 1 if --verify finds a difference.
+    Exit status 1 if --verify finds a difference, or cannot ask the provider or the orders.
     """
     peers = Peers(address, {**beside(address), **peers_of(peer)})
     account = asyncio.run(_replayed(verify, seeds, peers))
@@ -99,8 +102,24 @@ def replay(
         print(json.dumps(_as_json(account), indent=2))
     else:
         print("\n".join(_as_lines(account)))
+    if verify and account.orders is None:
+        missing = f"not verified: no order service answers at {peers.address('order')}"
+        told = f"{missing}; give the shop's --address, or --peer order=HOST:PORT"
+        raise PeerFailed("UNAVAILABLE", "PEER_MISSING", told, unknown=False)
     if account.differences:
         raise typer.Exit(DIFFERENT)
+
+
+async def _check_no_cards(seeds: str, key_file: Path) -> None:
+    """Before a key is made, which would open none of them. Raises CannotServe, DynamoError."""
+    async with connect(seeds) as database:
+        if CARDS.name not in await database.tables():
+            return
+        if [card async for card in database.strong(CARDS.name).scan(limit=1, timeout_ms=CALL_MS)]:
+            raise CannotServe(
+                f"{key_file} is not there, and the vault has cards that only its key opens; put "
+                f"the file back, or give them up with `dynamo table drop {CARDS.name}`"
+            )
 
 
 async def _replayed(verify: bool, seeds: str, peers: Peers) -> Account:

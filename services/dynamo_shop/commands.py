@@ -1,5 +1,6 @@
 """The command line of `dynamo-shop`: what may be said and what it means."""
 
+from importlib import metadata
 from typing import Annotated
 
 import typer
@@ -36,8 +37,21 @@ app = typer.Typer(
 )
 
 
+def _say_version(asked: bool) -> None:
+    if asked:
+        typer.echo(f"dynamo-shop {metadata.version('dynamo-kv')}")
+        raise typer.Exit
+
+
 @app.callback(help=ABOUT)
-def shop() -> None:
+def shop(
+    version: Annotated[
+        bool,
+        typer.Option(
+            "--version", callback=_say_version, is_eager=True, help="Say which version this is."
+        ),
+    ] = False,
+) -> None:
     """Every command stands on its own."""
 
 

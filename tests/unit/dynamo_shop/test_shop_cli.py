@@ -2,17 +2,21 @@
 
 import socket
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
 import pytest
 import structlog
+from shop_store import MemoryStore
 
 from dynamo_client import InvalidRequest
+from dynamo_shop import cli_payment
 from dynamo_shop.cli import main
 from dynamo_shop.common.errors import CannotServe
 from dynamo_shop.common.tables import TableSpec, open_tables
 from dynamo_shop.options import beside
+from dynamo_shop.payment.replay import Account
 from dynamo_shop.up.plan import Plan
 
 COMMANDS = ("rebuild", "replay", "provider", "vault", "serve")
@@ -135,3 +139,35 @@ def test_a_vault_whose_key_others_may_read_does_not_start(
     (tmp_path / "key").chmod(0o644)
     status, _, err = command("vault", "--key-file", str(tmp_path / "key"))
     assert (status, "others may read" in err) == (1, True)
+
+
+@pytest.mark.parametrize("has_cards", [False, True])
+def test_no_new_key_is_made_beside_old_cards(
+    command: Callable[..., Answer], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_cards: bool
+) -> None:
+    database: Any = Database(shop_vault="strong")
+    database.strong = MemoryStore().strong
+    if has_cards:
+        database.strong("shop_vault").items[b"card-1", b""] = b"\x01", 1
+    monkeypatch.setattr(cli_payment, "connect", lambda _: nullcontext(database))
+    monkeypatch.setattr(cli_payment, "run_server", lambda serving: serving.close())
+    status, _, err = command("vault", "--key-file", str(tmp_path / "key"))
+    assert (status, "put the file back" in err) == (int(has_cards), has_cards)
+    assert (tmp_path / "key").exists() is not has_cards
+
+
+def test_what_was_not_verified_is_no_success(
+    command: Callable[..., Answer], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def without_orders(*_: object) -> Account:
+        return Account(entries=0)
+
+    monkeypatch.setattr(cli_payment, "_replayed", without_orders)
+    status, _, err = command("replay", "--verify")
+    assert (status, "not verified: no order service answers" in err) == (1, True)
+    assert command("replay")[0] == 0
+
+
+def test_the_version_is_told(command: Callable[..., Answer]) -> None:
+    status, out, _ = command("--version")
+    assert (status, out.split()[0]) == (0, "dynamo-shop")
