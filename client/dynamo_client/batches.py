@@ -372,13 +372,15 @@ class BatchOperations(Operations):
         return _by_item([_NOBODY] * len(asked.items), [*zip(portions, answers, strict=True)])
 
     def _to_coordinators(self, what: _Asked, todo: list[int]) -> list[Portion]:
-        """Whom to ask for what. Items with the same owners have the first one's coordinator."""
+        """Whom to ask for what. Writes with the same owners go to the least busy of them."""
         kind, places, items, sizes, how, deadline_ms = what
         calls, router, now_ms = self._calls, self._router, self._calls.now_ms()
         by_peer: dict[Peer, list[int]] = {}
         table, to_write = places.table, kind == BATCH_PUT
         for alike in self._by_owners(places, todo, table.n, to_write):
-            owners = router.owners(places.partitions[alike[0]], table.n)
+            owners = [*router.owners(places.partitions[alike[0]], table.n)]
+            if to_write and router.view.rings.target is None:
+                owners.sort(key=lambda each: (len(by_peer.get(each, ())), each.in_flight))
             peer = first_linked(owners, (), now_ms, to_write=to_write)
             if peer is not None:
                 by_peer.setdefault(peer, []).extend(alike)

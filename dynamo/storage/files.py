@@ -12,7 +12,9 @@ Foreign errors end here: what comes out is `DiskFull` (nothing was harmed, room 
 
 import errno
 import fcntl
+import mmap
 import os
+from contextlib import suppress
 from typing import Protocol
 
 from dynamo.errors import DynamoError, StorageFailed
@@ -39,6 +41,9 @@ class DirectoryInUse(StorageFailed):
 class Files(Protocol):
     """The operations on one directory of files, all of them blocking."""
 
+    page_bytes: int
+    """What the system caches in one piece; to write a part of one it reads the rest first."""
+
     def list(self) -> list[str]:
         """The names of all files, sorted."""
 
@@ -60,6 +65,9 @@ class Files(Protocol):
 
     def fdatasync(self, handle: int) -> None:
         """Return once everything written through `handle` is on the disk."""
+
+    def uncache(self, handle: int, offset: int, size: int) -> None:
+        """Advice, which never fails: nobody is going to read these bytes."""
 
     def read(self, name: str) -> bytes:
         """The whole file."""
@@ -85,6 +93,8 @@ class Files(Protocol):
 
 class OsFiles:
     """`Files` over a directory of the operating system, held alone by a lock on its `LOCK`."""
+
+    page_bytes = mmap.PAGESIZE
 
     def __init__(self, path: str) -> None:
         """Make the directory if need be and lock it. Raises DirectoryInUse, StorageFailed."""
@@ -161,6 +171,11 @@ class OsFiles:
             os.fdatasync(handle)
         except OSError as error:
             raise _translated(error, "sync", self._path) from error
+
+    def uncache(self, handle: int, offset: int, size: int) -> None:
+        """Pages that are not yet on the disk stay."""
+        with suppress(OSError):
+            os.posix_fadvise(handle, offset, size, os.POSIX_FADV_DONTNEED)
 
     def read(self, name: str) -> bytes:
         """The whole file."""

@@ -10,6 +10,9 @@ enough to recycle it, because groups of another generation are never read. A gro
 one sync. After a failed write or sync nobody knows what the disk holds (the kernel may have dropped
 the dirty pages), so the log refuses everything and the process must end.
 
+Only a start reads the log, so it leaves the system's cache to the table (decision 027). Zeros
+follow a group to the end of its page, lest the system read that page in order to write it.
+
 The log has no thread of its own: `append` and `sync` run in one thread at a time, `recycle` may run
 in another at the same time; the lock guards only the lists of segments that they share.
 """
@@ -29,6 +32,10 @@ from dynamo.storage.segment import (
     encode_group,
     header_block,
 )
+
+UNCACHE_BYTES = 2 << 20
+"""The log leaves the system's cache in steps of so many bytes. Raising it: longer pauses of its
+thread; lowering it: more system calls."""
 
 _PREFIX = "log-"
 
@@ -109,8 +116,14 @@ class Log:
         if self._handle is None or self._offset + size > self._size:
             self._roll_over(size)
         assert self._handle is not None, "rolling over opens a segment or raises"
-        group = encode_group(self.generation, number, self.synced_number, payload, checksum)
+        end = self._offset + size
+        zeros = min(-end % self._files.page_bytes, self._size - end)
+        group = encode_group(self.generation, number, self.synced_number, payload, checksum, zeros)
         self._write(self._handle, group)
+        if end // UNCACHE_BYTES > self._offset // UNCACHE_BYTES:
+            self._files.uncache(self._handle, 0, end - end % UNCACHE_BYTES)
+        self._offset = aligned(end)
+        self.appended_bytes += size
         self.last_number = number
         if self._sync_each:
             self.synced_number = number
@@ -178,8 +191,6 @@ class Log:
                 self._unsynced = False
         except DynamoError as error:
             raise self._failure(error) from error
-        self._offset = aligned(self._offset + len(group))
-        self.appended_bytes += len(group)
 
     def _roll_over(self, size: int) -> None:
         """Go on in a spare segment with room for `size` bytes, made now if there is none."""

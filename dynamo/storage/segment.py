@@ -101,14 +101,16 @@ def decode_writes(payload: bytes) -> Writes:
     return found
 
 
-def encode_group(generation: int, number: int, synced: int, payload: bytes, checksum: int) -> bytes:
-    """The group as it is written; `checksum` is the crc32 of the payload alone.
+def encode_group(
+    generation: int, number: int, synced: int, payload: bytes, checksum: int, zeros: int = 0
+) -> bytes:
+    """The group as it is written, and `zeros`; `checksum` is the crc32 of the payload alone.
 
     The payload's checksum comes first, so that the costly part is made before the generation is
     known, which only the log's thread decides.
     """
     header = _GROUP.pack(_MAGIC, generation, number, synced, len(payload))
-    return header + _CHECKSUM.pack(crc32(header, checksum)) + payload
+    return b"".join([header, _CHECKSUM.pack(crc32(header, checksum)), payload, bytes(zeros)])
 
 
 def aligned(offset: int) -> int:

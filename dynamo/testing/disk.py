@@ -68,6 +68,8 @@ _Names = dict[str, _File]
 class SimulatedFiles:
     """`Files` over a simulated disk, with faults to inject."""
 
+    page_bytes = SECTOR_BYTES
+
     def __init__(self, capacity_bytes: int = 1 << 40) -> None:
         self.capacity_bytes = capacity_bytes
         """Lower it to fill the disk."""
@@ -185,6 +187,9 @@ class SimulatedFiles:
             file.unsynced.clear()
             raise
         file.sync()
+
+    def uncache(self, handle: int, offset: int, size: int) -> None:
+        """Nothing is cached here but what is not synced."""
 
     def read(self, name: str) -> bytes:
         """The whole file, with what is not synced yet."""

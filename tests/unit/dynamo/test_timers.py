@@ -47,3 +47,12 @@ def test_the_deadline_is_a_time_at_which_something_is_due() -> None:
     assert wheel.due(deadline - 0.001) == []
     assert wheel.due(deadline) == [1]
     assert wheel.deadline() is None
+
+
+def test_only_timers_that_nobody_waits_for_are_skipped() -> None:
+    wheel: TimerWheel[int] = TimerWheel(5.0)
+    for token in (1, 11, 12, 21):
+        wheel.add(token, token)
+    wheel.skip_to({12})
+    assert wheel.deadline() == 15.0
+    assert wheel.due(100.0) == [11, 12, 21]

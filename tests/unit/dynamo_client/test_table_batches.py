@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 import pytest
 from fake_cluster import (
     FakeCluster,
+    FakeNode,
     fake_cluster,
     hang_up,
     linked,
@@ -19,7 +20,7 @@ from fake_cluster import (
 from dynamo.coordination import batches as coordinating
 from dynamo.errors import Code, Failure
 from dynamo.messages import GET, PUT, REPLICA_GET
-from dynamo.messages_batches import BATCH_GET, BATCH_PUT, REPLICA_GETS
+from dynamo.messages_batches import BATCH_GET, BATCH_PUT, ITEMS_AT_ONCE_MAX, REPLICA_GETS
 from dynamo_client import (
     CannotDecode,
     Database,
@@ -67,6 +68,24 @@ def in_flight(db: Database) -> int:
     assert db._router is not None
     peers = db._router.links.peers.values()
     return db._router.calls.in_flight + sum(peer.in_flight for peer in peers)
+
+
+async def first_owner(db: Database, cluster: FakeCluster) -> FakeNode:
+    """Of the first key: an idle client asks it for the whole batch."""
+    await db.table("cart").batch_get(KEYS[:1], r=1)
+    (node,) = [node for node in cluster.nodes.values() if node.requests(REPLICA_GETS)]
+    return node
+
+
+@pytest.mark.parametrize(("count", "items"), [(3, 10), (1, 3 * ITEMS_AT_ONCE_MAX)])
+async def test_owners_share_the_writing(
+    db: Database, cluster: FakeCluster, count: int, items: int
+) -> None:
+    """Though all items have the same first one."""
+    each = [[Write("a", 1, sort_key=f"{n} {i}") for i in range(items)] for n in range(count)]
+    told = await asyncio.gather(*[db.table("cart").batch_put(writes) for writes in each])
+    assert all(map(all_written, told))
+    assert [len(node.requests(BATCH_PUT)) for node in cluster.nodes.values()] == [1, 1, 1]
 
 
 async def test_few_nodes_are_asked_each_once(db: Database, cluster: FakeCluster) -> None:
@@ -127,8 +146,10 @@ async def test_a_coordinator_that_fails_costs_no_item(
 ) -> None:
     """Its items are written by another, under the same operations."""
     cart = db.table("cart")
-    cluster["n1"].rule(BATCH_PUT, rule, 1)  # type: ignore[arg-type]
+    (await first_owner(db, cluster)).rule(BATCH_PUT, rule, 1)  # type: ignore[arg-type]
     assert all_written(await cart.batch_put([(key, key) for key in KEYS], timeout_ms=3000))
+    first, second = ([write[4:6] for write in each[5]] for each in cluster.requests(BATCH_PUT))
+    assert first == [(operation, not is_retried) for operation, is_retried in second]
     assert values(await cart.batch_get(KEYS)) == KEYS
     assert all(message[12] for message in cluster.requests(PUT)), "they say that it is a retry"
     assert in_flight(db) == 0
@@ -140,8 +161,9 @@ async def test_a_replica_that_fails_costs_no_item(
 ) -> None:
     cart = db.table("cart")
     await cart.batch_put([(key, key) for key in KEYS], w=3)
-    cluster["n1"].rule(REPLICA_GETS, rule)  # type: ignore[arg-type]
+    (await first_owner(db, cluster)).rule(REPLICA_GETS, rule)  # type: ignore[arg-type]
     assert values(await cart.batch_get(KEYS)) == KEYS
+    assert all(node.requests(REPLICA_GETS) for node in cluster.nodes.values())
     assert in_flight(db) == 0
 
 

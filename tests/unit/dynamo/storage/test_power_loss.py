@@ -72,6 +72,7 @@ class Script:
 def run_until_power_fails(call: int, seed: int) -> bool:
     """A run whose n-th call is its last; whether the power failed before the script's end."""
     world = StorageWorld()
+    world.files.page_bytes <<= seed % 4
     script = Script(world, seed)
     world.files.power_fails_at = call
     failed = True
@@ -102,6 +103,7 @@ def test_no_returned_group_is_lost_at_any_call(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(6))
 def test_many_lives_of_one_disk(seed: int, durability: Durability) -> None:
     world = StorageWorld(SMALL._replace(durability=durability))
+    world.files.page_bytes <<= seed % 4
     script = Script(world, seed)
     chance = Random(seed)
     for _ in range(60):

@@ -1,0 +1,40 @@
+"""The log takes little of the system's cache, and never makes it read in order to write."""
+
+from pathlib import Path
+
+from dynamo.storage import EngineOptions, LogEngine, OsFiles
+from dynamo.storage.log import UNCACHE_BYTES
+from dynamo.storage.tables import MemoryTable
+from dynamo.types import ItemKey
+
+
+class NotingFiles(OsFiles):
+    """Where the last write began and ended, and up to where nothing is cached."""
+
+    first = end = uncached = 0
+
+    def pwrite(self, handle: int, data: bytes, offset: int) -> None:
+        self.first, self.end = offset, offset + len(data)
+        super().pwrite(handle, data, offset)
+
+    def uncache(self, handle: int, offset: int, size: int) -> None:
+        self.uncached = offset + size
+        super().uncache(handle, offset, size)
+
+
+def test_groups_end_with_a_page_and_begin_in_one_that_is_cached(tmp_path: Path) -> None:
+    files = NotingFiles(str(tmp_path))
+    options = EngineOptions(segment_bytes=2 * UNCACHE_BYTES, disk_reserve_bytes=0)
+    engine = LogEngine(files, MemoryTable(), options)
+    engine.open()
+    for size in (10, UNCACHE_BYTES // 2, 10, UNCACHE_BYTES // 2, 10):
+        uncached = files.uncached
+        engine.put(ItemKey(b"key"), bytes(size), None)
+        group = engine.take_group()
+        assert group is not None
+        group.run()
+        engine.synced(group)
+        assert files.end % files.page_bytes == 0
+        assert files.first >= uncached
+    engine.close()
+    assert files.uncached == UNCACHE_BYTES
