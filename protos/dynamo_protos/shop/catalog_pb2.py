@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n dynamo_protos/shop/catalog.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"=\n\x11GetProductRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x14\n\x0c\x65ven_removed\x18\x02 \x01(\x08\"\x15\n\x13ListFeaturedRequest\":\n\x14ListFeaturedResponse\x12\"\n\x08products\x18\x01 \x03(\x0b\x32\x10.shop.v1.Product\"8\n\x13ListProductsRequest\x12\r\n\x05limit\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\x0c\"S\n\x14ListProductsResponse\x12\"\n\x08products\x18\x01 \x03(\x0b\x32\x10.shop.v1.Product\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\".\n\x17\x42\x61tchGetProductsRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\"O\n\x18\x42\x61tchGetProductsResponse\x12\"\n\x08products\x18\x01 \x03(\x0b\x32\x10.shop.v1.Product\x12\x0f\n\x07missing\x18\x02 \x03(\t\"D\n\x11PutProductRequest\x12!\n\x07product\x18\x01 \x01(\x0b\x32\x10.shop.v1.Product\x12\x0c\n\x04only\x18\x02 \x03(\t\"*\n\x14\x44\x65leteProductRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\"\x17\n\x15\x44\x65leteProductResponse\"\xa7\x01\n\x07Product\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x03 \x01(\t\x12\x0f\n\x07picture\x18\x04 \x01(\t\x12\x1d\n\x05price\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x12\n\ncategories\x18\x06 \x03(\t\x12\x10\n\x08\x66\x65\x61tured\x18\x07 \x01(\x08\x12\x0f\n\x07removed\x18\x08 \x01(\x08\x32\xcb\x03\n\x0e\x43\x61talogService\x12:\n\nGetProduct\x12\x1a.shop.v1.GetProductRequest\x1a\x10.shop.v1.Product\x12W\n\x10\x42\x61tchGetProducts\x12 .shop.v1.BatchGetProductsRequest\x1a!.shop.v1.BatchGetProductsResponse\x12K\n\x0cListFeatured\x12\x1c.shop.v1.ListFeaturedRequest\x1a\x1d.shop.v1.ListFeaturedResponse\x12K\n\x0cListProducts\x12\x1c.shop.v1.ListProductsRequest\x1a\x1d.shop.v1.ListProductsResponse\x12:\n\nPutProduct\x12\x1a.shop.v1.PutProductRequest\x1a\x10.shop.v1.Product\x12N\n\rDeleteProduct\x12\x1d.shop.v1.DeleteProductRequest\x1a\x1e.shop.v1.DeleteProductResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n dynamo_protos/shop/catalog.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"=\n\x11GetProductRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x14\n\x0c\x65ven_removed\x18\x02 \x01(\x08\"\x15\n\x13ListFeaturedRequest\":\n\x14ListFeaturedResponse\x12\"\n\x08products\x18\x01 \x03(\x0b\x32\x10.shop.v1.Product\"8\n\x13ListProductsRequest\x12\r\n\x05limit\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\x0c\"S\n\x14ListProductsResponse\x12\"\n\x08products\x18\x01 \x03(\x0b\x32\x10.shop.v1.Product\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\".\n\x17\x42\x61tchGetProductsRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\"O\n\x18\x42\x61tchGetProductsResponse\x12\"\n\x08products\x18\x01 \x03(\x0b\x32\x10.shop.v1.Product\x12\x0f\n\x07missing\x18\x02 \x03(\t\"]\n\x11PutProductRequest\x12!\n\x07product\x18\x01 \x01(\x0b\x32\x10.shop.v1.Product\x12\x0c\n\x04only\x18\x02 \x03(\t\x12\x17\n\x0fidempotency_key\x18\x03 \x01(\t\"C\n\x14\x44\x65leteProductRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x02 \x01(\t\"\x17\n\x15\x44\x65leteProductResponse\"\xa7\x01\n\x07Product\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x03 \x01(\t\x12\x0f\n\x07picture\x18\x04 \x01(\t\x12\x1d\n\x05price\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x12\n\ncategories\x18\x06 \x03(\t\x12\x10\n\x08\x66\x65\x61tured\x18\x07 \x01(\x08\x12\x0f\n\x07removed\x18\x08 \x01(\x08\x32\xcb\x03\n\x0e\x43\x61talogService\x12:\n\nGetProduct\x12\x1a.shop.v1.GetProductRequest\x1a\x10.shop.v1.Product\x12W\n\x10\x42\x61tchGetProducts\x12 .shop.v1.BatchGetProductsRequest\x1a!.shop.v1.BatchGetProductsResponse\x12K\n\x0cListFeatured\x12\x1c.shop.v1.ListFeaturedRequest\x1a\x1d.shop.v1.ListFeaturedResponse\x12K\n\x0cListProducts\x12\x1c.shop.v1.ListProductsRequest\x1a\x1d.shop.v1.ListProductsResponse\x12:\n\nPutProduct\x12\x1a.shop.v1.PutProductRequest\x1a\x10.shop.v1.Product\x12N\n\rDeleteProduct\x12\x1d.shop.v1.DeleteProductRequest\x1a\x1e.shop.v1.DeleteProductResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -47,13 +47,13 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_BATCHGETPRODUCTSRESPONSE']._serialized_start=415
   _globals['_BATCHGETPRODUCTSRESPONSE']._serialized_end=494
   _globals['_PUTPRODUCTREQUEST']._serialized_start=496
-  _globals['_PUTPRODUCTREQUEST']._serialized_end=564
-  _globals['_DELETEPRODUCTREQUEST']._serialized_start=566
-  _globals['_DELETEPRODUCTREQUEST']._serialized_end=608
-  _globals['_DELETEPRODUCTRESPONSE']._serialized_start=610
-  _globals['_DELETEPRODUCTRESPONSE']._serialized_end=633
-  _globals['_PRODUCT']._serialized_start=636
-  _globals['_PRODUCT']._serialized_end=803
-  _globals['_CATALOGSERVICE']._serialized_start=806
-  _globals['_CATALOGSERVICE']._serialized_end=1265
+  _globals['_PUTPRODUCTREQUEST']._serialized_end=589
+  _globals['_DELETEPRODUCTREQUEST']._serialized_start=591
+  _globals['_DELETEPRODUCTREQUEST']._serialized_end=658
+  _globals['_DELETEPRODUCTRESPONSE']._serialized_start=660
+  _globals['_DELETEPRODUCTRESPONSE']._serialized_end=683
+  _globals['_PRODUCT']._serialized_start=686
+  _globals['_PRODUCT']._serialized_end=853
+  _globals['_CATALOGSERVICE']._serialized_start=856
+  _globals['_CATALOGSERVICE']._serialized_end=1315
 # @@protoc_insertion_point(module_scope)

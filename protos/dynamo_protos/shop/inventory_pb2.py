@@ -25,15 +25,15 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"dynamo_protos/shop/inventory.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"-\n\x16GetAvailabilityRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\"9\n\x17GetAvailabilityResponse\x12\x1e\n\x06stocks\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Stock\"M\n\x05Stock\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0f\n\x07on_hand\x18\x02 \x01(\x03\x12\x0c\n\x04held\x18\x03 \x01(\x03\x12\x11\n\tavailable\x18\x04 \x01(\x03\"V\n\x0eReserveRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x0e\n\x06ttl_ms\x18\x03 \x01(\x03\"7\n\rExtendRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12\x0e\n\x06ttl_ms\x18\x02 \x01(\x03\"\'\n\rCommitRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\"(\n\x0eReleaseRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\"J\n\x0eReceiveRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x10\n\x08quantity\x18\x02 \x01(\x03\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"[\n\rAdjustRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x12\n\ndifference\x18\x02 \x01(\x03\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"\x81\x01\n\x0bReservation\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12(\n\x05state\x18\x02 \x01(\x0e\x32\x19.shop.v1.ReservationState\x12\x1c\n\x05lines\x18\x03 \x03(\x0b\x32\r.shop.v1.Line\x12\x12\n\nexpires_ms\x18\x04 \x01(\x03*\x92\x01\n\x10ReservationState\x12!\n\x1dRESERVATION_STATE_UNSPECIFIED\x10\x00\x12\x1a\n\x16RESERVATION_STATE_HELD\x10\x01\x12\x1f\n\x1bRESERVATION_STATE_COMMITTED\x10\x02\x12\x1e\n\x1aRESERVATION_STATE_RELEASED\x10\x03\x32\xb2\x03\n\x10InventoryService\x12T\n\x0fGetAvailability\x12\x1f.shop.v1.GetAvailabilityRequest\x1a .shop.v1.GetAvailabilityResponse\x12\x38\n\x07Reserve\x12\x17.shop.v1.ReserveRequest\x1a\x14.shop.v1.Reservation\x12\x36\n\x06\x45xtend\x12\x16.shop.v1.ExtendRequest\x1a\x14.shop.v1.Reservation\x12\x36\n\x06\x43ommit\x12\x16.shop.v1.CommitRequest\x1a\x14.shop.v1.Reservation\x12\x38\n\x07Release\x12\x17.shop.v1.ReleaseRequest\x1a\x14.shop.v1.Reservation\x12\x32\n\x07Receive\x12\x17.shop.v1.ReceiveRequest\x1a\x0e.shop.v1.Stock\x12\x30\n\x06\x41\x64just\x12\x16.shop.v1.AdjustRequest\x1a\x0e.shop.v1.Stockb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"dynamo_protos/shop/inventory.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"-\n\x16GetAvailabilityRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\"9\n\x17GetAvailabilityResponse\x12\x1e\n\x06stocks\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Stock\"M\n\x05Stock\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0f\n\x07on_hand\x18\x02 \x01(\x03\x12\x0c\n\x04held\x18\x03 \x01(\x03\x12\x11\n\tavailable\x18\x04 \x01(\x03\"V\n\x0eReserveRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x0e\n\x06ttl_ms\x18\x03 \x01(\x03\"P\n\rExtendRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12\x0e\n\x06ttl_ms\x18\x02 \x01(\x03\x12\x17\n\x0fidempotency_key\x18\x03 \x01(\t\"\'\n\rCommitRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\"(\n\x0eReleaseRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\"J\n\x0eReceiveRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x10\n\x08quantity\x18\x02 \x01(\x03\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"[\n\rAdjustRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x12\n\ndifference\x18\x02 \x01(\x03\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"\x81\x01\n\x0bReservation\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12(\n\x05state\x18\x02 \x01(\x0e\x32\x19.shop.v1.ReservationState\x12\x1c\n\x05lines\x18\x03 \x03(\x0b\x32\r.shop.v1.Line\x12\x12\n\nexpires_ms\x18\x04 \x01(\x03*\x92\x01\n\x10ReservationState\x12!\n\x1dRESERVATION_STATE_UNSPECIFIED\x10\x00\x12\x1a\n\x16RESERVATION_STATE_HELD\x10\x01\x12\x1f\n\x1bRESERVATION_STATE_COMMITTED\x10\x02\x12\x1e\n\x1aRESERVATION_STATE_RELEASED\x10\x03\x32\xb2\x03\n\x10InventoryService\x12T\n\x0fGetAvailability\x12\x1f.shop.v1.GetAvailabilityRequest\x1a .shop.v1.GetAvailabilityResponse\x12\x38\n\x07Reserve\x12\x17.shop.v1.ReserveRequest\x1a\x14.shop.v1.Reservation\x12\x36\n\x06\x45xtend\x12\x16.shop.v1.ExtendRequest\x1a\x14.shop.v1.Reservation\x12\x36\n\x06\x43ommit\x12\x16.shop.v1.CommitRequest\x1a\x14.shop.v1.Reservation\x12\x38\n\x07Release\x12\x17.shop.v1.ReleaseRequest\x1a\x14.shop.v1.Reservation\x12\x32\n\x07Receive\x12\x17.shop.v1.ReceiveRequest\x1a\x0e.shop.v1.Stock\x12\x30\n\x06\x41\x64just\x12\x16.shop.v1.AdjustRequest\x1a\x0e.shop.v1.Stockb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.inventory_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_RESERVATIONSTATE']._serialized_start=795
-  _globals['_RESERVATIONSTATE']._serialized_end=941
+  _globals['_RESERVATIONSTATE']._serialized_start=820
+  _globals['_RESERVATIONSTATE']._serialized_end=966
   _globals['_GETAVAILABILITYREQUEST']._serialized_start=80
   _globals['_GETAVAILABILITYREQUEST']._serialized_end=125
   _globals['_GETAVAILABILITYRESPONSE']._serialized_start=127
@@ -43,17 +43,17 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RESERVEREQUEST']._serialized_start=265
   _globals['_RESERVEREQUEST']._serialized_end=351
   _globals['_EXTENDREQUEST']._serialized_start=353
-  _globals['_EXTENDREQUEST']._serialized_end=408
-  _globals['_COMMITREQUEST']._serialized_start=410
-  _globals['_COMMITREQUEST']._serialized_end=449
-  _globals['_RELEASEREQUEST']._serialized_start=451
-  _globals['_RELEASEREQUEST']._serialized_end=491
-  _globals['_RECEIVEREQUEST']._serialized_start=493
-  _globals['_RECEIVEREQUEST']._serialized_end=567
-  _globals['_ADJUSTREQUEST']._serialized_start=569
-  _globals['_ADJUSTREQUEST']._serialized_end=660
-  _globals['_RESERVATION']._serialized_start=663
-  _globals['_RESERVATION']._serialized_end=792
-  _globals['_INVENTORYSERVICE']._serialized_start=944
-  _globals['_INVENTORYSERVICE']._serialized_end=1378
+  _globals['_EXTENDREQUEST']._serialized_end=433
+  _globals['_COMMITREQUEST']._serialized_start=435
+  _globals['_COMMITREQUEST']._serialized_end=474
+  _globals['_RELEASEREQUEST']._serialized_start=476
+  _globals['_RELEASEREQUEST']._serialized_end=516
+  _globals['_RECEIVEREQUEST']._serialized_start=518
+  _globals['_RECEIVEREQUEST']._serialized_end=592
+  _globals['_ADJUSTREQUEST']._serialized_start=594
+  _globals['_ADJUSTREQUEST']._serialized_end=685
+  _globals['_RESERVATION']._serialized_start=688
+  _globals['_RESERVATION']._serialized_end=817
+  _globals['_INVENTORYSERVICE']._serialized_start=969
+  _globals['_INVENTORYSERVICE']._serialized_end=1403
 # @@protoc_insertion_point(module_scope)

@@ -24,29 +24,29 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n dynamo_protos/shop/session.proto\x12\x07shop.v1\"P\n\x14\x43reateSessionRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\x0e\n\x06ttl_ms\x18\x02 \x01(\x03\x12\x17\n\x0fidempotency_key\x18\x03 \x01(\t\"\'\n\x11GetSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\t\")\n\x13TouchSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\t\"*\n\x14RevokeSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\t\"<\n\x10RevokeAllRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x02 \x01(\t\"\x13\n\x11RevokeAllResponse\"|\n\x07Session\x12\x12\n\nsession_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12$\n\x05state\x18\x03 \x01(\x0e\x32\x15.shop.v1.SessionState\x12\x12\n\ncreated_ms\x18\x04 \x01(\x03\x12\x12\n\nexpires_ms\x18\x05 \x01(\x03*}\n\x0cSessionState\x12\x1d\n\x19SESSION_STATE_UNSPECIFIED\x10\x00\x12\x18\n\x14SESSION_STATE_ACTIVE\x10\x01\x12\x19\n\x15SESSION_STATE_EXPIRED\x10\x02\x12\x19\n\x15SESSION_STATE_REVOKED\x10\x03\x32\xb8\x02\n\x0eSessionService\x12\x39\n\x06\x43reate\x12\x1d.shop.v1.CreateSessionRequest\x1a\x10.shop.v1.Session\x12\x33\n\x03Get\x12\x1a.shop.v1.GetSessionRequest\x1a\x10.shop.v1.Session\x12\x37\n\x05Touch\x12\x1c.shop.v1.TouchSessionRequest\x1a\x10.shop.v1.Session\x12\x39\n\x06Revoke\x12\x1d.shop.v1.RevokeSessionRequest\x1a\x10.shop.v1.Session\x12\x42\n\tRevokeAll\x12\x19.shop.v1.RevokeAllRequest\x1a\x1a.shop.v1.RevokeAllResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n dynamo_protos/shop/session.proto\x12\x07shop.v1\"P\n\x14\x43reateSessionRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\x0e\n\x06ttl_ms\x18\x02 \x01(\x03\x12\x17\n\x0fidempotency_key\x18\x03 \x01(\t\"\'\n\x11GetSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\t\"B\n\x13TouchSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x02 \x01(\t\"*\n\x14RevokeSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\t\"<\n\x10RevokeAllRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x02 \x01(\t\"\x13\n\x11RevokeAllResponse\"|\n\x07Session\x12\x12\n\nsession_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12$\n\x05state\x18\x03 \x01(\x0e\x32\x15.shop.v1.SessionState\x12\x12\n\ncreated_ms\x18\x04 \x01(\x03\x12\x12\n\nexpires_ms\x18\x05 \x01(\x03*}\n\x0cSessionState\x12\x1d\n\x19SESSION_STATE_UNSPECIFIED\x10\x00\x12\x18\n\x14SESSION_STATE_ACTIVE\x10\x01\x12\x19\n\x15SESSION_STATE_EXPIRED\x10\x02\x12\x19\n\x15SESSION_STATE_REVOKED\x10\x03\x32\xb8\x02\n\x0eSessionService\x12\x39\n\x06\x43reate\x12\x1d.shop.v1.CreateSessionRequest\x1a\x10.shop.v1.Session\x12\x33\n\x03Get\x12\x1a.shop.v1.GetSessionRequest\x1a\x10.shop.v1.Session\x12\x37\n\x05Touch\x12\x1c.shop.v1.TouchSessionRequest\x1a\x10.shop.v1.Session\x12\x39\n\x06Revoke\x12\x1d.shop.v1.RevokeSessionRequest\x1a\x10.shop.v1.Session\x12\x42\n\tRevokeAll\x12\x19.shop.v1.RevokeAllRequest\x1a\x1a.shop.v1.RevokeAllResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.session_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_SESSIONSTATE']._serialized_start=464
-  _globals['_SESSIONSTATE']._serialized_end=589
+  _globals['_SESSIONSTATE']._serialized_start=489
+  _globals['_SESSIONSTATE']._serialized_end=614
   _globals['_CREATESESSIONREQUEST']._serialized_start=45
   _globals['_CREATESESSIONREQUEST']._serialized_end=125
   _globals['_GETSESSIONREQUEST']._serialized_start=127
   _globals['_GETSESSIONREQUEST']._serialized_end=166
   _globals['_TOUCHSESSIONREQUEST']._serialized_start=168
-  _globals['_TOUCHSESSIONREQUEST']._serialized_end=209
-  _globals['_REVOKESESSIONREQUEST']._serialized_start=211
-  _globals['_REVOKESESSIONREQUEST']._serialized_end=253
-  _globals['_REVOKEALLREQUEST']._serialized_start=255
-  _globals['_REVOKEALLREQUEST']._serialized_end=315
-  _globals['_REVOKEALLRESPONSE']._serialized_start=317
-  _globals['_REVOKEALLRESPONSE']._serialized_end=336
-  _globals['_SESSION']._serialized_start=338
-  _globals['_SESSION']._serialized_end=462
-  _globals['_SESSIONSERVICE']._serialized_start=592
-  _globals['_SESSIONSERVICE']._serialized_end=904
+  _globals['_TOUCHSESSIONREQUEST']._serialized_end=234
+  _globals['_REVOKESESSIONREQUEST']._serialized_start=236
+  _globals['_REVOKESESSIONREQUEST']._serialized_end=278
+  _globals['_REVOKEALLREQUEST']._serialized_start=280
+  _globals['_REVOKEALLREQUEST']._serialized_end=340
+  _globals['_REVOKEALLRESPONSE']._serialized_start=342
+  _globals['_REVOKEALLRESPONSE']._serialized_end=361
+  _globals['_SESSION']._serialized_start=363
+  _globals['_SESSION']._serialized_end=487
+  _globals['_SESSIONSERVICE']._serialized_start=617
+  _globals['_SESSIONSERVICE']._serialized_end=929
 # @@protoc_insertion_point(module_scope)

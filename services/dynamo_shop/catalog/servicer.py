@@ -7,8 +7,9 @@ shop_product    product id                -> the product; decides what is true
 shop_featured   "featured", product id    -> nothing: which products may be featured
 """
 
+import hashlib
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from typing import Any
+from typing import Any, TypeAlias
 
 from dynamo_client import DynamoError, InvalidRequest
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
@@ -19,10 +20,11 @@ from dynamo_shop.common.clock import Deadline
 from dynamo_shop.common.errors import Full, NotThere, Refused
 from dynamo_shop.common.failures import once_begun
 from dynamo_shop.common.ids import check_id
+from dynamo_shop.common.keys import first_choice
 from dynamo_shop.common.money import as_message, from_message
 from dynamo_shop.common.read_models import ReadModel, Row
 from dynamo_shop.common.service import Host, Service
-from dynamo_shop.common.tables import Tables, TableSpec
+from dynamo_shop.common.tables import KEYS, Tables, TableSpec
 
 PRODUCTS = TableSpec("shop_product", "siblings", {"r": 1})
 FEATURED = TableSpec("shop_featured", "lww")
@@ -32,6 +34,10 @@ PAGE_DEFAULT, PAGE_MAX = 50, 100
 """Products of one answer."""
 _FEATURED = "featured"
 
+Change: TypeAlias = Callable[[Stamped, int], Stamped]
+"""(what is stored, now_ms) -> what is to be."""
+Request: TypeAlias = catalog_pb2.PutProductRequest | catalog_pb2.DeleteProductRequest
+
 
 class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     """The servicer."""
@@ -40,6 +46,7 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._table = host.tables.table(PRODUCTS.name)
         self._featured = host.tables.table(FEATURED.name)
+        self._keys = host.tables.strong(KEYS.name)
         self._r = host.tables.r_of_last_write(PRODUCTS.name)
 
     @reads
@@ -111,13 +118,14 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         check_id("product.product_id", id)
         if not fields:
             check(said)
+        change = await self._once(request, id, lambda old, ms: old.put(said, fields, ms), until)
         if said.is_featured and (not fields or "is_featured" in fields):
-            if fields:  # what will be refused takes no place
-                item = await self._table.get(id, r=self._r, timeout_ms=until.left_ms())
-                joined(item.values).put(said, fields, self._wall_ms())
-            await self._featured.put(_FEATURED, None, sort_key=id, timeout_ms=until.left_ms())
-        product = await self._written(id, lambda old, now_ms: old.put(said, fields, now_ms), until)
-        return _rendered(product)
+            # What will be refused takes no place, nor what has been replaced since.
+            may_differ = fields or request.idempotency_key
+            after = (await self._foreseen(id, change, until)).product if may_differ else said
+            if after.is_featured and not after.is_removed:
+                await self._featured.put(_FEATURED, None, sort_key=id, timeout_ms=until.left_ms())
+        return _rendered(await self._written(id, change, until))
 
     @changes
     async def DeleteProduct(
@@ -125,7 +133,8 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     ) -> catalog_pb2.DeleteProductResponse:
         """No product any more."""
         check_id("product_id", request.product_id)
-        await self._written(request.product_id, Stamped.removed, Deadline(timeout_ms))
+        id, until = request.product_id, Deadline(timeout_ms)
+        await self._written(id, await self._once(request, id, Stamped.removed, until), until)
         return catalog_pb2.DeleteProductResponse()
 
     async def _several(self, product_ids: Sequence[str], timeout_ms: float) -> list[Product]:
@@ -152,9 +161,24 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     async def _read(self, product_id: str, timeout_ms: float) -> Product | None:
         return found((await self._table.get(product_id, timeout_ms=timeout_ms)).values)
 
-    async def _written(
-        self, id: str, change: Callable[[Stamped, int], Stamped], until: Deadline
-    ) -> Product:
+    async def _once(self, request: Request, id: str, change: Change, until: Deadline) -> Change:
+        """The change with the stamps that the first call of its key gave it: later ones stay."""
+        if not request.idempotency_key:
+            return change
+
+        async def stamped() -> list[Any]:
+            return (await self._foreseen(id, change, until)).as_value()
+
+        digest = hashlib.sha256(request.SerializeToString(deterministic=True)).digest()
+        asked = [request.DESCRIPTOR.name, digest]
+        first = await first_choice(self._keys, request.idempotency_key, asked, stamped, until)
+        return lambda old, _: old.merged(joined([first]))
+
+    async def _foreseen(self, id: str, change: Change, until: Deadline) -> Stamped:
+        item = await self._table.get(id, r=self._r, timeout_ms=until.left_ms())
+        return change(joined(item.values), self._wall_ms())
+
+    async def _written(self, id: str, change: Change, until: Deadline) -> Product:
         """The product as written; a place that it had among the featured is free for others."""
         before = after = NOTHING
 
@@ -208,6 +232,6 @@ SERVICE = Service(
     grpc_names=("shop.v1.CatalogService",),
     make=CatalogService,
     register=catalog_pb2_grpc.add_CatalogServiceServicer_to_server,
-    tables=(PRODUCTS, FEATURED),
+    tables=(PRODUCTS, FEATURED, KEYS),
     read_models=(ReadModel(FEATURED, _featured),),
 )

@@ -26,6 +26,10 @@ class TableSpec(NamedTuple):
     """What differs from the defaults, as in cluster.yml."""
 
 
+KEYS = TableSpec("shop_key", "strong", {"ttl": "1h"})
+"""Of `dynamo_shop.common.keys`; long enough for retries. Only calls that bring a key need it."""
+
+
 class Tables:
     """The open tables of one process, by name."""
 
@@ -50,12 +54,13 @@ class Tables:
 
     async def answers(self, timeout_ms: float) -> bool:
         """Whether the store has a quorum for a read of the strictest kind that is used here."""
-        strong = [name for name, told in self._known.items() if told["conflict_rule"] == "strong"]
+        needed = [name for name in self._known if name != KEYS.name]
+        strong = [name for name in needed if self._known[name]["conflict_rule"] == "strong"]
         try:
             if strong:
                 await self.strong(strong[0]).get(PROBE_KEY, timeout_ms=timeout_ms)
-            elif self._known:
-                await self.table(next(iter(self._known))).get(PROBE_KEY, timeout_ms=timeout_ms)
+            elif needed:
+                await self.table(needed[0]).get(PROBE_KEY, timeout_ms=timeout_ms)
         except DynamoError:
             return False
         return True

@@ -10,7 +10,9 @@ from dynamo_shop.common.calls import changes, reads
 from dynamo_shop.common.clock import Deadline
 from dynamo_shop.common.errors import Full, Refused
 from dynamo_shop.common.ids import check_id
+from dynamo_shop.common.keys import first_time
 from dynamo_shop.common.service import Host, Service
+from dynamo_shop.common.tables import KEYS
 from dynamo_shop.inventory.logic import Reservation, State, Stock, extended, wanted
 from dynamo_shop.inventory.reservations import RESERVATIONS, STOCKS, Reservations
 
@@ -34,6 +36,7 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
     def __init__(self, host: Host) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._reservations = Reservations(host)
+        self._keys = host.tables.strong(KEYS.name)
 
     @reads
     async def GetAvailability(
@@ -66,8 +69,11 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
     ) -> inventory_pb2.Reservation:
         """Hold for longer."""
         check_id("reservation_id", request.reservation_id)
-        change = partial(extended, ttl_ms=request.ttl_ms, now_ms=self._wall_ms())
-        held = self._reservations.extend(request.reservation_id, change, Deadline(timeout_ms))
+        until, key = Deadline(timeout_ms), request.idempotency_key
+        asked = ["extend", request.reservation_id, request.ttl_ms]
+        first_ms = await first_time(self._keys, key, asked, self._wall_ms(), until)
+        change = partial(extended, ttl_ms=request.ttl_ms, now_ms=first_ms)
+        held = self._reservations.extend(request.reservation_id, change, until)
         return _rendered(request.reservation_id, await held)
 
     @changes
@@ -157,6 +163,6 @@ SERVICE = Service(
     grpc_names=("shop.v1.InventoryService",),
     make=InventoryService,
     register=inventory_pb2_grpc.add_InventoryServiceServicer_to_server,
-    tables=(STOCKS, RESERVATIONS, ALARMS),
+    tables=(STOCKS, RESERVATIONS, ALARMS, KEYS),
     work=InventoryService.work,
 )

@@ -10,6 +10,7 @@ store's keys nor its operation ids tell it.
 """
 
 import hashlib
+import hmac
 import re
 from collections.abc import Iterable
 from enum import Enum
@@ -122,3 +123,9 @@ def from_value(value: Any) -> Session:
     if format != _FORMAT:
         raise Unreadable(f"a session of format {format!r}; this service reads {_FORMAT}")
     return Session(str(user_id), *numbers, bool(is_revoked), era)
+
+
+def session_id_of(key: str, salt: bytes) -> str:
+    """Of an idempotency key, which stays with the caller, and a random salt, which stays in the
+    store: neither alone tells the id, and a key that comes after it was forgotten makes another."""
+    return hmac.digest(key.encode(), salt, "sha256")[:ID_BYTES].hex()

@@ -13,9 +13,9 @@ from dynamo_shop.common.clock import Deadline
 from dynamo_shop.common.errors import NotThere, Underway
 from dynamo_shop.common.ids import check_id
 from dynamo_shop.common.joined import Joined
+from dynamo_shop.common.keys import first_choice, first_time
 from dynamo_shop.common.service import Host, Service
-from dynamo_shop.common.tables import TableSpec
-from dynamo_shop.session.keys import KEYS, first_choice, session_id_of
+from dynamo_shop.common.tables import KEYS, TableSpec
 from dynamo_shop.session.logic import (
     ID_BYTES,
     Session,
@@ -26,6 +26,7 @@ from dynamo_shop.session.logic import (
     from_value,
     merged,
     revoked,
+    session_id_of,
     store_key,
     touched,
 )
@@ -98,8 +99,10 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
         """A longer life."""
         now_ms, until = self._wall_ms(), Deadline(timeout_ms)
         touched(await self._read(request.session_id, until), now_ms)
+        asked = ["touch", store_key(request.session_id)]
+        first_ms = await first_time(self._keys, request.idempotency_key, asked, now_ms, until)
         return await self._changed(
-            request.session_id, lambda session: touched(session, now_ms), until.left_ms()
+            request.session_id, lambda session: touched(session, first_ms), until.left_ms()
         )
 
     @changes

@@ -1,14 +1,11 @@
-"""Idempotency keys of the session service: of all calls with one key the first one's choice counts.
+"""Idempotency keys of changes without a name of their own: the first call's choice counts.
 
-    SHA-256(key) -> the request, and what was chosen for it: a salt (Create) or an era (RevokeAll)
-    a session's id = HMAC(key, salt)
+    SHA-256(key) -> the request, and what was chosen for it: a salt, an era, a time, a product
 
-The salt is random and stays in the store, the key stays with the caller: neither alone tells the
-id, and a key that comes again after it was forgotten makes another one.
+Every call then makes the change with that choice, in a way in which twice is once.
 """
 
 import hashlib
-import hmac
 import re
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, cast
@@ -17,17 +14,14 @@ from dynamo_client import Conflict, StrongTable
 from dynamo_shop.common.clock import Deadline
 from dynamo_shop.common.errors import Precluded, Refused, Unreadable
 from dynamo_shop.common.ids import ID_CHARS_MAX
-from dynamo_shop.common.tables import TableSpec
-from dynamo_shop.session.logic import ID_BYTES
 
-KEYS = TableSpec("shop_session_key", "strong", {"ttl": "1h"})
-"""Long enough for retries. For so long a key is worth as much as its session's id."""
-KEY_CHARS_MIN = 2 * ID_BYTES
+KEY_CHARS_MIN = 32
+"""Keys of all callers are in one table, and some are secrets."""
 
 _FORMAT = 1
 _KEY = re.compile(rf"[A-Za-z0-9_-]{{{KEY_CHARS_MIN},{ID_CHARS_MAX}}}")
 
-Choice = TypeVar("Choice", bytes, int)
+Choice = TypeVar("Choice")
 
 
 async def first_choice(
@@ -59,6 +53,12 @@ async def first_choice(
     raise Unreadable("the table holds what is no idempotency record")
 
 
-def session_id_of(key: str, salt: bytes) -> str:
-    """As hard to guess as the salt, whatever the key is."""
-    return hmac.digest(key.encode(), salt, "sha256")[:ID_BYTES].hex()
+async def first_time(
+    table: StrongTable, key: str, request: list[Any], now_ms: int, until: Deadline
+) -> int:
+    """When the first call with this key was made; without a key, now. Raises as `first_choice`."""
+
+    async def now() -> int:
+        return now_ms
+
+    return await first_choice(table, key, request, now, until) if key else now_ms

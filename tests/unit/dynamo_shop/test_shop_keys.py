@@ -1,4 +1,4 @@
-"""Calls of the session service that are repeated under one idempotency key."""
+"""Calls that are repeated under one idempotency key."""
 
 import asyncio
 from typing import Any
@@ -7,10 +7,12 @@ import pytest
 from shop_store import Fault, MemoryStore, calm
 
 from dynamo_client import DynamoError
-from dynamo_protos.shop import session_pb2
+from dynamo_protos.shop import catalog_pb2, common_pb2, inventory_pb2, session_pb2
 from dynamo_protos.shop.session_pb2 import SESSION_STATE_ACTIVE, SESSION_STATE_REVOKED
+from dynamo_shop.catalog.servicer import CatalogService
 from dynamo_shop.common.errors import Precluded, Refused, Underway
 from dynamo_shop.common.service import Host
+from dynamo_shop.inventory.servicer import InventoryService
 from dynamo_shop.session.servicer import SessionService
 
 KEY = "6f1c0b0e-52d7-4c3a-9a41-d07be2a85f13"
@@ -19,9 +21,11 @@ KEY = "6f1c0b0e-52d7-4c3a-9a41-d07be2a85f13"
 class Shop(MemoryStore):
     """Each call meets a process that has just started."""
 
-    async def call(self, method: str, request: Any) -> Any:
-        host = Host(None, self, None, lambda: 10**12)  # type: ignore[arg-type]
-        return await getattr(SessionService, method).__wrapped__(SessionService(host), request, 1e4)
+    now_ms = 10**12
+
+    async def call(self, method: str, request: Any, service: Any = SessionService) -> Any:
+        host = Host(None, self, None, lambda: self.now_ms)  # type: ignore[arg-type]
+        return await getattr(service, method).__wrapped__(service(host), request, 1e4)
 
     async def create(self, **other: Any) -> Any:
         fields = {"user_id": "ann", "idempotency_key": KEY, **other}
@@ -65,7 +69,7 @@ async def test_a_repetition_never_brings_a_revoked_session_back() -> None:
     shop.table("shop_session").items.clear()  # as replicas that have heard nothing
     with pytest.raises(Underway):
         await shop.create()
-    shop.strong("shop_session_key").items.clear()  # the key is forgotten
+    shop.strong("shop_key").items.clear()  # the key is forgotten
     assert (await shop.create()).session_id != id
 
 
@@ -79,7 +83,7 @@ async def test_a_repeated_end_of_all_spares_sessions_opened_since() -> None:
 
 
 @pytest.mark.parametrize("fault", Fault)
-@pytest.mark.parametrize("where", ["shop_session", "shop_session_key"])
+@pytest.mark.parametrize("where", ["shop_session", "shop_key"])
 async def test_a_repetition_finishes_what_failed_half_way(where: str, fault: Fault) -> None:
     async def disturb(table: str, writes: bool) -> Fault | None:
         return fault if writes and table == where else None
@@ -90,3 +94,49 @@ async def test_a_repetition_finishes_what_failed_half_way(where: str, fault: Fau
     shop.disturb = calm
     session = await shop.create()
     assert (session.state, session) == (SESSION_STATE_ACTIVE, await shop.create())
+
+
+async def test_a_repeated_touch_counts_from_the_first() -> None:
+    made = await (shop := Shop()).create(idempotency_key="")
+    request = session_pb2.TouchSessionRequest(session_id=made.session_id, idempotency_key=KEY)
+    for _ in range(2):
+        shop.now_ms += 1000
+        assert (await shop.call("Touch", request)).expires_ms == made.expires_ms + 1000
+    assert made.session_id not in repr(shop.told())
+
+
+async def test_a_repeated_extension_counts_from_the_first() -> None:
+    shop, lines = Shop(), [common_pb2.Line(product_id="mug", quantity=1)]
+    receive = inventory_pb2.ReceiveRequest(product_id="mug", quantity=1, request_id="in")
+    await shop.call("Receive", receive, InventoryService)
+    reserve = inventory_pb2.ReserveRequest(reservation_id="r", lines=lines, ttl_ms=60_000)
+    held = await shop.call("Reserve", reserve, InventoryService)
+    request = inventory_pb2.ExtendRequest(reservation_id="r", ttl_ms=60_000, idempotency_key=KEY)
+    for _ in range(2):
+        shop.now_ms += 1000
+        extended = await shop.call("Extend", request, InventoryService)
+        assert extended.expires_ms == held.expires_ms + 1000
+
+
+async def put_mug(shop: Shop, dollars: int, key: str = "") -> int:
+    """Its price afterwards."""
+    price = common_pb2.Money(currency_code="USD", units=dollars)
+    mug = catalog_pb2.Product(product_id="mug", name="Mug", price=price)
+    request = catalog_pb2.PutProductRequest(product=mug, idempotency_key=key)
+    return int((await shop.call("PutProduct", request, CatalogService)).price.units)
+
+
+async def test_a_repeated_put_replaces_no_newer_price() -> None:
+    shop = Shop()
+    assert [await put_mug(shop, *each) for each in ((9, KEY), (7, ""), (9, KEY))] == [9, 7, 7]
+    with pytest.raises(Precluded, match="another request"):
+        await put_mug(shop, 8, KEY)
+
+
+async def test_a_repeated_delete_spares_what_was_put_again() -> None:
+    shop, get = Shop(), catalog_pb2.GetProductRequest(product_id="mug", even_removed=True)
+    delete = catalog_pb2.DeleteProductRequest(product_id="mug", idempotency_key=KEY)
+    for is_removed in (True, False):
+        await put_mug(shop, 9)
+        await shop.call("DeleteProduct", delete, CatalogService)
+        assert (await shop.call("GetProduct", get, CatalogService)).removed == is_removed
