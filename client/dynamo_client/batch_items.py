@@ -15,6 +15,7 @@ from dynamo.siblings.codec import DIGEST_BYTES
 from dynamo.types import ItemKey, PartitionId
 from dynamo_client.item import Item
 from dynamo_client.operations import Handle, Place
+from dynamo_client.peer import Peer
 
 REFUSED: Final = 1000
 """More than any replicas can make up for: an item of which one refuses, or for which too few are
@@ -70,6 +71,8 @@ class Findings:
         self.found: list[Found | None] = [None] * len(self.keys)
         self.newest = self.failures = 0
         """The highest stamp; rounds in which a replica failed."""
+        self.refusing: set[Peer] = set()
+        """Who does not count for some items, as while it rebuilds; asked last from then on."""
         self._bytes = 0
 
     def take_records(
@@ -89,9 +92,7 @@ class Findings:
             if at < len(items):
                 self.missing[items[at]] += REFUSED
 
-    def compare(
-        self, items: list[int], found: tuple[bytes | None, ...], refused: tuple[int, ...]
-    ) -> None:
+    def compare(self, items: list[int], found: tuple[bytes | None, ...]) -> None:
         """Digests of other replicas count where they are those of the records."""
         records, missing = self.records, self.missing
         for at, place in enumerate(items[: len(found)]):

@@ -46,6 +46,7 @@ from dynamo_client.lives import ttl_ms_of
 from dynamo_client.operations import (
     Handle,
     Operations,
+    Place,
     Reads,
     Within,
     item_of,
@@ -161,7 +162,7 @@ class BatchOperations(Operations):
         router, places, missing = self._router, batch.places, batch.missing
         table = router.view.table_by_id(batch.of.table)  # it may have been altered since
         n, quorum = table.n, as_quorum("R", batch.r, table) + table.extra
-        doubtful = self._doubtful()
+        doubtful = self._doubtful() | batch.refusing
         # One replica alone is the first owner, who has single writes before the others.
         for alike in self._by_owners(places, todo, n, quorum > 1):
             partition = places.partitions[alike[0]]
@@ -193,13 +194,16 @@ class BatchOperations(Operations):
                     self._router.suspect_ring()
             else:
                 again.update(portion.items[len(answer.found) :])
+                if answer.refused and portion.peer not in batch.refusing:
+                    batch.refusing.add(portion.peer)
+                    again.update(portion.items)
         batch.failures += has_failed
         for portion, answer in told:
             if not isinstance(answer, Failure):
                 batch.take_records(portion.items, portion.body[0], answer.found, answer.refused)
         for portion, answer in told:
             if not isinstance(answer, Failure):
-                batch.compare(portion.items[: portion.body[0]], answer.found, answer.refused)
+                batch.compare(portion.items[: portion.body[0]], answer.found)
         wall_ms, missing = self._clock.wall_ms(self._calls.now_ms()), batch.missing
         for place in todo:
             if missing[place] == 0 and place not in again:
@@ -302,10 +306,11 @@ class BatchOperations(Operations):
         return _Asked(BATCH_PUT, places, items, sizes, how, deadline_ms)
 
     async def _ask_to_write(self, puts: _Asked) -> list[Any]:
-        """Of each write its context, or a failure; another coordinator follows a lost one."""
+        """Of each write its context, or a failure; one more coordinator may be asked."""
         every = [*range(len(puts.items))]
         told = await self._coordinate(puts, every)
-        lost = [at for at in self._take_contexts(puts.places, every, told) if _was_lost(told[at])]
+        failed = self._take_contexts(puts.places, every, told)
+        lost = [at for at in failed if self._has_another(puts.places.at(at), told[at])]
         if lost:
             for at in lost:
                 puts.items[at] = _tried(puts.items[at], told[at])
@@ -314,6 +319,13 @@ class BatchOperations(Operations):
             for at in lost:
                 told[at] = _after(told[at], later[at])
         return told
+
+    def _has_another(self, place: Place, failure: Failure) -> bool:
+        """Whether a coordinator was lost or silent, or is full while another one may have room."""
+        if failure.code is not Code.OVERLOADED:
+            return failure.code in (Code.NOT_SERVING, Code.DEADLINE_EXCEEDED)
+        owners, now_ms = self._router.owners(place.partition, place.table.n), self._calls.now_ms()
+        return any(peer.link is not None and not peer.refuses(now_ms) for peer in owners)
 
     def _take_contexts(self, places: Places, todo: list[int], told: list[Any]) -> list[int]:
         """Put a context or a failure in the place of each answer; where the failures are."""
@@ -377,9 +389,11 @@ class BatchOperations(Operations):
         calls, router, now_ms = self._calls, self._router, self._calls.now_ms()
         by_peer: dict[Peer, list[int]] = {}
         table, to_write = places.table, kind == BATCH_PUT
-        for alike in self._by_owners(places, todo, table.n, to_write):
+        # Where quorums need not meet, the first owner writes: it is the one whom readers ask.
+        any_owner = to_write and table.r + (how[0] or table.w) > table.n
+        for alike in self._by_owners(places, todo, table.n, any_owner):
             owners = [*router.owners(places.partitions[alike[0]], table.n)]
-            if to_write and router.view.rings.target is None:
+            if any_owner and router.view.rings.target is None:
                 owners.sort(key=lambda each: (len(by_peer.get(each, ())), each.in_flight))
             peer = first_linked(owners, (), now_ms, to_write=to_write)
             if peer is not None:
@@ -456,11 +470,6 @@ def _parsed(answer: Any, kind: int) -> Any:
     if message[0] != kind:
         raise ProtocolViolation(f"an answer of kind {message[0]} was not asked for")
     return message
-
-
-def _was_lost(failure: Failure) -> bool:
-    """Whether a coordinator was lost or silent: another one is there for its items."""
-    return failure.code in (Code.NOT_SERVING, Code.DEADLINE_EXCEEDED)
 
 
 def _tried(write: WriteOfBatch, failure: Failure) -> WriteOfBatch:

@@ -12,9 +12,10 @@ from typing import Any
 
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages import Failed, ReplicaRefused, failure_of, parse
-from dynamo.messages_batches import REPLICA_RECORDS
+from dynamo.messages_batches import BATCH_DONE, BATCH_PUT, REPLICA_RECORDS
 from dynamo.wire import Message
 from dynamo_client.calls import Calls
+from dynamo_client.coordinated import REFUSALS
 from dynamo_client.peer import Peer
 
 IN_FLIGHT_ITEMS_MAX = 1024
@@ -69,6 +70,15 @@ class Portion:
             self._calls.finish(self, parsed)
         else:
             raise ProtocolViolation(f"an answer of kind {message[0]} was not asked for")
+        if self._kind == BATCH_PUT:
+            self._note_refusal(
+                parse(message[2][-1]) if message[0] == BATCH_DONE else parsed, now_ms
+            )
+
+    def _note_refusal(self, answer: object, now_ms: float) -> None:
+        """What is said of the last write holds for the next ones: who refuses all is never busy."""
+        if isinstance(answer, Failed) and (failure := failure_of(answer)).code in REFUSALS:
+            self.peer.refused_write(now_ms, failure.retry_after_ms)
 
     def _fits(self, answers: int) -> bool:
         """Whether an answer has so many parts: of records those that fit in a message."""

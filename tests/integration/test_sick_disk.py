@@ -170,6 +170,10 @@ async def test_a_disk_that_is_really_full(tmp_path: Path, small_disk: Path) -> N
             _fill_up(stranger)
             for key in range(20):
                 assert await cart.put(f"by two {key}", key)
+            async with connect(world.cluster.seeds) as unaware:
+                writes = [(f"together {key}", key) for key in range(384)]
+                told = await unaware.table("cart").batch_put(writes, timeout_ms=20_000)
+                assert set(map(type, told)) == {bytes}
             await world.n3_has(range(KEYS))
             assert world.node.status is None
             stranger.unlink()

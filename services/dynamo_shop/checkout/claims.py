@@ -1,6 +1,6 @@
 """Whose a cart's content is: of two purchases that would buy the same things, one is refused.
 
-cart id -> [order id]        the last one that claimed it
+cart id -> [order id, …]        the last ones that claimed it, the newest first
 
 A customer has two tabs open and buys in both. Each purchase has a name of its own, so only what is
 in the cart tells that they are one wish. A purchase that failed has no claim; one that went through
@@ -21,6 +21,9 @@ from dynamo_shop.common.service import Host
 from dynamo_shop.common.tables import TableSpec
 
 CLAIMS = TableSpec("shop_claim", "strong")
+CLAIMS_KEPT = 4
+"""Of one cart. Raising it: more purchases may overtake one that has read the cart and not yet
+claimed it; each costs a frequent customer a read."""
 
 Find = Callable[[str, Deadline], Awaitable[Purchase | None]]
 """An order's id -> the purchase."""
@@ -34,19 +37,21 @@ class Claims:
 
     async def claim(self, purchase: Purchase, until: Deadline) -> Event:
         """Refused if another purchase has any of the same things."""
-        mine = [purchase.order.order_id]
+        id = purchase.order.order_id
         while True:
             item = await self._claims.get(purchase.cart_id, timeout_ms=until.left_ms())
-            rival = await self._rival(purchase, item.value[0], until) if item.found else None
-            if _is_at_work(rival):
+            others = [other for other in item.value if other != id] if item.found else []
+            rivals = await self._rivals(purchase, others, until)
+            if any(map(_is_at_work, rivals)):
                 return Refused("CART_SOLD")
+            mine = [id, *others][:CLAIMS_KEPT]
             try:
                 await self._claims.put(
                     purchase.cart_id, mine, if_version=item.version, timeout_ms=until.left_ms()
                 )
             except Conflict:
                 continue
-            if rival and _is_at_work(await self._find(rival.order.order_id, until)):
+            if rivals and any(map(_is_at_work, await self._rivals(purchase, others, until))):
                 return Refused("CART_SOLD")  # its holder has answered just now
             return Succeeded()
 
@@ -55,14 +60,11 @@ class Claims:
         item = await self._claims.get(purchase.cart_id, timeout_ms=until.left_ms())
         return item.found and item.value[0] == purchase.order.order_id
 
-    async def _rival(self, purchase: Purchase, order_id: str, until: Deadline) -> Purchase | None:
-        """The purchase of that id, if it is another one and wants any of the same additions."""
-        if order_id == purchase.order.order_id:
-            return None
-        other = await self._find(order_id, until)
-        if other and names_in(other.cart_context) & names_in(purchase.cart_context):
-            return other
-        return None
+    async def _rivals(self, purchase: Purchase, ids: list[str], until: Deadline) -> list[Purchase]:
+        """The purchases of these ids that want any of the same additions."""
+        wanted = names_in(purchase.cart_context)
+        others = [await self._find(id, until) for id in ids]
+        return [other for other in others if other and names_in(other.cart_context) & wanted]
 
     async def forget(self, purchase: Purchase, until: Deadline) -> None:
         """The purchase is long over."""
@@ -73,6 +75,6 @@ class Claims:
             )
 
 
-def _is_at_work(purchase: Purchase | None) -> bool:
+def _is_at_work(purchase: Purchase) -> bool:
     """Whether a purchase has bought, or is about to."""
-    return not (purchase is None or purchase.log.stage is Stage.FAILED or is_waiting(purchase))
+    return not (purchase.log.stage is Stage.FAILED or is_waiting(purchase))

@@ -14,13 +14,20 @@ from fake_cluster import (
     noticed,
     pass_minutes,
     refuse,
+    reply,
     silent,
 )
 
 from dynamo.coordination import batches as coordinating
 from dynamo.errors import Code, Failure
 from dynamo.messages import GET, PUT, REPLICA_GET
-from dynamo.messages_batches import BATCH_GET, BATCH_PUT, ITEMS_AT_ONCE_MAX, REPLICA_GETS
+from dynamo.messages_batches import (
+    BATCH_GET,
+    BATCH_PUT,
+    ITEMS_AT_ONCE_MAX,
+    REPLICA_GETS,
+    REPLICA_RECORDS,
+)
 from dynamo_client import (
     CannotDecode,
     Database,
@@ -151,7 +158,7 @@ async def test_a_coordinator_that_fails_costs_no_item(
     first, second = ([write[4:6] for write in each[5]] for each in cluster.requests(BATCH_PUT))
     assert first == [(operation, not is_retried) for operation, is_retried in second]
     assert values(await cart.batch_get(KEYS)) == KEYS
-    assert all(message[12] for message in cluster.requests(PUT)), "they say that it is a retry"
+    assert cluster.requests(PUT) == []
     assert in_flight(db) == 0
 
 
@@ -220,6 +227,29 @@ async def test_who_goes_on_alone_lives_as_long(db: Database, cluster: FakeCluste
     written = await db.table("cart").batch_put([Write("a", 1, ttl="30m"), ("b", 2)])
     assert all_written(written)
     assert sorted(message[-1] for message in cluster.requests(PUT)) == [0, 30 * 60_000]
+
+
+async def test_a_replica_that_rebuilds_is_passed_over(db: Database, cluster: FakeCluster) -> None:
+    await db.table("cart").batch_put([(key, key) for key in KEYS], w=3)
+    nothing = reply(REPLICA_RECORDS, (None,) * len(KEYS), tuple(range(len(KEYS))))
+    (await first_owner(db, cluster)).rule(REPLICA_GETS, nothing)
+    assert values(await db.table("cart").batch_get(KEYS)) == KEYS
+    assert cluster.requests(REPLICA_GET) == []
+
+
+async def test_a_full_node_is_passed_over(db: Database, cluster: FakeCluster) -> None:
+    cluster["n1"].rule(BATCH_PUT, refuse(Failure(Code.OVERLOADED, "full", retry_after_ms=60_000)))
+    for _ in range(2):
+        assert all_written(await db.table("cart").batch_put([(str(n), n) for n in range(384)]))
+    assert len(cluster["n1"].requests(BATCH_PUT)) == 1
+    assert cluster.requests(PUT) == []
+
+
+async def test_where_quorums_need_not_meet_first_owners_write(
+    db: Database, cluster: FakeCluster
+) -> None:
+    assert all_written(await db.table("cart").batch_put([(key, key) for key in KEYS], w=1))
+    assert len(cluster.requests(BATCH_PUT)) == 3
 
 
 async def test_an_overload_is_not_fed(db: Database, cluster: FakeCluster) -> None:

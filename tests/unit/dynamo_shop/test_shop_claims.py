@@ -1,14 +1,20 @@
 """A customer whose bank asks first, and who meanwhile buys the same in another tab."""
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from shop_payments import Payments
+from shop_store import MemoryStore
 from shop_town import Town, purchase
 from virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2, checkout_pb2, payment_pb2
+from dynamo_shop.checkout.claims import Claims
+from dynamo_shop.checkout.saga import Refused, Stage, Succeeded
+from dynamo_shop.common.cart_contexts import as_context
+from dynamo_shop.common.clock import Deadline
 
 CONFIRMED = checkout_pb2.CHECKOUT_STATE_CONFIRMED
 ASKED = checkout_pb2.CHECKOUT_STATE_REQUIRES_ACTION
@@ -85,3 +91,23 @@ def test_who_adds_more_while_the_bank_is_slow_does_not_buy_the_first_twice() -> 
         assert (await town.ask("checkout", "PlaceOrder", other, 5)).order.lines[0].quantity == 1
 
     run_virtually(run())
+
+
+async def test_who_read_the_cart_two_purchases_ago_does_not_buy_that_again() -> None:
+    log = SimpleNamespace(stage=Stage.DONE, entries=[SimpleNamespace(state="done")])
+    purchases: dict[str, Any] = {
+        id: SimpleNamespace(
+            order=SimpleNamespace(order_id=id),
+            cart_id="ann",
+            cart_context=as_context([what]),
+            log=log,
+        )
+        for id, what in (("first", "mug"), ("second", "hat"), ("stalled", "mug"))
+    }
+
+    async def find(id: str, until: Deadline) -> Any:
+        return purchases[id]
+
+    claims = Claims(SimpleNamespace(tables=MemoryStore()), find)  # type: ignore[arg-type]
+    told = [await claims.claim(each, Deadline(10_000)) for each in purchases.values()]
+    assert told == [Succeeded(), Succeeded(), Refused("CART_SOLD")]

@@ -167,6 +167,9 @@ def test_a_replica_says_as_much_as_fits() -> None:
     keys = owned(world, 4)
     written(world, keys, b"v" * (BYTES_AT_ONCE_TARGET // 2))
     assert len(records(world, 0, keys).found) == 2
+    together = records(world, 1, keys)
+    world.kernel._batches._owned = lambda message: None
+    assert records(world, 1, keys) == together, "asked for each by itself it says the same"
 
 
 def test_runs_of_neighbours_fit_in_messages() -> None:
