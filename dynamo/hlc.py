@@ -17,6 +17,9 @@ LOGICAL_BITS: Final = 16
 SET_BACK_MS: Final = 2_000
 """A wall clock that is so much behind what it was, beyond the skew bound, was set back. Raising it:
 writes are refused for longer until time has caught up; lowering it: more stamps that go back."""
+ABSURD_MS: Final = 366 * 86_400_000
+"""A stamp so far ahead of all clocks that a node knows is garbage, not the effect of a jump.
+Lowering it: honest writers are blamed after smaller jumps."""
 STAMP_AHEAD: Final = "ahead of this node's clock"
 """In the refusal of a stamp beyond the skew bound; a client that reads it compares clocks anew."""
 

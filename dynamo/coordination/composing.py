@@ -21,7 +21,7 @@ from dynamo.coordination.scope import Scope
 from dynamo.crdt.entries import changes_of
 from dynamo.errors import Code, CorruptData, Failure, InvalidContext, InvalidRequest
 from dynamo.history import Dot
-from dynamo.hlc import LOGICAL_BITS, STAMP_AHEAD, stamp_ms
+from dynamo.hlc import ABSURD_MS, LOGICAL_BITS, STAMP_AHEAD, stamp_ms
 from dynamo.messages import Put
 from dynamo.messages_expiry import wrong_ttl
 from dynamo.ports import MEMORY_FULL
@@ -135,15 +135,18 @@ class Usual:
 def wrong_operation(scope: Scope, operation: OperationId, wall_ms: int) -> Failure | None:
     """Why these bytes name no operation, or None. Records remember ids, so none may be longer,
     and one from the future would make them forget all others. It is refused and not set back: all
-    attempts have one stamp, whoever coordinates them (decision 005). The writer is not blamed:
-    stamps come from the clocks of nodes, and this one's may just have jumped."""
+    attempts have one stamp, whoever coordinates them (decision 005). Only garbage is blamed on
+    the writer: stamps come from the clocks of nodes, and this one's may just have jumped."""
     if len(operation) != OPERATION_BYTES:
         return Failure(Code.INVALID_REQUEST, f"an operation id has {OPERATION_BYTES} bytes")
     made_ms, most = stamp_ms(operation_stamp(operation)), scope.timing.skew_ms_max
     if made_ms - wall_ms <= most:
         return None
     told = f"the operation's stamp is {made_ms - wall_ms} ms {STAMP_AHEAD}"
-    if made_ms - scope.peers.clocks.latest_ms(wall_ms) <= most:
+    ahead_of_all_ms = made_ms - scope.peers.clocks.latest_ms(wall_ms)
+    if ahead_of_all_ms > ABSURD_MS:
+        return Failure(Code.INVALID_REQUEST, told)
+    if ahead_of_all_ms <= most:
         told += ", which is behind that of others"
     return Failure(Code.NOT_SERVING, told)
 
