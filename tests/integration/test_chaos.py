@@ -23,8 +23,9 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow]
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
 COMMON = ("--network", "proxy", "--keys", "60", "--rate", "250")
 PATIENCE_S = 240.0
-MISSED = 30
-"""Records that must be mended after a node was away: much more than 0.1 % of the operations."""
+MISSED = 10
+"""Records that must be mended after a node was away: five times 0.1 % of the operations. Of its 60
+keys the load writes up to half anew before they are compared."""
 SPEED = "p99 is back"
 """A claim that a busy machine may break without any fault of the cluster."""
 
