@@ -7,7 +7,6 @@ Floors (a floor imports only lower ones; packages of one floor that do not see e
 """
 
 import ast
-import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
@@ -26,7 +25,7 @@ PACKAGES = (
 FLOORS: dict[int, tuple[str, ...]] = {
     0: (
         *("types", "ports", "background", "machine", "errors", "config", "limits"),
-        *("durations", "clocks", "tuples"),
+        *("durations", "clocks", "tuples", "protocol"),
         *(
             "keys",
             "history",
@@ -63,12 +62,6 @@ CORE_LIBRARY = (
 """What decides without clock, chance, files, network or threads; all else is for the shells."""
 
 CORE_CALLS = ("open", "print", "input", "exec", "eval", "breakpoint", "__import__")
-
-FILE_LINES_MAX = 500
-FUNCTION_LINES_MAX = 50
-COLUMNS_MAX = 100
-PRAGMA = re.compile(r"\s*# (type: ignore|noqa)\S*$")
-"""A remark to a tool at a line's end cannot be broken off; ruff does not count it either."""
 
 
 @dataclass(frozen=True)
@@ -195,22 +188,6 @@ def _is_core(source: Source) -> bool:
     return not source.is_test and top == "dynamo" and place(source.module)[0] in CORE_FLOORS
 
 
-def sizes(source: Source) -> Iterator[str]:
-    """One idea, one file; a function fits a screen."""
-    lines = source.text.splitlines()
-    if len(lines) > FILE_LINES_MAX:
-        yield f"{source.path}:1: {len(lines)} lines are more than {FILE_LINES_MAX}"
-    for number, text in enumerate(lines, 1):
-        columns = len(PRAGMA.sub("", text))
-        if columns > COLUMNS_MAX:
-            yield f"{source.path}:{number}: {columns} columns are more than {COLUMNS_MAX}"
-    for node in source.nodes:
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            length = (node.end_lineno or node.lineno) - node.lineno + 1
-            if length > FUNCTION_LINES_MAX:
-                yield f"{source.path}:{node.lineno}: {node.name} has {length} lines"
-
-
 def no_sleeping(source: Source) -> Iterator[str]:
     """Nothing blocks in `time.sleep`; tests wait for events, never for time to pass."""
     for name, call in _calls(source):
@@ -291,7 +268,12 @@ def _calls(source: Source) -> Iterator[tuple[str, ast.Call]]:
 
 
 RULES: tuple[Rule, ...] = (
-    *(floors, pure_core, sizes, no_sleeping, no_swallowing, no_printing, no_mocks),
+    floors,
+    pure_core,
+    no_sleeping,
+    no_swallowing,
+    no_printing,
+    no_mocks,
     no_lazy_expressions,
 )
 

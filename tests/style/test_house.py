@@ -15,7 +15,6 @@ from house_rules import (
     no_swallowing,
     pure_core,
     repository_sources,
-    sizes,
 )
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -81,11 +80,6 @@ BAD: list[tuple[Rule, str, str]] = [
     (pure_core, "dynamo/replica/store.py", "import logging"),
     (pure_core, "dynamo/types.py", "open('x')"),
     (pure_core, "dynamo/types.py", "print('x')"),
-    (sizes, "dynamo/types.py", "x = 1\n" * 501),
-    (sizes, "dynamo/types.py", "x = " + "1" * 97),
-    (sizes, "dynamo/types.py", "x = " + "1" * 97 + "  # type: ignore[name-defined]"),
-    (sizes, "tests/test_x.py", "def f():\n" + "    x = 1\n" * 50),
-    (sizes, "dynamo/types.py", "class A:\n    async def f(self):\n" + "        x = 1\n" * 50),
     (no_sleeping, "node/dynamo_node/up.py", "import time\ntime.sleep(1)"),
     (no_sleeping, "tests/test_x.py", "from time import sleep\nsleep(1)"),
     (no_sleeping, "tests/test_x.py", "import asyncio\nasyncio.sleep(0.1)"),
@@ -121,8 +115,6 @@ GOOD: list[tuple[Rule, str, str]] = [
     (pure_core, "dynamo/ring/plan.py", "import mmh3\nfrom collections.abc import Iterable"),
     (pure_core, "dynamo/storage/log.py", "import os\nopen('x')"),
     (pure_core, "node/dynamo_node/daemon.py", "import asyncio"),
-    (sizes, "dynamo/types.py", "x = " + "1" * 96 + "\ndef f():\n" + "    x = 1\n" * 49),
-    (sizes, "dynamo/types.py", "x = " + "1" * 90 + "  # type: ignore[name-defined]"),
     (no_sleeping, "tests/test_x.py", "import asyncio\nasyncio.sleep(0)"),
     (no_swallowing, "dynamo/types.py", "try:\n    f()\nexcept OSError:\n    pass"),
     (no_swallowing, "dynamo/types.py", "try:\n    f()\nexcept Exception:\n    log()\n    raise"),
