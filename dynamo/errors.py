@@ -20,6 +20,16 @@ class DynamoError(Exception):
 
     kind = "error"
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # The default calls the constructor with `args`, but subclasses take other arguments.
+        return _restore_error, (type(self), self.args), self.__dict__
+
+
+def _restore_error(error_type: type[DynamoError], args: tuple[object, ...]) -> DynamoError:
+    error = error_type.__new__(error_type)
+    error.args = args
+    return error
+
 
 class InvalidRequest(DynamoError):
     """The caller asked for what cannot be; nothing was changed."""

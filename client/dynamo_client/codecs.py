@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple, cast
 import msgpack
 
 from dynamo_client.errors import CannotDecode, CannotEncode
+from dynamo_client.extension_types import pack_extension, unpack_extension
 
 
 class Codec(NamedTuple):
@@ -63,13 +64,46 @@ def _json(value: Any) -> bytes:
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
 
 
+def _pack(value: Any) -> bytes:
+    """Pack a value, or raise if it could not be unpacked again."""
+    payload: bytes
+    try:
+        # Exact built-in types always unpack. The enclosing list takes up the one nesting level
+        # that msgpack can write but not read.
+        payload = msgpack.Packer(strict_types=True).pack([value])
+    except (TypeError, ValueError, OverflowError):
+        payload = msgpack.packb(value, default=pack_extension)
+    else:
+        return payload[1:]
+    try:
+        _unpacked(payload)
+    except (TypeError, ValueError) as error:
+        problem = f"it could not be read back ({error!r}); use simpler keys or less nesting"
+        raise ValueError(problem) from None
+    return payload
+
+
 def _unpacked(payload: bytes) -> Any:
-    return msgpack.unpackb(payload, strict_map_key=False)
+    try:
+        return msgpack.unpackb(payload, strict_map_key=False, ext_hook=unpack_extension)
+    except TypeError:  # a tuple key was unpacked as an unhashable list
+        return msgpack.unpackb(
+            payload, strict_map_key=False, ext_hook=unpack_extension, object_pairs_hook=_build_dict
+        )
 
 
-MSGPACK = Codec("msgpack", msgpack.packb, _unpacked)
-"""Whatever msgpack has: None, booleans, numbers, text, bytes, lists, dicts. Tuples return as
-lists."""
+def _build_dict(pairs: Iterable[tuple[Any, Any]]) -> dict[Any, Any]:
+    return {lists_to_tuples(key): value for key, value in pairs}
+
+
+def lists_to_tuples(value: Any) -> Any:
+    """Make a decoded dict key or set element hashable again."""
+    return tuple(map(lists_to_tuples, value)) if isinstance(value, list) else value
+
+
+MSGPACK = Codec("msgpack", _pack, _unpacked)
+"""None, bool, int, float, str, bytes, list, dict, datetime, date, time, timedelta, Decimal and
+UUID. Tuples return as lists, except as dict keys."""
 
 JSON = Codec("json", _json, json.loads)
 """Text that other languages and people read; no bytes."""

@@ -20,7 +20,7 @@ from dynamo.crdt.entries import Entry, Kind, Path, Removal
 from dynamo.errors import InvalidRequest
 from dynamo.siblings.codec import decode_shown
 from dynamo.siblings.record import Value
-from dynamo_client.codecs import Codec, decoded, encoded
+from dynamo_client.codecs import Codec, decoded, encoded, lists_to_tuples
 from dynamo_client.document import Changing, Together
 from dynamo_client.errors import CannotDecode, CannotEncode
 from dynamo_client.item import Item
@@ -85,11 +85,13 @@ class Set(Part):
 
     async def add(self, element: Any) -> None:
         """Put an element in: anything hashable that the table's codec can write."""
+        payload = encoded(self.document.codec, element)
         try:
             hash(element)
-        except TypeError as error:
+            _element(self.document.codec, payload)  # one unreadable element breaks the whole set
+        except (TypeError, CannotDecode) as error:
             raise CannotEncode(f"no element of a set: {error}") from None
-        await self._put(encoded(self.document.codec, element))
+        await self._put(payload)
 
     async def remove(self, element: Any) -> None:
         """Take an element out, if it is there."""
@@ -226,16 +228,12 @@ def plain(codec: Codec, entries: list[Value], path: Path) -> Any:
 
 def _element(codec: Codec, payload: bytes) -> Any:
     """An element as it can stand in a set. Raises CannotDecode."""
-    element = _hashable(decoded(codec, payload))
+    element = lists_to_tuples(decoded(codec, payload))
     try:
         hash(element)
     except TypeError as error:
         raise CannotDecode(f"it was not written as an element of a set: {error}") from None
     return element
-
-
-def _hashable(value: Any) -> Any:
-    return tuple(map(_hashable, value)) if isinstance(value, list) else value
 
 
 def _no_plain_value(_: object) -> bytes:

@@ -39,6 +39,10 @@ class Item:
             raise NotFound("the item has no value")
         raise Siblings(self.values, self.context)
 
+    def __getstate__(self) -> object:
+        self._context = self.context  # a deferred context refers to the client's internals
+        return super().__getstate__()
+
     def __repr__(self) -> str:
         return f"Item(values={self.values!r}, context={self.context!r})"
 
