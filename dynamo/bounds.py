@@ -460,7 +460,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.siblings.operation_token:TOKEN_CHARS_MAX": "one argument, refused unread",
     "dynamo.storage.long_keys:DIRECT_BYTES_MAX": "a chunk of a key's layout",
     "dynamo.wire.handshake:Hello.version_max": "a version",
-    "dynamo.wire.handshake:PROTOCOL_MAX": "a version",
+    "dynamo.protocol:PROTOCOL_MAX": "a version",
     "dynamo_client.snapshot_files:BUFFER_BYTES_MAX": "one record of a file that was checked",
     "dynamo_client.router:EAGER_MAX": "below it all members are linked at once",
     "dynamo_node.grpc_failures:MESSAGE_CHARS_MAX": "one text, cut",

@@ -34,6 +34,7 @@ from dynamo.membership.council import Council
 from dynamo.membership.epochs import STATE, State, stored_state
 from dynamo.membership.paxos import Acceptor, Voter
 from dynamo.membership.topology import Topology, founding
+from dynamo.membership.upgrade import UpgradeManager
 from dynamo.messages import (
     BARRED,
     REPLICA_REFUSED,
@@ -107,13 +108,17 @@ class Brain:
     ) -> None:
         """`missing`: partitions that a lost disk took along; they are rebuilt before they count."""
         self._identity, self._store, self._meters = identity, store, meters
+        upgrades = UpgradeManager(identity.node, store, lambda: self.topology.members)
         self.council = Council(
             Voter(identity.node, identity.incarnation),
             recalled.state,
             store,
             config.limits,
             config.addresses(),
+            upgrades,
         )
+        if recalled.state.founder and not store.get_meta(WAS_MEMBER):
+            upgrades.bootstrap()
         self._waits_for_vote = self.council.waits_for_vote
         self.config = config.with_tables(self.topology.schema.in_force())
         """With the tables that are in force."""

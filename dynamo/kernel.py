@@ -161,6 +161,8 @@ class Kernel:
             *(config, rings, identity, known.trees, meters, known.settled),
             None if before is None else before.scope,
         )
+        if tenure is not None:
+            scope.versions = tenure.council.upgrades.versions
         self._me = identity.node
         self._mine = rings.of(identity.node, ring.n_max)
         waits = identity.epoch > 1 and before is None and len(ring.members) > 1
@@ -217,7 +219,8 @@ class Kernel:
             self._batches, self._replica.put_many, lambda: bool(self._counting.unconfirmed)
         )
         serving = (acceptors, self._strong, *others, batches, dropped)
-        every = [part for part in (council, *parts, *serving, transfers) if part is not None]
+        membership = () if council is None else (council, council.upgrades)
+        every = [part for part in (*membership, *parts, *serving, transfers) if part is not None]
         self._background = governed(scope, every, self.in_flight)
         self._pages = Pages(
             *(scope, known.settled, self._replica, acceptors, self._background),
@@ -238,6 +241,7 @@ class Kernel:
             self._tick(now)
         elif isinstance(event, PeerUp):
             self._scope.peers.linked(event.node)
+            self._scope.versions.links[event.node] = event.protocol
             self._scope.denied.begin(now.wall_ms)
             self._perform(self._background.advance(self._scope.peers.up, now.monotonic_ms), now)
         elif isinstance(event, PeerDown):

@@ -38,6 +38,7 @@ from dynamo.messages_snapshot import SNAPSHOTS, SnapshotMessage
 from dynamo.messages_streams import STREAMS, StreamMessage
 from dynamo.messages_strong import STRONG, StrongMessage
 from dynamo.messages_versions import VERSIONS, VersionsMessage
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.tuples import has_types, made
 from dynamo.types import ItemKey, NodeId, OperationId, PartitionId, Stamp, TableId
 
@@ -441,6 +442,8 @@ class PeerUp(NamedTuple):
     """Event: a link to a member is open."""
 
     node: NodeId
+    protocol: int = PROTOCOL_MAX
+    """The version negotiated for the link."""
 
 
 class PeerDown(NamedTuple):

@@ -1,6 +1,6 @@
 """What is said about the members of a cluster (dynamo.membership).
 
-node -> node     EpochWord, EpochReport
+node -> node     EpochWord, EpochReport, ProtocolState
 client -> node   ClientEpoch (not answered), AskChange, AskTopology
 answers          ChangeIs, TopologyIs
 node -> client   NewEpoch, without being asked
@@ -12,6 +12,9 @@ from typing import Any, NamedTuple, TypeAlias
 EPOCH_WORD, EPOCH_REPORT, CLIENT_EPOCH, ASK_CHANGE, CHANGE_IS = range(53, 58)
 ASK_TOPOLOGY, TOPOLOGY_IS = range(58, 60)
 NEW_EPOCH = 110
+PROTOCOL_STATE = 111
+
+FINALIZE_UPGRADE = "finalize upgrade"
 
 EPOCH_LIMIT = 1 << 62
 
@@ -58,6 +61,8 @@ class AskChange(NamedTuple):
     create table   name, fields by name (dynamo.schema)
     alter table    the same
     drop table     name, and the id that is meant if it is known
+
+    finalize upgrade
     """
 
     kind: int
@@ -102,6 +107,14 @@ class NewEpoch(NamedTuple):
     epoch: int
 
 
+class ProtocolState(NamedTuple):
+    """The sender's active protocol version and the one it was bootstrapped with (protocol 10)."""
+
+    kind: int
+    active: int
+    bootstrap: int
+
+
 MembersMessage: TypeAlias = (
     EpochWord
     | EpochReport
@@ -111,6 +124,7 @@ MembersMessage: TypeAlias = (
     | AskTopology
     | TopologyIs
     | NewEpoch
+    | ProtocolState
 )
 
 
@@ -139,5 +153,6 @@ MEMBERS: tuple[
     (ASK_TOPOLOGY, AskTopology, (int,), None),
     (TOPOLOGY_IS, TopologyIs, (int, bytes), None),
     (NEW_EPOCH, NewEpoch, (int, int), None),
+    (PROTOCOL_STATE, ProtocolState, (int, int), None),
 )
 """(kind, class, types of its fields after the kind, what types alone do not say)."""

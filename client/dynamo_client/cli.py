@@ -15,12 +15,14 @@ from dynamo_client import (
     cli_query,
     cli_snapshot,
     cli_tables,
+    cli_upgrade,
     cli_watch,
 )
 from dynamo_client.cli_commands import app
 
 COMMANDS = (
     *(cli_documents, cli_members, cli_query, cli_export, cli_snapshot, cli_tables, cli_watch),
+    cli_upgrade,
 )
 """Who adds commands to those of the app, by being imported."""
 

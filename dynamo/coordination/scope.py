@@ -14,6 +14,7 @@ from dynamo.keys import item_key, parse_item_key, partition_of_key, table_of_key
 from dynamo.messages import CLUSTER_IS, ClusterIs
 from dynamo.meters import Meters
 from dynamo.ports import RecordStore
+from dynamo.protocol import ProtocolVersions
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.joint import Rings
 from dynamo.schema import table_as_value
@@ -51,6 +52,7 @@ class Scope:
         "store",
         "tables",
         "timing",
+        "versions",
         "window",
     )
 
@@ -82,9 +84,15 @@ class Scope:
         )
         self.denied: Denied = Denied() if before is None else before.denied
         self.recent = Recent()
+        self.versions = ProtocolVersions()
         self.limits, self.timing = config.limits, config.timing
         self.tables: dict[TableId, TableConfig] = {table.id: table for table in config.tables}
         self.window = Window(config.limits.operations_max, config.limits.retry_window_ms)
+
+    @property
+    def protocol(self) -> int:
+        """The cluster's active protocol version; newer formats must not be written."""
+        return self.versions.active
 
     def place(self, table: TableId, key: bytes, sort_key: bytes) -> tuple[PartitionId, ItemKey]:
         """Where an item lives."""

@@ -40,12 +40,14 @@ from dynamo.membership.paxos import Holds, Voter
 from dynamo.membership.settling import Settling
 from dynamo.membership.table_orders import TABLE_ORDERS, with_tables
 from dynamo.membership.topology import Topology, with_schema
+from dynamo.membership.upgrade import UpgradeManager
 from dynamo.membership.words import as_fields, word_from
 from dynamo.messages import Broadcast, Disconnect, Send, Source
 from dynamo.messages_members import (
     CHANGE_IS,
     EPOCH_REPORT,
     EPOCH_WORD,
+    FINALIZE_UPGRADE,
     NEW_EPOCH,
     TOPOLOGY_IS,
     AskChange,
@@ -58,6 +60,7 @@ from dynamo.messages_members import (
     TopologyIs,
 )
 from dynamo.ports import RecordStore
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.types import Instant, NodeId, PartitionId
 
 REPORT_MS = 100.0
@@ -85,12 +88,14 @@ class Council(Part):
         store: RecordStore,
         limits: Limits,
         addresses: Addresses,
+        upgrades: UpgradeManager,
     ) -> None:
         """`limits`: the cluster's; `addresses`: of the members that this node's own configuration
         names."""
         self._me, self._store, self._limits = me, store, limits
         self._epochs = Epochs(me, state)
         self._configured = addresses
+        self.upgrades = upgrades
         self._held = state.topology.epoch
         self._heard: dict[Source, int] = {}
         """Which epoch clients and members have said to hold."""
@@ -366,6 +371,10 @@ class Council(Part):
         """Propose what is wanted, or force it; the answer comes when its fate is known."""
         now_ms = now.monotonic_ms
         try:
+            if message.action == FINALIZE_UPGRADE:
+                text = f"protocol {PROTOCOL_MAX} is active"
+                done = ChangeIs(CHANGE_IS, message.id, "won", self.topology.epoch, text)
+                return self.upgrades.finalize(Send(source, done))
             topology = self._wanted(message)
         except (InvalidRequest, Unavailable) as error:
             verdict = "busy" if isinstance(error, Unavailable) else "refused"

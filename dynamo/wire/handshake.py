@@ -16,11 +16,8 @@ from typing import Any, Final, Literal, NamedTuple, cast, get_args
 import msgpack
 
 from dynamo.errors import IncompatiblePeer, ProtocolViolation, WrongCluster
+from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.wire import strangers
-
-PROTOCOL_MIN: Final = 9
-PROTOCOL_MAX: Final = 9
-"""The protocol versions this code speaks."""
 
 MAGIC: Final = b"DYNM"
 HELLO_BYTES_MAX: Final = 8192

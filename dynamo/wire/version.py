@@ -4,7 +4,7 @@ import platform
 from importlib.metadata import PackageNotFoundError, version
 
 from dynamo import history
-from dynamo.wire.handshake import PROTOCOL_MAX
+from dynamo.protocol import PROTOCOL_MAX
 
 DISTRIBUTION = "dynamo-kv"
 

@@ -47,6 +47,7 @@ from dynamo.messages_streams import ChangesAre, WatchDone
 from dynamo.messages_strong import Holding, StrongDone
 from dynamo.messages_versions import VersionsAre, VersionsDone
 from dynamo.meters import JOURNEY_BOUNDS_MS, Histogram, Meters
+from dynamo.protocol import PROTOCOL_MIN
 from dynamo.repair.boot import ROLLED_BACK, Boot
 from dynamo.storage.port import Engine
 from dynamo.tuples import made
@@ -122,10 +123,12 @@ class Node:
 
     def hello(self, theirs: Hello | None) -> Hello:
         """This node's introduction."""
+        is_client = theirs is not None and theirs.role == "client"
         return Hello(
             role="node",
             name=self.me,
             cluster=self.config.fingerprint(),
+            version_min=PROTOCOL_MIN if is_client else self.kernel.scope.protocol,
             incarnation=self._boot.incarnation,
             boot=self._boot.number,
             durability=self.config.node(self.me).durability,
@@ -361,7 +364,7 @@ class Node:
             older.abort("replaced by a newer link")
             self.feed(PeerDown(node, "replaced by a newer link"))
         log.info("peer linked", peer=node, address=link.address)
-        self.feed(PeerUp(node))
+        self.feed(PeerUp(node, link.version))
 
     def _learns_from(self, hello: Hello) -> bool:
         """Whether who introduces itself is a stranger that can tell of a later ring."""

@@ -18,6 +18,7 @@ from dynamo.errors import Code
 from dynamo.keys import item_key
 from dynamo.membership.epochs import STATE
 from dynamo.membership.topology import Topology
+from dynamo.membership.upgrade import BOOTSTRAP_PROTOCOL
 from dynamo.messages import (
     FAILED,
     GET,
@@ -38,6 +39,7 @@ from dynamo.messages import (
 )
 from dynamo.messages_members import ASK_CHANGE, CHANGE_IS, AskChange, ChangeIs
 from dynamo.meters import Meters
+from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.repair.rebuild import MISSING, decode_partitions, encode_partitions
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.placement import plan
@@ -67,8 +69,11 @@ class BrainCluster:
         founding: int = 3,
         partitions: int = PARTITIONS,
         sloppy: bool = True,
+        old_release: tuple[NodeId, ...] = (),
         **timing: int,
     ) -> None:
+        self.old_release = set(old_release)
+        """Nodes whose links negotiate the first release's protocol."""
         self.partitions = partitions
         usual = builtin(founding)
         self.config = replace(
@@ -115,6 +120,8 @@ class BrainCluster:
         )
         config = self._config_of(name)
         self.brains[name] = Brain(config, identity, store, Meters(), known, missing)
+        if name in self.old_release:
+            store.put_meta(BOOTSTRAP_PROTOCOL, b"")
 
     def lose_disk(self, name: NodeId, first: Topology | None = None) -> None:
         """A member's disk is gone; another life begins on an empty one, which takes the ring to be
@@ -225,8 +232,9 @@ class BrainCluster:
                 here.admits(there, self.brains[there].topology.epoch) for here, there in sides
             ):
                 self.links.add((one, other))
-                self.feed(one, PeerUp(other))
-                self.feed(other, PeerUp(one))
+                protocol = PROTOCOL_MIN if self.old_release & {one, other} else PROTOCOL_MAX
+                self.feed(one, PeerUp(other, protocol))
+                self.feed(other, PeerUp(one, protocol))
                 opened = True
         return opened
 

@@ -88,6 +88,7 @@ SAMPLES: list[Any] = [
     c.AskChange(c.ASK_CHANGE, 24, "leave", 1, ("n1",)),
     c.ChangeIs(c.CHANGE_IS, 24, "won", 2, "epoch 2 is decided: leave n1"),
     c.AskTopology(c.ASK_TOPOLOGY, 25),
+    c.ProtocolState(c.PROTOCOL_STATE, 9, 10),
     c.NewEpoch(c.NEW_EPOCH, 0, 7),
     c.TopologyIs(c.TOPOLOGY_IS, 25, b"topology"),
     e.Touch(e.TOUCH, 26, 0, 0, 1, b"k", b"", 60_000, 2),  # type: ignore[arg-type]

@@ -1,0 +1,27 @@
+"""Protocol versions. One number covers the wire messages and the disk formats of a release.
+
+Gate a new message on the version negotiated for its link: `Link.version` in a client,
+`Scope.versions.links` in the core. Gate a new disk format, and anything that every member must
+understand, on the cluster's active version, `Scope.protocol`. See decision 073.
+"""
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from dynamo.types import NodeId
+
+PROTOCOL_MIN: Final = 9
+"""The first release's version. Nodes always accept it from clients."""
+PROTOCOL_10: Final = 10
+PROTOCOL_MAX: Final = PROTOCOL_10
+"""The newest version that this code supports."""
+
+
+@dataclass(slots=True)
+class ProtocolVersions:
+    """The versions that one node may use; `dynamo.membership.upgrade` updates them."""
+
+    active: int = PROTOCOL_MAX
+    """Every member supports this version and cannot be rolled back below it. Never decreases."""
+    links: dict[NodeId, int] = field(default_factory=dict)
+    """The version negotiated with each connected peer."""

@@ -1,0 +1,82 @@
+"""The active protocol version rises only when no member can be rolled back."""
+
+import pytest
+from brain_cluster import N1, N2, N3, N4, BrainCluster
+
+from dynamo.errors import IncompatiblePeer
+from dynamo.membership.upgrade import ACTIVE_PROTOCOL
+from dynamo.messages import Disconnect, PeerUp
+from dynamo.messages_members import FINALIZE_UPGRADE
+from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
+from dynamo.types import Instant
+
+
+def active_versions(cluster):
+    return {node.kernel.scope.protocol for node in cluster.brains.values()}
+
+
+def upgraded_cluster(*names):
+    cluster = BrainCluster(old_release=(N1, N2, N3))
+    for name in names:
+        cluster.stop(name)
+        cluster.old_release.remove(name)
+        cluster.start(name)
+        cluster.settle()
+    return cluster
+
+
+def test_new_cluster_needs_no_finalize():
+    assert active_versions(BrainCluster()) == {PROTOCOL_MAX}
+
+
+def test_cluster_bootstrapped_with_mixed_releases_stays_on_the_old_protocol():
+    assert active_versions(BrainCluster(old_release=(N2,))) == {PROTOCOL_MIN}
+
+
+def test_only_finalize_activates_the_new_protocol():
+    cluster = upgraded_cluster(N1, N2, N3)
+    cluster.lose_disk(N3)
+    cluster.pass_ms(500)
+    assert active_versions(cluster) == {PROTOCOL_MIN}
+    for node in (N1, N2):
+        assert cluster.order(node, FINALIZE_UPGRADE).verdict == "won"
+        assert active_versions(cluster) == {PROTOCOL_MAX}
+
+
+@pytest.mark.parametrize("is_stopped", [False, True], ids=["old", "unreachable"])
+def test_finalize_names_the_blocking_member(is_stopped):
+    cluster = upgraded_cluster(N1, N2, N3) if is_stopped else upgraded_cluster(N1, N2)
+    if is_stopped:
+        cluster.stop(N3)
+    answer = cluster.order(N1, FINALIZE_UPGRADE)
+    assert answer.verdict == "refused"
+    assert N3 in answer.text
+    assert active_versions(cluster) == {PROTOCOL_MIN}
+
+
+def test_active_version_survives_restart_disk_loss_and_join():
+    cluster = upgraded_cluster(N1, N2, N3)
+    cluster.order(N1, FINALIZE_UPGRADE)
+    cluster.stop(N2)
+    cluster.start(N2)
+    assert active_versions(cluster) == {PROTOCOL_MAX}
+    cluster.lose_disk(N3)
+    cluster.pass_ms(1000)
+    cluster.add(N4)
+    assert cluster.join(N1, N4).verdict == "won"
+    assert active_versions(cluster) == {PROTOCOL_MAX}
+
+
+def test_old_peer_is_disconnected_after_finalize():
+    cluster = BrainCluster()
+    cluster.stop(N3)
+    effects = cluster.brains[N1].handle(PeerUp(N3, PROTOCOL_MIN), Instant(cluster.now_ms, 0))
+    assert [effect.to for effect in effects if isinstance(effect, Disconnect)] == [N3]
+
+
+def test_data_finalized_by_a_newer_release_is_refused():
+    cluster = BrainCluster()
+    cluster.stop(N1)
+    cluster.stores[N1].put_meta(ACTIVE_PROTOCOL, b"%d" % (PROTOCOL_MAX + 1))
+    with pytest.raises(IncompatiblePeer):
+        cluster.start(N1)
