@@ -24,13 +24,14 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1c\x64ynamo_protos/shop/ads.proto\x12\x07shop.v1\"%\n\rGetAdsRequest\x12\x14\n\x0c\x63ontext_keys\x18\x01 \x03(\t\"*\n\x0eGetAdsResponse\x12\x18\n\x03\x61\x64s\x18\x01 \x03(\x0b\x32\x0b.shop.v1.Ad\"(\n\x02\x41\x64\x12\x14\n\x0credirect_url\x18\x01 \x01(\t\x12\x0c\n\x04text\x18\x02 \x01(\t2G\n\nAdsService\x12\x39\n\x06GetAds\x12\x16.shop.v1.GetAdsRequest\x1a\x17.shop.v1.GetAdsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1c\x64ynamo_protos/shop/ads.proto\x12\x07shop.v1\"%\n\rGetAdsRequest\x12\x14\n\x0c\x63ontext_keys\x18\x01 \x03(\t\"*\n\x0eGetAdsResponse\x12\x18\n\x03\x61\x64s\x18\x01 \x03(\x0b\x32\x0b.shop.v1.Ad\"(\n\x02\x41\x64\x12\x14\n\x0credirect_url\x18\x01 \x01(\t\x12\x0c\n\x04text\x18\x02 \x01(\t2G\n\nAdsService\x12\x39\n\x06GetAds\x12\x16.shop.v1.GetAdsRequest\x1a\x17.shop.v1.GetAdsResponseB \n\x07shop.v1B\x03\x41\x64sZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.ads_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
-  DESCRIPTOR._loaded_options = None
+  _globals['DESCRIPTOR']._loaded_options = None
+  _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\003AdsZ\020dynamo-kv/shopv1'
   _globals['_GETADSREQUEST']._serialized_start=41
   _globals['_GETADSREQUEST']._serialized_end=78
   _globals['_GETADSRESPONSE']._serialized_start=80

@@ -25,13 +25,14 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!dynamo_protos/shop/currency.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"\x17\n\x15ListCurrenciesRequest\"0\n\x16ListCurrenciesResponse\x12\x16\n\x0e\x63urrency_codes\x18\x01 \x03(\t\"J\n\x0e\x43onvertRequest\x12\x1e\n\x06\x61mount\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x18\n\x10to_currency_code\x18\x02 \x01(\t2\x98\x01\n\x0f\x43urrencyService\x12Q\n\x0eListCurrencies\x12\x1e.shop.v1.ListCurrenciesRequest\x1a\x1f.shop.v1.ListCurrenciesResponse\x12\x32\n\x07\x43onvert\x12\x17.shop.v1.ConvertRequest\x1a\x0e.shop.v1.Moneyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!dynamo_protos/shop/currency.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"\x17\n\x15ListCurrenciesRequest\"0\n\x16ListCurrenciesResponse\x12\x16\n\x0e\x63urrency_codes\x18\x01 \x03(\t\"J\n\x0e\x43onvertRequest\x12\x1e\n\x06\x61mount\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x18\n\x10to_currency_code\x18\x02 \x01(\t2\x98\x01\n\x0f\x43urrencyService\x12Q\n\x0eListCurrencies\x12\x1e.shop.v1.ListCurrenciesRequest\x1a\x1f.shop.v1.ListCurrenciesResponse\x12\x32\n\x07\x43onvert\x12\x17.shop.v1.ConvertRequest\x1a\x0e.shop.v1.MoneyB%\n\x07shop.v1B\x08\x43urrencyZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.currency_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
-  DESCRIPTOR._loaded_options = None
+  _globals['DESCRIPTOR']._loaded_options = None
+  _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\010CurrencyZ\020dynamo-kv/shopv1'
   _globals['_LISTCURRENCIESREQUEST']._serialized_start=79
   _globals['_LISTCURRENCIESREQUEST']._serialized_end=102
   _globals['_LISTCURRENCIESRESPONSE']._serialized_start=104

@@ -25,13 +25,14 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import order_pb2 as dynamo__protos_dot_shop_dot_order__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x64ynamo_protos/shop/email.proto\x12\x07shop.v1\x1a\x1e\x64ynamo_protos/shop/order.proto\"=\n\x1cSendOrderConfirmationRequest\x12\x1d\n\x05order\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Order\"3\n\x1dSendOrderConfirmationResponse\x12\x12\n\nmessage_id\x18\x01 \x01(\t2v\n\x0c\x45mailService\x12\x66\n\x15SendOrderConfirmation\x12%.shop.v1.SendOrderConfirmationRequest\x1a&.shop.v1.SendOrderConfirmationResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x64ynamo_protos/shop/email.proto\x12\x07shop.v1\x1a\x1e\x64ynamo_protos/shop/order.proto\"=\n\x1cSendOrderConfirmationRequest\x12\x1d\n\x05order\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Order\"3\n\x1dSendOrderConfirmationResponse\x12\x12\n\nmessage_id\x18\x01 \x01(\t2v\n\x0c\x45mailService\x12\x66\n\x15SendOrderConfirmation\x12%.shop.v1.SendOrderConfirmationRequest\x1a&.shop.v1.SendOrderConfirmationResponseB\"\n\x07shop.v1B\x05\x45mailZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.email_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
-  DESCRIPTOR._loaded_options = None
+  _globals['DESCRIPTOR']._loaded_options = None
+  _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\005EmailZ\020dynamo-kv/shopv1'
   _globals['_SENDORDERCONFIRMATIONREQUEST']._serialized_start=75
   _globals['_SENDORDERCONFIRMATIONREQUEST']._serialized_end=136
   _globals['_SENDORDERCONFIRMATIONRESPONSE']._serialized_start=138

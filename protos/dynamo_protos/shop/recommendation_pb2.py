@@ -24,13 +24,14 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'dynamo_protos/shop/recommendation.proto\x12\x07shop.v1\"@\n\x1aListRecommendationsRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\"2\n\x1bListRecommendationsResponse\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t2y\n\x15RecommendationService\x12`\n\x13ListRecommendations\x12#.shop.v1.ListRecommendationsRequest\x1a$.shop.v1.ListRecommendationsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'dynamo_protos/shop/recommendation.proto\x12\x07shop.v1\"@\n\x1aListRecommendationsRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\"2\n\x1bListRecommendationsResponse\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t2y\n\x15RecommendationService\x12`\n\x13ListRecommendations\x12#.shop.v1.ListRecommendationsRequest\x1a$.shop.v1.ListRecommendationsResponseB+\n\x07shop.v1B\x0eRecommendationZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.recommendation_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
-  DESCRIPTOR._loaded_options = None
+  _globals['DESCRIPTOR']._loaded_options = None
+  _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\016RecommendationZ\020dynamo-kv/shopv1'
   _globals['_LISTRECOMMENDATIONSREQUEST']._serialized_start=52
   _globals['_LISTRECOMMENDATIONSREQUEST']._serialized_end=116
   _globals['_LISTRECOMMENDATIONSRESPONSE']._serialized_start=118
