@@ -80,8 +80,9 @@ class GrpcOptions(NamedTuple):
             ("grpc.max_connection_idle_ms", self.idle_timeout_ms),
             ("grpc.keepalive_time_ms", self.keepalive_ms),
             ("grpc.keepalive_timeout_ms", self.keepalive_ms),
-            # Clients that probe without a call are not scolded at once (ENHANCE_YOUR_CALM).
-            ("grpc.http2.min_ping_interval_without_data_ms", 10_000),
+            # Clients may send a keepalive every second, even when idle; the rest allows for jitter.
+            ("grpc.keepalive_permit_without_calls", 1),
+            ("grpc.http2.min_ping_interval_without_data_ms", 500),
             # With it, two daemons would share a port without a word.
             ("grpc.so_reuseport", 0),
         ]

@@ -44,7 +44,9 @@ _ARGUMENTS = [
     ("grpc.max_connection_idle_ms", IDLE_MS),
     ("grpc.keepalive_time_ms", KEEPALIVE_MS),
     ("grpc.keepalive_timeout_ms", KEEPALIVE_MS),
-    ("grpc.http2.min_ping_interval_without_data_ms", 10_000),
+    # Same keepalive policy as the nodes (docs/grpc.md).
+    ("grpc.keepalive_permit_without_calls", 1),
+    ("grpc.http2.min_ping_interval_without_data_ms", 500),
     ("grpc.so_reuseport", 0),
 ]
 
