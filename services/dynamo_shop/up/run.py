@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from dynamo_shop.common.durable import create_directory
 from dynamo_shop.common.errors import CannotServe
 from dynamo_shop.common.peers import Peers
 from dynamo_shop.common.process import write_whole
@@ -95,7 +96,7 @@ def _facts(plan: Plan) -> dict[str, object]:
 def _owned(directory: Path) -> Iterator[None]:
     """The directory, made if there is none, for this process alone. Raises CannotServe."""
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        create_directory(directory)
         file = os.open(directory / "up.lock", os.O_RDWR | os.O_CREAT, 0o644)
     except OSError as error:
         why = "it is a file" if directory.is_file() else error.strerror

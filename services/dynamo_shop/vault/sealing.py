@@ -12,13 +12,13 @@ cards before two nonces are likely to meet.
 import hashlib
 import hmac
 import os
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from dynamo_shop.common.durable import create_private_file
 from dynamo_shop.common.errors import CannotServe, Unreadable
 from dynamo_shop.vault.logic import Card, Hidden
 
@@ -73,12 +73,11 @@ def _parsed(plain: bytes) -> Card:
 def key_of(file: Path) -> bytes:
     """The key in a file that only its owner may read; it is made if there is none. Raises
     CannotServe, OSError."""
-    with suppress(FileExistsError):
-        made = os.open(file, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
-        with os.fdopen(made, "w", encoding="ascii") as new:
-            new.write(os.urandom(KEY_BYTES).hex() + "\n")
-            new.flush()
-            os.fsync(made)
+    if not file.exists():
+        try:
+            create_private_file(file, f"{os.urandom(KEY_BYTES).hex()}\n".encode())
+        except OSError as error:  # Name the key file, not the temporary one.
+            raise OSError(error.errno, error.strerror, str(file)) from error
     if file.stat().st_mode & 0o077:
         raise CannotServe(f"others may read {file}; `chmod 600 {file}` if it is still a secret")
     try:
