@@ -10,10 +10,12 @@ from typing import NoReturn
 
 _EXTRA = (
     "cryptography",
+    "email_validator",
     "grpc",
     "grpc_health",
     "grpc_reflection",
     "grpc_status",
+    "iso4217",
     "prometheus_client",
     "structlog",
     "uvloop",

@@ -52,7 +52,6 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
             check_id(name, getattr(request, name))
         check_card_token(request.card_token)
         check_answer("challenge_answer", request.challenge_answer)
-        check_email("email", request.email)
         check_texts(request.email, request.address)
         until, order_id = (
             Deadline(timeout_ms),
@@ -60,6 +59,8 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
         )
         purchase = await self._orchestrator.find(order_id, until)
         if purchase is None:
+            # Not for a retry: an earlier version may have accepted the address.
+            check_email("email", request.email)
             purchase = await self._begun(order_id, request, until)
         if purchase.digest != digest_of(request):
             told = f"idempotency_key {request.idempotency_key!r} stands for another purchase"

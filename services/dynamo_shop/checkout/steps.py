@@ -39,9 +39,10 @@ from dynamo_shop.checkout.saga import (
     Succeeded,
 )
 from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import PeerFailed, Unsettled
+from dynamo_shop.common.errors import PeerFailed, ShopError, Unsettled
 from dynamo_shop.common.failures import REFUSALS
 from dynamo_shop.common.peers import Peers, asked
+from dynamo_shop.common.recipients import check_email
 
 HOLD_MS = CHALLENGE_MS + 300_000
 """Longer than a saga may take before its pivot; then goods that it left held come back."""
@@ -210,6 +211,10 @@ class Steps:
         return Succeeded()
 
     async def _mail(self, purchase: Purchase, timeout_ms: float) -> Event:
+        try:
+            check_email("email", purchase.order.email)
+        except ShopError:  # An earlier version accepted the address; retrying cannot help.
+            return Succeeded("the address is invalid")
         request = email_pb2.SendOrderConfirmationRequest(order=purchase.order)
         try:
             sent = await asked(self._mails.SendOrderConfirmation, request, timeout_ms)

@@ -9,17 +9,16 @@ from collections.abc import Iterable
 from decimal import ROUND_HALF_EVEN, Decimal, localcontext
 from typing import NamedTuple, Self
 
+from iso4217 import Currency
+
 from dynamo_protos.shop import common_pb2
 from dynamo_shop.common.errors import Full, Refused
 
 NANOS = 1_000_000_000
 UNITS_MAX = 10**15
 """Either way. Raising it: sums of many amounts may leave the 64 bits that travel."""
-DECIMALS = {
-    **dict.fromkeys(("CLP", "ISK", "JPY", "KRW", "PYG", "UGX", "VND", "XAF", "XOF", "XPF"), 0),
-    **dict.fromkeys(("BHD", "IQD", "JOD", "KWD", "LYD", "OMR", "TND"), 3),
-}
-"""ISO 4217; currencies that are not here have two."""
+DECIMALS = {each.code: each.exponent for each in Currency if each.exponent is not None}
+"""ISO 4217 minor units. Other codes, such as withdrawn currencies, get two decimals."""
 
 _CURRENCY = re.compile(r"[A-Z]{3}")
 

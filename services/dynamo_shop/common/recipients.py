@@ -3,7 +3,7 @@
 What is sold must be confirmed and told, so nothing may be refused then that was taken before.
 """
 
-import re
+import email_validator
 
 from dynamo_protos.shop import common_pb2
 from dynamo_shop.common.errors import Full, Refused
@@ -11,10 +11,8 @@ from dynamo_shop.common.errors import Full, Refused
 TEXT_CHARS_MAX = 320
 """Of an address's lines and an email: the longest address that mail knows."""
 
-_ATOM = r"[A-Za-z0-9!#$%&'*+/=?^_`{|}~-]+"
-DOT_ATOM = rf"(?!.*=\?){_ATOM}(?:\.{_ATOM})*"
-"""Either side of an @ (RFC 5322, 3.2.3). Without `=?`: a header would decode what follows it."""
-_EMAIL = re.compile(rf"{DOT_ATOM}@{DOT_ATOM}")
+# The mail server decides what is deliverable: test and intranet shops use .test, .local and so on.
+email_validator.SPECIAL_USE_DOMAIN_NAMES.clear()
 
 
 def check_texts(email: str, address: common_pb2.Address) -> None:
@@ -26,5 +24,13 @@ def check_texts(email: str, address: common_pb2.Address) -> None:
 
 def check_email(field: str, email: str) -> None:
     """Raise Refused unless every mail server can be given this address, and only this one."""
-    if not _EMAIL.fullmatch(email):
-        raise Refused(field, f"{field} is no address for a mail: ASCII, as in ann@example.com")
+    problem = f"{field} is no address for a mail"
+    # A mail header would decode "=?" as the start of an encoded word, changing the recipient.
+    if not email.isascii() or "=?" in email:
+        raise Refused(field, f'{problem}: use ASCII without "=?", as in ann@example.com')
+    try:
+        email_validator.validate_email(
+            email, check_deliverability=False, globally_deliverable=False
+        )
+    except email_validator.EmailNotValidError as error:
+        raise Refused(field, f"{problem}: {error}") from None

@@ -16,10 +16,12 @@ from dynamo_protos.shop.order_pb2 import Order
 from dynamo_shop.common.errors import Refused
 from dynamo_shop.common.ids import check_id
 from dynamo_shop.common.money import DECIMALS, from_message
-from dynamo_shop.common.recipients import DOT_ATOM, check_email
+from dynamo_shop.common.recipients import check_email
 
 SENDER = "orders@shop.invalid"
 DOMAIN = "shop.invalid"
+_MESSAGE_ID = re.compile(r"[\w+-]+(\.[\w+-]+)*")
+"""The order ids that are valid before the @ of a Message-ID."""
 
 
 def _money(said: common_pb2.Money) -> str:
@@ -41,7 +43,7 @@ def confirmation(order: Order) -> EmailMessage:
     """The mail of an order. Raises Refused for what no header can say."""
     check_email("order.email", order.email)
     check_id("order.order_id", order.order_id)
-    if not re.fullmatch(DOT_ATOM, order.order_id):
+    if not _MESSAGE_ID.fullmatch(order.order_id):
         raise Refused("order.order_id", f"{order.order_id!r} cannot stand in a Message-ID")
     mail = EmailMessage()
     mail["From"], mail["To"] = SENDER, order.email

@@ -260,7 +260,9 @@ def _begun(payment: Payment, wish: Event) -> Event:
     amount = left if wish.remark == ALL else wish.amount
     if amount.currency_code != left.currency_code:
         raise Refused("amount", f"the payment is in {left.currency_code}")
-    _check_amount(amount)
+    # The exact remainder is always payable, even if it was stored with other decimals.
+    if amount != left:
+        _check_amount(amount)
     if amount.nanos > left.nanos:
         told = f"{left.amount} {left.currency_code} is left to {wish.step.lower()}"
         raise Precluded("AMOUNT_EXCEEDED", told)

@@ -17,7 +17,7 @@ from dynamo_protos.shop import (
     order_pb2,
     vault_pb2,
 )
-from dynamo_shop.checkout import orchestrator
+from dynamo_shop.checkout import orchestrator, servicer
 from dynamo_shop.common.errors import PeerFailed
 from dynamo_shop.hipstershop.checkout import JUST_NOW_MS
 
@@ -218,5 +218,21 @@ def test_a_product_that_one_replica_has_yet_to_hear_of_is_bought() -> None:
 
         products.batch_get = behind
         assert (await town.ask("checkout", "PlaceOrder", purchase("ann"))).state == CONFIRMED
+
+    in_town(act)
+
+
+def test_a_purchase_stored_with_an_invalid_email_finishes_and_can_be_retried() -> None:
+    async def act(town: Town) -> None:
+        request = purchase("ann")
+        request.email = "ann@-example.com"
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(servicer, "check_email", lambda *_: None)
+            first = await town.ask("checkout", "PlaceOrder", request)
+        await passing(30)
+        assert await town.ask("checkout", "PlaceOrder", request) == first
+        lookup = checkout_pb2.GetSagaRequest(order_id=first.order_id)
+        saga = await town.ask("checkout", "GetSaga", lookup)
+        assert (saga.stage, saga.steps[-1].remark) == ("done", "the address is invalid")
 
     in_town(act)

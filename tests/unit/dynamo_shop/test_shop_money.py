@@ -61,3 +61,12 @@ def test_what_is_no_amount_is_refused(said: common_pb2.Money, field: str) -> Non
 def test_a_sum_that_nobody_would_take_is_refused() -> None:
     with pytest.raises(Full, match="beyond 1,000,000,000,000,000"):
         as_message(Money.of("USD", 10**15).times(10_000))
+
+
+@pytest.mark.parametrize(
+    ("codes", "expected"),
+    [("BIF DJF GNF KMF RWF UYI VUV", "1"), ("CLF UYW", "1.2346"), ("HRK BGN XAU ZZZ", "1.23")],
+)
+def test_rounding_follows_iso_4217_and_defaults_to_two_decimals(codes: str, expected: str) -> None:
+    for code in codes.split():
+        assert Money.of(code, "1.23456").rounded() == Money.of(code, expected)

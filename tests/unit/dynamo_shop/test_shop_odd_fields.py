@@ -124,3 +124,14 @@ def test_a_page_token_that_is_none_is_the_callers_fault() -> None:
         assert (await town.ask("catalog", "ListProducts", request)).code == "INVALID_ARGUMENT"
 
     run_virtually(run())
+
+
+@pytest.mark.parametrize("email", ["a@-b.com", "a@b!c.com", f"a@{'b' * 64}.com"])
+def test_an_invalid_mail_domain_is_refused(email: str) -> None:
+    with pytest.raises(Refused):
+        check_email("email", email)
+
+
+@pytest.mark.parametrize("email", ["a@localhost", "a@shop.test", "a@b.invalid", "A@Corp.local"])
+def test_private_mail_domains_are_accepted(email: str) -> None:
+    assert confirmation(order(email=email))["To"] == email

@@ -257,3 +257,13 @@ def test_events_read_back() -> None:
 def test_what_is_no_event_is_told(value: object) -> None:
     with pytest.raises(Unreadable):
         from_value(value)
+
+
+def test_a_payment_stored_with_other_decimals_can_be_captured_and_refunded() -> None:
+    stored = Money.of("RWF", "10.50")
+    with pytest.raises(Refused):
+        next_move(NOTHING, wish(Step.CREATE, amount=stored))
+    payment = fulfilled(applied(NOTHING, wish(Step.CREATE, amount=stored)), wish(Step.AUTHORIZE))
+    payment = fulfilled(payment, wish(Step.CAPTURE, amount=stored))
+    payment = fulfilled(payment, wish(Step.REFUND))
+    assert (payment.state, payment.refunded) == (State.REFUNDED, stored)
