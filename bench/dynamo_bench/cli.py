@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from importlib.util import find_spec
 from typing import NoReturn
 
-_EXTRA = ("hdrh", "lmdb", "matplotlib", "numpy", "uvloop")
+_EXTRA = ("hdrh", "lmdb", "matplotlib", "numpy", "prometheus_client", "uvloop")
 """What `dynamo-kv[bench]` installs beyond `dynamo-kv`."""
 
 

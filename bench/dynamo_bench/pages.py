@@ -1,7 +1,11 @@
 """The pages that a node serves over HTTP beside its frames: /metrics and /health."""
 
 import asyncio
+from collections.abc import Callable
 from http import HTTPStatus
+
+from prometheus_client.parser import text_string_to_metric_families
+from prometheus_client.samples import Sample
 
 TIMEOUT_S = 2.0
 
@@ -18,3 +22,25 @@ async def page(host: str, port: int, path: str) -> str | None:
         return None
     head, _, body = answer.partition("\r\n\r\n")
     return body if f" {HTTPStatus.OK.value} " in head.partition("\r\n")[0] else None
+
+
+def parse_samples(text: str, keep_line: Callable[[str], bool]) -> list[Sample]:
+    """Parse the selected lines of a metrics page.
+
+    A page has thousands of histogram buckets; parsing them all would disturb a measurement.
+    """
+    selected = "\n".join(filter(keep_line, text.splitlines()))
+    families = text_string_to_metric_families(selected)
+    return [sample for family in families for sample in family.samples]
+
+
+def parse_values(text: str) -> dict[str, float]:
+    """Return the store's samples, except histogram buckets, by `name{label="value",...}`."""
+    values = {}
+    samples = parse_samples(
+        text, lambda line: line.startswith("dynamo_") and "_bucket{" not in line
+    )
+    for sample in samples:
+        labels = ",".join(f'{name}="{value}"' for name, value in sorted(sample.labels.items()))
+        values[f"{sample.name}{{{labels}}}" if labels else sample.name] = sample.value
+    return values

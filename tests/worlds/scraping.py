@@ -6,6 +6,8 @@ from urllib.request import urlopen
 
 from cluster_process import pause
 
+from dynamo_bench.pages import parse_samples
+
 DEADLINE_S = 20.0
 
 
@@ -13,8 +15,7 @@ async def metrics(frames_port: int) -> dict[str, float]:
     """All samples without labels of the node on that port."""
     url = f"http://127.0.0.1:{frames_port + 200}/metrics"
     text = await asyncio.to_thread(lambda: urlopen(url, timeout=5).read().decode())
-    lines = [line.split() for line in text.splitlines() if not line.startswith("#")]
-    return {words[0]: float(words[1]) for words in lines if "{" not in words[0]}
+    return {each.name: each.value for each in parse_samples(text, lambda line: "{" not in line)}
 
 
 async def until_metrics(

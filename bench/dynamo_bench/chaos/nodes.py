@@ -6,7 +6,6 @@ that joins later has one of its own, with itself in it.
 
 import asyncio
 import json
-import re
 import shutil
 import signal
 import socket
@@ -22,7 +21,7 @@ from dynamo.config import Durability
 from dynamo_bench.chaos.schedule import zone_of
 from dynamo_bench.chaos.sites import Site
 from dynamo_bench.cluster import CannotMeasure
-from dynamo_bench.pages import page
+from dynamo_bench.pages import page, parse_values
 
 GRPC, METRICS = 100, 200
 """Groups of ports above that of frames."""
@@ -37,7 +36,6 @@ STOP_TIMEOUT_S = 30.0
 HAS_LEFT = 3
 """The exit status of a node that is no member any more (docs/cli.md)."""
 LOG_TAIL_BYTES = 3000
-SAMPLE = re.compile(r"^(dynamo_\S+) (\S+)$", re.MULTILINE)
 
 
 class Nodes:
@@ -225,7 +223,7 @@ class Daemon:
 
     async def refuses_writes(self) -> bool:
         """Whether its own figures say that it takes no writes."""
-        return "\ndynamo_refusing 1" in (await self._http("/metrics") or "")
+        return (await self.metrics()).get("dynamo_refusing") == 1
 
     async def hints(self) -> int | None:
         """How many it keeps for others; None if it does not say."""
@@ -234,8 +232,7 @@ class Daemon:
 
     async def metrics(self) -> dict[str, float]:
         """Its own figures by name and labels, as the page has them; none if it does not answer."""
-        page = await self._http("/metrics") or ""
-        return {name: float(value) for name, value in SAMPLE.findall(page)}
+        return parse_values(await self._http("/metrics") or "")
 
     def log_tail(self) -> str:
         """The last it said."""

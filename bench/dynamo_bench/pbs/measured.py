@@ -7,24 +7,19 @@ The histograms count from the start of each process; what two looks differ by ha
 """
 
 import asyncio
-import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import TypeAlias
 
 from dynamo.types import PartitionId
 from dynamo_bench.cluster import CannotMeasure
-from dynamo_bench.pages import page
+from dynamo_bench.pages import page, parse_samples
 from dynamo_bench.pbs.fits import Buckets, Samples
 from dynamo_bench.pbs.store import Store
 from dynamo_client import connect
 
-BUCKET = re.compile(
-    r'^dynamo_(?:link_journey|operation)_seconds_bucket\{le="([^"]+)",'
-    r'(?:peer="([^"]+)"|operation="replica_put",outcome="ok")\} (\S+)$',
-    re.MULTILINE,
-)
-"""Of the two histograms. A real parser takes half a second for a page of thousands of lines."""
+LINK_BUCKET = "dynamo_link_journey_seconds_bucket"
+OPERATION_BUCKET = "dynamo_operation_seconds_bucket"
 LEAST = 100
 """Fewer delays of one kind than this say nothing of its tail, and little of its middle."""
 
@@ -68,8 +63,12 @@ def store_of(pages: Mapping[str, Histograms], owners: Sequence[Sequence[str]]) -
 def histograms(text: str) -> Histograms:
     """What a page of metrics says of delays."""
     found: Histograms = defaultdict(dict)
-    for bound, peer, count in BUCKET.findall(text):
-        found[peer][float(bound)] = float(count)
+    for sample in parse_samples(text, lambda line: LINK_BUCKET in line or '"replica_put"' in line):
+        labels = sample.labels
+        if sample.name == LINK_BUCKET:
+            found[labels["peer"]][float(labels["le"])] = sample.value
+        elif sample.name == OPERATION_BUCKET and labels["outcome"] == "ok":
+            found[""][float(labels["le"])] = sample.value
     return found
 
 

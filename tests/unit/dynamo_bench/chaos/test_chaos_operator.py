@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from dynamo_bench.chaos.nodes import SAMPLE
 from dynamo_bench.chaos.operator import Operator, Refused
+from dynamo_bench.pages import parse_values
 
 NOBODY = "127.0.0.1:1"
 
@@ -25,8 +25,8 @@ def test_what_a_node_says_of_itself_is_read_off_its_metrics() -> None:
         "# TYPE dynamo_hints gauge\ndynamo_hints 12.0\ndynamo_hints_bytes 99.0\n"
         'dynamo_link_bytes_total{direction="in",peer="n1"} 1.5e+06\npython_info 1.0\n'
     )
-    assert dict(SAMPLE.findall(page)) == {
-        "dynamo_hints": "12.0",
-        "dynamo_hints_bytes": "99.0",
-        'dynamo_link_bytes_total{direction="in",peer="n1"}': "1.5e+06",
+    assert parse_values(page) == {
+        "dynamo_hints": 12,
+        "dynamo_hints_bytes": 99,
+        'dynamo_link_bytes_total{direction="in",peer="n1"}': 1_500_000,
     }
