@@ -36,6 +36,10 @@ test: tidy javascript compiler
 test-all: test
 	$(BIN)/pytest -q -m long
 
+# Upgrade a cluster from the last release under load; needs the git history.
+test-upgrade: $(INSTALLED)
+	$(BIN)/pytest -q -s tests/upgrade
+
 beside: $(INSTALLED) compiler
 	@$(MAKE) --no-print-directory -j 1 types compiled-if-possible virtual test-compiled-if-possible
 

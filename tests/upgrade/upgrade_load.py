@@ -1,0 +1,54 @@
+"""Load for the rolling upgrade test: `upgrade_load.py SEEDS NAME`. Runs on either release.
+
+Prints a line per round. On SIGTERM it reads everything back and prints the operation count.
+Nothing is retried here: any failed operation or wrong value ends the process with a traceback.
+"""
+
+import asyncio
+import signal
+import sys
+
+from dynamo_client import connect
+
+WORKERS = 4
+ROUNDS_MAX = 100_000
+OPERATIONS_PER_ROUND = 10
+
+
+async def run_round(db, key, number):
+    cart, session, ledger = db.table("cart"), db.table("session"), db.strong("ledger")
+    counter = db.table("document").counter(key)
+    item = await cart.get(key)
+    assert item.values == ([number - 1] if number else [])
+    await cart.put(key, number, context=item.context)
+    await session.put(key, number, sort_key=f"{number:06}", ttl="1h")
+    await counter.add(1)
+    assert await counter.get() == number + 1
+    await ledger.put(key, number, if_version=number)
+    assert (await ledger.get(key)).value == number
+    assert [entry.value async for entry in ledger.query(key)] == [number]
+    keys = [f"{key}/{index}" for index in range(5)]
+    written = await session.batch_put([(each, number) for each in keys])
+    assert not [result for result in written if isinstance(result, Exception)]
+    assert [item.value for item in await session.batch_get(keys)] == [number] * len(keys)
+
+
+async def main(seeds, name):
+    stop = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+    keys = [f"{name}-{worker}" for worker in range(WORKERS)]
+    # The deadline spans a restart: a counter change in flight waits for its coordinator to return.
+    async with connect(seeds, timeout_ms=10_000) as db:
+        rounds = 0
+        while not stop.is_set() and rounds < ROUNDS_MAX:
+            await asyncio.gather(*(run_round(db, key, rounds) for key in keys))
+            rounds += 1
+            print("round", rounds, flush=True)
+        for key in keys:
+            values = [entry.value async for entry in db.table("session").query(key)]
+            assert values == list(range(rounds))
+    print(rounds * WORKERS * OPERATIONS_PER_ROUND, flush=True)
+
+
+if __name__ == "__main__":
+    asyncio.run(main(*sys.argv[1:]))
