@@ -1,0 +1,158 @@
+"""Run nodes and shop services on loopback with their clocks set to a chosen date.
+
+Only public commands are used, so the same code drives a past release and the working tree.
+"""
+
+import json
+import os
+import random
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, Self
+
+from dynamo_client import Unavailable, sync
+
+TIMEOUT_S = 60
+PORTS = range(31_300, 32_700)
+"""Above the ports of the other tests and below the ephemeral range."""
+TABLES = {"cart": "siblings", "session": "lww", "document": "crdt", "ledger": "strong"}
+
+
+def wait_until(condition: Callable[[], object], description: str) -> None:
+    """Poll until the condition holds, or fail after TIMEOUT_S."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out waiting until {description}"
+        threading.Event().wait(0.1)
+
+
+class Deployment:
+    """Processes that keep their data in one directory. Leaving the context kills them."""
+
+    def __init__(self, directory: Path, nodes: int, unix_time_s: int) -> None:
+        self.directory = directory
+        self._offset_s = unix_time_s - int(time.time())
+        self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        ports = _free_ports()
+        self.nodes = {
+            f"n{number}": {kind: next(ports) for kind in ("port", "grpc_port", "metrics_port")}
+            for number in range(1, nodes + 1)
+        }
+        self.seeds = ",".join(f"127.0.0.1:{node['port']}" for node in self.nodes.values())
+        self.ports = {
+            name: next(ports) for name in ("serve", "vault", "provider", "sink", "metrics")
+        }
+        config = {
+            "cluster": {"name": "fixture", "id": "f1" * 16, "partitions": 16},
+            "nodes": self.nodes,
+            "tables": {
+                name: {"id": number, "conflict_rule": rule}
+                for number, (name, rule) in enumerate(TABLES.items(), 1)
+            },
+            "timing": {"preset": "local"},
+        }
+        (directory / "cluster.yml").write_text(json.dumps(config))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill(*self._processes)
+
+    def now_s(self) -> int:
+        """Return the Unix time that the processes see."""
+        return int(time.time()) + self._offset_s
+
+    def address(self, service: str) -> str:
+        return f"127.0.0.1:{self.ports[service]}"
+
+    def connect(self) -> sync.Database:
+        return sync.connect(self.seeds, timeout_ms=20_000)
+
+    def start_nodes(self, *names: str, bootstrap: bool = False) -> None:
+        """Start the named nodes, or all, and wait until they serve."""
+        options = ["--config=cluster.yml", "--log-level=warning"]
+        if bootstrap:
+            options.append("--bootstrap")
+        for name in names or self.nodes:
+            self._spawn(name, "dynamo_node", "run", f"--name={name}", *options)
+        wait_until(self._nodes_are_ready, "the nodes serve")
+
+    def start_shop(self) -> None:
+        """Start the services, the vault, the provider and the mail sink."""
+        commands = {
+            "provider": ["--ledger=data/provider.ledger", f"--notify={self.address('serve')}"],
+            "sink": ["--directory=data/mails"],
+            "vault": ["--key-file=data/vault.key", f"--seeds={self.seeds}"],
+            "serve": [
+                f"--seeds={self.seeds}",
+                f"--metrics-port={self.ports['metrics']}",
+                f"--peer=vault={self.address('vault')}",
+                f"--peer=provider={self.address('provider')}",
+                f"--peer=smtp={self.address('sink')}",
+            ],
+        }
+        for name, options in commands.items():
+            ready = self.directory / f"{name}.ready"
+            port = f"--port={self.ports[name]}"
+            self._spawn(name, "dynamo_shop", name, port, f"--ready-file={ready}", *options)
+            wait_until(ready.exists, f"`dynamo-shop {name}` is ready")
+
+    def stop(self, *names: str) -> None:
+        """Stop processes cleanly."""
+        for name in names:
+            self._processes[name].terminate()
+        for name in names:
+            assert self._processes[name].wait(TIMEOUT_S) == 0
+            del self._processes[name]
+
+    def kill(self, *names: str) -> None:
+        for name in names:
+            self._processes[name].kill()
+        for name in names:
+            self._processes.pop(name).wait()
+
+    def node_status(self) -> dict[str, Any]:
+        """Return the status of each running node."""
+        with self.connect() as db:
+            nodes = db.status()["nodes"]
+        return {name: node for name, node in nodes.items() if name in self._processes}
+
+    def count_hints(self, owner: str) -> int:
+        return sum(node.get("hints", {}).get(owner, 0) for node in self.node_status().values())
+
+    def _spawn(self, name: str, *command: str) -> None:
+        launcher = Path(__file__).with_name("shifted_clock.py")
+        self._processes[name] = subprocess.Popen(
+            [sys.executable, launcher, str(self._offset_s), *command],
+            cwd=self.directory,
+            env={**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
+        )
+
+    def _nodes_are_ready(self) -> bool:
+        for name, process in self._processes.items():
+            assert process.poll() is None, f"{name} exited with status {process.returncode}"
+        try:
+            nodes = self.node_status()
+        except Unavailable:
+            return False
+        return all(
+            node["state"] == "serving" and node["peers"].get(peer) == "up"
+            for name, node in nodes.items()
+            for peer in nodes.keys() - {name}
+        )
+
+
+def _free_ports() -> Iterator[int]:
+    for port in random.SystemRandom().sample(PORTS, len(PORTS)):
+        with socket.socket() as probe:
+            try:
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+        yield port

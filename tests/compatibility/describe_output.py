@@ -1,0 +1,145 @@
+"""Describe what a running deployment outputs: JSON shapes, exit statuses and metrics."""
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import chdir
+from typing import Any
+from urllib.request import urlopen
+
+from deployment import Deployment
+from describe_commands import load_app
+from interface_facts import Snapshot
+from prometheus_client.parser import text_string_to_metric_families
+from typer.testing import CliRunner
+
+HEALTHY_COMMANDS = """\
+table create probe
+table alter probe ttl=30d
+table describe probe
+table list
+table create locks conflict_rule=strong
+put probe k v
+get probe k
+get probe missing
+get missing k
+touch probe k
+batch-put probe
+batch-get probe k
+query probe k
+scan probe --limit 1
+watch probe --existing --limit 1
+watch probe --existing --limit 1 --group readers
+groups probe
+put locks k v
+put locks k v --if-version 0
+get locks k
+touch locks k --ttl 1d
+batch-put locks
+batch-get locks k
+query locks k
+watch locks --existing --limit 1
+delete locks k
+count document counter
+add document set a
+remove document set a
+field put document map v --field title
+export probe probe.jsonl
+import probe probe.jsonl
+delete probe k
+delete probe missing
+snapshot probe-snapshot
+repair
+status
+ring
+transfers
+member plan join n4
+table drop locks --yes""".splitlines()
+DEGRADED_COMMANDS = ["status", "hints", "get probe k --r 3 --strict", "member cancel"]
+STDIN = '{"key": "batched", "value": 1}\n'
+SAMPLED_FIELDS = {"hottest"}
+"""Lists whose content depends on timing."""
+JSON_TYPES = {
+    bool: "boolean",
+    int: "number",
+    float: "number",
+    str: "string",
+    list: "array",
+    dict: "object",
+}
+
+
+def run_json(script: str, *arguments: str) -> tuple[int, Any]:
+    """Run a command in this process. Return its exit status and parsed output."""
+    result = CliRunner().invoke(load_app(script), arguments, input=STDIN, catch_exceptions=False)
+    assert result.stdout, result.stderr
+    return result.exit_code, json.loads(result.stdout)
+
+
+def run_dynamo(deployment: Deployment, command: str) -> tuple[int, Any]:
+    options = ["--json", f"--seeds={deployment.seeds}", "--timeout-ms=10000"]
+    with chdir(deployment.directory):
+        return run_json("dynamo", *options, *command.split())
+
+
+def restore_snapshot(deployment: Deployment) -> Snapshot:
+    """Restore the fixture's snapshot into a new cluster and describe the command's output."""
+    with deployment.connect() as db:
+        db.create_table("monthly", conflict_rule="lww")
+    return {"dynamo restore": _describe(*run_dynamo(deployment, "restore snapshot"))}
+
+
+def describe_store_output(deployment: Deployment) -> Snapshot:
+    """Exercise a three-node cluster. Leaves n3 stopped."""
+    snapshot = {}
+    for command in HEALTHY_COMMANDS:
+        snapshot[f"dynamo {command}"] = _describe(*run_dynamo(deployment, command))
+    snapshot |= _describe_metrics(*(node["metrics_port"] for node in deployment.nodes.values()))
+    deployment.stop("n3")
+    for command in DEGRADED_COMMANDS:
+        snapshot[f"n3 stopped: dynamo {command}"] = _describe(*run_dynamo(deployment, command))
+    return snapshot
+
+
+def describe_shop_output(deployment: Deployment) -> Snapshot:
+    """Reconcile payments with orders and the provider's ledger, and describe the result."""
+    status, report = run_json(
+        "dynamo-shop",
+        "replay",
+        "--verify",
+        "--json",
+        f"--seeds={deployment.seeds}",
+        f"--address={deployment.address('serve')}",
+        f"--peer=provider={deployment.address('provider')}",
+    )
+    assert report["differences"] == []
+    metrics = _describe_metrics(deployment.ports["metrics"])
+    return {"dynamo-shop replay --verify": _describe(status, report), **metrics}
+
+
+def _describe(status: int, output: Any) -> list[str]:
+    return [f"exit {status}", *sorted(set(_shape("$", output)))]
+
+
+def _shape(path: str, value: Any) -> Iterator[str]:
+    yield path
+    if value is not None:
+        yield f"{path}: {JSON_TYPES[type(value)]}"
+    if isinstance(value, list):
+        for item in value:
+            yield from _shape(f"{path}[]", item)
+    elif isinstance(value, dict):
+        for key, item in value.items():
+            name = "*" if re.fullmatch(r"n\d", key) or path.endswith(".tables") else key
+            yield from _shape(f"{path}.{name}", item[:0] if key in SAMPLED_FIELDS else item)
+
+
+def _describe_metrics(*ports: int) -> Snapshot:
+    metrics: dict[str, set[str]] = {}
+    for port in ports:
+        with urlopen(f"http://127.0.0.1:{port}/metrics", timeout=20) as response:
+            page = response.read().decode()
+        for family in text_string_to_metric_families(page):
+            facts = metrics.setdefault(f"metric {family.name}", {family.type})
+            facts |= {f"label {label}" for sample in family.samples for label in sample.labels}
+    return {name: sorted(facts) for name, facts in metrics.items()}

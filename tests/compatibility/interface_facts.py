@@ -1,0 +1,36 @@
+"""Store and compare interface snapshots.
+
+A snapshot maps each public name to facts that callers may rely on. Later versions may add names
+and facts. Facts that start with REQUIRES are the reverse: they may be dropped but not added.
+"""
+
+import json
+from pathlib import Path
+
+Snapshot = dict[str, list[str]]
+
+REQUIRES = "requires "
+
+
+def find_breaks(released: Snapshot, current: Snapshot) -> list[str]:
+    """List the changes that could break a caller of the released interface."""
+    breaks = []
+    for name, old in released.items():
+        if name not in current:
+            breaks.append(f"{name}: removed")
+            continue
+        lost, added = set(old) - set(current[name]), set(current[name]) - set(old)
+        breaks += [f"{name}: lost {fact}" for fact in lost if not fact.startswith(REQUIRES)]
+        breaks += [f"{name}: now {fact}" for fact in added if fact.startswith(REQUIRES)]
+    return sorted(breaks)
+
+
+def assert_compatible(file: Path, current: Snapshot) -> None:
+    breaks = find_breaks(json.loads(file.read_text()), current)
+    assert not breaks, "\n".join([f"incompatible with release {file.parent.name}:", *breaks])
+
+
+def save_snapshot(file: Path, snapshot: Snapshot) -> None:
+    """Write JSON with one name per line."""
+    lines = [f"{json.dumps(name)}: {json.dumps(snapshot[name])}" for name in sorted(snapshot)]
+    file.write_text("{\n" + ",\n".join(lines) + "\n}\n")

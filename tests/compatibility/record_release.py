@@ -1,0 +1,138 @@
+"""Record the importable release's data and interface: `python record_release.py DIRECTORY`.
+
+See README.md in this directory. Needs GNU tar and util-linux's fallocate.
+"""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from deployment import Deployment, wait_until
+from describe_commands import describe_commands
+from describe_output import describe_shop_output, describe_store_output, restore_snapshot
+from describe_protos import describe_protos
+from describe_python import describe_names
+from interface_facts import save_snapshot
+from shop_client import CHALLENGED_CARD, GOOD_CARD, ShopClient
+from store_sample import CHECKPOINTED, EXPORTED_TABLES, HINTED_KEYS, LOGGED, write_sample
+
+from dynamo_client import sync, sync_backups
+
+START_S = 1_735_689_600  # 2025-01-01
+
+
+def write_store(deployment: Deployment) -> None:
+    """Write the sample, a snapshot and exports."""
+    deployment.start_nodes(bootstrap=True)
+    with deployment.connect() as db:
+        db.create_table("monthly", conflict_rule="lww")
+        db.alter_table("monthly", ttl="30d")
+        db.create_table("dropped")
+        db.table("dropped").put("key", "value")
+        write_sample(db, CHECKPOINTED)
+    deployment.stop(*deployment.nodes)
+    deployment.start_nodes()
+    with deployment.connect() as db:
+        db.drop_table("dropped")
+        write_sample(db, LOGGED)
+        sync_backups.snapshot(db, deployment.directory / "snapshot")
+        exports = deployment.directory / "exports"
+        exports.mkdir()
+        for table in EXPORTED_TABLES:
+            for extension in ("jsonl", "parquet"):
+                sync_backups.export_table(db, table, str(exports / f"{table}.{extension}"))
+
+
+def collect_tokens(db: sync.Database) -> dict[str, Any]:
+    """Return the opaque values that an application may have stored."""
+    session = db.session()
+    session.table("session").put("own write", "visible")
+    tokens = {
+        "session": session.token().hex(),
+        "context": db.table("cart").put("contested", "covered").hex(),
+        "version": db.strong("ledger").put("versioned", "old"),
+    }
+    db.table("cart").put("contested", "concurrent")
+    for table in (db.table("cart"), db.strong("ledger")):
+        page = table.query(CHECKPOINTED, limit=1)
+        list(page)
+        tokens[f"query {table.name}"] = page.cursor.hex()
+        changes = table.watch()
+        changes.begin()
+        tokens[f"watch {table.name}"] = changes.cursor.hex()
+        table.put("watched", "after the cursor")
+    scan = db.table("monthly").scan(limit=1)
+    (first,) = scan
+    return tokens | {"scan": scan.cursor.hex(), "scanned key": first.key.decode()}
+
+
+def write_shop(deployment: Deployment, output: Path) -> dict[str, Any]:
+    """Leave one finished saga, three unfinished ones, a cart and a session."""
+    deployment.start_shop()
+    shop = ShopClient(deployment)
+    price = {"currency_code": "EUR", "units": 8, "nanos": 990_000_000}
+    shop.call("catalog", "PutProduct", product={"product_id": "mug", "name": "Mug", "price": price})
+    shop.call("inventory", "Adjust", product_id="mug", difference=20, request_id="stock")
+    session = shop.call("session", "Create", user_id="browsing")
+    card, challenged_card = shop.tokenize(GOOD_CARD), shop.tokenize(CHALLENGED_CARD)
+    for user in ("finished", "challenged", "unmailed", "unauthorized", "browsing"):
+        shop.add_two_mugs(user)
+
+    orders = {"finished": shop.place_order("finished", card).order_id}
+    shop.wait_for_stage(orders["finished"], "done")
+    save_snapshot(output / "shop-output.json", describe_shop_output(deployment))
+    orders["challenged"] = shop.place_order("challenged", challenged_card).order_id
+    deployment.kill("sink")
+    orders["unmailed"] = shop.place_order("unmailed", card).order_id
+    wait_until(lambda: shop.saga(orders["unmailed"]).steps[-1].name == "mail", "the mail is due")
+    deployment.kill("provider")
+    orders["unauthorized"] = shop.place_order("unauthorized", card).order_id
+    assert shop.stock() == (16, 4)
+    deployment.kill("serve", "vault")
+    return {
+        "orders": orders,
+        "card": card,
+        "challenged card": challenged_card,
+        "shop session": session.session_id,
+    }
+
+
+def record_data(work: Path, output: Path) -> None:
+    """Archive a cluster in which n4 stopped cleanly and the others were killed holding hints."""
+    with Deployment(work, 4, START_S) as deployment:
+        write_store(deployment)
+        state = write_shop(deployment, output)
+        with deployment.connect() as db:
+            state |= collect_tokens(db)
+            deployment.stop("n4")
+            for key in HINTED_KEYS:
+                db.table("cart").put(key, key, w=3)
+        state |= {"hints": deployment.count_hints("n4"), "stopped_s": deployment.now_s()}
+        assert state["hints"] > 0
+    (output / "state.json").write_text(json.dumps(state, indent=2) + "\n")
+    for segment in work.glob("data/*/log-*"):
+        subprocess.run(["fallocate", "--dig-holes", segment], check=True)
+    tar = ["tar", "--sparse", "--numeric-owner", "--owner=0", "--group=0", f"--mtime=@{START_S}"]
+    archive = output / "data.tar.gz"
+    subprocess.run([*tar, "-czf", archive, "data", "snapshot", "exports"], cwd=work, check=True)
+
+
+def record_interface(work: Path, output: Path) -> None:
+    names = (output / "names.txt").read_text().split()
+    save_snapshot(output / "python.json", describe_names(names))
+    save_snapshot(output / "commands.json", describe_commands())
+    save_snapshot(output / "protos.json", describe_protos())
+    subprocess.run(["tar", "-xzf", output / "data.tar.gz", "snapshot"], cwd=work, check=True)
+    with Deployment(work, 3, START_S + 3600) as deployment:
+        deployment.start_nodes(bootstrap=True)
+        snapshot = restore_snapshot(deployment) | describe_store_output(deployment)
+    save_snapshot(output / "store-output.json", snapshot)
+
+
+if __name__ == "__main__":
+    for record in (record_data, record_interface):
+        with TemporaryDirectory() as directory:
+            record(Path(directory), Path(sys.argv[1]).resolve())

@@ -1,0 +1,167 @@
+"""Data, backups and tokens written by a recorded release still work."""
+
+import asyncio
+import json
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from deployment import TABLES, TIMEOUT_S, Deployment, wait_until
+from describe_output import describe_shop_output, describe_store_output, restore_snapshot
+from interface_facts import assert_compatible
+from shop_client import GOOD_CARD, ShopClient
+from store_sample import (
+    CHECKPOINTED,
+    EXPORTED_TABLES,
+    HINTED_KEYS,
+    LOGGED,
+    VALUES,
+    check_sample,
+    check_values,
+)
+
+from dynamo_client import Conflict, connect, sync, sync_backups
+from dynamo_protos.shop import checkout_pb2, session_pb2
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
+
+DOWNTIME_S = 120
+"""Longer than the shortest TTL and a saga's timeout, shorter than a card challenge."""
+
+State = dict[str, Any]
+
+
+def extract(release: Path, directory: Path, *members: str) -> None:
+    subprocess.run(["tar", "-xzf", release / "data.tar.gz", *members], cwd=directory, check=True)
+
+
+@pytest.fixture(scope="module")
+def state(release: Path) -> State:
+    return json.loads((release / "state.json").read_text())
+
+
+@pytest.fixture(scope="module")
+def upgraded(
+    release: Path, state: State, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Deployment]:
+    """The current code on the release's directories."""
+    directory = tmp_path_factory.mktemp("upgraded")
+    extract(release, directory, "data", "exports")
+    with Deployment(directory, 4, state["stopped_s"] + DOWNTIME_S) as deployment:
+        deployment.start_nodes("n1", "n2", "n3")
+        wait_until(lambda: deployment.count_hints("n4") >= state["hints"], "all hints are loaded")
+        deployment.start_nodes("n4")
+        yield deployment
+
+
+@pytest.fixture
+def db(upgraded: Deployment) -> Iterator[sync.Database]:
+    with upgraded.connect() as database:
+        yield database
+
+
+def test_no_store_is_discarded(upgraded: Deployment) -> None:
+    assert list(upgraded.directory.glob("data/*/damaged*")) == []
+
+
+@pytest.mark.parametrize("key", [CHECKPOINTED, LOGGED])
+def test_every_table_kind_reads_back(db: sync.Database, key: str) -> None:
+    check_sample(db, key, month_passed=False)
+
+
+def test_schema_changes_are_kept(db: sync.Database) -> None:
+    tables = db.tables()
+    assert tables["monthly"]["ttl"] == "30d"
+    assert "dropped" not in tables
+
+
+def test_pending_hints_are_delivered(upgraded: Deployment, db: sync.Database) -> None:
+    wait_until(lambda: upgraded.count_hints("n4") == 0, "all hints are delivered")
+    assert [db.table("cart").get(key, r=3).value for key in HINTED_KEYS] == HINTED_KEYS
+
+
+def test_a_context_replaces_only_what_it_covers(db: sync.Database, state: State) -> None:
+    db.table("cart").put("contested", "new", bytes.fromhex(state["context"]))
+    assert sorted(db.table("cart").get("contested").values) == ["concurrent", "new"]
+
+
+def test_a_version_matches_once(db: sync.Database, state: State) -> None:
+    ledger, version = db.strong("ledger"), state["version"]
+    assert ledger.put("versioned", "new", if_version=version) > version
+    with pytest.raises(Conflict):
+        ledger.put("versioned", "stale", if_version=version)
+
+
+def test_a_session_token_is_accepted(db: sync.Database, state: State) -> None:
+    session = db.session(bytes.fromhex(state["session"]))
+    assert session.table("session").get("own write", r=1).value == "visible"
+
+
+def test_query_and_scan_cursors_resume(db: sync.Database, state: State) -> None:
+    for table in (db.table("cart"), db.strong("ledger")):
+        rest = table.query(CHECKPOINTED, after=bytes.fromhex(state[f"query {table.name}"]))
+        assert [entry.sort_key for entry in rest] == sorted(VALUES)[1:]
+    rest = db.table("monthly").scan(after=bytes.fromhex(state["scan"]))
+    keys = [state["scanned key"], *(entry.key.decode() for entry in rest)]
+    assert sorted(keys) == [CHECKPOINTED, LOGGED]
+
+
+async def test_watch_cursors_resume(upgraded: Deployment, state: State) -> None:
+    async with asyncio.timeout(TIMEOUT_S), connect(upgraded.seeds) as db:
+        for table in (db.table("cart"), db.strong("ledger")):
+            changes = table.watch(bytes.fromhex(state[f"watch {table.name}"]))
+            change = await anext(changes)
+            while change.key != b"watched":
+                change = await anext(changes)
+            assert change.value == "after the cursor"
+
+
+@pytest.mark.parametrize("extension", ["jsonl", "parquet"])
+def test_exports_import(upgraded: Deployment, db: sync.Database, extension: str) -> None:
+    for table in EXPORTED_TABLES:
+        # Strict, because a sloppy read may miss a write that a fallback node took.
+        db.create_table(f"{extension}_{table}", conflict_rule=TABLES[table], sloppy=False)
+        file = upgraded.directory / "exports" / f"{table}.{extension}"
+        sync_backups.import_table(db, f"{extension}_{table}", str(file))
+    check_values(db, LOGGED, table_prefix=f"{extension}_")
+
+
+def test_the_shop_resumes_its_sagas(release: Path, upgraded: Deployment, state: State) -> None:
+    upgraded.start_shop()
+    shop, orders = ShopClient(upgraded), state["orders"]
+    session = shop.call("session", "Get", session_id=state["shop session"])
+    assert (session.user_id, session.state) == ("browsing", session_pb2.SESSION_STATE_ACTIVE)
+
+    repeated = shop.place_order("finished", state["card"])
+    assert repeated.order_id == orders["finished"]
+    assert repeated.state == checkout_pb2.CHECKOUT_STATE_CONFIRMED
+    shop.add_two_mugs("browsing")  # A retry of the release's request: it must not count again.
+    new = shop.place_order("browsing", state["card"])
+    assert new.order.total == repeated.order.total
+    shop.place_order("challenged", state["challenged card"], challenge_answer="yes")
+    assert shop.tokenize(GOOD_CARD) == state["card"]
+
+    sold = {orders["finished"], orders["challenged"], orders["unmailed"], new.order_id}
+    for order_id in sold:
+        shop.wait_for_stage(order_id, "done")
+    shop.wait_for_stage(orders["unauthorized"], "failed")
+    assert shop.stock() == (12, 0)
+    mails = upgraded.directory.glob("data/mails/*.eml")
+    assert {mail.name.partition("@")[0] for mail in mails} == sold
+    assert_compatible(release / "shop-output.json", describe_shop_output(upgraded))
+
+
+def test_a_restored_cluster_has_the_released_data_and_output(
+    release: Path, state: State, tmp_path: Path
+) -> None:
+    extract(release, tmp_path, "snapshot")
+    with Deployment(tmp_path, 3, state["stopped_s"] + 31 * 86_400) as deployment:
+        deployment.start_nodes(bootstrap=True)
+        output = restore_snapshot(deployment)
+        with deployment.connect() as db:
+            for key in (CHECKPOINTED, LOGGED):
+                check_sample(db, key, month_passed=True)
+        output |= describe_store_output(deployment)
+    assert_compatible(release / "store-output.json", output)

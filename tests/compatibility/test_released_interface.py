@@ -1,0 +1,56 @@
+"""The public interface is a superset of every recorded release's."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from describe_commands import describe_commands
+from describe_protos import describe_protos, load_protos
+from describe_python import describe_names, describe_signature
+from interface_facts import assert_compatible, find_breaks
+
+
+def test_python_names_and_signatures(release: Path) -> None:
+    names = (release / "names.txt").read_text().split()
+    assert_compatible(release / "python.json", describe_names(names))
+
+
+@pytest.mark.slow
+def test_commands_and_flags(release: Path) -> None:
+    assert_compatible(release / "commands.json", describe_commands())
+
+
+def test_rpcs_and_fields(release: Path) -> None:
+    assert_compatible(release / "protos.json", describe_protos())
+
+
+def test_protos_have_go_packages_and_keep_their_java_names() -> None:
+    for file in load_protos():
+        options = file.options
+        assert options.go_package == f"dynamo-kv/{file.package.replace('.', '')}"
+        assert options.java_package == file.package
+        assert not options.java_multiple_files
+        outer_class = options.java_outer_classname.removesuffix("OuterClass")
+        assert outer_class == Path(file.name).stem.title()
+
+
+@pytest.mark.parametrize(
+    ("changed", "is_compatible"),
+    [
+        (lambda key, r=2, extra=None: None, True),
+        (lambda key="", r=2: None, True),
+        (lambda key: None, False),
+        (lambda name, r=2: None, False),
+        (lambda key, r=1: None, False),
+        (lambda key, *, r=2: None, False),
+        (lambda key, extra=None, r=2: None, False),
+        (lambda key, r=2, *, extra: None, False),
+    ],
+)
+def test_signature_changes_are_classified(changed: Any, is_compatible: bool) -> None:
+    released = {"get": describe_signature(lambda key, r=2: None)}
+    assert (find_breaks(released, {"get": describe_signature(changed)}) == []) == is_compatible
+
+
+def test_a_removed_name_is_a_break() -> None:
+    assert find_breaks({"old": []}, {"new": []}) == ["old: removed"]
