@@ -5,7 +5,7 @@ opens a socket for frames. Until then the network must be trusted; the default h
 """
 
 import asyncio
-import errno
+import ipaddress
 import os
 import socket
 from contextlib import suppress
@@ -74,7 +74,7 @@ class LinkSet:
         link = Link(self._dialing(opened, hello), self.limits, dialing=True, among=self.dialed)
         try:
             async with asyncio.timeout(self.limits.handshake_timeout_ms / 1000):
-                await loop.create_connection(lambda: link, host, port)
+                await self._connect(link, host, port)
                 return await opened
         except BaseException as error:
             opened.cancel()
@@ -108,6 +108,25 @@ class LinkSet:
         for server in self._servers:
             await server.wait_closed()
         self._servers.clear()
+
+    async def _connect(self, link: Link, host: str, port: int) -> None:
+        """Resolve `host` anew and try its addresses in turn. Each gets a share of the timeout, so
+        one that drops packets does not hide the others."""
+        loop = asyncio.get_running_loop()
+        addresses = await _resolve(host, port)
+        share_s = self.limits.handshake_timeout_ms / 1000 / len(addresses)
+        failures: list[OSError] = []
+        for address in addresses:
+            try:
+                async with asyncio.timeout(share_s):
+                    await loop.create_connection(lambda: link, address, port)
+                return
+            except OSError as error:
+                if link.address:  # it connected as the time ran out, and cannot be used twice
+                    raise
+                failures.append(error)
+        refusals = [error for error in failures if isinstance(error, ConnectionRefusedError)]
+        raise (refusals or failures)[0]  # a refusal says more than an unroutable IPv6 address
 
     def _accepting(self) -> Link:
         return Link(self._callbacks, self.limits, dialing=False, among=self.accepted)
@@ -158,15 +177,23 @@ class LinkSet:
             excess -= held[link]
 
 
+async def _resolve(host: str, port: int) -> list[str]:
+    """Return the IP addresses of `host`, at least one. Raises OSError."""
+    with suppress(ValueError):
+        return [str(ipaddress.ip_address(host))]
+    try:
+        found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    except RuntimeError as error:  # the resolver needs a thread, and the process may have none left
+        raise OSError(f"cannot resolve {host}: {error}") from error
+    return list(dict.fromkeys(str(address[0]) for *_, address in found))
+
+
 def reason_of(error: BaseException) -> str:
     """Why dialing failed, in a few words for people."""
     if isinstance(error, socket.gaierror):
         return f"the name is not known ({error.strerror})"
-    if isinstance(error, OSError):
-        if error.errno:
-            return os.strerror(error.errno).lower()
-        if f"[Errno {errno.ECONNREFUSED}]" in str(error):  # of several addresses of one name
-            return os.strerror(errno.ECONNREFUSED).lower()
+    if isinstance(error, OSError) and error.errno:
+        return os.strerror(error.errno).lower()
     if isinstance(error, TimeoutError):
         return str(error) or "no answer in time"
     return str(error) or type(error).__name__

@@ -11,9 +11,11 @@ sentence for whoever reads the dialer's log. The envelope (magic, length, msgpac
 keys ignored) stays the same in all protocol versions; only what follows may change.
 """
 
-from typing import Any, Final, Literal, NamedTuple, cast, get_args
+from collections.abc import Iterable
+from typing import Annotated, Any, Final, Literal, NamedTuple, cast, get_args
 
 import msgpack
+import msgspec
 
 from dynamo.errors import IncompatiblePeer, ProtocolViolation, WrongCluster
 from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
@@ -24,11 +26,17 @@ HELLO_BYTES_MAX: Final = 8192
 TEXT_MAX: Final = 256
 """The longest name, incarnation or fingerprint."""
 REASON_MAX: Final = 1024
+RELAY_READY: Final = 150
+"""The kind of the first message on a relayed connection: the target has accepted it."""
 
 Role = Literal["node", "client"]
 Durability = Literal["", "fsync", "interval", "memory"]
 
 _PREFIX_BYTES: Final = len(MAGIC) + 2
+
+_Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
+_Address = tuple[_Text, Annotated[int, msgspec.Meta(gt=0, lt=1 << 16)]]
+MemberAddress = tuple[str, tuple[str, int]]
 
 
 class Hello(NamedTuple):
@@ -52,6 +60,16 @@ class Hello(NamedTuple):
     learns: bool = False
     """Said by a node that does not know the dialer, and whose ring is another: this link stays,
     whoever dialed it, for whose ring is older has no other way to hear who the members are."""
+    expects: str = ""
+    """The node that the dialer means to reach; any other node refuses. Empty: any node."""
+    address: tuple[str, int] | None = None
+    """Between nodes: the host and port at which the sender is reached."""
+    members: tuple[MemberAddress, ...] = ()
+    """Between nodes: addresses that the sender has for other members."""
+    relays: bool = False
+    """Whether this node understands `relay_to`."""
+    relay_to: str = ""
+    """From a client: the member to which the node is to relay this connection."""
 
 
 class Refusal(NamedTuple):
@@ -63,6 +81,17 @@ class Refusal(NamedTuple):
 def encode_hello(hello: Hello) -> bytes:
     """The first bytes on a connection."""
     return _envelope(hello._asdict())
+
+
+def fit_members(members: Iterable[MemberAddress]) -> tuple[MemberAddress, ...]:
+    """Return the first of `members` that fit into a Hello beside its other fields."""
+    fitting, room = [], HELLO_BYTES_MAX * 3 // 4
+    for member in members:
+        room -= len(msgpack.packb(member))
+        if room < 0:
+            break
+        fitting.append(member)
+    return tuple(fitting)
 
 
 def encode_refusal(reason: str) -> bytes:
@@ -84,6 +113,9 @@ def agree(mine: Hello, theirs: Hello) -> int:
         )
     if mine.role == theirs.role == "client":
         raise ProtocolViolation(f"two clients, {mine.name!r} and {theirs.name!r}, cannot talk")
+    for dialer, acceptor in ((mine, theirs), (theirs, mine)):
+        if dialer.expects not in ("", acceptor.name):
+            raise ProtocolViolation(f"{acceptor.name} is at this address, not {dialer.expects}")
     return version
 
 
@@ -149,12 +181,27 @@ def _decode(body: bytes) -> Hello | Refusal:
         ),
         epoch=_number(fields, "epoch") if "epoch" in fields else 0,
         learns=fields.get("learns") is True,
+        expects=_optional(fields, "expects", _Text),
+        address=_optional(fields, "address", _Address),
+        members=_optional(fields, "members", tuple[tuple[_Text, _Address], ...]),
+        relays=fields.get("relays") is True,
+        relay_to=_optional(fields, "relay_to", _Text),
     )
     if hello.version_min > hello.version_max:
         raise ProtocolViolation(f"a hello offers protocol {_span(hello)}")
     if hello.role == "node" and not (hello.cluster and hello.name and hello.durability):
         raise ProtocolViolation("a node's hello lacks its cluster, name or durability")
     return hello
+
+
+def _optional(fields: dict[Any, Any], name: str, shape: Any) -> Any:
+    """Return a field that older releases do not send, or its default."""
+    if not fields.get(name):
+        return Hello._field_defaults[name]
+    try:
+        return msgspec.convert(fields[name], shape)
+    except msgspec.ValidationError as error:
+        raise ProtocolViolation(f"a hello's {name} is invalid: {error}") from error
 
 
 def _text(fields: dict[Any, Any], name: str, length_max: int) -> str:

@@ -7,7 +7,7 @@ from dynamo.wire.frames import FRAME_BYTES_MAX, FRAME_BYTES_TARGET
 
 @dataclass(frozen=True, slots=True)
 class LinkLimits:
-    """Per connection, except `connections_max` and `clients_bytes_max`, which are per set."""
+    """Per connection, except the connection counts and `clients_bytes_max`, which are per set."""
 
     outgoing_bytes_max: int = 32 << 20
     """What may wait to be sent, in the outbox and in the transport. At the bound the link is cut:
@@ -36,7 +36,11 @@ class LinkLimits:
     every ping interval the client that holds most is cut off until it is less. Higher: more
     memory; lower: bursts of many clients break links."""
     connections_max: int = 1024
-    """Accepted at one time. One more is accepted, told `too many connections` and closed."""
+    """Clients at one time; the next is refused with `too many connections`. Peers do not count."""
+    handshakes_max: int = 64
+    """Room on top of `connections_max` for connections that are not open yet, or are closing. At
+    the bound the oldest of them is reset, so silent connections cannot keep a peer out. Higher:
+    more descriptors; lower: a burst at a full node may reset a slow handshake."""
 
     def __post_init__(self) -> None:
         if not 64 <= self.frame_bytes_target <= self.frame_bytes_max <= self.outgoing_bytes_max:
@@ -52,5 +56,5 @@ class LinkLimits:
             )
         if min(self.ping_interval_ms, self.handshake_timeout_ms, self.goodbye_timeout_ms) <= 0:
             raise ValueError("timeouts and intervals must be above zero")
-        if self.connections_max < 1:
-            raise ValueError("connections_max must be at least 1")
+        if min(self.connections_max, self.handshakes_max) < 1:
+            raise ValueError("connections_max and handshakes_max must be at least 1")

@@ -50,8 +50,6 @@ above that of dynamo.coordination.lateness, or frames would be judged by the age
 MEASURED_ONE_IN: Final = 4
 """Of so many reads from a member one has its frames' journeys noted. Raising it: less work under
 load (a µs each); lowering it: rare delays are known sooner."""
-REFUSED_MAX: Final = 64
-"""Connections over the maximum that are told so at one time; yet more are just reset."""
 
 _PING: Final = pack_message((KIND_PING,))
 _PONG: Final = pack_message((KIND_PONG,))
@@ -149,6 +147,10 @@ class Link(Sender):
         """Frames received."""
         return self._decoder.frames
 
+    def receive_with(self, on_messages: Callable[["Link", list[Message]], None]) -> None:
+        """Deliver all further messages to `on_messages` instead of the owner's callback."""
+        self._callbacks = self._callbacks._replace(on_messages=on_messages)
+
     # ending
 
     def close(self, reason: str | None = None) -> None:
@@ -200,10 +202,8 @@ class Link(Sender):
         if self._dialing:
             self._my_hello = self._callbacks.hello(None)
             self._transport.write(encode_hello(self._my_hello))
-        elif len(self._among) > self._limits.connections_max + REFUSED_MAX:
-            self.abort("too many connections")
-        elif len(self._among) > self._limits.connections_max:
-            self.close("too many connections")
+        else:
+            self._make_room()
 
     def data_received(self, data: bytes) -> None:
         """Bytes arrived: hand all the messages they complete over in one call."""
@@ -247,6 +247,23 @@ class Link(Sender):
 
     # private
 
+    def _make_room(self) -> None:
+        """At the bound, reset the oldest accepted connection that is not open."""
+        capacity = self._limits.connections_max + self._limits.handshakes_max
+        if len(self._among) <= capacity:
+            return
+        pending = [link for link in self._among if not link.is_open]
+        if len(pending) + self._count_clients() > capacity:
+            del self._among[pending[0]]
+            pending[0].abort("too many connections")
+
+    def _is_full(self) -> bool:
+        capacity = self._limits.connections_max
+        return len(self._among) > capacity and self._count_clients() >= capacity
+
+    def _count_clients(self) -> int:
+        return sum([link.is_open and link.is_client for link in self._among])
+
     def _is_idle(self, elapsed_ms: float) -> bool:
         requests = self.messages_in - self._controls_in
         if requests != self._requests_at_beat:
@@ -283,7 +300,10 @@ class Link(Sender):
         except ProtocolViolation as wrong:
             self._refuse(wrong)
             return
-        self._open(hello)
+        if hello.role == "client" and self._is_full():
+            self.close("too many connections")
+        else:
+            self._open(hello)
 
     def _open(self, hello: Hello) -> None:
         self._timer.cancel()

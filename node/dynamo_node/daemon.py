@@ -17,6 +17,7 @@ from dynamo_node.assembly import running_node
 from dynamo_node.directory import HasLeft
 from dynamo_node.edges import open_edges
 from dynamo_node.joining import topology_at
+from dynamo_node.network import descriptors
 from dynamo_node.node import Node
 
 SWITCH_INTERVAL_S = 0.0005
@@ -49,6 +50,7 @@ async def serve(
     `join`: HOST:PORT[,…] of members of the cluster that this node is to join.
     """
     me = config.node(name)
+    descriptors.raise_open_files_limit()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     _keep_freed_memory()
     _collect_seldom()
@@ -58,6 +60,7 @@ async def serve(
         running_node(config, name, bootstrap=bootstrap, joins=joins) as node,
         open_edges(node, me),
     ):
+        _warn_of_reduced_budget(node, me)
         await _linked(node, stop)
         if join is None:
             _require_member(node, me)
@@ -72,6 +75,16 @@ async def serve(
             node.failed.result()
     if join is None:
         _require_member(node, me)
+
+
+def _warn_of_reduced_budget(node: Node, me: NodeConfig) -> None:
+    budget = descriptors.budget_of(node)
+    if budget != descriptors.ConnectionBudget(me.limits.clients_max):
+        log.warning(
+            "connection limits are reduced to fit the open-files limit; raise it with ulimit -n",
+            open_files=descriptors.open_files_limit(),
+            **budget._asdict(),
+        )
 
 
 def _require_member(node: Node, me: NodeConfig) -> None:

@@ -11,15 +11,17 @@ ring there (`Node.opened`). Who is no member is turned away, and rests before it
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from random import Random
 
 import structlog
 
-from dynamo.errors import ProtocolViolation
 from dynamo.limits import Timing
 from dynamo.types import NodeId
-from dynamo.wire.endpoints import LinkSet, reason_of
+from dynamo.wire import Hello, Link, LinkSet
+from dynamo_node.network.discovery import Discovery
 from dynamo_node.node import Node
 
 PART_AFTER_S = 2.0
@@ -30,23 +32,25 @@ _JITTER = Random()
 
 log = structlog.get_logger()
 
-Address = tuple[str, int]
+Dial = Callable[[NodeId, Hello], Awaitable[Link]]
 
 
-async def keep_linked(node: Node, links: LinkSet, timing: Timing) -> None:
+async def keep_linked(node: Node, links: LinkSet, discovery: Discovery, timing: Timing) -> None:
     """Dial every peer that this node is to dial, until cancelled."""
     loop = asyncio.get_running_loop()
-    dialing: dict[tuple[NodeId, Address], asyncio.Task[None]] = {}
+    dial = partial(discovery.dial, links)
+    dialing: dict[NodeId, asyncio.Task[None]] = {}
     parting: asyncio.TimerHandle | None = None
     async with asyncio.TaskGroup() as group:
         while True:
-            wanted = {(peer, at) for peer, at in node.brain.members().items() if node.me != peer}
+            discovery.forget_former_members()
+            wanted = node.brain.members().keys() - {node.me}
             for key in dialing.keys() - wanted:
                 dialing.pop(key).cancel()
-            for peer, at in sorted(wanted - dialing.keys()):
+            for peer in sorted(wanted - dialing.keys()):
                 keep = _keep_one if node.me < peer else _keep_knocking
-                keeping = keep(node, links, peer, at, timing)
-                dialing[peer, at] = group.create_task(keeping, name=f"dial {peer}")
+                keeping = keep(node, dial, peer, timing)
+                dialing[peer] = group.create_task(keeping, name=f"dial {peer}")
             node.members_changed.clear()
             await node.members_changed.wait()
             if parting is not None:
@@ -54,7 +58,7 @@ async def keep_linked(node: Node, links: LinkSet, timing: Timing) -> None:
             parting = loop.call_later(PART_AFTER_S, node.part_with_strangers)
 
 
-async def _keep_one(node: Node, links: LinkSet, peer: NodeId, at: Address, timing: Timing) -> None:
+async def _keep_one(node: Node, dial: Dial, peer: NodeId, timing: Timing) -> None:
     least, most = timing.reconnect_delay_ms_min, timing.reconnect_delay_ms_max
     delay_ms, told = float(least), ""
     while True:
@@ -62,7 +66,7 @@ async def _keep_one(node: Node, links: LinkSet, peer: NodeId, at: Address, timin
         if node.is_linked(peer):
             await node.link_lost.wait()
             knocked = node.knocked
-        elif reason := await _try(node, links, peer, at):
+        elif reason := await _try(node, dial, peer):
             if reason != told:
                 told = reason
                 log.info("peer not reachable", peer=peer, reason=told)
@@ -76,23 +80,21 @@ async def _keep_one(node: Node, links: LinkSet, peer: NodeId, at: Address, timin
                 delay_ms = float(least)
 
 
-async def _keep_knocking(
-    node: Node, links: LinkSet, peer: NodeId, at: Address, timing: Timing
-) -> None:
+async def _keep_knocking(node: Node, dial: Dial, peer: NodeId, timing: Timing) -> None:
     """At a lower name, as long as there is no link to it."""
     while True:
         if node.is_linked(peer):
             await node.link_lost.wait()
         else:
-            await _try(node, links, peer, at)
+            await _try(node, dial, peer)
         await asyncio.sleep(_JITTER.uniform(0.5, 1.0) * timing.reconnect_delay_ms_max / 1000)
 
 
-async def _try(node: Node, links: LinkSet, peer: NodeId, at: Address) -> str:
+async def _try(node: Node, dial: Dial, peer: NodeId) -> str:
     """One attempt; why it came to nothing, empty if the peer is there."""
     try:
-        await links.dial(*at, node.hello_to(peer))
-    except (OSError, ProtocolViolation) as error:
+        await dial(peer, node.hello_to(peer))
+    except ConnectionError as error:
         node.absent.add(peer)
-        return reason_of(error)
+        return str(error)
     return ""

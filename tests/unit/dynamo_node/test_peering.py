@@ -108,7 +108,7 @@ class TurnedAway:
     def hello_to(self, peer: NodeId) -> None:
         return None
 
-    async def dial(self, host: str, port: int, hello: None) -> None:
+    async def dial(self, peer: NodeId, hello: None) -> None:
         self.dialed += 1
 
 
@@ -119,8 +119,8 @@ async def test_who_is_no_member_does_not_dial_in_a_row() -> None:
     async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
         tasks = []
         for it in (stranger, member):
-            both: Any = (it, it)
-            keeping = _keep_one(*both, NodeId("n2"), ("127.0.0.1", 1), rest)
+            both: Any = (it, it.dial)
+            keeping = _keep_one(*both, NodeId("n2"), rest)
             tasks.append(group.create_task(keeping))
         while member.dialed < 5:
             await asyncio.sleep(0)

@@ -1,0 +1,1 @@
+"""Connection management of a node: descriptor budget, address discovery and client relays."""

@@ -1,0 +1,97 @@
+"""Exchange member addresses in handshakes, and dial a member wherever it may be.
+
+The rules are in `dynamo.membership.addresses`.
+"""
+
+from random import Random
+
+import structlog
+
+from dynamo.errors import ProtocolViolation
+from dynamo.membership.addresses import Address, AddressBook
+from dynamo.types import NodeId
+from dynamo.wire import Callbacks, Hello, Link, LinkSet, reason_of
+from dynamo.wire.handshake import fit_members
+from dynamo_node.node import Node
+
+log = structlog.get_logger()
+
+
+class Discovery:
+    """Connects a node's address book to its links."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._configured = node.config.addresses()
+        self._book = AddressBook(node.engine)
+        self._random = Random()
+        node.brain.council.announced = self._book.confirmed
+
+    def wrap(self, inner: Callbacks) -> Callbacks:
+        """Return callbacks that also send and learn addresses when the other side is a node."""
+
+        def hello(theirs: Hello | None) -> Hello:
+            ours = inner.hello(theirs)
+            return self._add_addresses(ours) if theirs and theirs.role == "node" else ours
+
+        def on_open(link: Link, theirs: Hello) -> None:
+            inner.on_open(link, theirs)
+            if theirs.role == "node" and not self._node.failed.done():
+                self._learn(theirs, is_accepted=link.is_open)
+
+        return inner._replace(hello=hello, on_open=on_open)
+
+    async def dial(self, links: LinkSet, peer: NodeId, hello: Hello) -> Link:
+        """Try each address of `peer` once. Raises ConnectionError with the reason for each."""
+        hello = hello._replace(expects=peer)
+        failures: dict[Address, str] = {}
+        while untried := [at for at in self._candidates(peer) if at not in failures]:
+            host, port = untried[0]
+            ours = self._add_addresses(hello) if hello.role == "node" else hello
+            try:
+                return await links.dial(host, port, ours)
+            except (OSError, ProtocolViolation) as error:
+                failures[host, port] = f"{host}:{port}: {reason_of(error)}"
+        raise ConnectionError("; ".join(failures.values()) or "another member has its address")
+
+    def forget_former_members(self) -> None:
+        """Drop the addresses of nodes that are not in the current ring."""
+        self._book.retain(self._node.brain.topology.members)
+
+    def _candidates(self, peer: NodeId) -> list[Address]:
+        # A protocol 9 node ignores `expects`: dialing it by mistake would replace its working link.
+        taken = {
+            address
+            for member, address in self._node.brain.members().items()
+            if member != peer and self._node.is_linked(member)
+        }
+        candidates = self._book.candidates(peer, self._configured, self._ring_addresses())
+        return [address for address in candidates if address not in taken]
+
+    def _ring_addresses(self) -> dict[NodeId, Address]:
+        return {name: (host, port) for name, host, port in self._node.brain.topology.addresses}
+
+    def _add_addresses(self, hello: Hello) -> Hello:
+        me = self._node.me
+        configured = self._ring_addresses() | self._configured
+        members = [
+            (member, address)
+            for member in self._node.brain.topology.members
+            if member != me
+            for address in self._book.known(member, configured)
+        ]
+        self._random.shuffle(members)  # if not all fit, each handshake carries a different sample
+        return hello._replace(address=self._configured[me], members=fit_members(members))
+
+    def _learn(self, hello: Hello, *, is_accepted: bool) -> None:
+        peer, members = NodeId(hello.name), self._node.brain.members()
+        if is_accepted:
+            self._book.confirm(peer, hello.address)
+            address = self._book.confirmed.get(peer)
+            if address is not None and address != members.get(peer, address):
+                log.info("peer has a new address", peer=peer, address="{}:{}".format(*address))
+        elif peer in members:
+            self._book.announce(peer, hello.address)
+        for name, reported in hello.members:
+            if name in members:
+                self._book.report(NodeId(name), reported)
