@@ -47,11 +47,19 @@ CONNECTIONS: tuple[Bound, ...] = (
         (
             f"{_NODE}.clients_max",
             f"{_WIRE}.connections_max",
-            "dynamo.wire.link:REFUSED_MAX",
+            f"{_WIRE}.handshakes_max",
         ),
-        "the next is told `too many connections` and closed; beyond some of these, just reset",
+        "the next client is refused with `too many connections`, and the oldest unfinished "
+        "handshake is reset; peers are always admitted. A low open-files limit lowers these",
         "dynamo_clients",
         f"{_LINK_TEST}::test_one_connection_too_many_is_told_so",
+    ),
+    Bound(
+        "addresses that other members report for a member",
+        ("dynamo.membership.addresses:REPORTS_MAX",),
+        "the oldest is forgotten",
+        "",
+        "unit/dynamo/membership/test_addresses.py::test_only_the_newest_reports_are_kept",
     ),
     Bound(
         "an unfinished frame",

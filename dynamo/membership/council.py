@@ -95,6 +95,8 @@ class Council(Part):
         self._me, self._store, self._limits = me, store, limits
         self._epochs = Epochs(me, state)
         self._configured = addresses
+        self.announced: Addresses = {}
+        """What members announced in their handshakes; it overrides the ring and cluster.yml."""
         self.upgrades = upgrades
         self._held = state.topology.epoch
         self._heard: dict[Source, int] = {}
@@ -134,7 +136,7 @@ class Council(Part):
     def addresses(self) -> Addresses:
         """Where all members are that are known."""
         told = {node: (host, port) for node, host, port in self.topology.addresses}
-        return {**told, **self._configured}
+        return {**told, **self._configured, **self.announced}
 
     def is_barred(self, source: Source) -> bool:
         """Whether not all that is asked there may be done."""

@@ -36,6 +36,9 @@ from dynamo.wire.link import Callbacks, Link
 from dynamo.wire.shaping import DelayLine, ShapedTransport, shape_to
 from dynamo_node.directory import CannotStart
 from dynamo_node.engines import condemn, opened_engine
+from dynamo_node.network.descriptors import ConnectionBudget, budget_of
+from dynamo_node.network.discovery import Discovery
+from dynamo_node.network.relay import Relays
 from dynamo_node.node import Node
 from dynamo_node.peering import keep_linked
 from dynamo_node.storing import StoreDriver
@@ -90,14 +93,17 @@ async def running_node(
         stack.push_async_callback(_close_engine, opened, node)
         await stack.enter_async_context(driver)
         node.driver = driver
-        links = LinkSet(_callbacks(node, me.shaping), _limits(config, me))
+        budget, discovery = budget_of(node), Discovery(node)
+        limits = _limits(config, me, budget)
+        relays = await stack.enter_async_context(Relays(node, discovery, limits, budget.relays))
+        links = LinkSet(relays.wrap(discovery.wrap(_callbacks(node, me.shaping))), limits)
         await stack.enter_async_context(links)
         try:
             await links.listen(me.listens_at, me.ports()[0])
         except OSError as error:
             place = f"{me.listens_at}:{me.ports()[0]}"
             raise CannotStart(f"{place} cannot be used for frames: {_why(error)}") from error
-        dialing = asyncio.create_task(keep_linked(node, links, config.timing))
+        dialing = asyncio.create_task(keep_linked(node, links, discovery, config.timing))
         stack.push_async_callback(_cancelled, dialing)
         yield node
         await _drain(node, config.timing.drain_timeout_ms)
@@ -212,7 +218,7 @@ def _callbacks(node: Node, shaping: Shaping) -> Callbacks:
     return plain._replace(on_open=opened)
 
 
-def _limits(config: ClusterConfig, me: NodeConfig) -> LinkLimits:
+def _limits(config: ClusterConfig, me: NodeConfig, budget: ConnectionBudget) -> LinkLimits:
     timing = config.timing
     return LinkLimits(
         outgoing_bytes_max=me.limits.link_bytes_max,
@@ -222,7 +228,8 @@ def _limits(config: ClusterConfig, me: NodeConfig) -> LinkLimits:
         idle_timeout_ms=timing.idle_timeout_ms,
         client_idle_timeout_ms=timing.client_idle_timeout_ms,
         clients_bytes_max=me.limits.clients_bytes_max,
-        connections_max=me.limits.clients_max + len(config.nodes),
+        connections_max=budget.clients,
+        handshakes_max=budget.handshakes,
     )
 
 

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
 
 from dynamo.config import NodeConfig
-from dynamo_node.grpc_edge import start_grpc
+from dynamo_node.grpc_edge import GrpcOptions, start_grpc
 from dynamo_node.metrics import (
     EngineState,
     LinkState,
@@ -15,6 +15,7 @@ from dynamo_node.metrics import (
     registry_of,
 )
 from dynamo_node.metrics_http import start_metrics_http
+from dynamo_node.network.descriptors import budget_of
 from dynamo_node.node import Node
 
 GRPC_GRACE_S = 5.0
@@ -28,10 +29,18 @@ async def open_edges(node: Node, me: NodeConfig) -> AsyncIterator[None]:
         figures.node, figures.engine, figures.links, figures.members, lambda: node.journeys
     )
     registry = registry_of(node.meters, sources)
+    budget = budget_of(node)
     async with AsyncExitStack() as stack:
-        http = await start_metrics_http(me.listens_at, me.metrics_port, registry, node.is_serving)
+        http = await start_metrics_http(
+            me.listens_at,
+            me.metrics_port,
+            registry,
+            node.is_serving,
+            connections_max=budget.metrics,
+        )
         stack.push_async_callback(http.stop)
-        edge = await start_grpc(node, me.listens_at, me.grpc_port)
+        options = GrpcOptions(connections_max=budget.grpc)
+        edge = await start_grpc(node, me.listens_at, me.grpc_port, options=options)
         stack.push_async_callback(edge.stop, GRPC_GRACE_S)
         await edge.set_serving(True)
         yield
