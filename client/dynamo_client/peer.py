@@ -33,7 +33,7 @@ class Peer:
     """One node, mutable; kept for as long as the node is a member."""
 
     __slots__ = (
-        "addresses",
+        "address",
         "in_flight",
         "latency_ms",
         "link",
@@ -43,14 +43,17 @@ class Peer:
         "refusal_ms",
         "refuses_until_ms",
         "renewed",
+        "route",
         "score",
         "waiting_since_ms",
     )
 
     def __init__(self, node: NodeId) -> None:
         self.node = node
-        self.addresses: list[tuple[str, int]] = []
-        """Where it may be reached, tried in turn."""
+        self.address: tuple[str, int] | None = None
+        """The address that the cluster advertises for it."""
+        self.route: tuple[str, int] | None = None
+        """The address that last led to it, which may be a seed such as a port forward."""
         self.link: Link | None = None
         self.linked_since_s = 0.0
         self.reason = ""

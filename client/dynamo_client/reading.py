@@ -11,7 +11,7 @@ Clients never write records: when answers differ, an owner is asked to repair.
 import asyncio
 from math import inf
 from operator import attrgetter
-from typing import Any
+from typing import Any, Final
 
 from dynamo.coordination.reading import Read
 from dynamo.errors import Code, Failure, ProtocolViolation
@@ -27,6 +27,10 @@ from dynamo.types import ItemKey, PartitionId
 from dynamo.wire import Message
 from dynamo_client.peer import IN_FLIGHT_MAX, SUSPECT_AFTER_MS, Peer
 from dynamo_client.router import Router, unreachable
+
+SILENT_MS: Final = 400.0
+"""A read goes to a coordinator once the owners it needs have sent nothing at all for so long.
+Raising it: reads over dead connections time out; lowering it: pauses of nodes repeat more reads."""
 
 _score = attrgetter("score")
 
@@ -93,6 +97,8 @@ class ReplicaRead:
                 known = DIGEST_ONLY
         if missing < len(best):
             self._hedge_ms = now_ms + self._calls.hedging.delay_ms
+        else:
+            self._hedge_ms = now_ms + SILENT_MS
         self._calls.wake(self, min(self._hedge_ms, self.deadline_ms))
 
     def answered(self, peer: Peer, message: Message, now_ms: float) -> None:
@@ -135,6 +141,10 @@ class ReplicaRead:
             return
         if now_ms >= self._hedge_ms:
             self._hedge(now_ms)
+        if self._is_cut_off(now_ms):
+            silent = tuple((node, "no answer") for node in self._read.pending)
+            self._fail(Code.QUORUM_NOT_REACHED, "", silent)
+            return
         self._calls.wake(self, min(self._hedge_ms, self.deadline_ms))
 
     def release(self) -> None:
@@ -215,6 +225,17 @@ class ReplicaRead:
             hedging.hedges += 1
             self._ask(best[0], now_ms)
         self._hedge_ms = now_ms + 4 * hedging.delay_ms
+
+    def _is_cut_off(self, now_ms: float) -> bool:
+        """Return whether the quorum depends on silent links while another owner has answered.
+
+        That owner may still reach the others, so the caller repeats the read through it.
+        """
+        if not (self._asked and (self._read.answers or self._read.digests)):
+            return False
+        since_ms = now_ms - SILENT_MS
+        all_silent = all(0 < peer.waiting_since_ms <= since_ms for peer in self._asked)
+        return all_silent and not self._best(now_ms)
 
     def _short(self) -> None:
         """Too few owners can be asked: wait for those that may come, or fail."""

@@ -12,6 +12,8 @@ from dynamo_client.calls import Calls
 from dynamo_client.clock import NODES_COMPARED, ClusterClock
 from dynamo_client.links import Links
 from dynamo_client.peer import IN_FLIGHT_MAX, Peer
+from dynamo_client.rediscovery import rediscover
+from dynamo_client.relays import Relays
 from dynamo_client.single import Single
 from dynamo_client.view import View, view_from
 
@@ -36,6 +38,7 @@ class Router:
     def __init__(self, calls: Calls, links: Links, clock: ClusterClock, view: View) -> None:
         self.calls, self.links, self.clock = calls, links, clock
         self.view = view
+        self.relays = Relays(links, calls)
         self._owners: dict[int, tuple[Peer, ...]] = {}
         """By N and partition in one number, which is found sooner than a pair."""
         self._refreshing: asyncio.Task[None] | None = None
@@ -45,6 +48,7 @@ class Router:
         """The newest epoch heard of."""
         calls.heard_of_epoch = self._heard_of_epoch
         self._follow(view)
+        self._rediscovery = asyncio.create_task(rediscover(links, self.refresh), name="rediscovery")
 
     def owners(self, partition: PartitionId, n: int) -> tuple[Peer, ...]:
         """The preference list's first N, linked or not; while the partition moves, those before and
@@ -70,7 +74,13 @@ class Router:
         """The least busy linked node but for these; any node passes requests on to owners."""
         peers = self.links.peers.values()
         linked = [peer for peer in peers if peer.link is not None and peer.node not in but]
-        return min(linked, key=lambda peer: peer.in_flight, default=None)
+        now_ms = self.calls.now_ms()
+        responsive = [peer for peer in linked if not peer.is_suspect(now_ms)]
+        return min(responsive or linked, key=lambda peer: peer.in_flight, default=None)
+
+    def may_reach_anyone(self) -> bool:
+        """Return whether a node is linked, or may be at any moment."""
+        return self.links.has_link() or self.links.is_reconnecting()
 
     def refresh(self) -> "asyncio.Task[None]":
         """Learn the newest ring from somebody; one inquiry at a time."""
@@ -113,7 +123,7 @@ class Router:
 
     async def close(self) -> None:
         """Stop refreshing."""
-        for task in (self._refreshing, self._comparing):
+        for task in (self._rediscovery, self._refreshing, self._comparing):
             if task is not None:
                 task.cancel()
                 await asyncio.wait([task])
@@ -156,6 +166,8 @@ class Router:
             self.calls.changed()
         if view.ring.epoch >= self.view.ring.epoch:
             self._follow(view)
+        elif peer.node not in self.view.rings.members and peer.node in self.links.peers:
+            self.links.drop([peer.node])  # a seed that has left the cluster
 
     def _follow(self, view: View) -> None:
         self.view = view
@@ -163,9 +175,9 @@ class Router:
         members = {node for node in view.rings.members if node in view.addresses}
         self.links.speak_for(view.ring.epoch)
         self.links.drop(node for node in list(self.links.peers) if node not in members)
-        if len(members) <= EAGER_MAX:
-            for node in members:
-                self._kept(node)
+        for node in sorted(members):
+            if len(members) <= EAGER_MAX or node in self.links.peers:
+                self.links.keep(node, view.addresses[node])
 
     def _kept(self, node: NodeId) -> Peer:
         """The peer, from now on linked if it can be."""

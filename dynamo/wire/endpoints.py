@@ -33,8 +33,7 @@ class LinkSet:
         self.accepted: dict[Link, None] = {}
         """In the order in which they came (as are the dialed ones)."""
         self.dialed: dict[Link, None] = {}
-        self._callbacks = callbacks._replace(on_lost=self._lost)
-        self._on_lost = callbacks.on_lost
+        self._callbacks = self._tracked(callbacks)
         self._servers: list[asyncio.Server] = []
         self._timer: asyncio.TimerHandle | None = None
         self._emptied = asyncio.Event()
@@ -62,8 +61,11 @@ class LinkSet:
         bound: int = server.sockets[0].getsockname()[1]
         return bound
 
-    async def dial(self, host: str, port: int, hello: Hello | None = None) -> Link:
+    async def dial(
+        self, host: str, port: int, hello: Hello | None = None, callbacks: Callbacks | None = None
+    ) -> Link:
         """An open link, its `on_open` already called; `hello` is ours if it is for this peer only.
+        `callbacks` replace those of the set for this link.
 
         Raises OSError (nobody there: TimeoutError, ConnectionRefusedError, ...; a refusal or an
         early goodbye: ConnectionError with its words) or ProtocolViolation (not one of us). In
@@ -71,7 +73,10 @@ class LinkSet:
         """
         loop = asyncio.get_running_loop()
         opened: asyncio.Future[Link] = loop.create_future()
-        link = Link(self._dialing(opened, hello), self.limits, dialing=True, among=self.dialed)
+        callbacks = self._callbacks if callbacks is None else self._tracked(callbacks)
+        link = Link(
+            self._dialing(callbacks, opened, hello), self.limits, dialing=True, among=self.dialed
+        )
         try:
             async with asyncio.timeout(self.limits.handshake_timeout_ms / 1000):
                 await self._connect(link, host, port)
@@ -131,9 +136,9 @@ class LinkSet:
     def _accepting(self) -> Link:
         return Link(self._callbacks, self.limits, dialing=False, among=self.accepted)
 
-    def _dialing(self, opened: "asyncio.Future[Link]", hello: Hello | None) -> Callbacks:
-        callbacks = self._callbacks
-
+    def _dialing(
+        self, callbacks: Callbacks, opened: "asyncio.Future[Link]", hello: Hello | None
+    ) -> Callbacks:
         def on_open(link: Link, theirs: Hello) -> None:
             callbacks.on_open(link, theirs)
             if not opened.done():
@@ -148,10 +153,15 @@ class LinkSet:
         ours = callbacks.hello if hello is None else lambda _: hello
         return callbacks._replace(hello=ours, on_open=on_open, on_lost=on_lost)
 
-    def _lost(self, link: Link, reason: str | None) -> None:
-        self._on_lost(link, reason)
-        if not self.accepted and not self.dialed:
-            self._emptied.set()
+    def _tracked(self, callbacks: Callbacks) -> Callbacks:
+        """Return callbacks that also tell `close` when the last link is gone."""
+
+        def on_lost(link: Link, reason: str | None) -> None:
+            callbacks.on_lost(link, reason)
+            if not self.accepted and not self.dialed:
+                self._emptied.set()
+
+        return callbacks._replace(on_lost=on_lost)
 
     def _beat(self) -> None:
         """One timer for all links, so that an idle process with many of them stays idle."""

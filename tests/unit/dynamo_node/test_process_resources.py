@@ -1,0 +1,47 @@
+"""The descriptor budget, lossy standard streams and the check for threads."""
+
+import os
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo_node.directory import CannotStart
+from dynamo_node.grpc_edge import GrpcOptions
+from dynamo_node.metrics_http import CONNECTIONS_MAX
+from dynamo_node.network.descriptors import RESERVED, ConnectionBudget, plan_connections
+from dynamo_node.process.streams import open_lossy
+
+
+@given(st.integers(300, 5000), st.integers(1, 100), st.integers(1, 100_000))
+def test_full_listeners_leave_room_for_storage_and_peers(
+    limit: int, members: int, clients: int
+) -> None:
+    budget = plan_connections(limit, members, clients)
+    assert sum(budget) + RESERVED + 2 * members <= limit
+    assert min(budget) >= 1
+    assert budget.clients <= clients
+
+
+def test_the_recommended_limit_reduces_nothing() -> None:
+    defaults = ConnectionBudget(1024, grpc=GrpcOptions().connections_max, metrics=CONNECTIONS_MAX)
+    assert plan_connections(4096, 100, 1024) == defaults
+
+
+def test_a_hopeless_limit_is_refused() -> None:
+    with pytest.raises(CannotStart, match="limit of 40"):
+        plan_connections(40, 3, 1024)
+
+
+def test_output_survives_a_reader_that_stalls_and_then_exits() -> None:
+    reader, writer = os.pipe()
+    line = "x" * 9999 + "\n"
+    with open_lossy(writer) as stream:
+        for _ in range(200):
+            stream.write(line)
+        assert os.read(reader, 1 << 21).startswith(line.encode())
+        stream.write("resumed\n")
+        assert os.read(reader, 100) == b"resumed\n"
+        os.close(reader)
+        assert stream.write("lost\n") == 5
+    os.close(writer)
