@@ -272,7 +272,7 @@ class Coordinated:
         if peer is not None:
             self._send(peer, now_ms)
             return
-        if attempts.is_open:
+        if attempts.is_open or self._router.links.is_reconnecting():
             self._calls.park(self)  # whoever comes back before the deadline may settle it
             return
         if attempts.failure is not None and attempts.failure.code in REFUSALS:

@@ -6,7 +6,7 @@ async with connect("127.0.0.1:7400") as db:
 """
 
 import asyncio
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from types import TracebackType
 from typing import Any
 
@@ -286,10 +286,8 @@ class Database:
         and whatever the node refuses with."""
         router = self._opened_router()
         peer, timeout_ms = router.peer(node), timeout_ms or self._timeout_ms
-        if peer is not None and peer.is_undecided:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout_ms / 1000):
-                    await router.links.decided(peer)
+        if peer is not None:
+            peer = await router.relays.reach(peer, timeout_ms)
         if peer is None or peer.link is None:
             reason = "not linked" if peer is None else peer.reason or "no link yet"
             raise Failure(Code.NOT_SERVING, reason).error()

@@ -171,7 +171,7 @@ class Operations:
         if answer.code is Code.WRONG_RING:
             # It changed meanwhile, and is asked about by the new one.
             return await self.get(of, whose, whose_sort, r, Within(0.0, deadline_ms))
-        if answer.code is Code.QUORUM_NOT_REACHED and self._router.anyone() is not None:
+        if answer.code is Code.QUORUM_NOT_REACHED and self._router.may_reach_anyone():
             # This client cannot reach R owners; perhaps a node can.
             return await self._get_from_coordinator(place, of.codec, r, deadline_ms)
         raise answer.error()

@@ -13,6 +13,7 @@ from dynamo.config import ClusterConfig, NodeConfig
 from dynamo_node.announcer import Announcer
 from dynamo_node.cluster_directory import ClusterDirectory
 from dynamo_node.ports import require_free
+from dynamo_node.process.streams import protect_standard_streams
 from dynamo_node.restarts import Restarts
 from dynamo_node.supervisor import Supervisor
 
@@ -36,6 +37,7 @@ class UpOptions:
 
 def up(options: UpOptions) -> int:
     """Run the cluster until a signal; the exit status. Raises ConfigError, CannotStart."""
+    protect_standard_streams()
     directory = ClusterDirectory(options.data)
     with directory.lock():
         require_free(options.config.nodes)
