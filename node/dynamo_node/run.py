@@ -28,6 +28,7 @@ from dynamo_node.joining import topology_at
 from dynamo_node.lifeline import Lifeline
 from dynamo_node.ports import require_free
 from dynamo_node.process.streams import protect_standard_streams
+from dynamo_node.process.threads import require_threads
 
 
 @dataclass(frozen=True)
@@ -63,6 +64,7 @@ class Serve(Protocol):
 def run(options: RunOptions, serve: Serve) -> int:
     """Serve until SIGTERM; the exit status. Raises ConfigError, CannotStart."""
     protect_standard_streams()
+    require_threads()
     config = resolved(options)
     node = config.node(options.name)
     lifeline = Lifeline(options.lifeline_fd) if options.lifeline_fd is not None else None

@@ -1,6 +1,7 @@
 """The descriptor budget, lossy standard streams and the check for threads."""
 
 import os
+import threading
 
 import pytest
 from hypothesis import given
@@ -11,6 +12,7 @@ from dynamo_node.grpc_edge import GrpcOptions
 from dynamo_node.metrics_http import CONNECTIONS_MAX
 from dynamo_node.network.descriptors import RESERVED, ConnectionBudget, plan_connections
 from dynamo_node.process.streams import open_lossy
+from dynamo_node.process.threads import require_threads
 
 
 @given(st.integers(300, 5000), st.integers(1, 100), st.integers(1, 100_000))
@@ -45,3 +47,21 @@ def test_output_survives_a_reader_that_stalls_and_then_exits() -> None:
         os.close(reader)
         assert stream.write("lost\n") == 5
     os.close(writer)
+
+
+def test_a_thread_limit_is_reported_at_startup(monkeypatch: pytest.MonkeyPatch) -> None:
+    started: list[threading.Thread] = []
+
+    class LimitedThread(threading.Thread):
+        """Fails as under RLIMIT_NPROC, which does not apply to root."""
+
+        def start(self) -> None:
+            if len(started) == 5:
+                raise RuntimeError("can't start new thread")
+            started.append(self)
+            super().start()
+
+    monkeypatch.setattr(threading, "Thread", LimitedThread)
+    with pytest.raises(CannotStart, match="only 5"):
+        require_threads()
+    assert not any(thread.is_alive() for thread in started)
