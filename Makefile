@@ -1,15 +1,21 @@
 # Two commands for a newcomer: `make run` (a three-node cluster) and `make test` (all checks and tests).
 
-PYTHON ?= python3.11
+PYTHON ?= $(shell for python in python3 python3.15 python3.14 python3.13 python3.12 python3.11; do \
+    $$python -c '$(CHECK_VERSION)' 2>/dev/null && echo $$python && exit; done; echo python3)
+CHECK_VERSION := import sys; sys.exit(sys.version_info < (3, 11))
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
+RUNNABLE := $(VENV)/.runnable
+LOWEST := build/lowest
 # The same with the core compiled, by the compiler's level of optimization: 3 is what wheels have and
 # what is measured; 0 takes a minute instead of five, and is tested.
 SHIPPED := .compiled/3
 TESTED := .compiled/0
 COMPILED_TESTED := tests/unit/dynamo tests/unit/dynamo_client tests/scenarios tests/contract \
     $(addprefix tests/,laws/test_kernel_fuzz.py promises/test_p1_durability.py promises/test_p8_outcomes.py)
+LOWEST_TESTED := tests/compatibility tests/contract tests/integration/test_docs_examples.py \
+    $(addprefix tests/unit/,dynamo/storage dynamo/wire dynamo_bench dynamo_client dynamo_node dynamo_shop)
 # Nothing of what these are about is compiled.
 UNCOMPILED := tests/unit/dynamo/membership tests/unit/dynamo/testing
 # What happens in virtual time: a run takes as long as it computes, and waits for nothing.
@@ -22,9 +28,9 @@ SECONDS_PER_CELL ?= 10
 # A fifth of a process's start is reading its source; the tests start hundreds.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run test test-all beside check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript sim sim-shop chaos chaos-shop bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: run test test-all test-lowest beside check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript sim sim-shop chaos chaos-shop bench bench-shop bench-million paper peers kernel data protos clean
 
-run: $(INSTALLED)
+run: $(RUNNABLE)
 	@$(BIN)/dynamo-node up --data data
 
 # What they install comes first: two at a time would be in each other's way. Then what starts real
@@ -39,6 +45,15 @@ test-all: test
 # Upgrade a cluster from the last release under load; needs the git history.
 test-upgrade: $(INSTALLED)
 	$(BIN)/pytest -q -s tests/upgrade
+
+# Test the code that calls libraries against their lowest declared versions. Needs Python 3.11.
+test-lowest:
+	python3.11 -m venv --clear $(LOWEST)
+	$(LOWEST)/bin/pip install --quiet --disable-pip-version-check uv
+	$(LOWEST)/bin/uv pip install --python $(LOWEST) --resolution lowest-direct -r pyproject.toml \
+	    --extra node --extra shop --extra bench --extra parquet --extra examples -e .
+	$(LOWEST)/bin/uv pip install --quiet --python $(LOWEST) hypothesis pytest-xdist
+	$(LOWEST)/bin/pytest -q -m 'not long' -n 2 -W ignore::DeprecationWarning $(LOWEST_TESTED)
 
 beside: $(INSTALLED) compiler
 	@$(MAKE) --no-print-directory -j 1 types compiled-if-possible virtual test-compiled-if-possible
@@ -117,15 +132,22 @@ javascript:
 	    apt-get update -q && apt-get install -qy --no-install-recommends nodejs npm; fi
 
 # What is imported is compiled then (--no-compile): half of the time would go into what never is.
-$(INSTALLED): pyproject.toml requirements.lock
-	@command -v $(PYTHON) >/dev/null || { \
-	    echo "make: $(PYTHON) not found; name one that is 3.11 or newer: make PYTHON=python3 ..."; exit 1; }
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
-	    echo "make: $(PYTHON) is older than 3.11 or does not run; name one that is 3.11 or newer: make PYTHON=python3 ..."; exit 1; }
+PIP_INSTALL := $(BIN)/pip install --quiet --no-compile --disable-pip-version-check
+
+$(RUNNABLE): EXTRA := examples
+$(INSTALLED): EXTRA := dev
+$(RUNNABLE) $(INSTALLED): pyproject.toml requirements.lock | $(BIN)/pip
 	@echo "Installing into $(VENV); the first time takes a minute or two."
-	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	@$(BIN)/pip install --quiet --no-compile --disable-pip-version-check -c requirements.lock -e '.[dev]'
-	@touch $@
+	@$(PIP_INSTALL) --only-binary :all: -c requirements.lock -e '.[$(EXTRA)]' 2>$(VENV)/locked.log || { \
+	    if [ -n "$$CI" ]; then cat $(VENV)/locked.log; exit 1; fi; \
+	    echo "The locked versions did not install from wheels ($(VENV)/locked.log); trying others."; \
+	    $(PIP_INSTALL) --prefer-binary -e '.[$(EXTRA)]'; }
+	@touch $(RUNNABLE) $@
+
+$(BIN)/pip:
+	@$(PYTHON) -c '$(CHECK_VERSION)' || { \
+	    echo "make: $(PYTHON) is missing or older than 3.11; choose another: make PYTHON=/path/to/python ..."; exit 1; }
+	@$(PYTHON) -m venv $(VENV)
 
 # The core's hot modules as machine code, beside the source and not in its place (setup.py says why).
 compiled: $(SHIPPED)/.built
