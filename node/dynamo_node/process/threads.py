@@ -4,17 +4,23 @@ libuv and gRPC abort the process when they cannot start one. The limits (RLIMIT_
 pids.max) are shared with other processes, so the only reliable check is to try.
 """
 
+import ctypes
 import os
+import resource
 import threading
+from contextlib import suppress
 
 from dynamo_node.directory import CannotStart
 
 FIXED_THREADS = 12
 """For storage, name lookups, the supervisor's socket, and gRPC's timer, poller and monitor."""
+_MALLOPT_ARENA_LIMIT = -8
+"""M_ARENA_MAX in glibc's malloc.h."""
 
 
 def require_threads() -> None:
     """Raise CannotStart unless this process can start the threads of a node."""
+    _limit_malloc_arenas()
     grpc_workers = min(max(os.cpu_count() or 1, 4), 16)  # how gRPC sizes its pool
     needed = FIXED_THREADS + grpc_workers
     release = threading.Event()
@@ -33,3 +39,10 @@ def require_threads() -> None:
         release.set()
         for thread in started:
             thread.join()
+
+
+def _limit_malloc_arenas() -> None:
+    """Under RLIMIT_AS, keep glibc from reserving 64 MiB of address space for each thread."""
+    if resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY:
+        with suppress(OSError, AttributeError):
+            ctypes.CDLL(None).mallopt(_MALLOPT_ARENA_LIMIT, 1)

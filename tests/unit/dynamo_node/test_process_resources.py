@@ -1,9 +1,11 @@
 """The descriptor budget, lossy standard streams and the check for threads."""
 
 import os
+import sys
 import threading
 
 import pytest
+from cluster_process import run
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -47,6 +49,16 @@ def test_output_survives_a_reader_that_stalls_and_then_exits() -> None:
         os.close(reader)
         assert stream.write("lost\n") == 5
     os.close(writer)
+
+
+@pytest.mark.slow
+async def test_threads_leave_address_space_for_the_store() -> None:
+    script = (
+        "import mmap; from dynamo_node.process.threads import require_threads; "
+        "require_threads(); mmap.mmap(-1, 500 << 20)"
+    )
+    program = await run("sh", "-c", 'ulimit -v 1000000; exec "$0" -c "$1"', sys.executable, script)
+    assert program.status == 0, program.told()
 
 
 def test_a_thread_limit_is_reported_at_startup(monkeypatch: pytest.MonkeyPatch) -> None:
