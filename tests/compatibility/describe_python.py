@@ -2,6 +2,7 @@
 
 import dis
 import inspect
+import sys
 from collections.abc import Iterator
 from importlib import import_module
 from typing import Any, get_args, get_origin
@@ -61,7 +62,7 @@ def describe_names(names: list[str]) -> Snapshot:
 def describe_signature(function: Any) -> list[str]:
     """Describe positions, keywords and plain default values."""
     facts = []
-    for position, parameter in enumerate(inspect.signature(function).parameters.values()):
+    for position, parameter in enumerate(_signature(function).parameters.values()):
         name, default = parameter.name, parameter.default
         if name == "self":
             continue
@@ -114,11 +115,21 @@ def _members(cls: type) -> set[str]:
     return {name for name in names if not name.startswith("_") or name in PROTOCOL_METHODS}
 
 
+def _signature(function: Any) -> inspect.Signature:
+    if sys.version_info < (3, 14):
+        return inspect.signature(function)
+    # Deferred annotations fail to evaluate where a method shadows a builtin, as `Files.list` does.
+    as_text = import_module("annotationlib").Format.STRING
+    return inspect.signature(function, annotation_format=as_text)
+
+
 def _return_type(function: Any) -> Any:
     function = inspect.unwrap(function)
-    annotation = inspect.get_annotations(function).get("return")
+    annotation = _signature(function).return_annotation
+    if not isinstance(annotation, str):
+        return annotation
     try:
-        return eval(annotation, function.__globals__) if isinstance(annotation, str) else annotation
+        return eval(annotation, getattr(function, "__globals__", {}))
     except NameError:  # Imported only for type checking.
         return None
 
