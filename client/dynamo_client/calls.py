@@ -11,6 +11,7 @@ finds nobody.
 """
 
 import asyncio
+import os
 from collections.abc import Callable
 from math import inf
 from typing import Any, Final, Protocol
@@ -20,6 +21,7 @@ from dynamo.messages_members import NEW_EPOCH
 from dynamo.timers import TimerWheel
 from dynamo.wire import Message
 from dynamo_client.budget import Budget
+from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 from dynamo_client.hedging import Hedging
 from dynamo_client.peer import Peer
 
@@ -69,6 +71,7 @@ class Calls:
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
+        self._pid = os.getpid()
         self._open: dict[int, Call] = {}
         self._waiting: dict[int, Call] = {}
         self._draining = False
@@ -87,6 +90,15 @@ class Calls:
     def now_ms(self) -> float:
         """The loop's monotonic clock."""
         return self._loop.time() * 1000
+
+    def require_usable(self) -> None:
+        """Raise Closed unless the client is open, in this process and on the running loop."""
+        if self.failure is not None:
+            raise Closed(self.failure.message)
+        if self._pid != os.getpid():  # a fork made from C skips Python's fork hooks
+            raise Closed(FORKED.message)
+        if asyncio._get_running_loop() is not self._loop:
+            raise Closed(OTHER_LOOP)
 
     def future(self) -> "asyncio.Future[Any]":
         """An answer to come."""

@@ -9,6 +9,15 @@ from typing import Any
 
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, Unavailable
 
+FORKED = Failure(
+    Code.NOT_SERVING,
+    "the connection was opened before a fork; connect on a new event loop in this process",
+)
+OTHER_LOOP = (
+    "the connection belongs to another event loop; connect on this asyncio loop, "
+    "or use dynamo_client.Client, which keeps one connection per loop"
+)
+
 
 class OutcomeUnknown(Unavailable):
     """A write may or may not have been applied; `outcome(operation_id)` tells later."""

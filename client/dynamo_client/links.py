@@ -118,6 +118,10 @@ class Links:
         """Wait for the end of the first attempt to link this peer."""
         await self._decided[peer.node].wait()
 
+    def abandon(self) -> None:
+        """Release all sockets without using them; see `LinkSet.abandon`."""
+        self._set.abandon()
+
     def is_kept(self, node: NodeId) -> bool:
         """Whether `keep` was called for the node."""
         return node in self._keepers

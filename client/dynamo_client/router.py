@@ -84,6 +84,16 @@ class Router:
         self._heard_of_epoch(epoch)
         await self.refresh()
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether a node has announced a newer epoch than that of the view."""
+        return self._newest > self.view.ring.epoch
+
+    def adopt(self, view: View) -> None:
+        """Use a view that was fetched elsewhere, if it is newer."""
+        if view.ring.epoch > self.view.ring.epoch:
+            self._follow(view)
+
     def _heard_of_epoch(self, epoch: int) -> None:
         if type(epoch) is int and epoch > self.view.ring.epoch:
             self._newest = max(self._newest, epoch)

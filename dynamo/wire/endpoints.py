@@ -35,6 +35,7 @@ class LinkSet:
         self.dialed: dict[Link, None] = {}
         self._callbacks = callbacks._replace(on_lost=self._lost)
         self._on_lost = callbacks.on_lost
+        self._is_abandoned = False
         self._servers: list[asyncio.Server] = []
         self._timer: asyncio.TimerHandle | None = None
         self._emptied = asyncio.Event()
@@ -69,6 +70,8 @@ class LinkSet:
         early goodbye: ConnectionError with its words) or ProtocolViolation (not one of us). In
         these cases too `on_lost` is called if a connection was made.
         """
+        if self._is_abandoned:
+            raise ConnectionError("the connection was abandoned")
         loop = asyncio.get_running_loop()
         opened: asyncio.Future[Link] = loop.create_future()
         link = Link(self._dialing(opened, hello), self.limits, dialing=True, among=self.dialed)
@@ -89,6 +92,18 @@ class LinkSet:
                 limit_ms = self.limits.handshake_timeout_ms
                 raise TimeoutError(f"who listens there says nothing for {limit_ms} ms") from error
             raise
+
+    def abandon(self) -> None:
+        """Release the dialed sockets without a goodbye or the event loop, and stop dialing.
+
+        A forked child shares its parent's sockets and epoll set, so closing the transports would
+        disturb the parent. Each descriptor is pointed at an unconnected socket instead.
+        """
+        self._is_abandoned = True
+        with socket.socket() as unconnected:
+            for link in self.dialed:
+                if (descriptor := link.fileno()) >= 0:
+                    os.dup2(unconnected.fileno(), descriptor, inheritable=False)
 
     async def close(self, reason: str) -> None:
         """Say goodbye on every link, and wait until all are gone (bounded by their timeout)."""

@@ -149,6 +149,12 @@ class Link(Sender):
         """Frames received."""
         return self._decoder.frames
 
+    def fileno(self) -> int:
+        """Return the socket's file descriptor, or -1 once it is closing."""
+        if self._transport.is_closing():
+            return -1
+        return int(self._transport.get_extra_info("socket").fileno())
+
     # ending
 
     def close(self, reason: str | None = None) -> None:
