@@ -41,6 +41,7 @@ from dynamo_client.errors import (
 )
 from dynamo_client.group import Group
 from dynamo_client.item import Entry, Item
+from dynamo_client.lazy.client import Client
 from dynamo_client.session import Session
 from dynamo_client.strong import Conflict, StrongItem, StrongTable, StrongWrite
 from dynamo_client.strong_changes import StrongChange
@@ -55,6 +56,7 @@ __all__ = [
     "CannotEncode",
     "Change",
     "Changes",
+    "Client",
     "Closed",
     "Codec",
     "Conflict",

@@ -10,6 +10,7 @@ from contextlib import AsyncExitStack, suppress
 from types import TracebackType
 from typing import Any
 
+from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.messages import ASK_STATUS, STATUS_IS
 from dynamo.messages_exchange import ASK_EXCHANGE
@@ -22,16 +23,18 @@ from dynamo_client.batches import BatchOperations
 from dynamo_client.calls import CLOSED, Calls
 from dynamo_client.clock import ClusterClock
 from dynamo_client.codecs import MSGPACK, Codec
-from dynamo_client.errors import Closed
+from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 from dynamo_client.item_operations import ItemOperations
 from dynamo_client.links import Links
 from dynamo_client.operations import READS, Reads
 from dynamo_client.router import Router
+from dynamo_client.runtime.forks import ForkGuard
 from dynamo_client.seeds import Seed, parse_seeds
 from dynamo_client.session import Session
 from dynamo_client.single import Single
 from dynamo_client.strong import StrongTable, strong_outcome
 from dynamo_client.table import Table
+from dynamo_client.table_lookup import TableLookup
 from dynamo_client.view import View
 from dynamo_client.welcome import first_view, settled
 
@@ -63,7 +66,7 @@ def connect(
 
 
 class Database:
-    """One client of one cluster. Not for several threads: see `dynamo_client.sync`."""
+    """A connection for one event loop of one process; elsewhere its requests raise Closed."""
 
     def __init__(
         self,
@@ -82,12 +85,14 @@ class Database:
         self._operations: BatchOperations | None = None
         self._carried = session
         self._session: Session | None = None
+        self._guard: ForkGuard | None = None
 
     async def __aenter__(self) -> "Database":
         if self._router is not None:
             raise Closed("this database was opened already; call connect again")
         try:
             self._router = await self._opened()
+            self._lookup = TableLookup(self._router)
             self._operations = BatchOperations(self._router, self._reads)
             if self._carried is not False:
                 self._session = self.session(b"" if self._carried is True else self._carried)
@@ -102,7 +107,38 @@ class Database:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        await self._stack.aclose()
+        if self._guard is None:
+            return
+        if self._guard.is_orphaned or kind is GeneratorExit:  # nothing can be awaited
+            self._guard.abandon(CLOSED)
+        elif asyncio._get_running_loop() is not self._guard.loop:
+            raise Closed(OTHER_LOOP)
+        else:
+            await self._stack.aclose()
+
+    @property
+    def codec(self) -> Codec:
+        """The codec of tables that are opened without one."""
+        return self._codec
+
+    def clone(self) -> "Database":
+        """Return an unopened database with the same options, which continues this one's session."""
+        return Database(
+            seeds=self._seeds,
+            reads=self._reads,
+            timeout_ms=self._timeout_ms,
+            codec=self._codec,
+            cluster=self._cluster,
+            connect_timeout_ms=self._connect_timeout_ms,
+            session=self._carried if self._session is None else self._session.token(),
+        )
+
+    async def require_table(self, name: str) -> None:
+        """Raise UnknownTable unless the table exists, asking the nodes if the name is new."""
+        if name not in self.view().by_name:
+            self._router_for_request()
+            await self._lookup.refresh()
+            self.view().table(name)
 
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> Table:
         """A table by its name. `strict`: in these calls no other node stands in for an owner that
@@ -115,7 +151,7 @@ class Database:
     def strong(self, name: str, codec: Codec | None = None) -> StrongTable:
         """A strong table by its name (`conflict_rule: strong` in cluster.yml). Raises UnknownTable,
         InvalidRequest if it is none."""
-        config = self._opened_router().view.table(name)
+        config = self._find_table(name)
         if not config.is_strong:
             raise InvalidRequest(f"{name} is no strong table; open it with `table`")
         if not isinstance(codec or self._codec, Codec):
@@ -126,7 +162,7 @@ class Database:
 
     def is_strong(self, name: str) -> bool:
         """Whether `strong` opens this table, and not `table`. Raises UnknownTable."""
-        return self._opened_router().view.table(name).is_strong
+        return self._find_table(name).is_strong
 
     def session(self, token: bytes = b"") -> Session:
         """Tables that read their own writes, and never backwards, whatever R is; `token`: of a
@@ -194,7 +230,7 @@ class Database:
         `epoch`: of the ring on which it was planned; by default the one last learned. `won` is the
         beginning: data moves, and `status` tells how far it is. Raises Unavailable.
         """
-        router = self._opened_router()
+        router = self._router_for_request()
         epoch = epoch or router.view.ring.epoch
         return await tables.order(router, action, fields, epoch, timeout_ms)
 
@@ -205,21 +241,21 @@ class Database:
 
         Raises InvalidRequest with the reason if it cannot be, Unavailable if no majority decided.
         """
-        await tables.change_table(self._opened_router(), "create", name, fields, timeout_ms)
+        await self._change_table("create", name, fields, timeout_ms)
 
     async def alter_table(self, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
         """Change a table's fields. Until its owners are in sync the stricter N, R, W and `sloppy`
         of before and after hold (`tables` tells). Raises as `create_table`."""
-        await tables.change_table(self._opened_router(), "alter", name, fields, timeout_ms)
+        await self._change_table("alter", name, fields, timeout_ms)
 
     async def drop_table(self, name: str, *, timeout_ms: float = 5000) -> None:
         """Remove a table and, in the background, all it holds. Raises as `create_table`."""
-        await tables.change_table(self._opened_router(), "drop", name, {}, timeout_ms)
+        await self._change_table("drop", name, {}, timeout_ms)
 
     async def tables(self) -> dict[str, dict[str, Any]]:
         """{name: {"id": …, "n": …, …, "settling": whether an alteration is not over yet}}, as a
         node knows them now."""
-        router = self._opened_router()
+        router = self._router_for_request()
         await router.refresh()
         return tables.told(router)
 
@@ -239,10 +275,21 @@ class Database:
         """Who holds what when the change of members that is under way ends; None without any."""
         return self._opened_router().view.rings.target
 
+    async def _change_table(
+        self, action: str, name: str, fields: dict[str, Any], timeout_ms: float
+    ) -> None:
+        await tables.change_table(self._router_for_request(), action, name, fields, timeout_ms)
+        await self._lookup.wait_for_propagation()
+
+    def _find_table(self, name: str) -> TableConfig:
+        if name not in self.view().by_name:
+            self._lookup.refresh_if_stale()
+        return self.view().table(name)
+
     def _table(
         self, operations: ItemOperations, name: str, codec: Codec | None, strict: bool
     ) -> Table:
-        config = self._opened_router().view.table(name)
+        config = self._find_table(name)
         codec, timeout_ms = codec or self._codec, self._timeout_ms
         if config.is_strong:
             raise InvalidRequest(
@@ -257,6 +304,7 @@ class Database:
         """Links, the first view, and whoever keeps both fresh."""
         calls, clock = Calls(), ClusterClock()
         links = Links(calls, self._cluster, self._connect_timeout_ms)
+        self._guard = ForkGuard(calls, links)
         await self._stack.enter_async_context(links)
         self._stack.callback(calls.stop, CLOSED)
         view = await first_view(self._seeds, links, calls, clock, self._connect_timeout_ms)
@@ -284,7 +332,7 @@ class Database:
     ) -> Any:
         """A member's answer, of kind `wanted`, to what no other can be asked. Raises Unavailable,
         and whatever the node refuses with."""
-        router = self._opened_router()
+        router = self._router_for_request()
         peer, timeout_ms = router.peer(node), timeout_ms or self._timeout_ms
         if peer is not None and peer.is_undecided:
             with suppress(TimeoutError):
@@ -310,9 +358,16 @@ class Database:
         status: dict[str, Any] = answer.status
         return status
 
+    def _router_for_request(self) -> Router:
+        router = self._opened_router()
+        router.calls.require_usable()
+        return router
+
     def _opened_router(self) -> Router:
         if self._router is None:
             raise Closed("the database is not open; use `async with connect(...) as db`")
+        if self._router.calls.failure == FORKED:
+            raise Closed(FORKED.message)
         if self._router.calls.failure is not None:
             raise Closed("the database was closed")
         return self._router

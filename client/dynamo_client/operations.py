@@ -37,13 +37,14 @@ from dynamo.types import ItemKey, NodeId, OperationId, PartitionId, TableId
 from dynamo_client.arguments import as_context, as_flag, as_key, as_quorum
 from dynamo_client.codecs import RAW, Codec, decoded, encoded
 from dynamo_client.coordinated import Coordinated
-from dynamo_client.errors import Closed, OutcomeUnknown
+from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.glance import glance_at_all
 from dynamo_client.item import Context, Item
 from dynamo_client.lives import ttl_ms_of
 from dynamo_client.reading import ReplicaRead
 from dynamo_client.router import Router
 from dynamo_client.single import Single
+from dynamo_client.turns import Turns
 
 Reads = Literal["client", "server"]
 """Who asks the replicas for a get: the client itself, or a coordinating node."""
@@ -132,6 +133,7 @@ class Operations:
     def __init__(self, router: Router, reads: Reads) -> None:
         self._router, self._calls, self._clock = router, router.calls, router.clock
         self._reads = reads
+        self.turns = Turns()
 
     def place(
         self, id: TableId, whose: object, whose_sort: object, *, strict: bool = False
@@ -279,6 +281,7 @@ class Operations:
         """Which items were written behind a cursor (empty: from now on), from a node that is not
         among `tried`: those that last had nothing to tell, for they may hear of nothing, and that
         did not answer. `waits`: if there are none yet, for some. Raises DynamoError."""
+        self._calls.require_usable()
         peer = self._router.anyone(tried)
         if peer is None:
             tried.clear()
@@ -334,8 +337,7 @@ class Operations:
         if not known or not 0 < timeout_ms <= TIMEOUT_MS_MAX:  # type: ignore[operator]
             most = f"at most {TIMEOUT_MS_MAX:.0f}"
             raise InvalidRequest(f"a timeout is ms above zero, {most}, not {timeout_ms!r}")
-        if self._calls.failure is not None:
-            raise Closed(self._calls.failure.message)
+        self._calls.require_usable()
         return self._calls.now_ms() + float(timeout_ms)  # type: ignore[arg-type]
 
     def left_ms(self, deadline_ms: float) -> float:

@@ -30,7 +30,6 @@ from dynamo_client.side_by_side import check_size, fates
 from dynamo_client.strong_changes import StrongChange, StrongChanges, Versions
 from dynamo_client.strong_entries import StrongEntries, read_page
 from dynamo_client.table import Key, pairs_of
-from dynamo_client.turns import Turns
 
 ANY_VERSION, NO_VALUE, NEVER = -1, 0, -2
 """What a change may expect beside a version (dynamo.messages_strong.StrongPut)."""
@@ -110,7 +109,6 @@ class StrongTable:
     ) -> None:
         self.name, self.codec = name, codec
         self._operations, self._id, self._timeout_ms = operations, id, timeout_ms
-        self._turns = Turns()
 
     async def get(
         self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
@@ -205,10 +203,12 @@ class StrongTable:
         somebody else wrote meanwhile: then `fn` runs again, on that; the item as written.
 
         `fn` may be async. It never runs again while the fate of a write is open. Updates of one
-        item through one table take turns, and each begins with what the last has written.
+        item through one client take turns, and each begins with what the last has written.
         """
         place, deadline_ms = self._asked(key, sort_key, timeout_ms)
-        async with self._turns.take(place, self._operations.left_ms(deadline_ms)) as turn:
+        item_id = self._id, place.key, place.sort_key
+        left_ms = self._operations.left_ms(deadline_ms)
+        async with self._operations.turns.take(item_id, left_ms) as turn:
             known, pause_ms = turn.known, PAUSE_MS_MIN
             turn.known = None
             item = await self._get(place, deadline_ms) if known is None else self._item(*known)

@@ -4,17 +4,16 @@
         cart = db.table("cart")
         cart.update("alice", lambda values: [*sum(values, []), "apples"])
 
-One database serves any number of threads. It must not be used from the loop's own thread, nor in a
-process forked after it was opened; both are told at once instead of hanging.
+One database serves any number of threads or greenlets, and reconnects in a forked child. `Client`
+is the same without `with`: it connects on first use.
 """
 
 import asyncio
-import os
-import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
+from functools import partial
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar, Unpack
 
 from dynamo.errors import (
     CorruptData,
@@ -50,11 +49,12 @@ from dynamo_client.errors import (
     Siblings,
 )
 from dynamo_client.item import Entry, Item
+from dynamo_client.lazy.client import ClientOptions
 from dynamo_client.operations import Reads
+from dynamo_client.runtime.connector import Connector, bind_table
 from dynamo_client.strong import Conflict, StrongItem, StrongWrite
 from dynamo_client.strong_changes import StrongChange
 from dynamo_client.strong_entries import StrongEntry
-from dynamo_client.sync_calls import result_of
 from dynamo_client.sync_group import Group
 from dynamo_client.sync_iterators import Changes, Entries
 from dynamo_client.sync_strong import StrongTable
@@ -68,6 +68,7 @@ __all__ = [
     "CannotEncode",
     "Change",
     "Changes",
+    "Client",
     "Closed",
     "Codec",
     "Conflict",
@@ -109,6 +110,7 @@ __all__ = [
 ]
 
 T = TypeVar("T")
+_NOT_OPEN = "the database is not open; use `with connect(...) as db`, or Client(...)"
 
 
 def connect(
@@ -138,24 +140,19 @@ class Database:
     """One client of one cluster, for any number of threads."""
 
     def __init__(self, database: asynchronous.Database) -> None:
-        self._database = database
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: threading.Thread | None = None
-        self._closing: asyncio.Event | None = None
-        self._pid = os.getpid()
-        self._closing_lock = threading.Lock()
-        """What is submitted is in the loop's queue before the word to close, or not at all: in a
-        loop that is past its last step it would wait for ever."""
+        self._codec = database.codec
+        self._connector = Connector(database)
+        self._connector.refusal = _NOT_OPEN
 
-    def __enter__(self) -> "Database":
-        if self._thread is not None:
+    def __enter__(self) -> Self:
+        if self._connector.refusal != _NOT_OPEN:
             raise Closed("this database was opened already; call connect again")
-        opened: Future[None] = Future()
-        self._thread = threading.Thread(
-            target=lambda: asyncio.run(self._serve(opened)), name="dynamo-client", daemon=True
-        )
-        self._thread.start()
-        opened.result()
+        self._connector.refusal = None
+        try:
+            self._connector.connection()
+        except BaseException:
+            self.close()
+            raise
         return self
 
     def __exit__(
@@ -164,28 +161,26 @@ class Database:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        if self._pid != os.getpid() or self._thread is None:
-            return  # the loop runs in the parent
-        with self._closing_lock:
-            loop, closing, self._loop = self._loop, self._closing, None
-            if loop is not None and closing is not None:
-                loop.call_soon_threadsafe(closing.set)
-        self._thread.join()
+        self.close()
+
+    def close(self) -> None:
+        """Close the connection; later calls raise Closed."""
+        self._connector.refusal = "the database was closed"
+        self._connector.close()
 
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> "Table":
         """A table by its name; `strict`: as of the other client. Raises UnknownTable."""
-        self.check()
-        return Table(self, self._database.table(name, codec, strict=strict))
+        table = bind_table(self._connector, name, lambda db: db.table(name, codec, strict=strict))
+        return Table(self._connector, table, name, codec or self._codec)
 
     def strong(self, name: str, codec: Codec | None = None) -> "StrongTable":
         """A strong table by its name. Raises UnknownTable, InvalidRequest."""
-        self.check()
-        return StrongTable(self, self._database.strong(name, codec))
+        table = bind_table(self._connector, name, lambda db: db.strong(name, codec))
+        return StrongTable(self._connector, table, name, codec or self._codec)
 
     def session(self, token: bytes = b"") -> "Session":
         """Tables that read their own writes; as of the other client. Raises InvalidRequest."""
-        self.check()
-        return Session(self, self._database.session(token))
+        return Session(self._connector, token, self._codec)
 
     def token(self) -> bytes:
         """The connection's own session, for another one. Raises InvalidRequest if it has none."""
@@ -225,49 +220,50 @@ class Database:
 
     def ring(self) -> Ring:
         """Who holds what, as last learned."""
-        self.check()
         return self._database.ring()
 
     def target(self) -> Ring | None:
         """Who holds what when the change of members that is under way ends; None without any."""
-        self.check()
         return self._database.target()
 
     def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine in the loop's thread; an interrupt here cancels it there."""
-        return result_of(self.submit(make))
+        return self._connector.wait(make)
 
     def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
         """Start a coroutine in the loop's thread. Raises Closed."""
-        self.check()
-        coroutine = make()
-        try:
-            with self._closing_lock:
-                return asyncio.run_coroutine_threadsafe(coroutine, self.check())
-        except (RuntimeError, Closed):
-            coroutine.close()
-            raise Closed("the database was closed") from None
+        return self._connector.submit(make)
 
     def check(self) -> asyncio.AbstractEventLoop:
         """The loop, if this thread of this process may use it."""
-        if self._pid != os.getpid():
-            raise Closed("the database was opened before a fork; open one in this process")
-        if self._loop is None:
-            told = "was closed" if self._thread else "is not open; use `with connect(...) as db`"
-            raise Closed(f"the database {told}")
-        if threading.current_thread() is self._thread:
-            raise Closed("the synchronous client was called from its own loop's thread")
-        return self._loop
+        return self._connector.connection().check()
 
-    async def _serve(self, opened: "Future[None]") -> None:
-        """The thread's life: open, tell, wait for the end."""
-        closing = asyncio.Event()
-        try:
-            async with self._database:
-                self._loop, self._closing = asyncio.get_running_loop(), closing
-                opened.set_result(None)
-                await closing.wait()
-        except BaseException as error:
-            if opened.done():
-                raise
-            opened.set_exception(error)
+    @property
+    def _database(self) -> asynchronous.Database:
+        return self._connector.connection().database
+
+
+class Client(Database):
+    """A database that can be created at import time and connects on first use in each process.
+
+    `table` and `strong` do not connect. Any request may raise UnknownTable or what opening a
+    connection raises; the next one tries again.
+    """
+
+    def __init__(self, *seeds: str, **options: Unpack[ClientOptions]) -> None:
+        """Validate the arguments, which are those of `connect`, without any I/O."""
+        template = asynchronous.connect(*seeds, **options, session=False)
+        super().__init__(template)
+        self._connector = Connector(template, is_lazy=True)
+        self._recreate = partial(type(self), *seeds, **options)
+
+    def __enter__(self) -> Self:
+        self._connector.connection()
+        return self
+
+    def close(self) -> None:
+        """Close this process's connection. A later request connects again."""
+        self._connector.close()
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return self._recreate, ()

@@ -3,25 +3,24 @@
 import asyncio
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
-from queue import SimpleQueue
+from contextlib import suppress
+from queue import Queue
 from typing import Any, Protocol, TypeVar
 
 from dynamo_client.errors import Closed
+from dynamo_client.turns import HELD_TURNS, Turn
 
 T = TypeVar("T")
 
 
 class Caller(Protocol):
-    """Who has the loop: `dynamo_client.sync.Database`."""
+    """Runs coroutines on a background event loop."""
 
     def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine there and wait for it."""
 
     def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
         """Begin it there."""
-
-    def check(self) -> asyncio.AbstractEventLoop:
-        """The loop, if this thread of this process may use it. Raises Closed."""
 
 
 def with_fn(
@@ -30,22 +29,29 @@ def with_fn(
     begin: Callable[[Callable[[Any], Coroutine[Any, Any, Any]]], Coroutine[Any, Any, T]],
 ) -> T:
     """Run an update whose function is called in this thread."""
-    questions: SimpleQueue[tuple[Any, asyncio.Future[Any]] | None] = SimpleQueue()
+    # Not a SimpleQueue: imported before monkey-patching, that would block every greenlet.
+    questions: Queue[tuple[Any, asyncio.Future[Any], tuple[Turn, ...]] | None] = Queue()
+    held_before = HELD_TURNS.get()
 
     async def ask(seen: Any) -> Any:
         answer = asyncio.get_running_loop().create_future()
-        questions.put((seen, answer))
+        questions.put((seen, answer, HELD_TURNS.get()))
         return await answer
 
     done = database.submit(lambda: begin(ask))
     done.add_done_callback(lambda _: questions.put(None))
     try:
         while (question := questions.get()) is not None:
-            seen, answer = question
-            answer.get_loop().call_soon_threadsafe(_tell, answer, fn(seen))
+            seen, answer, held = question
+            HELD_TURNS.set(held)
+            value = fn(seen)
+            with suppress(RuntimeError):  # the loop has closed, which `done` reports
+                answer.get_loop().call_soon_threadsafe(_tell, answer, value)
     except BaseException:
         done.cancel()
         raise
+    finally:
+        HELD_TURNS.set(held_before)
     return result_of(done)
 
 
@@ -55,7 +61,7 @@ def result_of(future: "Future[T]") -> T:
         return future.result()
     except CancelledError:
         raise Closed("the database was closed") from None
-    except KeyboardInterrupt:
+    except BaseException:  # includes KeyboardInterrupt and green-thread timeouts
         future.cancel()
         raise
 

@@ -1,22 +1,26 @@
 """`dynamo_client.documents` without await: the same names, arguments and errors."""
 
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, Generic, Self, TypeAlias, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from dynamo_client import documents
 from dynamo_client.document import Together
+from dynamo_client.runtime.connector import Connector, PerConnection
 
-Wait: TypeAlias = Callable[[Callable[[], Coroutine[Any, Any, Any]]], Any]
-"""Runs a coroutine where the client lives, until its end."""
 PartOf = TypeVar("PartOf", bound=documents.Part)
 
 
 class Part(Generic[PartOf]):
     """Something in a document, or the item itself."""
 
-    def __init__(self, wait: Wait, part: PartOf) -> None:
-        self._wait, self._part = wait, part
+    def __init__(self, database: Connector, create: Callable[[], PartOf]) -> None:
+        self._database, self._wait = database, database.wait
+        self._binding = PerConnection(database, lambda _: create())
+
+    @property
+    def _part(self) -> PartOf:
+        return self._binding.get()
 
     def get(self) -> Any:
         """What it is now."""
@@ -26,11 +30,12 @@ class Part(Generic[PartOf]):
     def atomic(self) -> Iterator[Self]:
         """The same part, whose changes wait until the block ends, and are one then."""
         together = Together(self._part.document)
-        yield type(self)(self._wait, self._part.of(together))
+        yield type(self)(self._database, lambda: self._part.of(together))
         self._wait(together.send)
 
     def __repr__(self) -> str:
-        return repr(self._part)
+        part = self._binding.peek()
+        return f"{type(self).__name__}()" if part is None else repr(part)
 
 
 class Counter(Part[documents.Counter]):
@@ -98,31 +103,31 @@ class Map(Part[documents.Map]):
 
     def counter(self, name: str) -> Counter:
         """A number that is added to."""
-        return Counter(self._wait, self._part.counter(name))
+        return Counter(self._database, lambda: self._part.counter(name))
 
     def set(self, name: str) -> Set:
         """Elements, each once."""
-        return Set(self._wait, self._part.set(name))
+        return Set(self._database, lambda: self._part.set(name))
 
     def register(self, name: str) -> Register:
         """The latest value."""
-        return Register(self._wait, self._part.register(name))
+        return Register(self._database, lambda: self._part.register(name))
 
     def flag(self, name: str) -> Flag:
         """True or False."""
-        return Flag(self._wait, self._part.flag(name))
+        return Flag(self._database, lambda: self._part.flag(name))
 
     def maximum(self, name: str) -> Extreme:
         """The largest number."""
-        return Extreme(self._wait, self._part.maximum(name))
+        return Extreme(self._database, lambda: self._part.maximum(name))
 
     def minimum(self, name: str) -> Extreme:
         """The smallest number."""
-        return Extreme(self._wait, self._part.minimum(name))
+        return Extreme(self._database, lambda: self._part.minimum(name))
 
     def map(self, name: str) -> "Map":
         """A map in the map."""
-        return Map(self._wait, self._part.map(name))
+        return Map(self._database, lambda: self._part.map(name))
 
     def remove(self, name: str) -> None:
         """Take a field out, with all that is in it now."""

@@ -5,7 +5,9 @@ from typing import Any, Unpack
 
 from dynamo.errors import DynamoError
 from dynamo_client import strong, strong_changes, strong_entries
+from dynamo_client.codecs import Codec
 from dynamo_client.group import Options
+from dynamo_client.runtime.connector import Connector, PerConnection
 from dynamo_client.strong import StrongItem
 from dynamo_client.strong_changes import StrongChange
 from dynamo_client.strong_entries import StrongEntry
@@ -17,9 +19,15 @@ from dynamo_client.table import Key
 class StrongTable:
     """One strong table; arguments and errors as in the asynchronous one."""
 
-    def __init__(self, database: Caller, table: strong.StrongTable) -> None:
-        self._database, self._table = database, table
-        self.name, self.codec = table.name, table.codec
+    def __init__(
+        self, database: Connector, table: PerConnection[strong.StrongTable], name: str, codec: Codec
+    ) -> None:
+        self._database, self._binding = database, table
+        self.name, self.codec = name, codec
+
+    @property
+    def _table(self) -> strong.StrongTable:
+        return self._binding.get()
 
     def get(self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None) -> StrongItem:
         """The item as every change before left it."""
@@ -52,33 +60,35 @@ class StrongTable:
         self, keys: Iterable[Key | tuple[Key, Key]], *, timeout_ms: float | None = None
     ) -> list[StrongItem | DynamoError]:
         """Many items at once; an error stands in the place of its item."""
-        return self._database.wait(lambda: self._table.batch_get(keys, timeout_ms=timeout_ms))
+        return self._database.wait(lambda: self._table.batch_get(list(keys), timeout_ms=timeout_ms))
 
     def batch_put(
         self, writes: Iterable[tuple[Any, ...]], *, timeout_ms: float | None = None
     ) -> list[int | DynamoError]:
         """Many writes at once: their versions, or why there is none."""
-        return self._database.wait(lambda: self._table.batch_put(writes, timeout_ms=timeout_ms))
+        return self._database.wait(
+            lambda: self._table.batch_put(list(writes), timeout_ms=timeout_ms)
+        )
 
     def query(self, key: Key, **options: Any) -> "StrongEntries":
         """The items of one key in the order of their sort keys, for `for`. Options: start, stop,
         prefix, reverse, limit, after, timeout_ms."""
-        return StrongEntries(self._database, self._table.query(key, **options))
+        return StrongEntries(self._database.connection(), self._table.query(key, **options))
 
     def scan(self, **options: Any) -> "StrongEntries":
         """All items of the table. Options: limit, after, timeout_ms."""
-        return StrongEntries(self._database, self._table.scan(**options))
+        return StrongEntries(self._database.connection(), self._table.scan(**options))
 
     def watch(self, cursor: bytes | None = None, **options: Any) -> "StrongChanges":
         """What is written from now on, or behind a cursor, for `for`. Options: existing,
         timeout_ms, patience_ms."""
-        return StrongChanges(self._database, self._table.watch(cursor, **options))
+        return StrongChanges(self._database.connection(), self._table.watch(cursor, **options))
 
     def group(
         self, name: str, leases: "StrongTable", **options: Unpack[Options]
     ) -> Group[StrongChange]:
         """A consumer of a group that shares the changes. Options: existing, slices, lease_ms."""
-        return Group(self._database, self._table.group(name, leases._table, **options))
+        return Group(self._database.connection(), self._table.group(name, leases._table, **options))
 
     def update(self, key: Key, fn: Callable[[Any], Any], **options: Any) -> StrongItem:
         """Let `fn` make a new value of the present one; it runs in this thread. Options: sort_key,

@@ -15,7 +15,9 @@ from dynamo_client.document import Options
 from dynamo_client.group import Options as GroupOptions
 from dynamo_client.item import Item
 from dynamo_client.lives import Ttl
-from dynamo_client.sync_calls import Caller, with_fn
+from dynamo_client.runtime.connector import Connector, PerConnection, bind_table
+from dynamo_client.runtime.loop_thread import LoopThread
+from dynamo_client.sync_calls import with_fn
 from dynamo_client.sync_documents import Counter, Map, Set
 from dynamo_client.sync_group import Group
 from dynamo_client.sync_iterators import Changes, Entries
@@ -26,12 +28,26 @@ from dynamo_client.table import Key
 class Session:
     """Tables whose reads show all that this session has written and read before."""
 
-    def __init__(self, database: Caller, session: asynchronous_session.Session) -> None:
-        self._database, self._session = database, session
+    def __init__(self, database: Connector, token: bytes, codec: Codec) -> None:
+        self._database, self._token, self._codec = database, token, codec
+        self._latest: asynchronous_session.Session | None = None
+        self._binding = PerConnection(database, self._resume)
+
+    @property
+    def _session(self) -> asynchronous_session.Session:
+        return self._binding.get()
+
+    def _resume(self, connection: LoopThread) -> asynchronous_session.Session:
+        token = self._token if self._latest is None else self._latest.token()
+        self._latest = connection.database.session(token)
+        return self._latest
 
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> "Table":
         """As `Database.table`. Raises UnknownTable."""
-        return Table(self._database, self._session.table(name, codec, strict=strict))
+        table = bind_table(
+            self._database, name, lambda _: self._session.table(name, codec, strict=strict)
+        )
+        return Table(self._database, table, name, codec or self._codec)
 
     def token(self) -> bytes:
         """The session for another process (`db.session(token)`)."""
@@ -45,9 +61,19 @@ class Session:
 class Table:
     """One table; arguments and errors as in the asynchronous one."""
 
-    def __init__(self, database: Caller, table: asynchronous_table.Table) -> None:
-        self._database, self._table = database, table
-        self.name, self.codec = table.name, table.codec
+    def __init__(
+        self,
+        database: Connector,
+        table: PerConnection[asynchronous_table.Table],
+        name: str,
+        codec: Codec,
+    ) -> None:
+        self._database, self._binding = database, table
+        self.name, self.codec = name, codec
+
+    @property
+    def _table(self) -> asynchronous_table.Table:
+        return self._binding.get()
 
     def get(
         self,
@@ -146,7 +172,6 @@ class Table:
         timeout_ms: float | None = None,
     ) -> Entries:
         """The items of one key in the order of their sort keys, for `for`."""
-        self._database.check()
         found = self._table.query(
             key,
             start=start,
@@ -158,7 +183,7 @@ class Table:
             r=r,
             timeout_ms=timeout_ms,
         )
-        return Entries(self._database, found)
+        return Entries(self._database.connection(), found)
 
     def scan(
         self,
@@ -169,21 +194,20 @@ class Table:
         timeout_ms: float | None = None,
     ) -> Entries:
         """All items of the table, those of one key together."""
-        self._database.check()
         found = self._table.scan(limit=limit, after=after, r=r, timeout_ms=timeout_ms)
-        return Entries(self._database, found)
+        return Entries(self._database.connection(), found)
 
     def counter(self, key: Key, **options: Unpack[Options]) -> Counter:
         """An item that is a number to add to (in a table of the rule `crdt`)."""
-        return Counter(self._database.wait, self._table.counter(key, **options))
+        return Counter(self._database, lambda: self._table.counter(key, **options))
 
     def set(self, key: Key, **options: Unpack[Options]) -> Set:
         """An item that is a set."""
-        return Set(self._database.wait, self._table.set(key, **options))
+        return Set(self._database, lambda: self._table.set(key, **options))
 
     def map(self, key: Key, **options: Unpack[Options]) -> Map:
         """An item with fields: counters, sets, registers, flags, extremes, and maps again."""
-        return Map(self._database.wait, self._table.map(key, **options))
+        return Map(self._database, lambda: self._table.map(key, **options))
 
     def watch(
         self,
@@ -194,11 +218,10 @@ class Table:
         patience_ms: float = 30_000,
     ) -> Changes:
         """What is written from now on, or behind a cursor, for `for`."""
-        self._database.check()
         changes = self._table.watch(
             cursor, existing=existing, timeout_ms=timeout_ms, patience_ms=patience_ms
         )
-        return Changes(self._database, changes)
+        return Changes(self._database.connection(), changes)
 
     def batch_get(
         self,
@@ -211,7 +234,7 @@ class Table:
         """Many items at once; an error stands in the place of its item."""
         table, repair = self._table, blocking_repair
         return self._database.wait(
-            lambda: table.batch_get(keys, r=r, timeout_ms=timeout_ms, blocking_repair=repair)
+            lambda: table.batch_get(list(keys), r=r, timeout_ms=timeout_ms, blocking_repair=repair)
         )
 
     def batch_put(
@@ -223,13 +246,15 @@ class Table:
     ) -> list[bytes | DynamoError]:
         """Many writes at once: their contexts, or why there is none."""
         table = self._table
-        return self._database.wait(lambda: table.batch_put(writes, w=w, timeout_ms=timeout_ms))
+        return self._database.wait(
+            lambda: table.batch_put(list(writes), w=w, timeout_ms=timeout_ms)
+        )
 
     def group(
         self, name: str, leases: StrongTable, **options: Unpack[GroupOptions]
     ) -> Group[Change]:
         """A consumer of a group that shares the changes. Options: existing, slices, lease_ms."""
-        return Group(self._database, self._table.group(name, leases._table, **options))
+        return Group(self._database.connection(), self._table.group(name, leases._table, **options))
 
     def update(
         self,

@@ -1,4 +1,4 @@
-"""Updates of one item within one process: one after the other, not one against the other.
+"""Updates of one item within one client: one after the other, not one against the other.
 
 update ─▶ its turn ─▶ read, fn, write ─▶ the next begins with what was written
 """
@@ -6,9 +6,13 @@ update ─▶ its turn ─▶ read, fn, write ─▶ the next begins with what w
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 
 from dynamo.errors import Code, Failure
-from dynamo_client.operations import Place
+from dynamo_client.clock import Item
+
+HELD_TURNS: ContextVar[tuple["Turn", ...]] = ContextVar("held_turns", default=())
+"""The locks of the enclosing updates. An update nested in `fn` must not wait for them."""
 
 
 class Turn:
@@ -26,13 +30,16 @@ class Turns:
     """All items that are being updated."""
 
     def __init__(self) -> None:
-        self._items: dict[tuple[bytes, bytes], Turn] = {}
+        self._items: dict[Item, Turn] = {}
 
     @asynccontextmanager
-    async def take(self, place: Place, left_ms: float) -> AsyncIterator[Turn]:
+    async def take(self, key: Item, left_ms: float) -> AsyncIterator[Turn]:
         """Wait for the turn at an item. Raises DeadlineExceeded."""
-        key = place.key, place.sort_key
         turn = self._items.setdefault(key, Turn())
+        held = HELD_TURNS.get()
+        if turn in held:
+            yield Turn()
+            return
         turn.users += 1
         try:
             try:
@@ -41,9 +48,11 @@ class Turns:
             except TimeoutError:
                 late = "other updates of this item by this client took all the time"
                 raise Failure(Code.DEADLINE_EXCEEDED, late).error() from None
+            HELD_TURNS.set((*held, turn))
             try:
                 yield turn
             finally:
+                HELD_TURNS.set(held)
                 turn.lock.release()
         finally:
             turn.users -= 1

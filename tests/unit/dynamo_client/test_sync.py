@@ -147,25 +147,42 @@ def test_use_in_the_loops_thread_says_so(db: Database) -> None:
         db.wait(inside)
 
 
-def test_use_after_a_fork_says_so(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    cart, pid = db.table("cart"), os.getpid()
-    monkeypatch.setattr(os, "getpid", lambda: pid + 1)
-    with pytest.raises(Closed, match="fork"):
-        cart.get("alice")
+def test_an_iterator_is_refused_after_a_fork(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    entries, pid = db.table("cart").scan(), os.getpid()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "getpid", lambda: pid + 1)
+        with pytest.raises(Closed, match="fork"):
+            next(entries)
+
+
+def test_batch_arguments_are_consumed_in_the_calling_thread(db: Database) -> None:
+    """A generator may read from a thread-bound source, such as an SQLite cursor."""
+    for table in (db.table("cart"), db.strong("ledger")):
+        table.batch_put((key, threading.get_ident()) for key in "a")
+        assert table.get("a").value == threading.get_ident()
+
+
+def test_a_nested_update_does_not_wait_for_the_enclosing_one(db: Database) -> None:
+    def add_one(value: int | None) -> int:
+        if value is None:
+            db.strong("ledger").update("k", lambda _: 10)
+        return (value or 0) + 1
+
+    assert db.strong("ledger").update("k", add_one).value == 11
 
 
 def test_whoever_is_late_for_the_end_is_told(cluster: ClusterThread) -> None:
     """The database is closed by another thread while this one is about to ask."""
     db = connect(cluster.seeds)
     db.__enter__()
-    cart = db.table("cart")
+    cart = db.table("cart")._table
 
     def late() -> Any:
         closer = threading.Thread(target=db.__exit__, args=(None, None, None))
         closer.start()
         closer.join(10)
         assert not closer.is_alive()
-        return cart._table.get("alice")
+        return cart.get("alice")
 
     with pytest.raises(Closed):
         db.wait(late)
@@ -175,5 +192,5 @@ def test_it_has_the_same_names_as_the_client_with_await() -> None:
     assert set(sync.__all__) == set(dynamo_client.__all__)
     for name in sync.__all__:
         own = ("Changes", "Database", "Entries", "Group", "Session", "StrongTable", "Table")
-        if name not in ("connect", *own):
+        if name not in ("connect", "Client", *own):
             assert getattr(sync, name) is getattr(dynamo_client, name)

@@ -1,0 +1,1 @@
+"""The asyncio client that connects on first use (decision 065)."""

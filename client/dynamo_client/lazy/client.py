@@ -1,0 +1,130 @@
+"""A client that can be created at import time and keeps one connection per event loop."""
+
+import asyncio
+from functools import partial
+from typing import Self, TypedDict, Unpack
+
+from dynamo_client.codecs import MSGPACK, Codec
+from dynamo_client.database import Database, connect
+from dynamo_client.errors import Closed
+from dynamo_client.lazy.tables import LazyStrongTable, LazyTable, forward
+from dynamo_client.operations import Reads
+from dynamo_client.strong import StrongTable
+from dynamo_client.table import Table
+
+
+class ClientOptions(TypedDict, total=False):
+    """The options of `connect`, except `session`: a session is for one user, a client for all."""
+
+    reads: Reads
+    timeout_ms: float
+    codec: Codec
+    cluster: str | bytes | None
+    connect_timeout_ms: int
+
+
+class Client:
+    """Connects on first use in each event loop, and disconnects when `asyncio.run` ends.
+
+    Any request may raise what opening a connection raises; the next one tries again.
+    """
+
+    def __init__(self, *seeds: str, **options: Unpack[ClientOptions]) -> None:
+        """Validate the arguments, which are those of `connect`, without any I/O."""
+        self._template = connect(*seeds, **options, session=False)
+        self._recreate = partial(type(self), *seeds, **options)
+        self._codec = options.get("codec", MSGPACK)
+        self._connections: dict[asyncio.AbstractEventLoop, _Connection] = {}
+
+    async def database(self) -> Database:
+        """Return the running loop's connection, for sessions and other `Database` methods."""
+        loop = asyncio._get_running_loop()
+        if loop is None:
+            raise Closed("no asyncio event loop is running; use dynamo_client.sync.Client")
+        connection = self._connections.get(loop)
+        if connection is None or connection.has_ended:
+            for other in list(self._connections):
+                if other.is_closed():
+                    self._connections.pop(other, None)
+            connection = self._connections[loop] = _Connection(self._template.clone())
+        return await connection.wait_until_open()
+
+    def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> LazyTable:
+        """Return a table without connecting. Its requests raise UnknownTable for a wrong name."""
+
+        async def resolve() -> Table:
+            return (await self._database_with(name)).table(name, codec, strict=strict)
+
+        return LazyTable(name, codec or self._codec, resolve)
+
+    def strong(self, name: str, codec: Codec | None = None) -> LazyStrongTable:
+        """Return a strong table without connecting, like `table`."""
+
+        async def resolve() -> StrongTable:
+            return (await self._database_with(name)).strong(name, codec)
+
+        return LazyStrongTable(name, codec or self._codec, resolve)
+
+    _resolve = database
+    create_table = forward(Database.create_table)
+    alter_table = forward(Database.alter_table)
+    drop_table = forward(Database.drop_table)
+    tables = forward(Database.tables)
+    outcome = forward(Database.outcome)
+    status = forward(Database.status)
+    repair = forward(Database.repair)
+
+    async def close(self) -> None:
+        """Close the running loop's connection. A later request connects again."""
+        connection = self._connections.pop(asyncio.get_running_loop(), None)
+        if connection is not None:
+            await connection.close()
+
+    async def __aenter__(self) -> Self:
+        await self.database()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return self._recreate, ()
+
+    async def _database_with(self, table: str) -> Database:
+        database = await self.database()
+        await database.require_table(table)
+        return database
+
+
+class _Connection:
+    """Holds a database open in a task, which `asyncio.run` cancels when it ends."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._error: Exception | None = None
+        self._settled = asyncio.Event()
+        self._task = asyncio.create_task(self._hold(), name="dynamo-client")
+        self._task.add_done_callback(lambda _: self._settled.set())
+
+    @property
+    def has_ended(self) -> bool:
+        return self._task.done()
+
+    async def wait_until_open(self) -> Database:
+        await self._settled.wait()
+        if self.has_ended:
+            raise self._error or Closed("the client was closed while it was connecting")
+        return self._database
+
+    async def close(self) -> None:
+        self._task.cancel()
+        await asyncio.wait([self._task])
+
+    async def _hold(self) -> None:
+        try:
+            async with self._database:
+                self._settled.set()
+                while True:  # the timer keeps this task from being garbage-collected
+                    await asyncio.sleep(3600)
+        except Exception as error:
+            self._error = error

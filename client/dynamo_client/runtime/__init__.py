@@ -1,0 +1,1 @@
+"""Support for forks, threads and green threads (decision 065)."""

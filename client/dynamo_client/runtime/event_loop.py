@@ -1,0 +1,86 @@
+"""The sync client's background event loop, which runs in a thread or in a greenlet."""
+
+import _thread
+import asyncio
+import os
+import selectors
+import socket
+import sys
+import threading
+from collections.abc import Mapping
+from concurrent.futures import Future
+from importlib import import_module
+from typing import Any
+
+
+def find_green_selector_module() -> str | None:
+    """Name the selectors module of the library that has patched `threading`, if any."""
+    gevent = sys.modules.get("gevent.monkey")
+    if gevent is not None and gevent.is_module_patched("threading"):
+        return "gevent.selectors"
+    eventlet = sys.modules.get("eventlet.patcher")
+    if eventlet is not None and eventlet.is_monkey_patched("thread"):
+        return "eventlet.green.selectors"
+    return None
+
+
+class BackgroundLoop(asyncio.SelectorEventLoop):
+    """An event loop that yields to other greenlets only while it waits for I/O."""
+
+    def __init__(self) -> None:
+        green = find_green_selector_module()
+        super().__init__(_GreenSelector(import_module(green).DefaultSelector()) if green else None)
+
+    async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
+        """Resolve a name without the default executor, which refuses work once the main thread has
+        ended and switches greenlets when it starts a worker."""
+        result: Future[Any] = Future()
+
+        def resolve() -> None:
+            if result.set_running_or_notify_cancel():
+                try:
+                    result.set_result(socket.getaddrinfo(host, port, **options))
+                except Exception as error:
+                    result.set_exception(error)
+
+        _thread.start_new_thread(resolve, ())
+        return await asyncio.wrap_future(result)
+
+
+class _GreenSelector(selectors.BaseSelector):
+    """Hides the loop from other greenlets.
+
+    asyncio records the running loop per OS thread. Left in place, it would stop a second client
+    from starting and make the application's code appear to run inside an event loop.
+    """
+
+    def __init__(self, selector: selectors.BaseSelector) -> None:
+        self._selector = selector
+        self._pid = os.getpid()
+        self._outer_loop = asyncio._get_running_loop()
+        asyncio._set_running_loop(None)
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        own_loop = asyncio._get_running_loop()
+        asyncio._set_running_loop(self._outer_loop)
+        try:
+            ready = self._selector.select(timeout)
+            if self._pid != os.getpid():
+                threading.Event().wait()  # unlike a thread, a greenlet survives a fork: park it
+            return ready
+        finally:
+            self._outer_loop = asyncio._get_running_loop()
+            asyncio._set_running_loop(own_loop)
+
+    def register(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
+        return self._selector.register(fileobj, events, data)
+
+    def unregister(self, fileobj: Any) -> selectors.SelectorKey:
+        return self._selector.unregister(fileobj)
+
+    def get_map(self) -> Mapping[Any, selectors.SelectorKey]:
+        return self._selector.get_map()
+
+    def close(self) -> None:
+        self._selector.close()
+        asyncio._set_running_loop(self._outer_loop)

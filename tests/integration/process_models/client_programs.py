@@ -1,0 +1,152 @@
+"""Programs that need their own interpreter: `python client_programs.py NAME [ARGUMENT...]`."""
+
+import asyncio
+import atexit
+import multiprocessing
+import os
+import sys
+import threading
+import traceback
+import warnings
+from collections.abc import Callable
+from importlib import import_module
+
+import dynamo_client
+from dynamo_client import Closed, Conflict, sync
+
+SEEDS = os.environ["SEEDS"]
+OPTIONS = {"timeout_ms": 30_000, "connect_timeout_ms": 30_000}
+KEY = f"run {os.getpid()}"
+
+
+def run_forked(work: Callable[[str], None], parent_work: Callable[[str], None]) -> None:
+    """Run `work` in two children while the parent keeps working."""
+    children = []
+    for name in ("first", "second"):
+        if pid := os.fork():
+            children.append(pid)
+            continue
+        try:
+            work(name)
+        except BaseException:
+            traceback.print_exc()
+            os._exit(1)
+        os._exit(0)
+    parent_work("during")
+    assert [os.waitpid(pid, 0)[1] for pid in children] == [0, 0]
+    parent_work("after")
+
+
+def expect(error_type: type[Exception], call: Callable[[], object]) -> Exception:
+    try:
+        call()
+    except error_type as error:
+        return error
+    raise AssertionError(f"{error_type.__name__} was not raised")
+
+
+def sync_fork() -> None:
+    with sync.connect(SEEDS, session=True, **OPTIONS) as db:
+        session, ledger = db.session(), db.strong("ledger")
+        table, visits = session.table("session"), db.table("document").map(KEY).counter("visits")
+        table.put("in the session", 1)
+        db.table("session").put("on the connection", 1)
+        entries = table.scan()
+
+        def work(name: str) -> None:
+            for _ in range(3):
+                table.put(name, name)
+                assert table.get(name).value == name
+                visits.add()
+                ledger.update(KEY, lambda count: (count or 0) + 1)
+
+        def child(name: str) -> None:
+            work(name)
+            assert b"in the session" in session.token()
+            assert b"on the connection" in db.token()
+            expect(Closed, lambda: next(entries))
+            db.close()
+
+        run_forked(child, work)
+        assert visits.get() == ledger.get(KEY).value == 12
+
+
+def asyncio_fork(loop_module: str) -> None:
+    run = import_module(loop_module).new_event_loop().run_until_complete
+    db = run(dynamo_client.connect(SEEDS, **OPTIONS).__aenter__())
+    client = dynamo_client.Client(SEEDS, **OPTIONS)
+    table, lazy = db.table("session"), client.table("session")
+    run(lazy.put(KEY, "value"))
+    links = [peer.link for peer in db._router.links.peers.values() if peer.link]
+    inodes = {link.fileno(): os.fstat(link.fileno()).st_ino for link in links}
+
+    def child(_: str) -> None:
+        assert all(os.fstat(fd).st_ino != inode for fd, inode in inodes.items())
+        assert "fork" in str(expect(Closed, lambda: run(table.get(KEY))))
+        expect(Closed, lambda: run(table.watch().begin()))
+        expect(Closed, lambda: run(db.status()))
+        expect(Closed, lambda: run(lazy.get(KEY)))
+        run(db.__aexit__(None, None, None))
+        assert asyncio.run(lazy.get(KEY)).value == "value"
+
+    def parent(_: str) -> None:
+        assert run(table.get(KEY)).value == "value"
+
+    run_forked(child, parent)
+    run(client.close())
+    run(db.__aexit__(None, None, None))
+
+
+def book(client: sync.Client, key: str) -> sync.StrongItem:
+    client.strong("ledger").put(key, "taken", if_absent=True)
+    return client.strong("ledger").get(key)
+
+
+def pool(start_method: str) -> None:
+    context = multiprocessing.get_context(start_method)
+    with sync.Client(SEEDS, **OPTIONS) as client, context.Pool(1) as workers:
+        assert workers.apply(book, (client, KEY)).value == "taken"
+        assert expect(Conflict, lambda: workers.apply(book, (client, KEY))).item.value == "taken"
+
+
+def green(library_name: str) -> None:
+    os.environ["EVENTLET_NO_GREENDNS"] = "yes"  # resolve localhost without a name server
+    library = import_module(library_name)
+    if library_name == "gevent":
+        import_module("gevent.monkey").patch_all()
+    else:
+        library.monkey_patch()
+    by_name = SEEDS.replace("127.0.0.1", "localhost")
+    tables = [sync.Client(seeds, **OPTIONS).strong("ledger") for seeds in (SEEDS, by_name)]
+    key = f"green {KEY}"
+    workers = [
+        threading.Thread(target=table.update, args=(key, lambda count: (count or 0) + 1))
+        for table in tables * 5
+    ]
+    for worker in workers:
+        worker.start()
+    for worker in workers:
+        worker.join()
+    assert tables[0].get(key).value == 10
+    expect(RuntimeError, asyncio.get_running_loop)
+    with library.Timeout(0.01, False):  # fires only if waiting yields to the hub
+        next(tables[0].watch())
+        raise AssertionError("nothing was written")
+    sync_fork()
+
+
+def interpreter_exit() -> None:
+    table = sync.Client(SEEDS, **OPTIONS).table("session")
+    table.put(KEY, "atexit")
+    atexit.register(lambda: print(table.get(KEY).value, flush=True))
+
+    class Finalized:
+        def __del__(self) -> None:
+            os.write(1, expect(Closed, lambda: table.get(KEY)).kind.encode())
+
+    globals()["finalized"] = Finalized()
+
+
+if __name__ == "__main__":
+    warnings.filterwarnings("ignore", r"(?s).*(multi-threaded|Eventlet is deprecated)")
+    globals()[sys.argv[1]](*sys.argv[2:])
