@@ -20,6 +20,8 @@ AHEAD_MS_MAX: Final = 250
 """Stamps further ahead of the cluster's clock are not carried. Half of what nodes bear
 (`skew_ms_max`), lest one node with a wrong clock make this client's writes unwelcome elsewhere."""
 
+FUTURE_MS: Final = 2 * AHEAD_MS_MAX
+"""By default nodes refuse operation ids further ahead; see `dynamo_client.future_stamps`."""
 
 ITEMS_AHEAD_MAX: Final = 1024
 """Items of which an own write's stamp is too far ahead to be carried everywhere; beyond, the
@@ -81,12 +83,22 @@ class ClusterClock:
             if len(self._ahead) > ITEMS_AHEAD_MAX:
                 del self._ahead[next(iter(self._ahead))]
 
+    def future_stamp(self, item: Item, now_ms: float) -> int:
+        """Return the item's stamp after this client's last write if it is too far ahead for an
+        operation id, otherwise 0."""
+        stamp = self._ahead.get(item, 0)
+        return stamp if stamp > int(now_ms + self._offset_ms) + FUTURE_MS << LOGICAL_BITS else 0
+
+    def has_items_ahead(self) -> bool:
+        """Whether `future_stamp` can return anything but 0."""
+        return bool(self._ahead)
+
     def operation(self, now_ms: float, ahead_ms: int = 0, item: Item | None = None) -> OperationId:
         """A new operation's id. `ahead_ms` lifts its stamp above a record's floor, and it is
-        above those of this client's own writes of `item`."""
+        above those of this client's own writes of `item`, except a `future_stamp`."""
         wall_ms = int(now_ms + self._offset_ms)
         above = (wall_ms + ahead_ms << LOGICAL_BITS) if ahead_ms else 0
-        if self._ahead and item is not None:
+        if self._ahead and item is not None and not self.future_stamp(item, now_ms):
             above = max(above, self._ahead.get(item, 0))
         stamp = self._clock.next(wall_ms, above)
         self._sequence = sequence = (self._sequence + 1) & 0xFFFFFFFF

@@ -38,6 +38,7 @@ from dynamo_client.arguments import as_context, as_flag, as_key, as_quorum
 from dynamo_client.codecs import RAW, Codec, decoded, encoded
 from dynamo_client.coordinated import Coordinated
 from dynamo_client.errors import OutcomeUnknown
+from dynamo_client.future_stamps import compute_value_stamp, raise_stamp
 from dynamo_client.glance import glance_at_all
 from dynamo_client.item import Context, Item
 from dynamo_client.lives import ttl_ms_of
@@ -197,7 +198,10 @@ class Operations:
         self.check(place, payload)
         covered, ahead_ms = as_context(context), 0
         ttl_ms = 0 if of.ttl is None else ttl_ms_of(of.ttl)
+        is_rewrite = False
         while True:
+            if tried is None and self._clock.has_items_ahead():
+                covered = self._order_after_future(place, covered)
             until_ms = deadline_ms
             if of.once:  # the rest is for finding out what became of it
                 until_ms -= self.left_ms(deadline_ms) / 2
@@ -210,7 +214,11 @@ class Operations:
                 self._calls.drop(call)
                 raise
             if type(answer) is not Failure:
-                return self._acknowledged(place, answer, self._calls.now_ms())
+                after = self._acknowledged(place, answer, self._calls.now_ms())
+                if is_rewrite or not self._lost_to_future(place, operation, covered):
+                    return after
+                is_rewrite, tried = True, None
+                continue
             if of.once and answer.unknown:
                 if await self._was_applied(place, operation, answer, deadline_ms):
                     return b""
@@ -415,6 +423,25 @@ class Operations:
         self._clock.wrote((table.id, key, sort_key), done.stamp, now_ms)
         context: bytes = done.context
         return context
+
+    def _future_stamp(self, place: Place) -> int:
+        item = place.table.id, place.key, place.sort_key
+        return self._clock.future_stamp(item, self._calls.now_ms())
+
+    def _order_after_future(self, place: Place, context: bytes | None) -> bytes | None:
+        """Return the context with which a write follows the item's future stamp, if it has one."""
+        stamp = self._future_stamp(place)
+        if not stamp:
+            return context
+        key = item_key(place.partition, place.table.id, place.key, place.sort_key)
+        return raise_stamp(key, context, stamp)
+
+    def _lost_to_future(self, place: Place, operation: OperationId, context: bytes | None) -> bool:
+        """Whether an acknowledged `lww` write lost to a value with a future stamp."""
+        if not self._clock.has_items_ahead() or place.table.conflict_rule != "lww":
+            return False
+        stamp = self._future_stamp(place)
+        return stamp > 0 and stamp > compute_value_stamp(operation, context)
 
     async def _coordinated(
         self, kind: int, body: tuple[Any, ...], place: Place, needed: int, deadline_ms: float

@@ -1,0 +1,77 @@
+"""Writes after all clocks of the cluster were set back by an hour."""
+
+import fake_cluster as fake
+import pytest
+
+from dynamo.messages import PUT
+from dynamo_client import Unavailable, connect
+
+
+@pytest.fixture
+def fast_clocks(monkeypatch: pytest.MonkeyPatch) -> pytest.MonkeyPatch:
+    """Run the nodes' clocks an hour ahead until `undo` is called."""
+    now, patch = fake._now, pytest.MonkeyPatch()
+    monkeypatch.setattr(fake, "_now", now)  # restores the clock if the test fails early
+    patch.setattr(fake, "_now", lambda: now()._replace(wall_ms=now().wall_ms + 3_600_000))
+    return patch
+
+
+@pytest.mark.parametrize("how", ["put", "batch", "update"])
+async def test_later_lww_writes_win(fast_clocks: pytest.MonkeyPatch, how: str) -> None:
+    async with fake.fake_cluster(3) as cluster, connect(cluster.seeds) as db:
+        await db.table("session").put("key", "before")
+        fast_clocks.undo()
+        fake.pass_minutes(db, 0)
+        async with connect(cluster.seeds) as other:
+            for value, writer in enumerate([db, db, other, db, db]):
+                table = writer.table("session")
+                if how == "put":
+                    await table.put("key", value)
+                elif how == "batch":
+                    await table.batch_put([("key", value)])
+                else:
+                    await table.update("key", lambda _, value=value: value)
+                assert (await table.get("key")).values == [value]
+        await db.table("session").delete("key")
+        assert not (await db.table("session").get("key")).found
+
+
+async def test_other_table_kinds_stay_writable(fast_clocks: pytest.MonkeyPatch) -> None:
+    async with fake.fake_cluster(3) as cluster, connect(cluster.seeds) as db:
+        cart, page = db.table("cart"), db.table("document").map("page")
+        for value in range(4):
+            await cart.put("key", value)
+            await page.register("title").put(value)
+            assert await page.register("title").get() == value
+            await page.counter("visits").add()
+            await db.strong("ledger").put("key", value)
+            fast_clocks.undo()
+            fake.pass_minutes(db, 0)
+        assert sorted((await cart.get("key")).values) == [0, 1, 2, 3]
+        assert await page.get() == {"title": 3, "visits": 4}
+        assert (await db.strong("ledger").get("key")).value == 3
+
+
+async def test_future_stamps_stay_with_their_item(fast_clocks: pytest.MonkeyPatch) -> None:
+    async with fake.fake_cluster(1) as cluster, connect(cluster.seeds) as db:
+        table = db.table("session")
+        await table.put("old", 1)
+        fast_clocks.undo()
+        fake.pass_minutes(db, 0)
+        await table.put("old", 2)
+        await table.put("new", 1)
+        contexts = [request[7] for request in cluster.requests(PUT)]
+        assert [context is not None for context in contexts] == [False, False, True, False]
+
+
+async def test_a_watermark_in_the_future_refuses_safely(fast_clocks: pytest.MonkeyPatch) -> None:
+    """A known limitation: below the watermark, a new operation looks like a forgotten one."""
+    async with fake.fake_cluster(1) as cluster, connect(cluster.seeds) as db:
+        table = db.table("session")
+        for value in range(80):
+            await table.put("hot", value)
+        fast_clocks.undo()
+        fake.pass_minutes(db, 0)
+        with pytest.raises(Unavailable):
+            await table.put("hot", "refused")
+        assert (await table.get("hot")).value == 79
