@@ -60,6 +60,10 @@ from dynamo_client.router import Router, first_linked
 FAILED_ROUNDS: Final = 3
 """After so many rounds in which a replica failed, what is left of a batch is read one by one."""
 _NOBODY: Final = Failure(Code.NOT_SERVING, "no owner is linked")
+_LOST_TO_FUTURE: Final = Failure(
+    Code.WRITE_TOO_OLD, "the stored value has a future timestamp; write again", unknown=True
+)
+"""Sends a write on to `put`, which orders it after that value."""
 _DONE: Final = (int, int, bytes, int)
 """The fields of a PutDone."""
 
@@ -309,13 +313,13 @@ class BatchOperations(Operations):
         """Of each write its context, or a failure; one more coordinator may be asked."""
         every = [*range(len(puts.items))]
         told = await self._coordinate(puts, every)
-        failed = self._take_contexts(puts.places, every, told)
+        failed = self._take_contexts(puts, every, told)
         lost = [at for at in failed if self._has_another(puts.places.at(at), told[at])]
         if lost:
             for at in lost:
                 puts.items[at] = _tried(puts.items[at], told[at])
             later = await self._coordinate(puts, lost)
-            self._take_contexts(puts.places, lost, later)
+            self._take_contexts(puts, lost, later)
             for at in lost:
                 told[at] = _after(told[at], later[at])
         return told
@@ -327,8 +331,9 @@ class BatchOperations(Operations):
         owners, now_ms = self._router.owners(place.partition, place.table.n), self._calls.now_ms()
         return any(peer.link is not None and not peer.refuses(now_ms) for peer in owners)
 
-    def _take_contexts(self, places: Places, todo: list[int], told: list[Any]) -> list[int]:
+    def _take_contexts(self, puts: _Asked, todo: list[int], told: list[Any]) -> list[int]:
         """Put a context or a failure in the place of each answer; where the failures are."""
+        places = puts.places
         id, clock, now_ms = places.table.id, self._clock, self._calls.now_ms()
         failed: list[int] = []
         for at in todo:
@@ -336,6 +341,10 @@ class BatchOperations(Operations):
             if has_types(answer, _DONE, _DONE) and answer[0] == PUT_DONE:
                 clock.wrote((id, places.keys[at], places.sort_keys[at]), answer[3], now_ms)
                 told[at] = answer[2]
+                if clock.has_items_ahead():
+                    _, _, covered, _, operation, _, _ = puts.items[at]
+                    if self._lost_to_future(places.at(at), operation, covered):
+                        told[at] = _LOST_TO_FUTURE
             else:
                 told[at] = _parsed(answer, PUT_DONE)
                 failed.append(at)
