@@ -234,7 +234,7 @@ class Database:
         epoch = epoch or router.view.ring.epoch
         return await tables.order(router, action, fields, epoch, timeout_ms)
 
-    async def create_table(self, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
+    async def create_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
         """Have one more table, for everybody at once. `fields`: those of a table in cluster.yml
         (`n`, `r`, `w`, `conflict_rule`, `sloppy`, …); by default N = 3 and R = W = 2, or as many as
         there are nodes.
@@ -243,7 +243,7 @@ class Database:
         """
         await self._change_table("create", name, fields, timeout_ms)
 
-    async def alter_table(self, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
+    async def alter_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
         """Change a table's fields. Until its owners are in sync the stricter N, R, W and `sloppy`
         of before and after hold (`tables` tells). Raises as `create_table`."""
         await self._change_table("alter", name, fields, timeout_ms)
