@@ -47,7 +47,7 @@ FLOORS: dict[int, tuple[str, ...]] = {
     2: ("messages",),
     3: ("coordination", "membership", "repair", "replica", "paxos"),
     4: ("kernel", "answers", "brain", "parts"),
-    5: ("wire", "storage"),
+    5: ("wire", "storage", "inputs", "terminal"),
     6: ("testing", "doors"),
 }
 SEPARATE_FLOORS = (1, 3)
@@ -165,6 +165,8 @@ def may_import(importer: str, imported: str) -> bool:
 
 def _outer_may_import(package: str, imported: str) -> bool:
     if imported in ("dynamo_client", "dynamo_client.sync"):
+        return True
+    if place(imported) in ((5, "inputs"), (5, "terminal")):
         return True
     top = imported.partition(".")[0]
     return top == "dynamo_protos" or (package == "dynamo_bench" and top == "dynamo")

@@ -1,0 +1,54 @@
+"""Decode text: UTF-8, UTF-16 and UTF-32, with Windows-1252 as the fallback."""
+
+import io
+import json
+import re
+from collections.abc import Iterator
+from functools import partial
+from typing import IO
+
+from dynamo.inputs.errors import InputError, warn
+
+_UNDECODED_BYTE = re.compile("[\udc80-\udcff]")
+
+
+def detect_encoding(head: bytes) -> str | None:
+    """Return the UTF-16 or UTF-32 variant that the first bytes show, or None for 8-bit text."""
+    encoding = json.detect_encoding(head)  # uses only the BOM and zero bytes, so fits any text
+    return None if encoding.startswith("utf-8") else encoding
+
+
+def decode_lines(
+    stream: IO[bytes], name: str, encoding: str | None, limit: int, lossy: bool
+) -> Iterator[str]:
+    """Yield lines of at most `limit` characters, with their endings. Raises InputError.
+
+    Without an `encoding`, the first non-ASCII line decides between UTF-8 and Windows-1252. A stray
+    byte after valid UTF-8 is therefore an error, unless `lossy` allows replacing it.
+    """
+    errors = "replace" if lossy else "surrogateescape"
+    is_decided = encoding is not None
+    is_legacy = False
+    number = 1
+    text = io.TextIOWrapper(stream, encoding or "utf-8", errors, newline="")
+    try:
+        for number, line in enumerate(iter(partial(text.readline, limit), ""), 1):
+            if number == 1:
+                line = line.removeprefix("\ufeff")
+            if not line.isascii():
+                is_invalid = _UNDECODED_BYTE.search(line) is not None
+                if is_invalid and not is_decided:
+                    warn(name, f"line {number} is not UTF-8; reading the file as Windows-1252")
+                    is_legacy = True
+                is_decided = True
+                if is_invalid != is_legacy:
+                    raise UnicodeError("mixed encodings")
+                if is_legacy:
+                    line = line.encode("utf-8", errors).decode("cp1252")
+            yield line
+    except UnicodeError as error:
+        problem = f"it is not {(encoding or 'utf-8').upper()} text; save the file as UTF-8"
+        raise InputError(name, number, problem) from error
+    finally:
+        if not stream.closed:
+            text.detach()  # the caller owns the stream
