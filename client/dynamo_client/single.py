@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 from dynamo.errors import Code, Failure, ProtocolViolation
-from dynamo.messages import Failed, failure_of, parse
+from dynamo.messages import Failed, ReplicaRefused, failure_of, parse
 from dynamo.wire import Message
 from dynamo_client.calls import Calls
 from dynamo_client.peer import Peer
@@ -52,6 +52,8 @@ class Single:
         parsed = parse(message)
         if isinstance(parsed, Failed):
             self._calls.finish(self, failure_of(parsed))
+        elif isinstance(parsed, ReplicaRefused):
+            self._fail(Code.NOT_SERVING, f"{peer.node}: {parsed.cause}")
         elif message[0] == self._wanted:
             self._calls.finish(self, parsed)
         else:

@@ -64,6 +64,9 @@ of event loops; lowering it: more questions of who is far behind."""
 class Acceptors(Part):
     """This node as an owner."""
 
+    # Read-only. From protocol 10, an export uses it to read expiry times.
+    serves = frozenset((AskHolding,))
+
     def __init__(
         self,
         epoch: int,
