@@ -4,16 +4,17 @@ Files are the caller's, and are written in its loop: a server does this in a pro
 (`dynamo_client.sync_backups`). All raise DynamoError.
 """
 
-from itertools import islice
 from pathlib import Path
 
 from dynamo_client import carrying
 from dynamo_client.database import Database
 from dynamo_client.restore import Restored
 from dynamo_client.restore import restore as put_back
-from dynamo_client.row_files import last_row, read_rows, written
 from dynamo_client.snapshot import take
 from dynamo_client.snapshot_files import Manifest
+from dynamo_client.transfer.exporter import export_file
+from dynamo_client.transfer.importer import import_file
+from dynamo_client.transfer.reader import ImportOptions
 
 
 async def snapshot(db: Database, directory: str | Path) -> Manifest:
@@ -27,21 +28,34 @@ async def restore(db: Database, directory: str | Path) -> Restored:
 
 
 async def export_table(db: Database, table: str, file: str | Path, *, resume: bool = False) -> int:
-    """Write all items to a new file, JSON Lines or `.parquet`; how many. `resume`: go on where an
-    earlier one was cut off."""
-    db.view().table(table)
-    behind, counted = last_row(str(file)) if resume else None, _quietly()
-    with written(str(file), resume=resume) as rows:
-        await carrying.export(db, table, rows, behind, counted)
-    return counted.count
+    """Write all items to a new file in the format of its extension, and return their number.
+
+    `resume` continues an interrupted export.
+    """
+    progress = _quietly()
+    await export_file(db, table, str(file), resume, progress)
+    return progress.count
 
 
-async def import_table(db: Database, table: str, file: str | Path, *, skip: int = 0) -> int:
-    """Write the items of such a file, but for the first `skip`, in the place of what is there; how
-    many."""
-    counted = _quietly()
-    await carrying.load(db, table, islice(read_rows(str(file)), skip, None), counted)
-    return counted.count
+async def import_table(
+    db: Database,
+    table: str,
+    file: str | Path,
+    *,
+    skip: int = 0,
+    key: str | None = None,
+    sort_key: str | None = None,
+    encoding: str | None = None,
+    ignore_ttl: bool = False,
+) -> int:
+    """Write a file's rows over the stored items, and return the number of unexpired rows.
+
+    `skip` omits the first rows. `key` and `sort_key` name fields of your own records; each whole
+    record becomes a value. `encoding` overrides the detected text encoding. `ignore_ttl` drops the
+    file's expiry times. Warnings go to the logger `dynamo.inputs`.
+    """
+    options = ImportOptions(skip, key, sort_key, encoding, ignore_ttl)
+    return await import_file(db, table, str(file), options, _quietly())
 
 
 def _quietly() -> carrying.Progress:

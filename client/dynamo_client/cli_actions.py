@@ -1,10 +1,10 @@
 """What each command does, as coroutines from a database to an answer; how it is said is apart."""
 
-import json
 from collections.abc import Sequence
 from typing import Any
 
 from dynamo.errors import InvalidRequest
+from dynamo.inputs.json_files import parse_json
 from dynamo.ring import Ring
 from dynamo_client import cli_strong as strong
 from dynamo_client.cli_answer import Answer, Target, touched
@@ -74,7 +74,7 @@ def _reads_like_json(value: Any) -> bool:
     if not isinstance(value, str) or value[:1] not in ("[", "{"):
         return False
     try:
-        json.loads(value)
+        parse_json(value)
     except ValueError:
         return False
     return True

@@ -6,12 +6,14 @@ Of a line only key and value must be there. What `batch-get --json` prints has t
 strong table "if_version" takes the place of "context".
 """
 
-import json
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Iterator, Sequence
+from typing import IO, Any
 
-from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.errors import DynamoError, InvalidRequest, KeyTooLarge
+from dynamo.inputs.errors import InputError
+from dynamo.inputs.records import Record, read_records, respell_fields
+from dynamo.inputs.source import open_source
 from dynamo.messages_batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 from dynamo_client.batches import Write
 from dynamo_client.cli_answer import Answer
@@ -28,17 +30,11 @@ from dynamo_client.cli_output import (
 from dynamo_client.database import Database
 from dynamo_client.item import Item
 from dynamo_client.lives import ttl_ms_of
+from dynamo_client.rows import encode_field, parse_key
 from dynamo_client.strong import Conflict, StrongItem, StrongTable
 from dynamo_client.table import Table
 
 NAMES = ("key", "value", "sort_key", "context", "if_version", "ttl")
-
-
-class Line(NamedTuple):
-    """One line, and how much of a batch it takes."""
-
-    write: Write
-    size: int
 
 
 async def get(db: Database, table: str, keys: list[str], strict: bool) -> Answer:
@@ -123,47 +119,64 @@ async def _in_place_of_what_is_there(table: Table, writes: list[Write]) -> list[
     ]
 
 
-def batched(lines: Iterable[bytes]) -> Iterator[list[Write]]:
+def batched(stream: IO[bytes]) -> Iterator[list[Write]]:
     """The lines, as many at a time as a batch holds; an item that comes again begins another.
     Raises InvalidRequest with the number of the line that is wrong."""
     batch: list[Write] = []
     items: set[tuple[str, str]] = set()
     size = 0
-    for number, text in enumerate(lines, 1):
-        if not text.strip():
-            continue
-        write = _write(number, text)
+    for write, write_size in _read_writes(stream):
         item = (write.key, write.sort_key)
-        size += len(text)
-        if item in items or len(batch) == BATCH_ITEMS_MAX or size > BATCH_BYTES_MAX:
+        size += write_size
+        if batch and (item in items or len(batch) == BATCH_ITEMS_MAX or size > BATCH_BYTES_MAX):
             yield batch
-            batch, items, size = [], set(), len(text)
+            batch, items, size = [], set(), write_size
         batch.append(write)
         items.add(item)
     if batch:
         yield batch
 
 
-def _write(number: int, text: bytes) -> Write:
-    """What a line says. Raises InvalidRequest with its number."""
+def _read_writes(stream: IO[bytes]) -> Iterator[tuple[Write, int]]:
+    """Yield each record's write and its size in bytes. Raises InvalidRequest."""
     try:
-        line = json.loads(text)
-    except ValueError as error:
-        raise InvalidRequest(f"line {number} is not JSON: {error}") from None
-    if not isinstance(line, dict) or not {"key", "value"} <= line.keys() <= set(NAMES):
-        others = ", ".join(NAMES[2:])
-        raise InvalidRequest(f"line {number} must have key and value, and may have {others}")
-    key, sort_key, context = line["key"], line.get("sort_key", ""), line.get("context")
-    if not isinstance(key, str) or not isinstance(sort_key, str):
-        raise InvalidRequest(f"line {number}: key and sort_key are text")
+        with open_source(stream) as source:
+            for number, record in read_records(source, ("key", "value")):
+                try:
+                    write = _parse_write(respell_fields(record, NAMES))
+                    size = len(encode_field("value", list(write)))
+                except InvalidRequest as error:
+                    error.args = (f"line {number}: {error}",)
+                    raise
+                yield write, size
+    except InputError as error:
+        raise InvalidRequest(str(error)) from None
+
+
+def _parse_write(record: Record) -> Write:
+    if not {"key", "value"} <= record.keys() <= set(NAMES):
+        raise InvalidRequest(
+            f"expected key and value, and optionally {', '.join(NAMES[2:])}; "
+            f"found {', '.join(record)}. `dynamo import` reads other records"
+        )
+    key = _parse_text_key(record, "key")
+    if not key:
+        raise KeyTooLarge("`key` is empty")
+    context, version = record.get("context"), record.get("if_version")
     if context is not None and not isinstance(context, str):
-        raise InvalidRequest(f"line {number}: a context is the text that `dynamo` printed")
-    version = line.get("if_version")
+        raise InvalidRequest("a context is the text that `dynamo` printed")
     if version is not None and (type(version) is not int or version < 0 or context is not None):
-        raise InvalidRequest(f"line {number}: if_version is a number from 0, instead of a context")
+        raise InvalidRequest("if_version is a JSON number from 0, instead of a context")
     seen = version if context is None else context_from(context)
+    ttl = None if record.get("ttl") == "" else record.get("ttl")
+    ttl_ms_of(ttl)
+    return Write(key, record["value"], seen, _parse_text_key(record, "sort_key"), ttl)
+
+
+def _parse_text_key(record: Record, field: str) -> str:
     try:
-        ttl_ms_of(line.get("ttl"))
-    except InvalidRequest as error:
-        raise InvalidRequest(f"line {number}: {error}") from None
-    return Write(key, line["value"], seen, sort_key, line.get("ttl"))
+        return parse_key(field, record.get(field)).decode()
+    except UnicodeDecodeError:
+        raise InvalidRequest(
+            f"`{field}` is not text; use `dynamo import` for binary keys"
+        ) from None

@@ -1,14 +1,13 @@
 """A change of members as the command line follows it: ordered, watched, taken back."""
 
 import asyncio
-import sys
 import time
 from collections.abc import Sequence
 from typing import Any
 
 from dynamo.errors import Code, Failure
 from dynamo_client.cli_answer import Answer
-from dynamo_client.cli_output import DONE, NOT_APPLIED
+from dynamo_client.cli_output import DONE, NOT_APPLIED, tell
 from dynamo_client.database import Database
 
 LOOK_S = 0.25
@@ -87,10 +86,11 @@ async def transfers(db: Database, wait: bool) -> Answer:
 async def _moved(db: Database) -> None:
     """Return when no change is under way; meanwhile a bar for people, or now and then a line."""
     # Here, because no other command needs them: they take a fifth of the time of a get.
-    from rich.console import Console
     from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn
 
-    console, said_s, told = Console(stderr=True), float("-inf"), list[str]()
+    from dynamo.terminal.console import SafeConsole
+
+    console, said_s, told = SafeConsole(stderr=True), float("-inf"), list[str]()
     columns = (TextColumn("{task.description}"), BarColumn(), TaskProgressColumn())
     drawn = console.is_terminal
     with Progress(*columns, console=console, transient=True, disable=not drawn) as progress:
@@ -109,7 +109,7 @@ async def _moved(db: Database) -> None:
                     console.print(line, highlight=False)
             if not drawn and time.monotonic() - said_s >= SAY_S:
                 said_s = time.monotonic()
-                print(*_lines(found), *away, sep="\n", file=sys.stderr, flush=True)
+                tell((), [*_lines(found), *away])
             await asyncio.sleep(LOOK_S)
 
 

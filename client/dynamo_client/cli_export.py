@@ -1,23 +1,35 @@
 """`dynamo export` and `dynamo import`: a table's items as a file that people and tools read."""
 
 from collections.abc import Callable
-from itertools import islice
 from typing import Annotated
 
 import typer
 
 from dynamo.errors import InvalidRequest
-from dynamo_client.carrying import Progress, export, load
+from dynamo_client.carrying import Progress
 from dynamo_client.cli_answer import Answer
 from dynamo_client.cli_commands import TableName, app, run, told_errors
 from dynamo_client.cli_input import standard_input
 from dynamo_client.cli_output import DONE, tell
 from dynamo_client.database import Database
-from dynamo_client.row_files import STANDARD, can_resume, last_row, partial, read_rows, written
+from dynamo_client.row_files import STANDARD, can_resume, partial
+from dynamo_client.transfer.exporter import export_file
+from dynamo_client.transfer.importer import import_file
+from dynamo_client.transfer.reader import ImportOptions
 
-File = Annotated[
+ExportFile = Annotated[
     str,
-    typer.Argument(metavar="FILE", help="JSON Lines (- for stdout or stdin), or .parquet."),
+    typer.Argument(
+        metavar="FILE",
+        help=".jsonl, .json, .csv, .tsv or .parquet, optionally with .gz; - for stdout.",
+    ),
+]
+ImportFile = Annotated[
+    str,
+    typer.Argument(
+        metavar="FILE",
+        help="JSON Lines, JSON, CSV, TSV, XLSX, Parquet or a DynamoDB export; - for stdin.",
+    ),
 ]
 
 
@@ -25,7 +37,7 @@ File = Annotated[
 def export_(
     context: typer.Context,
     table: TableName,
-    file: File,
+    file: ExportFile,
     resume: Annotated[
         bool, typer.Option("--resume", help="Go on where an earlier one was cut off.")
     ] = False,
@@ -36,11 +48,9 @@ def export_(
         if context.obj.json and file == STANDARD:
             raise InvalidRequest("with --json stdout holds one object; name a file")
         db.view().table(table)
-        behind = last_row(file) if resume else None
         said = Progress(sayer(context), "items")
         try:
-            with written(file, resume=resume) as rows:
-                await export(db, table, rows, behind, said)
+            await export_file(db, table, file, resume, said)
         except BaseException:
             if can_resume(file) and partial(file).exists():
                 tell((), (f"stopped after {said.count:,} items; --resume goes on",))
@@ -54,11 +64,24 @@ def export_(
 def import_(
     context: typer.Context,
     table: TableName,
-    file: File,
+    file: ImportFile,
     skip: Annotated[int, typer.Option(min=0, metavar="N", help="Leave out the first N rows.")] = 0,
+    key: Annotated[
+        str | None,
+        typer.Option(metavar="FIELD", help="Store each whole record under this field's value."),
+    ] = None,
+    sort_key: Annotated[
+        str | None, typer.Option(metavar="FIELD", help="The field that holds the sort key.")
+    ] = None,
+    encoding: Annotated[
+        str | None, typer.Option(metavar="NAME", help="The text encoding (default: detected).")
+    ] = None,
+    ignore_ttl: Annotated[
+        bool, typer.Option("--ignore-ttl", help="Ignore the expiry times in the file.")
+    ] = False,
 ) -> None:
     """Write all items of a file to a table, in the place of what is there."""
-
+    options = ImportOptions(skip, key, sort_key, encoding, ignore_ttl)
     if file == STANDARD:
         with told_errors(context):
             standard_input("lines of JSON")
@@ -67,12 +90,12 @@ def import_(
         db.view().table(table)
         said = Progress(sayer(context), "items")
         try:
-            await load(db, table, islice(read_rows(file), skip, None), said)
+            items = await import_file(db, table, file, options, said)
         except BaseException as error:
             if said.count or not isinstance(error, InvalidRequest):
                 tell((), (f"stopped; go on with --skip {skip + said.count}",))
             raise
-        return _told({"table": table, "file": file, "items": said.count}, False)
+        return _told({"table": table, "file": file, "items": items}, False)
 
     run(context, act)
 

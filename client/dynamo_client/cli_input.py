@@ -4,12 +4,12 @@ It is read before a connection is made: somebody who types takes longer than a n
 Ctrl-C ends the command at once.
 """
 
-import json
 import sys
 from pathlib import Path
 from typing import Any, BinaryIO
 
 from dynamo.errors import InvalidRequest
+from dynamo.inputs.json_files import parse_json
 
 STANDARD = "-"
 
@@ -25,7 +25,7 @@ def value_of(text: str | None, raw_file: str | None, json_value: bool) -> Any:
     if not json_value:
         return text
     try:
-        return json.loads(text or "")
+        return parse_json((text or "").removeprefix("\ufeff"))
     except ValueError as error:
         raise InvalidRequest(f"VALUE is not JSON: {error}") from None
 

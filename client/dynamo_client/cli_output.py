@@ -9,7 +9,10 @@ import math
 import sys
 from base64 import b64encode, urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable
+from datetime import date, time, timedelta
+from decimal import Decimal
 from typing import Any
+from uuid import UUID
 
 import msgpack
 
@@ -22,6 +25,7 @@ from dynamo.errors import (
     ProtocolViolation,
     Unavailable,
 )
+from dynamo.terminal import escape_controls
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.errors import NoNodeAnswered, NotFound, OutcomeUnknown, Siblings
 
@@ -36,23 +40,30 @@ START_HINT = (
 
 def emit(value: dict[str, Any]) -> None:
     """The one JSON object of a `--json` command."""
-    print(json.dumps(plain(value), ensure_ascii=False, indent=2, allow_nan=False))
+    print_line(json.dumps(plain(value), ensure_ascii=False, indent=2, allow_nan=False))
 
 
 def tell(lines: Iterable[str], notes: Iterable[str] = ()) -> None:
     """The result for people, and what stands beside it."""
     for line in lines:
-        print(line)
+        print_line(line)
     for line in notes:
-        print(line, file=sys.stderr)
+        print(escape_controls(line), file=sys.stderr)
+
+
+def print_line(line: str, *, flush: bool = False) -> None:
+    """Print a result. A terminal gets control characters escaped; a pipe gets the exact text."""
+    is_terminal = sys.stdout is not None and sys.stdout.isatty()
+    print(escape_controls(line) if is_terminal else line, flush=flush)
 
 
 def plain(value: Any) -> Any:
     """The value in what JSON has."""
     if isinstance(value, dict):
-        return {_name(key): plain(each) for key, each in value.items()}
+        # `map` takes one stack frame per nesting level, a comprehension two.
+        return dict(zip(map(_name, value), map(plain, value.values()), strict=True))
     if isinstance(value, list | tuple) and not isinstance(value, msgpack.ExtType):
-        return [plain(each) for each in value]
+        return list(map(plain, value))
     if isinstance(value, set):
         return sorted(map(plain, value), key=str)
     if isinstance(value, bytes):
@@ -61,7 +72,7 @@ def plain(value: Any) -> Any:
         return str(value)
     if value is None or isinstance(value, str | int | float):
         return value
-    return str(value)
+    return value.isoformat() if isinstance(value, date) else str(value)
 
 
 def shown(value: Any) -> str:
@@ -70,6 +81,8 @@ def shown(value: Any) -> str:
         return value
     if isinstance(value, bytes):
         return _text(value) if _is_text(value) else f"base64:{b64encode(value).decode()}"
+    if isinstance(value, date | time | timedelta | Decimal | UUID):
+        return str(plain(value))
     return json.dumps(plain(value), ensure_ascii=False)
 
 

@@ -12,7 +12,16 @@ from dynamo_client.changes import Change, Changes
 from dynamo_client.cli_actions import columns
 from dynamo_client.cli_answer import Answer
 from dynamo_client.cli_commands import TableName, app, run
-from dynamo_client.cli_output import DONE, context_from, context_text, lenient, plain, shown, tell
+from dynamo_client.cli_output import (
+    DONE,
+    context_from,
+    context_text,
+    lenient,
+    plain,
+    print_line,
+    shown,
+    tell,
+)
 from dynamo_client.database import Database
 from dynamo_client.group import Group, groups_key
 from dynamo_client.group_state import State
@@ -105,8 +114,8 @@ def _tell(change: Change | StrongChange, changes: Followed, *, as_json: bool) ->
             "cursor": cursor and context_text(cursor),
             "left": changes.left,
         }
-        print(json.dumps(plain(told), ensure_ascii=False), flush=True)
+        print_line(json.dumps(plain(told), ensure_ascii=False), flush=True)
         return
     names = f"{shown(change.key)}\t{shown(change.sort_key)}"
     for value in map(shown, change.values) if change.values else (DELETED,):
-        print(f"{names}\t{value}", flush=True)
+        print_line(f"{names}\t{value}", flush=True)

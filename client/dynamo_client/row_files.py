@@ -1,23 +1,24 @@
-"""Files of rows: JSON Lines, which can be gone on with, or Parquet.
+"""Export files. FILE.partial gets its final name only when it is complete and durable.
 
-FILE.partial ── while it is written ──▶ FILE      so what has the name is whole
+The partial file of every text format holds JSON Lines, so all of them resume in the same way.
 """
 
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
-from itertools import count
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import BinaryIO, Protocol
 
 from dynamo.errors import InvalidRequest
+from dynamo.inputs.source import RECORD_CHARS_MAX
+from dynamo_client.row_parquet import parquet_rows
 from dynamo_client.rows import Row, line_of, row_of
+from dynamo_client.snapshot_files import sync_directory, sync_file
+from dynamo_client.transfer.formats import choose_format, convert
 
 STANDARD = "-"
 """Instead of a file's name: stdout or stdin, as JSON Lines."""
-LINE_BYTES_MAX = 64 << 20
-"""No legal record makes a longer line."""
 
 
 class Rows(Protocol):
@@ -39,8 +40,8 @@ class Lines:
 
 
 def is_parquet(name: str) -> bool:
-    """Which of the two a file is, by its name."""
-    return name.endswith(".parquet")
+    """Return whether the name asks for Parquet. Raises InvalidRequest for an unsupported format."""
+    return choose_format(name).extension == "parquet"
 
 
 def can_resume(name: str) -> bool:
@@ -63,27 +64,23 @@ def written(name: str, *, resume: bool) -> Iterator[Rows]:
         return
     if Path(name).exists():
         raise InvalidRequest(f"{name} exists already")
-    with _readable(name), partial(name).open("ab" if resume else "wb") as file:
-        if is_parquet(name):
-            from dynamo_client.row_parquet import parquet_rows
-
-            with parquet_rows(file) as rows:
+    writes_parquet = is_parquet(name)
+    with translate_os_errors(name):
+        with partial(name).open("ab" if resume else "wb") as file:
+            with parquet_rows(file) if writes_parquet else nullcontext(Lines(file)) as rows:
                 yield rows
-        else:
-            yield Lines(file)
-        file.flush()
-        os.fsync(file.fileno())
-    partial(name).rename(name)
+            sync_file(file)
+        _publish(name)
 
 
 def last_row(name: str) -> Row | None:
     """How far an earlier attempt came; a line that it began is cut off. Raises InvalidRequest."""
     if not can_resume(name):
-        raise InvalidRequest("only a file of JSON Lines can be gone on with")
+        raise InvalidRequest(f"cannot resume {name}: Parquet and stdout exports must start again")
     if not partial(name).exists():
         return None
-    with _readable(name), partial(name).open("r+b") as file:
-        first = max(0, file.seek(0, os.SEEK_END) - 2 * LINE_BYTES_MAX)
+    with translate_os_errors(name), partial(name).open("r+b") as file:
+        first = max(0, file.seek(0, os.SEEK_END) - 2 * RECORD_CHARS_MAX)
         file.seek(first)
         tail = file.read()
         end = tail.rfind(b"\n") + 1
@@ -91,31 +88,26 @@ def last_row(name: str) -> Row | None:
         return row_of(tail[tail.rfind(b"\n", 0, max(end - 1, 0)) + 1 : end]) if end else None
 
 
-def read_rows(name: str) -> Iterator[Row]:
-    """The rows of a file, in order. Raises InvalidRequest with the line that is wrong."""
-    if is_parquet(name):
-        from dynamo_client.row_parquet import read_parquet
-
-        yield from read_parquet(name)
-        return
-    with _readable(name):
-        file = sys.stdin.buffer if name == STANDARD else Path(name).open("rb")  # noqa: SIM115
-        with file:
-            for number in count(1):
-                line = file.readline(LINE_BYTES_MAX + 1)
-                if not line:
-                    return
-                try:
-                    if len(line) > LINE_BYTES_MAX:
-                        raise InvalidRequest("no item makes so long a line")
-                    row = row_of(line)
-                except InvalidRequest as error:
-                    raise InvalidRequest(f"{name}, line {number}: {error}") from None
-                yield row
+def _publish(name: str) -> None:
+    """Give a complete partial file its final format and name."""
+    form = choose_format(name)
+    if form.needs_conversion:
+        converted = Path(f"{name}.converting")
+        try:
+            with partial(name).open("rb") as source, converted.open("wb") as target:
+                convert(source, target, form)
+                sync_file(target)
+            converted.rename(name)
+        finally:
+            converted.unlink(missing_ok=True)
+    else:
+        partial(name).rename(name)
+    sync_directory(Path(name).parent)
+    partial(name).unlink(missing_ok=True)
 
 
 @contextmanager
-def _readable(name: str) -> Iterator[None]:
+def translate_os_errors(name: str) -> Iterator[None]:
     """The system's refusals as ours."""
     try:
         yield

@@ -2,6 +2,7 @@
 
     key       binary         values    list<string>   each sibling as JSON text, or null and
     sort_key  binary         payloads  list<binary>   its bytes as they are
+                             expires_at list<string>  each sibling's expiry time, or null
 
 pyarrow is loaded by who needs it: it is larger than all the rest of a client.
 """
@@ -12,8 +13,9 @@ from contextlib import contextmanager
 from typing import Any, BinaryIO
 
 from dynamo.errors import InvalidRequest
-from dynamo_client.codecs import MSGPACK
-from dynamo_client.rows import Row, json_of
+from dynamo.inputs.json_files import parse_json
+from dynamo.inputs.records import Record
+from dynamo_client.rows import Row, format_expiry, json_of
 
 GROUP_ROWS = 4096
 """Rows that are written at once. Raising it: smaller files; lowering it: less memory."""
@@ -38,6 +40,7 @@ class ParquetRows:
                 "sort_key": row.sort_key,
                 "values": values and [json.dumps(each, ensure_ascii=False) for each in values],
                 "payloads": None if values else [*row.payloads],
+                "expires_at": [format_expiry(each) for each in row.expiries_ms] or None,
             }
         )
         self._bytes += sum(map(len, row.payloads))
@@ -62,6 +65,7 @@ def parquet_rows(file: BinaryIO) -> Iterator[ParquetRows]:
             arrow.field("sort_key", arrow.binary(), nullable=False),
             arrow.field("values", arrow.list_(arrow.string())),
             arrow.field("payloads", arrow.list_(arrow.binary())),
+            arrow.field("expires_at", arrow.list_(arrow.string())),
         ]
     )
     with arrow.parquet.ParquetWriter(file, schema, compression="zstd") as writer:
@@ -70,30 +74,23 @@ def parquet_rows(file: BinaryIO) -> Iterator[ParquetRows]:
         rows.flush()
 
 
-def read_parquet(name: str) -> Iterator[Row]:
-    """Its rows, in order. Raises InvalidRequest."""
-    arrow = _pyarrow()
-    try:
-        with arrow.parquet.ParquetFile(name) as file:
-            for batch in file.iter_batches(batch_size=GROUP_ROWS):
-                yield from map(_row, batch.to_pylist())
-    except (OSError, arrow.ArrowException) as error:
-        raise InvalidRequest(f"{name} cannot be read as Parquet: {error}") from None
+def parse_columns(columns: Record) -> Record:
+    """Convert a Parquet row to an export record. Raises InvalidRequest.
 
-
-def _row(told: dict[str, Any]) -> Row:
-    """Files of others may have text for keys, lack sort keys, and have one of the last two."""
-    try:
-        values, payloads = told.get("values"), told.get("payloads")
-        if values is not None:
-            payloads = [MSGPACK.encode(json.loads(each)) for each in values]
-        return Row(_bytes(told["key"]), _bytes(told.get("sort_key") or b""), tuple(payloads or ()))
-    except (KeyError, TypeError, ValueError) as error:
-        raise InvalidRequest(f"a row is not as `dynamo export` writes them: {error!r}") from None
-
-
-def _bytes(key: str | bytes) -> bytes:
-    return key.encode() if isinstance(key, str) else key
+    Next to `values` or `payloads`, other columns such as a data frame's index are ignored.
+    """
+    form = "payloads" if columns.get("values") is None else "values"
+    siblings = columns.get(form)
+    if not isinstance(siblings, list):
+        return columns
+    if form == "values":
+        try:
+            siblings = [parse_json(v) if isinstance(v, str | bytes) else v for v in siblings]
+        except ValueError as error:
+            problem = f"`values` must hold JSON texts ({error}); name a plain column `value`"
+            raise InvalidRequest(problem) from None
+    record = {name: columns.get(name) for name in ("key", "sort_key", "expires_at")}
+    return record | {form: siblings}
 
 
 def _pyarrow() -> Any:

@@ -19,6 +19,7 @@ from typing import Any, BinaryIO
 import msgpack
 
 from dynamo.errors import CorruptData, InvalidRequest
+from dynamo.inputs.json_files import read_json
 from dynamo.types import ItemKey
 
 FORMAT = 1
@@ -82,13 +83,13 @@ def new_snapshot(name: str, manifest: Manifest) -> Iterator[Records]:
             with (partial / RECORDS).open("wb") as file:
                 records = Records(file)
                 yield records
-                _sync(file)
+                sync_file(file)
             with (partial / MANIFEST).open("wb") as file:
                 file.write(_told(records.described(manifest)))
-                _sync(file)
-            _sync_names(partial)
+                sync_file(file)
+            sync_directory(partial)
             partial.rename(directory)
-            _sync_names(directory.parent)
+            sync_directory(directory.parent)
         except BaseException:
             shutil.rmtree(partial, ignore_errors=True)
             raise
@@ -100,7 +101,7 @@ def read_manifest(name: str) -> Manifest:
     """What a snapshot is of. Raises InvalidRequest if it is none, CorruptData if it was altered."""
     file = Path(name) / MANIFEST
     try:
-        told = json.loads(file.read_bytes())
+        told = read_json(file)
         check = told.pop("check")
         if told["format"] > FORMAT:
             raise InvalidRequest(f"{name} is of format {told['format']}; take a newer `dynamo`")
@@ -143,12 +144,13 @@ def _check(told: dict[str, Any]) -> str:
     return sha256(json.dumps(told, sort_keys=True).encode()).hexdigest()
 
 
-def _sync(file: BinaryIO) -> None:
+def sync_file(file: BinaryIO) -> None:
+    """Make everything written to the file durable."""
     file.flush()
     os.fsync(file.fileno())
 
 
-def _sync_names(directory: Path) -> None:
+def sync_directory(directory: Path) -> None:
     """As `dynamo.storage.files` does, which wants what only nodes have installed."""
     handle = os.open(directory, os.O_RDONLY)
     try:

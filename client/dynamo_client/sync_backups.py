@@ -23,6 +23,27 @@ def export_table(db: Database, table: str, file: str | Path, *, resume: bool = F
     return db.wait(lambda: backups.export_table(db._database, table, file, resume=resume))
 
 
-def import_table(db: Database, table: str, file: str | Path, *, skip: int = 0) -> int:
+def import_table(
+    db: Database,
+    table: str,
+    file: str | Path,
+    *,
+    skip: int = 0,
+    key: str | None = None,
+    sort_key: str | None = None,
+    encoding: str | None = None,
+    ignore_ttl: bool = False,
+) -> int:
     """Write the items of a file in the place of what is there; how many."""
-    return db.wait(lambda: backups.import_table(db._database, table, file, skip=skip))
+    return db.wait(
+        lambda: backups.import_table(
+            db._database,
+            table,
+            file,
+            skip=skip,
+            key=key,
+            sort_key=sort_key,
+            encoding=encoding,
+            ignore_ttl=ignore_ttl,
+        )
+    )

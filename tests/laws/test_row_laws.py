@@ -7,8 +7,13 @@ import msgpack
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo_client.row_parquet import parquet_rows, read_parquet
-from dynamo_client.rows import Row, line_of, row_of
+from dynamo.inputs.records import Record, read_records
+from dynamo.inputs.source import open_source
+from dynamo.siblings.ends import NEVER
+from dynamo_client.row_parquet import parquet_rows, parse_columns
+from dynamo_client.rows import Row, line_of, parse_record, row_of
+from dynamo_client.transfer.csv_format import parse_cells
+from dynamo_client.transfer.formats import ExportFormat, convert
 
 SAID = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats() | st.text(),
@@ -16,9 +21,17 @@ SAID = st.recursive(
     max_leaves=8,
 )
 PAYLOADS = SAID.map(msgpack.packb) | st.binary() | st.text().map(str.encode)
-ROWS = st.builds(
-    Row, st.binary(min_size=1), st.binary(), st.lists(PAYLOADS, min_size=1, max_size=3).map(tuple)
-)
+EXPIRIES = st.just(NEVER) | st.integers(1, 2**43)
+
+
+@st.composite
+def exported_rows(draw: st.DrawFn) -> Row:
+    payloads = draw(st.lists(PAYLOADS, min_size=1, max_size=3))
+    expiries_ms = draw(st.just(()) | st.tuples(*[EXPIRIES] * len(payloads)))
+    return Row(draw(st.binary(min_size=1)), draw(st.binary()), tuple(payloads), expiries_ms)
+
+
+ROWS = exported_rows()
 
 
 @given(ROWS)
@@ -41,4 +54,16 @@ def test_a_parquet_file_is_its_rows(rows: list[Row]) -> None:
     with parquet_rows(file) as written:
         for row in rows:
             written.write(row)
-    assert [*read_parquet(io.BytesIO(file.getvalue()))] == rows
+    assert [parse_record(parse_columns(record)) for record in records_in(file)] == rows
+
+
+@given(st.lists(ROWS, max_size=3), st.sampled_from(["csv", "tsv"]))
+def test_csv_round_trips(rows: list[Row], extension: str) -> None:
+    file = io.BytesIO()
+    convert(io.BytesIO(b"".join(map(line_of, rows))), file, ExportFormat(extension, gzipped=False))
+    assert [parse_record(parse_cells(record)) for record in records_in(file)] == rows
+
+
+def records_in(file: io.BytesIO) -> list[Record]:
+    with open_source(io.BytesIO(file.getvalue())) as source:
+        return [record for _, record in read_records(source, ["key"])]

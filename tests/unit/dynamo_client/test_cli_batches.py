@@ -65,9 +65,9 @@ def test_what_is_missing_is_told(dynamo: Dynamo) -> None:
 @pytest.mark.parametrize(
     ("text", "told"),
     [
-        ("nonsense\n", "line 2 is not JSON"),
-        ('{"key": "x"}\n', "line 2 must have key and value"),
-        ('{"key": 1, "value": 1}\n', "line 2: key and sort_key are text"),
+        ("nonsense\n", "line 2: expected a JSON object"),
+        ('{"key": "x"}\n', "line 2: expected key and value"),
+        ('{"key": [1], "value": 1}\n', "line 2: `key` must be text"),
         ('{"key": "x", "value": 1, "context": 5}\n', "line 2: a context is the text"),
     ],
 )
@@ -76,3 +76,9 @@ def test_a_wrong_line_writes_nothing(dynamo: Dynamo, text: str, told: str) -> No
     assert result.exit_code == 2
     assert told in result.stderr
     assert dynamo("batch-get", "cart", "before").exit_code == 3
+
+
+@pytest.mark.parametrize("text", ['[{"key": 17, "value": "Zoë"}]', "Value;Key\nZoë;17\n"])
+def test_batch_put_reads_arrays_and_csv(dynamo: Dynamo, text: str) -> None:
+    assert dynamo("batch-put", "cart", input=text.encode("utf-16")).stdout == "1 applied\n"
+    assert dynamo("get", "cart", "17").stdout == "Zoë\n"

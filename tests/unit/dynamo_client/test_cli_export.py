@@ -12,9 +12,10 @@ from fake_cluster import refuse
 from typer.testing import CliRunner
 
 from dynamo.errors import Code, Failure
+from dynamo.inputs import source
 from dynamo.messages import PUT
 from dynamo.messages_query import QUERY
-from dynamo_client import RAW, row_files, sync
+from dynamo_client import RAW, sync
 from dynamo_client.cli import app
 
 Dynamo = Callable[..., Any]
@@ -103,7 +104,7 @@ def test_an_import_that_stops_says_where_to_go_on(
     file.write_text(good + '{"key": "bad"}\n')
     stopped = dynamo("import", "cart", file)
     assert stopped.exit_code == 2
-    assert f"{file}, line 101: it needs one list" in stopped.stderr
+    assert f"{file}, line 101: found 0 value fields" in stopped.stderr
     assert "go on with --skip 64" in stopped.stderr
     file.write_text(good)
     assert dynamo("import", "cart", file, "--skip", 64).stdout == "36 items\n"
@@ -138,10 +139,10 @@ def test_who_lacks_pyarrow_is_told_what_to_install(
 def test_a_line_without_end_is_refused(
     dynamo: Dynamo, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(row_files, "LINE_BYTES_MAX", 1000)
+    monkeypatch.setattr(source, "RECORD_CHARS_MAX", 1000)
     (tmp_path / "rows").write_text('{"key": "k", "text": ["' + "x" * 2000)
     done = dynamo("import", "cart", tmp_path / "rows")
-    assert (done.exit_code, "no item makes so long a line" in done.stderr) == (2, True)
+    assert (done.exit_code, "longer than 1,000" in done.stderr) == (2, True)
 
 
 def test_documents_are_told_as_they_are_read(
@@ -155,7 +156,7 @@ def test_documents_are_told_as_they_are_read(
     told = {line["key"]: line["values"] for line in lines(file)}
     assert told == {"visits": [3], "tags": [["a", "b"]]}
     refused = dynamo("import", "document", file)
-    assert (refused.exit_code, "a snapshot brings them back" in refused.stderr) == (2, True)
+    assert (refused.exit_code, "restore a snapshot" in refused.stderr) == (2, True)
     assert dynamo("import", "copy", file).exit_code == 0
     assert everything(cluster, "copy")[b"visits", b""] == [b"\x03"]
 

@@ -1,0 +1,213 @@
+"""Import and export: users' own files, file formats, types and expiry times."""
+
+import csv
+import gzip
+import json
+import time
+from collections.abc import AsyncIterator
+from datetime import UTC, datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+import pyarrow.parquet
+import pytest
+from fake_cluster import FakeCluster, fake_cluster, reply
+
+from dynamo.errors import InvalidRequest
+from dynamo.messages import REPLICA_GET, REPLICA_REFUSED
+from dynamo.messages_strong import ASK_HOLDING
+from dynamo.siblings.ends import NEVER
+from dynamo_client import MSGPACK, Database, connect, row_files
+from dynamo_client.backups import export_table, import_table
+from dynamo_client.cli_output import shown
+from dynamo_client.rows import Row, line_of, row_of
+
+TYPED = {
+    ("shirt", 2): [Decimal("19.90"), UUID(int=1), datetime(2030, 1, 2, tzinfo=UTC)],
+    "other": {"$decimal": b"\xff"},
+}
+
+
+@pytest.fixture
+async def cluster() -> AsyncIterator[FakeCluster]:
+    async with fake_cluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+async def db(cluster: FakeCluster) -> AsyncIterator[Database]:
+    async with connect(cluster.seeds) as db:
+        yield db
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    return tmp_path / "data"
+
+
+def write(file: Path, *records: Any) -> Path:
+    file.write_text("\n".join(r if isinstance(r, str) else json.dumps(r) for r in records))
+    return file
+
+
+def read_expiries(file: Path) -> dict[Any, int]:
+    (row,) = map(row_of, file.read_bytes().splitlines())
+    return dict(zip(map(MSGPACK.decode, row.payloads), row.expiries_ms, strict=True))
+
+
+def write_export(file: Path, rows: list[Row], resume: bool = False) -> bytes:
+    with row_files.written(str(file), resume=resume) as output:
+        for row in rows:
+            output.write(row)
+    return file.read_bytes()
+
+
+async def test_parquet_columns(db: Database, file: Path) -> None:
+    pyarrow.parquet.write_table(pyarrow.table({"key": [17], "value": [Decimal("1.50")]}), file)
+    assert await import_table(db, "cart", file) == 1
+    assert (await db.table("cart").get("17")).values == [Decimal("1.50")]
+    pyarrow.parquet.write_table(pyarrow.table({"key": ["a"], "price": [1]}), file)
+    with pytest.raises(InvalidRequest, match="row 1: unknown fields: price"):
+        await import_table(db, "cart", file)
+
+
+async def test_the_last_repeat_wins(
+    db: Database, file: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    write(file, *[{"key": "k", "value": number} for number in range(150)])
+    for table in (db.table("cart"), db.table("session"), db.strong("ledger")):
+        await import_table(db, table.name, file)
+        assert (await table.get("k")).value == 149
+    assert "same key: 149" in caplog.text
+
+
+async def test_own_records(db: Database, file: Path) -> None:
+    write(file, "Day;User Name;Zip", "2;ann;007")
+    await import_table(db, "cart", file, key="user_name", sort_key="day")
+    item = await db.table("cart").get("ann", sort_key="2")
+    assert item.value == {"Day": "2", "User Name": "ann", "Zip": "007"}
+
+
+async def test_dynamodb_export_directory(db: Database, tmp_path: Path) -> None:
+    (tmp_path / "data").mkdir()
+    for key in "ab":
+        item = {"id": {"S": key}, "n": {"NS": ["31", "0.1"]}, "l": {"L": [{"B": "/w=="}]}}
+        content = gzip.compress(json.dumps({"Item": item}).encode())
+        (tmp_path / "data" / f"{key}.json.gz").write_bytes(content)
+    assert await import_table(db, "cart", tmp_path) == 2
+    stored = await db.table("cart").get("b")
+    assert stored.value == {"id": "b", "n": [31, Decimal("0.1")], "l": [b"\xff"]}
+
+
+async def test_rows_that_would_lose_data_are_refused(db: Database, file: Path) -> None:
+    for text, problem in {
+        '{"key": "k", "values": [1, 2]}': "line 1: .* keeps no siblings",
+        '{"key": "k", "values": []}': "line 1: .* at least one",
+        '{"values": [1]}': "line 1: `key` is missing",
+        '{"key": 1e30, "value": 1}': "line 1: .* exact number",
+        '{"key": "k", "value": 1, "expires_at": "2030-01-01"}': "line 1: .* with a zone",
+        "id,n\nk,1\nk,2": "line 3: .* not unique",
+        "user,n\nk,1": "--key FIELD",
+        f"key,value\nk,1\n{'k' * 2000},2": "line 3: the key has 2000 bytes",
+    }.items():
+        with pytest.raises(InvalidRequest, match=problem):
+            await import_table(db, "session", write(file, text))
+    assert not (await db.table("session").get("k")).found
+
+
+@pytest.mark.parametrize(
+    ("name", "start"),
+    [
+        ("x.jsonl", b'{"key": "k", "typed_values"'),
+        ("x.json", b"[\n{"),
+        ("x.CSV", b"\xef\xbb\xbfkey,"),
+        ("x.tsv.gz", b"\x1f\x8b"),
+        ("x.parquet", b"PAR1"),
+    ],
+)
+async def test_formats_keep_types_and_expiries(
+    db: Database, tmp_path: Path, name: str, start: bytes
+) -> None:
+    row = Row(b"k", b"", (MSGPACK.encode(TYPED), MSGPACK.encode("expired")), (NEVER, 1000))
+    assert write_export(tmp_path / name, [row]).startswith(start)
+    await import_table(db, "cart", tmp_path / name)
+    assert (await db.table("cart").get("k")).values == [TYPED]
+
+
+@pytest.mark.parametrize("name", ["cart", "ledger"])
+async def test_ttl_survives_export_and_import(db: Database, tmp_path: Path, name: str) -> None:
+    table = db.strong(name) if db.is_strong(name) else db.table(name)
+    await table.put("k", "short", ttl="1h")
+    expected = {"short": pytest.approx((time.time() + 3600) * 1000, abs=60_000)}
+    if name == "cart":
+        await table.put("k", "permanent")
+        expected["permanent"] = NEVER
+    await export_table(db, name, tmp_path / "first")
+    assert read_expiries(tmp_path / "first") == expected
+    await table.touch("k", ttl="30d")
+    await import_table(db, name, tmp_path / "first")
+    await export_table(db, name, tmp_path / "second")
+    assert read_expiries(tmp_path / "second") == expected
+
+
+async def test_documents_are_exported_with_their_ttl(db: Database, file: Path) -> None:
+    await db.table("document").counter("k", ttl="1h").add(3)
+    await export_table(db, "document", file)
+    assert read_expiries(file) == {3: pytest.approx((time.time() + 3600) * 1000, abs=60_000)}
+
+
+async def test_expired_rows_are_skipped_unless_ttl_is_ignored(db: Database, file: Path) -> None:
+    write(file, {"key": "k", "value": 1, "expires_at": "2001-01-01T00:00Z"})
+    assert await import_table(db, "cart", file) == 0
+    assert not (await db.table("cart").get("k")).found
+    assert await import_table(db, "cart", file, ignore_ttl=True) == 1
+    assert (await db.table("cart").get("k")).value == 1
+
+
+@pytest.mark.parametrize(("name", "kind"), [("cart", REPLICA_GET), ("ledger", ASK_HOLDING)])
+async def test_unreadable_expiries_are_reported(
+    cluster: FakeCluster,
+    db: Database,
+    file: Path,
+    caplog: pytest.LogCaptureFixture,
+    name: str,
+    kind: int,
+) -> None:
+    await import_table(db, name, write(file, {"key": "k", "value": 1, "ttl": "1h"}))
+    for node in cluster.nodes.values():
+        node.rule(kind, reply(REPLICA_REFUSED, "rebuilding"))
+    assert await export_table(db, name, file.with_name("out")) == 1
+    assert "without their ttl" in caplog.text
+
+
+@pytest.mark.parametrize("text", ["=1+1", "@x", "-1", "\t=1", "007", "1E5", "SEPT2", "true", "'a"])
+def test_csv_keeps_text_as_text(tmp_path: Path, text: str) -> None:
+    data = write_export(tmp_path / "x.csv", [Row(text.encode(), b"plain", (MSGPACK.encode(text),))])
+    _, cells = csv.reader(data.decode().splitlines())
+    assert cells[:3] == [f"'{text}", "plain", f"'{text}"]
+
+
+def test_a_converted_format_resumes(tmp_path: Path) -> None:
+    rows = [Row(key, b"", (b"\x01",)) for key in (b"a", b"b")]
+    (tmp_path / "x.json.partial").write_bytes(line_of(rows[0]) + b'{"ke')
+    assert row_files.last_row(str(tmp_path / "x.json")) == rows[0]
+    data = write_export(tmp_path / "x.json", rows[1:], resume=True)
+    assert [record["key"] for record in json.loads(data)] == ["a", "b"]
+    assert [path.name for path in tmp_path.iterdir()] == ["x.json"]
+
+
+def test_the_directory_is_synced_after_the_rename(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    synced: list[Path] = []
+    monkeypatch.setattr(row_files, "sync_directory", lambda path: synced.extend(path.iterdir()))
+    write_export(file, [])
+    assert synced == [file]
+
+
+def test_typed_values_are_printed_as_text() -> None:
+    assert shown(Decimal("19.90")) == "19.90"
+    printed = json.loads(shown(TYPED))['["shirt", 2]']
+    assert printed == ["19.90", str(UUID(int=1)), "2030-01-02T00:00:00+00:00"]
