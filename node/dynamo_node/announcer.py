@@ -8,10 +8,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from rich.console import Console
 from rich.text import Text
 
 from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.terminal.console import SafeConsole
 from dynamo_node.cluster_directory import ClusterDirectory
 from dynamo_node.directory import CannotStart, write_atomically
 
@@ -28,8 +28,8 @@ class Announcer:
         self._config = config
         self._directory = directory
         self._ready_file = ready_file.absolute() if ready_file else None
-        self._out = Console(highlight=False, soft_wrap=True)
-        self._err = Console(stderr=True, highlight=False, soft_wrap=True)
+        self._out = SafeConsole(soft_wrap=True)
+        self._err = SafeConsole(stderr=True, soft_wrap=True)
         names = [str(node.name) for node in config.nodes]
         self._width = max(len(name) for name in names)
         self._colour: dict[str, str] = {

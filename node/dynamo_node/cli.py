@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from importlib.util import find_spec
 from typing import NoReturn
 
+from dynamo.terminal import escape_controls
+
 _EXTRA = ("yaml", "structlog", "uvloop", "lmdb", "grpc", "prometheus_client")
 """What `dynamo-kv[node]` installs beyond `dynamo-kv`."""
 
@@ -37,5 +39,5 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
 
 
 def _exit(status: int, sentence: str) -> NoReturn:
-    print(f"dynamo-node: {sentence}", file=sys.stderr)
+    print(f"dynamo-node: {escape_controls(sentence)}", file=sys.stderr)
     sys.exit(status)

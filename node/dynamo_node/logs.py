@@ -13,6 +13,8 @@ from typing import Literal
 import structlog
 from structlog.typing import EventDict, Processor
 
+from dynamo.terminal import escape_controls
+
 LogFormat = Literal["auto", "json", "text"]
 LogLevel = Literal["info", "warning"]
 
@@ -82,9 +84,17 @@ def _named(node: str, logger: object, method: str, event: EventDict) -> EventDic
     return event
 
 
+def _escape_fields(logger: object, method: str, event: EventDict) -> EventDict:
+    """Fields may quote what a client or peer sent."""
+    return {
+        name: escape_controls(value) if isinstance(value, str) else value
+        for name, value in event.items()
+    }
+
+
 def _rendering(text: bool, terminal: bool) -> list[Processor]:
     if text:
-        return [structlog.dev.ConsoleRenderer(colors=terminal)]
+        return [_escape_fields, structlog.dev.ConsoleRenderer(colors=terminal)]
     return [
         structlog.processors.dict_tracebacks,
         structlog.processors.JSONRenderer(default=str),

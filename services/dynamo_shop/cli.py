@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from importlib.util import find_spec
 from typing import NoReturn
 
+from dynamo.terminal import escape_controls
+
 _EXTRA = (
     "cryptography",
     "grpc",
@@ -44,5 +46,5 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
 
 
 def _exit(status: int, sentence: str) -> NoReturn:
-    print(f"dynamo-shop: {sentence}", file=sys.stderr)
+    print(f"dynamo-shop: {escape_controls(sentence)}", file=sys.stderr)
     sys.exit(status)

@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich.console import Console
 
+from dynamo.terminal import escape_controls
+from dynamo.terminal.console import SafeConsole
 from dynamo_client import connect
 from dynamo_shop.common.peers import Peers
 from dynamo_shop.common.tables import open_tables
@@ -63,7 +64,7 @@ def learn(
 
 
 async def _told(address: str, others: dict[str, str], mails: Path, to_machines: bool) -> None:
-    out, scenes = Console(highlight=False), {}
+    out, scenes = SafeConsole(), {}
     async with Peers(address, others) as peers:
         async for scene in Story(peers, mails, _say).told():
             if to_machines:
@@ -75,4 +76,4 @@ async def _told(address: str, others: dict[str, str], mails: Path, to_machines: 
 
 
 def _say(text: str) -> None:
-    print(f"dynamo-shop: {text}", file=sys.stderr, flush=True)
+    print(f"dynamo-shop: {escape_controls(text)}", file=sys.stderr, flush=True)

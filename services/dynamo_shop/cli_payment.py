@@ -8,6 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
+from dynamo.terminal import escape_controls
 from dynamo_client import connect
 from dynamo_shop.common.errors import CannotServe, PeerFailed
 from dynamo_shop.common.peers import Peers
@@ -101,7 +102,7 @@ def replay(
     if as_json:
         print(json.dumps(_as_json(account), indent=2))
     else:
-        print("\n".join(_as_lines(account)))
+        print(escape_controls("\n".join(_as_lines(account))))
     if verify and account.orders is None:
         missing = f"not verified: no order service answers at {peers.address('order')}"
         told = f"{missing}; give the shop's --address, or --peer order=HOST:PORT"

@@ -9,9 +9,9 @@ import shutil
 import sys
 from pathlib import Path
 
-from rich.console import Console
 from rich.text import Text
 
+from dynamo.terminal.console import SafeConsole
 from dynamo_shop.up.plan import USUAL_DIRECTORY, USUAL_PORT, Plan
 
 _QUIET = ("debug", "info")
@@ -22,8 +22,8 @@ class Teller:
 
     def __init__(self, plan: Plan, verbose: bool) -> None:
         self._plan = plan
-        self._out = Console(highlight=False, soft_wrap=True)
-        self._err = Console(stderr=True, highlight=False, soft_wrap=True)
+        self._out = SafeConsole(soft_wrap=True)
+        self._err = SafeConsole(stderr=True, soft_wrap=True)
         self._tells_all = verbose or not self._err.is_terminal
         self._is_stopping = False
 
