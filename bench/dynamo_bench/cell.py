@@ -19,6 +19,7 @@ from typing import Any, Literal, NamedTuple
 
 from hdrh.histogram import HdrHistogram
 
+from dynamo.inputs.json_files import read_json
 from dynamo_bench.measure import Figures, figures_of, histogram_of
 from dynamo_bench.pbs.curve import Curve
 from dynamo_bench.workloads.ladder import Rung
@@ -188,7 +189,7 @@ class Cell(NamedTuple):
     def load(cls, file: Path) -> "Cell":
         """Read it back. Raises BadCell, OSError."""
         try:
-            return cls.from_json(json.loads(file.read_text()))
+            return cls.from_json(read_json(file))
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             raise BadCell(f"{file} is no measurement: {error}") from error
 

@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from importlib.util import find_spec
 from typing import NoReturn
 
+from dynamo.terminal import escape_controls
+
 _EXTRA = ("hdrh", "lmdb", "matplotlib", "numpy", "uvloop")
 """What `dynamo-kv[bench]` installs beyond `dynamo-kv`."""
 
@@ -35,5 +37,5 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
 
 
 def _exit(sentence: str) -> NoReturn:
-    print(f"dynamo-bench: {sentence}", file=sys.stderr)
+    print(f"dynamo-bench: {escape_controls(sentence)}", file=sys.stderr)
     sys.exit(1)

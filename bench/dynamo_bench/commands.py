@@ -105,7 +105,7 @@ def shop(
 
 @app.command()
 def replay(
-    file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="A retail .csv.gz.")],
+    file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="Retail CSV or XLSX.")],
     seeds: Seeds = "127.0.0.1:7400",
     table: Annotated[str, typer.Option(help="The table; it must hold no earlier replay.")] = "cart",
     lines: Annotated[int | None, typer.Option(min=1, help="Only that many lines.")] = None,

@@ -4,9 +4,9 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from rich.console import Console
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeRemainingColumn
 
+from dynamo.terminal.console import SafeConsole
 from dynamo_bench.measure import Progress as Report
 
 REDRAW_INTERVAL_S = 0.2
@@ -16,7 +16,7 @@ REDRAW_INTERVAL_S = 0.2
 @contextmanager
 def progress_bar(title: str) -> Iterator[Report | None]:
     """Give what to report a share of 1 to, or None if standard error is no terminal."""
-    console = Console(stderr=True)
+    console = SafeConsole(stderr=True)
     if not console.is_terminal:
         yield None
         return
@@ -46,10 +46,10 @@ def progress_bar(title: str) -> Iterator[Report | None]:
 
 def steps() -> Callable[[str], None]:
     """What to tell the present step to. A line each: nothing moves while something is measured."""
-    console = Console(stderr=True)
+    console = SafeConsole(stderr=True)
 
     def show(step: str) -> None:
         if console.is_terminal:
-            console.print(step, style="dim", highlight=False)
+            console.print(step, style="dim")
 
     return show

@@ -4,7 +4,9 @@ from collections.abc import Mapping, Sequence
 
 from rich.console import Console
 from rich.table import Column, Table
+from rich.text import Text
 
+from dynamo.terminal.console import SafeConsole
 from dynamo_bench.compare import Row
 from dynamo_bench.measure import Figures
 from dynamo_bench.replay import Comparison
@@ -16,7 +18,7 @@ PIPE_COLUMNS = 100
 
 def console(*, stderr: bool = False) -> Console:
     """Where tables go."""
-    made = Console(stderr=stderr, highlight=False)
+    made = SafeConsole(stderr=stderr)
     if not made.is_terminal:
         made.width = PIPE_COLUMNS
     return made
@@ -56,7 +58,7 @@ def show_rows(out: Console, rows: Sequence[Row]) -> None:
             target.name,
             f"{row.yardstick:,.{digits}f} {target.unit}",
             f"{row.cluster:,.{digits}f} {target.unit}",
-            f"[{style}]{row.ratio:.2f}[/]",
+            Text(f"{row.ratio:.2f}", style),
             f"{sign} {target.at_least}",
             f"{sign} {target.aim}",
             row.reads if target.cell.workload == "get" else "",
@@ -69,17 +71,18 @@ def show_checks(out: Console, checks: Sequence[Check]) -> None:
     table = Table("figure", *numbers("measured", "must"))
     for check in checks:
         style = "green" if check.holds else "bold red"
-        table.add_row(check.name, f"[{style}]{check.figure:,.2f} {check.unit}[/]", check.bound)
+        table.add_row(check.name, Text(f"{check.figure:,.2f} {check.unit}", style), check.bound)
     out.print(table)
 
 
 def show_comparison(out: Console, comparison: Comparison) -> None:
     """Whether the carts are the file."""
     style = "green" if comparison.exact else "bold red"
+    faults = f"{comparison.missing} missing, {comparison.twice} twice, {comparison.foreign} foreign"
     out.print(
-        f"{comparison.carts:,} carts, {comparison.lines:,} lines read back: "
-        f"[{style}]{comparison.missing} missing, {comparison.twice} twice, "
-        f"{comparison.foreign} foreign[/], {comparison.siblings} carts with siblings",
+        f"{comparison.carts:,} carts, {comparison.lines:,} lines read back:",
+        Text(f"{faults},", style),
+        f"{comparison.siblings} carts with siblings",
         soft_wrap=True,
     )
 

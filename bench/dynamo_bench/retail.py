@@ -1,7 +1,7 @@
 """The Online Retail data: every line of a British shop's invoices from one year.
 
 Source: Daqing Chen, "Online Retail", UCI Machine Learning Repository, 2015, data set 352
-(CC BY 4.0). A file of it is CSV, gzipped, with the header below; the repository holds its first
+(CC BY 4.0). A file of it is CSV or XLSX with the columns below; the repository holds its first
 20,000 lines, `retail_source` fetches all 541,909.
 """
 
@@ -9,19 +9,32 @@ import csv
 import gzip
 import hashlib
 import itertools
-import sys
-from collections.abc import Iterable, Iterator
+import operator
+from collections.abc import Callable, Iterable, Iterator
+from datetime import datetime
+from functools import cache, lru_cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
+from dynamo.inputs.dates import AmbiguousDate, detect_day_first, parse_datetime
+from dynamo.inputs.errors import InputError, warn
+from dynamo.inputs.numbers import parse_decimal, parse_integer
+from dynamo.inputs.source import open_source
+from dynamo.inputs.tables import read_table
+
 Row = tuple[str, ...]
-"""The fields of one invoice line as the file writes them, in the header's order."""
+"""The fields of one invoice line in the sample's notation, in the header's order."""
 
 HEADER: Row = (
     *("InvoiceNo", "StockCode", "Description", "Quantity"),
     *("InvoiceDate", "UnitPrice", "CustomerID", "Country"),
 )
 SAMPLE = Path(__file__).parent / "data" / "online_retail_20000.csv.gz"
+
+_PERIOD = (datetime(2010, 12, 1), datetime(2011, 12, 10))
+"""The time that the published data set covers."""
+_CACHED_CELLS = 4096
+_NO_CUSTOMER = ("", "na", "n/a", "#n/a", "nan", "null", "none")
 
 
 class BadRetailFile(Exception):
@@ -36,20 +49,76 @@ class Invoice(NamedTuple):
 
 
 def read_rows(path: Path, lines: int | None = None) -> Iterator[Row]:
-    """The rows after the header, at most `lines`. Raises BadRetailFile."""
+    """Yield at most `lines` rows, with dates and numbers normalized. Raises BadRetailFile."""
     try:
-        with gzip.open(path, "rt", encoding="utf-8", newline="") as file:
-            reader = csv.reader(file)
-            if tuple(next(reader, ())) != HEADER:
-                raise BadRetailFile(f"{path}: the first line must be {','.join(HEADER)}")
-            for fields in itertools.islice(reader, lines):
-                if len(fields) != len(HEADER):
-                    raise BadRetailFile(
-                        f"{path}:{reader.line_num}: {len(fields)} fields, not {len(HEADER)}"
-                    )
-                yield tuple(map(sys.intern, fields))
-    except (gzip.BadGzipFile, EOFError, UnicodeDecodeError, csv.Error) as error:
-        raise BadRetailFile(f"{path}: {error}") from error
+        with open_source(path) as source:
+            table = read_table(source, HEADER)
+            parsers = _build_parsers(path, table.separator)
+            for line, cells in itertools.islice(table.select(HEADER), lines):
+                try:
+                    yield tuple(map(operator.call, parsers, cells))
+                except InputError:
+                    raise
+                except ValueError as error:
+                    raise InputError(source.name, line, str(error)) from error
+    except InputError as error:
+        raise BadRetailFile(str(error)) from error
+
+
+def _build_parsers(path: Path, separator: str) -> list[Callable[[object], str]]:
+    """Return one parser per column. Cells repeat often, so results are cached and shared."""
+    day_first = cache(partial(_detect_day_first, path))
+
+    def parse_date(cell: object) -> str:
+        try:
+            moment = parse_datetime(cell)
+        except AmbiguousDate:
+            moment = parse_datetime(cell, day_first())
+        return moment.isoformat(" ", "seconds")
+
+    def parse_customer(cell: object) -> str:
+        text = _format_as_float(cell).strip()
+        return "" if text.lower() in _NO_CUSTOMER else text
+
+    parsers: dict[str, Callable[[object], str]] = {
+        "Description": str,
+        "Quantity": lambda cell: str(parse_integer(cell, separator)),
+        "InvoiceDate": parse_date,
+        "UnitPrice": lambda cell: str(parse_decimal(_format_as_float(cell), separator)),
+        "CustomerID": parse_customer,
+    }
+    cached = lru_cache(_CACHED_CELLS, typed=True)
+    return [cached(parsers.get(name, lambda cell: str(cell).strip())) for name in HEADER]
+
+
+def _format_as_float(cell: object) -> str:
+    """The sample writes a spreadsheet's prices and customer ids as floats."""
+    return str(float(cell) if isinstance(cell, int) else cell)
+
+
+def _detect_day_first(path: Path) -> bool | None:
+    """Decide the date order by all of the file's dates, or else by the data set's period."""
+    if not path.is_file():
+        return None  # a pipe cannot be read twice
+    with open_source(path) as source:
+        rows = read_table(source, HEADER).select(["InvoiceDate"])
+        dates = dict.fromkeys(cells[0] for _, cells in rows)
+    if (day_first := detect_day_first(dates)) is not None:
+        return day_first
+    fitting = [order for order in (True, False) if _fit_period(dates, order)]
+    if len(fitting) != 1:
+        return None
+    order = "day/month/year" if fitting[0] else "month/day/year"
+    warn(str(path), f"reading dates as {order}, which fits the period of the Online Retail data")
+    return fitting[0]
+
+
+def _fit_period(dates: Iterable[object], day_first: bool) -> bool:
+    start, end = _PERIOD
+    try:
+        return all(start <= parse_datetime(cell, day_first) < end for cell in dates)
+    except ValueError:
+        return False
 
 
 def write_rows(path: Path, rows: Iterable[Row]) -> None:

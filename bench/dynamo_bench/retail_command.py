@@ -10,6 +10,7 @@ from typing import Annotated, Any, NamedTuple
 import typer
 import uvloop
 from rich.console import Console
+from rich.text import Text
 
 from dynamo_bench.progress import progress_bar
 from dynamo_bench.report import console
@@ -35,7 +36,7 @@ class Findings(NamedTuple):
 
 
 def retail(
-    file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="A retail .csv.gz.")],
+    file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="Retail CSV or XLSX.")],
     seeds: Annotated[
         str, typer.Option(metavar="HOST:PORT[,…]", help="Nodes with the tables of docs/retail.yml.")
     ] = "127.0.0.1:7400",
@@ -101,8 +102,9 @@ def _show(out: Console, findings: Findings) -> None:
         out.print(difference, soft_wrap=True, markup=False)
     style = "bold red" if differences else "green"
     out.print(
-        f"{facts['total']} in all; [{style}]{len(differences)} differences[/] between the file and "
-        "the store"
+        f"{facts['total']} in all;",
+        Text(f"{len(differences)} differences", style),
+        "between the file and the store",
     )
     took = ", ".join(f"{title} {seconds} s" for title, seconds in findings.seconds.items())
     out.print(took, style="dim", soft_wrap=True)

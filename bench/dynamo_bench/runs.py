@@ -8,6 +8,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, TypeAlias
 
+from dynamo.inputs.errors import InputError
+from dynamo.inputs.json_files import read_objects
+from dynamo.inputs.source import open_source
 from dynamo_bench.cell import BadCell
 
 Run: TypeAlias = Mapping[str, Any]
@@ -21,12 +24,14 @@ def append_run(file: Path, told: Run) -> None:
 
 def runs_of(file: Path) -> list[Run]:
     """All of them. Raises BadCell for a line that is none, OSError."""
-    found = []
-    for number, line in enumerate(file.read_text(encoding="utf-8").splitlines(), 1):
+    try:
+        with open_source(file) as source:
+            numbered = list(read_objects(source))
+    except InputError as error:
+        raise BadCell(str(error)) from error
+    for number, run in numbered:
         try:
-            run = json.loads(line)
             str(run["machine"]["date"]), run["rows"][0]["ratio"]  # what nobody can do without
         except (IndexError, KeyError, TypeError, ValueError) as error:
             raise BadCell(f"{file}:{number} is no run of `dynamo-bench compare`") from error
-        found.append(run)
-    return found
+    return [run for _, run in numbered]

@@ -8,7 +8,9 @@ from typing import Annotated, Any
 import grpc.aio
 import typer
 import uvloop
+from rich.text import Text
 
+from dynamo.terminal import escape_controls
 from dynamo_bench.progress import progress_bar
 from dynamo_bench.report import console
 from dynamo_bench.retail import read_rows
@@ -24,7 +26,7 @@ SHOWN_MAX = 10
 
 
 def shop_year(
-    file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="A retail .csv.gz.")],
+    file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="Retail CSV or XLSX.")],
     address: Annotated[str, typer.Option(metavar="HOST:PORT", help="The shop.")] = "127.0.0.1:7900",
     vault: Annotated[
         str, typer.Option(metavar="HOST:PORT", help="Its card vault.")
@@ -45,7 +47,7 @@ def shop_year(
     if as_json:
         typer.echo(json.dumps(facts))
         for difference in outcome.differences[:SHOWN_MAX]:
-            typer.echo(difference, err=True)
+            typer.echo(escape_controls(difference), err=True)
     else:
         _show(facts, outcome)
     raise typer.Exit(1 if outcome.differences else 0)
@@ -104,4 +106,4 @@ def _show(facts: dict[str, Any], outcome: Outcome) -> None:
     for difference in outcome.differences[:SHOWN_MAX]:
         out.print(difference, soft_wrap=True, markup=False)
     style = "bold red" if outcome.differences else "green"
-    out.print(f"[{style}]{facts['differences']} differences[/] between the file and the shop")
+    out.print(Text(f"{facts['differences']} differences", style), "between the file and the shop")

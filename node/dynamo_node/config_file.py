@@ -28,6 +28,8 @@ from dynamo.config import (
     TableConfig,
     Timing,
 )
+from dynamo.inputs.errors import InputError
+from dynamo.inputs.source import read_text
 from dynamo.types import NodeId
 from dynamo_node.config_text import render
 from dynamo_node.yaml_tree import ConfigFileError, read_tree
@@ -43,10 +45,11 @@ _TABLE_KEYS = [field.name for field in fields(TableConfig) if field.name != "nam
 def load(file: Path) -> ClusterConfig:
     """Read and parse a file. Raises ConfigError if it cannot be read or is wrong."""
     try:
-        text = file.read_text(encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8 text"
-        raise ConfigError("", f"{file} cannot be read: {reason}") from error
+        text = read_text(file)
+    except OSError as error:
+        raise ConfigError("", f"{file} cannot be read: {error.strerror}") from error
+    except InputError as error:
+        raise ConfigError("", str(error)) from error
     return parse(text, str(file))
 
 

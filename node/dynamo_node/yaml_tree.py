@@ -1,18 +1,17 @@
-"""A YAML file as plain values, with the line on which each of them stands.
+"""A configuration file as plain values, with the line of each.
 
-PyYAML's safe constructor forgets lines and lets a repeated key win silently; both would make a
-wrong configuration hard to see. Paths are keys joined by dots, as in `ConfigError.path`.
+Paths are keys joined by dots, as in `ConfigError.path`.
 """
 
+import re
 from dataclasses import dataclass
 from typing import Any
 
-import yaml
-
 from dynamo.config import ConfigError
+from dynamo.inputs.yaml_files import YamlError, parse_yaml
 
-_DEPTH_MAX = 8
-"""Deeper nesting is refused, which also ends a mapping that contains itself by an alias."""
+_NUMERIC_PATH = re.compile(r"(^|\.)(limits|delays_ms)\.\w+$|(_ms|_max|_min|_share|\.weight)$")
+"""Settings in which `1e3` is a number. In a name or an id it is text."""
 
 
 class ConfigFileError(ConfigError):
@@ -51,55 +50,9 @@ class Tree:
 def read_tree(text: str, file: str) -> Tree:
     """Parse `text`. Raises ConfigFileError for bad YAML, repeated keys and keys not text."""
     try:
-        root = yaml.compose(text, Loader=yaml.SafeLoader)
-    except yaml.MarkedYAMLError as error:
-        mark = error.problem_mark or error.context_mark
-        line = mark.line + 1 if mark else 1
-        raise ConfigFileError(file, line, "", f"this is no YAML: {error.problem}") from error
-    except yaml.YAMLError as error:
-        raise ConfigFileError(file, 1, "", f"this is no YAML: {error}") from error
-    reader = _Reader(file)
-    values = reader.value(root, "", 0) if root is not None else None
+        values, lines = parse_yaml(text, file, lambda path: bool(_NUMERIC_PATH.search(path)))
+    except YamlError as error:
+        raise ConfigFileError(file, error.line or 1, error.path, error.problem) from error
     if not isinstance(values, dict):
         raise ConfigFileError(file, 1, "", "expected `cluster:`, `nodes:` and `tables:`")
-    return Tree(file, values, reader.lines)
-
-
-class _Reader:
-    """Turns YAML nodes into values and notes the lines."""
-
-    def __init__(self, file: str) -> None:
-        self._file = file
-        self._scalars = yaml.SafeLoader("")
-        self.lines: dict[str, int] = {}
-
-    def value(self, node: yaml.Node, path: str, depth: int) -> Any:
-        """The value of one node."""
-        line = node.start_mark.line + 1
-        if depth > _DEPTH_MAX:
-            raise ConfigFileError(self._file, line, path, "this is nested too deeply")
-        if isinstance(node, yaml.MappingNode):
-            return self._mapping(node, path, depth)
-        if isinstance(node, yaml.SequenceNode):
-            return [self.value(child, path, depth + 1) for child in node.value]
-        try:
-            return self._scalars.construct_object(node)
-        except (yaml.YAMLError, ValueError) as error:
-            reason = getattr(error, "problem", None) or error
-            raise ConfigFileError(self._file, line, path, f"this is no value: {reason}") from error
-
-    def _mapping(self, mapping: yaml.MappingNode, path: str, depth: int) -> dict[str, Any]:
-        values: dict[str, Any] = {}
-        for key_node, value_node in mapping.value:
-            line = key_node.start_mark.line + 1
-            key = self.value(key_node, path, depth + 1)
-            if not isinstance(key, str):
-                sentence = f"the key {key!r} is not text; put it in quotes"
-                raise ConfigFileError(self._file, line, path, sentence)
-            inner = f"{path}.{key}" if path else key
-            if key in values:
-                sentence = f"this key is already on line {self.lines[inner]}; one would be lost"
-                raise ConfigFileError(self._file, line, inner, sentence)
-            self.lines[inner] = line
-            values[key] = self.value(value_node, inner, depth + 1)
-        return values
+    return Tree(file, values, lines)

@@ -5,16 +5,16 @@ orders, or a CSV ─▶ baskets ─▶ what goes with what (recommendation/learn
 A product that the baskets say nothing of keeps what was learned before.
 """
 
-import csv
-import gzip
-import zlib
 from collections import defaultdict
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import IO, NamedTuple
+from typing import NamedTuple
 
+from dynamo.inputs.errors import InputError
+from dynamo.inputs.source import open_source
+from dynamo.inputs.tables import read_table
 from dynamo_client import DynamoError, StrongTable, Table
 from dynamo_shop.common.errors import Refused
 from dynamo_shop.common.ids import check_id
@@ -28,7 +28,7 @@ ATTEMPTS = 5
 CANCELLED = "C"
 """What an invoice's number begins with that takes another one back."""
 CALL_MS = 10_000
-_GZIP = b"\x1f\x8b"
+_COLUMNS = ("InvoiceNo", "StockCode")
 
 
 class Learned(NamedTuple):
@@ -49,17 +49,12 @@ async def baskets_of(orders: StrongTable) -> list[Collection[str]]:
 def baskets_in(file: Path) -> list[Collection[str]]:
     """What each invoice of a CSV has, packed or not. Raises Refused, OSError."""
     baskets: defaultdict[str, set[str]] = defaultdict(set)
-    with _opened(file) as text:
-        rows = csv.DictReader(text, restval="")
-        if not {"InvoiceNo", "StockCode"} <= set(rows.fieldnames or ()):
-            raise Refused("FILE", f"{file} has no columns InvoiceNo and StockCode")
-        for row in rows:
-            invoice, product_id = row["InvoiceNo"], row["StockCode"]
-            if invoice.startswith(CANCELLED):
-                continue
-            with suppress(Refused):  # no product of a shop is called so
-                check_id("StockCode", product_id)
-                baskets[invoice].add(product_id)
+    for invoice, product_id in _read_invoice_lines(file):
+        if not invoice or invoice.startswith(CANCELLED):
+            continue
+        with suppress(Refused):  # no product of a shop is called so
+            check_id("StockCode", product_id)
+            baskets[invoice].add(product_id)
     return list(islice(baskets.values(), BASKETS_MAX))
 
 
@@ -85,14 +80,11 @@ async def _write(related: Table, batch: list[tuple[str, list[str]]]) -> None:
     raise failed[0]
 
 
-@contextmanager
-def _opened(file: Path) -> Iterator[IO[str]]:
-    """The text of a file, also a spreadsheet's: ids are ASCII, whatever other columns are in."""
-    with file.open("rb") as data:
-        is_packed = data.read(2) == _GZIP
-    opener = gzip.open if is_packed else open
+def _read_invoice_lines(file: Path) -> Iterator[tuple[str, str]]:
+    """Yield (invoice, product id). Both are ASCII, so damage in other columns is tolerated."""
     try:
-        with opener(file, "rt", encoding="utf-8-sig", errors="replace", newline="") as text:
-            yield text
-    except (EOFError, csv.Error, gzip.BadGzipFile, zlib.error) as error:
-        raise Refused("FILE", f"{file} is damaged: {error}") from error
+        with open_source(file) as source:
+            for _, (invoice, product) in read_table(source, _COLUMNS, lossy=True).select(_COLUMNS):
+                yield str(invoice).strip(), str(product).strip()
+    except InputError as error:
+        raise Refused("FILE", str(error)) from error

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 
 from rich.console import Console
-from rich.markup import escape
 from rich.table import Table
+from rich.text import Text
 
 from dynamo_bench.chaos.plan import Outcome, Plan
 from dynamo_bench.chaos.windows import Around, Measured, Window
@@ -13,7 +13,7 @@ from dynamo_bench.report import numbers
 TOLD_MAX = 20
 """Violations, and reasons of failures, that people are told; machines get all."""
 
-MARKS = {True: "[green]yes[/]", False: "[bold red]NO[/]", None: "[yellow]?[/]"}
+MARKS = {True: Text("yes", "green"), False: Text("NO", "bold red"), None: Text("?", "yellow")}
 
 
 def show(out: Console, outcome: Outcome) -> None:
@@ -27,12 +27,12 @@ def show(out: Console, outcome: Outcome) -> None:
         out.print(sentence, soft_wrap=True)
     out.print()
     for verdict in outcome.verdicts:
-        out.print(f"{MARKS[verdict.holds]}  {verdict.claim}: {verdict.because}", soft_wrap=True)
+        out.print(MARKS[verdict.holds], f" {verdict.claim}: {verdict.because}", soft_wrap=True)
     for sentence, count in outcome.fates.sentences.most_common(TOLD_MAX):
-        out.print(f"  [bold red]failed[/] {count:,} × {escape(sentence)}", soft_wrap=True)
+        out.print(Text("  failed", "bold red"), f"{count:,} × {sentence}", soft_wrap=True)
     violations = outcome.judgement.violations
     for violation in violations[:TOLD_MAX]:
-        out.print(f"  [bold red]violation[/] {escape(violation)}", soft_wrap=True)
+        out.print(Text("  violation", "bold red"), violation, soft_wrap=True)
     if len(violations) > TOLD_MAX:
         out.print(f"  and {len(violations) - TOLD_MAX:,} more", soft_wrap=True)
 
@@ -125,14 +125,14 @@ def _show_changes(out: Console, changes: Sequence[Measured]) -> None:
             *(change.what, f"{window.ends - window.begins:.1f}"),
             *(f"{change.moved:,}", f"{change.planned:,}", f"{change.least:,}"),
             *_cells(window),
-            escape(change.failure or (change.killed and f"{change.killed} was killed meanwhile")),
+            change.failure or (change.killed and f"{change.killed} was killed meanwhile"),
         )
     out.print(table)
 
 
-def _cells(window: Window) -> tuple[str, str, str, str]:
+def _cells(window: Window) -> tuple[str, str, str, Text]:
     cell = window.figures
-    failed = f"[bold red]{window.failed}[/]" if window.failed else "0"
+    failed = Text(str(window.failed), "bold red" if window.failed else "")
     return f"{cell.ops_per_s:,.0f}", f"{cell.p50_ms:.1f}", f"{cell.p99_ms:.1f}", failed
 
 

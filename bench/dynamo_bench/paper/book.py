@@ -1,9 +1,9 @@
 """docs/paper.md: all experiments that a directory has, in the order of their names here."""
 
-import json
 from collections.abc import Iterable
 from pathlib import Path
 
+from dynamo.inputs.json_files import read_json
 from dynamo_bench.cell import BadCell
 from dynamo_bench.paper.document import Found
 
@@ -23,7 +23,7 @@ def found_in(directory: Path, names: Iterable[str]) -> list[Found]:
         file = directory / f"{name}.json"
         if file.exists():
             try:
-                found.append(Found.from_json(json.loads(file.read_text())))
+                found.append(Found.from_json(read_json(file)))
             except (KeyError, TypeError, ValueError) as error:
                 raise BadCell(f"{file} is no experiment: {error}") from error
     return found

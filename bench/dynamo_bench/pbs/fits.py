@@ -15,7 +15,8 @@ Numbers only; `dynamo_bench.pbs.wars` draws from them.
 from pathlib import Path
 from typing import Any, NamedTuple, TypeAlias
 
-import yaml
+from dynamo.inputs.errors import InputError
+from dynamo.inputs.yaml_files import read_yaml
 
 PUBLISHED = ("lnkd-ssd", "lnkd-disk", "ymmr", "wan")
 WAYS = ("w", "a", "r", "s")
@@ -80,12 +81,12 @@ def fit_called(name: str) -> Fit:
     """A published fit by its name, or that of a file. Raises BadFit, also if it cannot be read."""
     file = Path(__file__).with_name(f"{name}.yml") if name in PUBLISHED else Path(name)
     try:
-        told = yaml.safe_load(file.read_text(encoding="utf-8"))
+        told = read_yaml(file)
     except OSError as error:
         known = ", ".join(PUBLISHED)
         raise BadFit(f"{name} is none of {known}, and no file: {error.strerror}") from error
-    except (yaml.YAMLError, UnicodeError) as error:
-        raise BadFit(f"{name} is not YAML: {error}") from error
+    except InputError as error:
+        raise BadFit(str(error)) from error
     return fit_of(told)
 
 

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from rich.table import Table
+from rich.text import Text
 
 from dynamo_bench.report import numbers
 
@@ -43,6 +44,8 @@ def curves_table(found: "Sequence[Curve]", rmse_max: float) -> Table:
                 shares += [f"{step.model:.2%}", f"{step.model - step.observed:+.2%}"]
             table.add_row(str(curve.r), str(curve.w), f"{step.t_ms:.0f}", *shares)
         style = "green" if curve.rmse < rmse_max else "bold red"
-        table.add_row("", "", "", f"{curve.reads:,} reads", "RMSE", f"[{style}]{curve.rmse:.2%}[/]")
+        table.add_row(
+            "", "", "", f"{curve.reads:,} reads", "RMSE", Text(f"{curve.rmse:.2%}", style)
+        )
         table.add_section()
     return table

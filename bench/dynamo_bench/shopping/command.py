@@ -52,7 +52,7 @@ def chaos_shop(
         f"{outcome.purchases} purchases were tried"
     )
     for verdict in outcome.verdicts:
-        out.print(f"{MARKS[verdict.holds]}  {verdict.claim}: {verdict.because}", soft_wrap=True)
+        out.print(MARKS[verdict.holds], f" {verdict.claim}: {verdict.because}", soft_wrap=True)
     if as_json:
         typer.echo(json.dumps(_as_json(plan, outcome)))
     raise typer.Exit(0 if outcome.holds else 1)

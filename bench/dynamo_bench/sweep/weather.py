@@ -17,9 +17,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TypeAlias, get_args
 
-import yaml
-
 from dynamo.config import Shaping
+from dynamo.inputs.yaml_files import read_yaml
 from dynamo_bench.cell import Fault
 from dynamo_bench.chaos.faults import SLOW_DELAY_S
 from dynamo_bench.chaos.schedule import ZONES, zone_of
@@ -51,9 +50,9 @@ def matrix_called(name: str) -> Matrix:
         return DELAYS[name]
     wanted = f"{name} must be one of {', '.join(DELAYS)}, or a file with {ZONES} rows of {ZONES} ms"
     try:
-        rows = yaml.safe_load(Path(name).read_text(encoding="utf-8"))
+        rows = read_yaml(Path(name))
         found = [[float(each) for each in row] for row in rows]
-    except (OSError, TypeError, ValueError, yaml.YAMLError) as error:
+    except (OSError, TypeError, ValueError, OverflowError) as error:
         raise BadDelays(f"{wanted}: {error}") from None
     if [len(row) for row in found] != [ZONES] * ZONES:
         raise BadDelays(wanted)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 import typer
 from rich.console import Console
 from rich.table import Table
+from rich.text import Text
 
 from dynamo_bench import report
 from dynamo_bench.cell import load_cells
@@ -150,7 +151,7 @@ def _show(out: Console, found: "Sequence[Advice]", best: str | None) -> None:
     """Those that do it, those that do not and why, and the best as text for cluster.yml."""
     table = Table(*report.numbers("", "N", "R", "W", "read p99", "write p99 ms"), "gives up")
     for place, (choice, lacks, gives_up) in enumerate(found, 1):
-        words = "; ".join(gives_up) if not lacks else f"[red]no: {'; '.join(lacks)}[/]"
+        words = "; ".join(gives_up) if not lacks else Text(f"no: {'; '.join(lacks)}", "red")
         table.add_row(
             *("" if lacks else str(place), str(choice.n), str(choice.r), str(choice.w)),
             *(f"{choice.read_p99_ms:,.1f}", f"{choice.write_p99_ms:,.1f}", words),

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 import uvloop
 from rich.console import Console
+from rich.text import Text
 
 from dynamo_bench import report
 from dynamo_bench.cell import Cell
@@ -29,7 +30,7 @@ File = Annotated[
     typer.Option(
         exists=True,
         dir_okay=False,
-        help="For trace, replay, cart, session, catalog: a trace, or invoices (a retail .csv.gz). "
+        help="For trace, replay, cart, session, catalog: a trace, or invoices (CSV or XLSX). "
         "[default: 20,000 lines of these]",
     ),
 ]
@@ -105,7 +106,8 @@ def show(out: Console, cell: Cell) -> None:
         out.print(f"{cell.sibling_share:.2%} of the items read had siblings")
     if not cell.is_steady:
         out.print(
-            f"[bold red]not steady[/]: the second half's median latency was {cell.drift:.2f} × the "
+            Text("not steady:", "bold red"),
+            f"the second half's median latency was {cell.drift:.2f} × the "
             "first half's; let it warm up longer, or ask for less",
             soft_wrap=True,
         )

@@ -8,13 +8,14 @@
 The invoices of a shop (`dynamo_bench.retail`) are one as well.
 """
 
-import csv
-import gzip
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import IO
 
+from dynamo.inputs.errors import InputError
+from dynamo.inputs.numbers import parse_decimal, parse_integer
+from dynamo.inputs.source import open_source
+from dynamo.inputs.tables import InputTable, read_table
 from dynamo_bench import retail
 from dynamo_bench.cluster import CannotMeasure
 from dynamo_bench.retail_books import orders
@@ -34,14 +35,13 @@ def timed(file: Path | None = None) -> Iterator[Timed]:
     BadTrace, BadRetailFile, OSError."""
     file = file or retail.SAMPLE
     try:
-        with _opened(file) as lines:
-            if next(csv.reader(lines), []) == HEADER:
-                yield from _operations(file, lines)
+        with open_source(file) as source:
+            table = read_table(source, HEADER, retail.HEADER)
+            if table.has(HEADER):
+                yield from _operations(table)
                 return
-    except (UnicodeDecodeError, EOFError, csv.Error) as error:
-        raise BadTrace(f"{file} is no text of operations: {error}") from None
-    if file.suffix != ".gz":
-        raise BadTrace(f"{file}: the first line must be {','.join(HEADER)}")
+    except InputError as error:
+        raise BadTrace(str(error)) from None
     yield from shopping(orders(retail.read_rows(file)))
 
 
@@ -73,24 +73,20 @@ def there_before(actions: Iterable[Action]) -> Iterator[Action]:
                 yield action
 
 
-def _opened(file: Path) -> IO[str]:
-    if file.suffix == ".gz":
-        return gzip.open(file, "rt", encoding="utf-8", newline="")
-    return file.open(encoding="utf-8", newline="")
-
-
-def _operations(file: Path, lines: Iterable[str]) -> Iterator[Timed]:
+def _operations(table: InputTable) -> Iterator[Timed]:
     before_s = 0.0
-    for number, fields in enumerate(csv.reader(lines), 2):
+    for line, (at, operation, key, size) in table.select(HEADER):
         try:
-            at, operation, key, size = fields
-            at_s, action = float(at), Action(operation, key.encode(), int(size or 0))
+            at_s = float(parse_decimal(at, table.separator))
+            size_bytes = parse_integer(str(size).strip() or 0, table.separator)
+            kind = str(operation).strip().lower()
+            if kind not in OPERATIONS:
+                raise ValueError(f"unknown operation {operation!r}; use {', '.join(OPERATIONS)}")
+            if at_s < before_s:
+                raise ValueError(f"at_s {at} is before {before_s:g}; sort the lines by time")
+            if size_bytes < 0:
+                raise ValueError(f"bytes must be 0 or more, not {size}")
         except ValueError as error:
-            raise BadTrace(f"{file}:{number}: {error}") from None
-        if operation not in OPERATIONS or not at_s >= before_s or action.size < 0:
-            raise BadTrace(
-                f"{file}:{number}: {','.join(fields)} is none of {', '.join(OPERATIONS)}, or "
-                "earlier than the line before"
-            )
+            raise InputError(table.name, line, str(error)) from None
         before_s = at_s
-        yield at_s, action
+        yield at_s, Action(kind, str(key).encode(), size_bytes)

@@ -3,9 +3,11 @@
 import gzip
 import hashlib
 import zipfile
+from datetime import datetime
 from pathlib import Path
 
 import pytest
+from openpyxl import Workbook
 
 from dynamo_bench import retail_source
 from dynamo_bench.retail import (
@@ -55,9 +57,9 @@ def test_the_digest_tells_rows_and_fields_apart() -> None:
 @pytest.mark.parametrize(
     ("text", "sentence"),
     [
-        ("", "the first line must be InvoiceNo"),
-        ("a,b\r\n", "the first line must be InvoiceNo"),
-        (",".join(HEADER) + "\r\n1,2\r\n", r":2: 2 fields, not 8"),
+        ("", "expected a header with InvoiceNo"),
+        ("a,b\r\n", "expected a header with InvoiceNo"),
+        (",".join(HEADER) + "\r\n1,2\r\n", r"line 2: 2 fields, but the header has 8"),
     ],
 )
 def test_a_wrong_file_is_refused_with_a_sentence(tmp_path: Path, text: str, sentence: str) -> None:
@@ -67,7 +69,7 @@ def test_a_wrong_file_is_refused_with_a_sentence(tmp_path: Path, text: str, sent
         list(read_rows(file))
 
 
-def test_what_is_not_gzip_or_cut_short_is_refused(tmp_path: Path) -> None:
+def test_a_truncated_file_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "x.csv.gz"
     file.write_bytes(b"InvoiceNo")
     with pytest.raises(BadRetailFile, match="csv"):
@@ -79,34 +81,43 @@ def test_what_is_not_gzip_or_cut_short_is_refused(tmp_path: Path) -> None:
 
 def spreadsheet(path: Path) -> Path:
     """The two rows as the published file has them: shared texts, and numbers without a form."""
-    texts = [*HEADER, ROW_A[1], ROW_A[2], ROW_A[7], ROW_B[7]]
-    shared = "".join(f"<si><t>{text.replace(chr(34), '&quot;')}</t></si>" for text in texts)
-    named = "".join(f'<c r="{"ABCDEFGH"[i]}1" t="s"><v>{i}</v></c>' for i in range(8))
-    first = (
-        '<c r="A2"><v>1</v></c><c r="B2" t="s"><v>8</v></c><c r="C2" t="s"><v>9</v></c>'
-        '<c r="D2"><v>6</v></c><c r="E2"><v>40513.351388888892</v></c>'
-        '<c r="F2"><v>2.5499999999999998</v></c><c r="G2"><v>17850</v></c>'
-        '<c r="H2" t="s"><v>10</v></c>'
-    )
-    second = (
-        '<c r="A3"><v>2</v></c><c r="B3"><v>71053</v></c><c r="D3"><v>-1</v></c>'
-        '<c r="E3"><v>40513.352777777778</v></c><c r="F3"><v>0</v></c>'
-        '<c r="H3" t="s"><v>11</v></c>'
-    )
-    namespace = retail_source.NAMESPACE.strip("{}")
-    rows = "".join(f"<row>{cells}</row>" for cells in (named, first, second))
-    with zipfile.ZipFile(path, "w") as archive:
-        archive.writestr("xl/sharedStrings.xml", f'<sst xmlns="{namespace}">{shared}</sst>')
-        archive.writestr(
-            "xl/worksheets/sheet1.xml",
-            f'<worksheet xmlns="{namespace}"><sheetData>{rows}</sheetData></worksheet>',
-        )
+    workbook = Workbook()
+    sheet = workbook.worksheets[0]
+    sheet.append(HEADER)
+    sheet.append([1, "85123A", ROW_A[2], 6, datetime(2010, 12, 1, 8, 26), 2.55, 17850, "France"])
+    sheet.append([2, 71053, None, -1, 40513.352777777778, 0, None, "EIRE"])
+    workbook.save(path)
     return path
 
 
 def test_the_spreadsheet_becomes_the_same_rows(tmp_path: Path) -> None:
-    with spreadsheet(tmp_path / "x.xlsx").open("rb") as file:
-        assert list(retail_source.spreadsheet_rows(file)) == [ROW_A, ROW_B]
+    assert list(read_rows(spreadsheet(tmp_path / "x.xlsx"))) == [ROW_A, ROW_B]
+
+
+def read_first_date(file: Path, dates: list[str]) -> str:
+    write_rows(file, [(*ROW_A[:4], date, *ROW_A[5:]) for date in dates])
+    (row,) = read_rows(file, 1)
+    return row[4]
+
+
+@pytest.mark.parametrize(
+    ("dates", "first"),
+    [
+        (["12/1/2010 8:26"], "2010-12-01 08:26:00"),
+        (["1/12/2010 8:26"], "2010-12-01 08:26:00"),
+        (["1/2/2024", "13/2/2024"], "2024-02-01 00:00:00"),
+        (["1/2/2024", "1/13/2024"], "2024-01-02 00:00:00"),
+    ],
+)
+def test_the_whole_file_decides_the_date_order(
+    tmp_path: Path, dates: list[str], first: str
+) -> None:
+    assert read_first_date(tmp_path / "x", dates) == first
+
+
+def test_an_ambiguous_date_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(BadRetailFile, match="line 2: '1/2/2011'"):
+        read_first_date(tmp_path / "x", ["1/2/2011"])
 
 
 def test_fetching_accepts_only_the_rows_expected(

@@ -116,5 +116,11 @@ def test_a_trace_is_read_and_what_it_finds_is_there_before(tmp_path: Path) -> No
 def test_a_wrong_line_is_named(tmp_path: Path, line: str) -> None:
     file = tmp_path / "trace.csv"
     file.write_text(f"at_s,operation,key,bytes\n0.5,read,k,\n{line}\n")
-    with pytest.raises(BadTrace, match=r"trace\.csv:3: "):
+    with pytest.raises(BadTrace, match=r"trace\.csv, line 3: "):
         list(timed(file))
+
+
+def test_trace_saved_by_a_spreadsheet(tmp_path: Path) -> None:
+    file = tmp_path / "trace.csv"
+    file.write_text("Key;At s;Bytes;Operation\nk;1,500;12;Read\n\n", encoding="utf-8-sig")
+    assert list(timed(file)) == [(1.5, Action("read", b"k", 12))]

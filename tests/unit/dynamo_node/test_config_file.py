@@ -105,9 +105,9 @@ WRONG = [
     ("  id: local\n", "", "1: cluster: `id:` is missing"),
     ("durability: fsync", "durability: disk", "6: nodes.n1.durability: 'disk' must be fsync or"),
     ("n1: {", "n1: {limits: {clients_max: 0}, ", "9: nodes.n1.limits.clients_max: 0 must be"),
-    ("nodes:\n", "nodes: [\n", "10: this is no YAML: expected ',' or ']'"),
-    ("name: local", "name: &a {b: *a}", "2: cluster.name.b.b.b.b.b.b: this is nested too"),
-    ("name: local", "name: !!python/none x", "2: cluster.name: this is no value: could not"),
+    ("nodes:\n", "nodes: [\n", "10: this is not YAML: expected ',' or ']'"),
+    ("name: local", "name: &a {b: *a}", f"2: cluster.name{'.b' * 30}: this is nested too"),
+    ("name: local", "name: !!python/none x", "2: cluster.name: invalid value: could not"),
 ]
 
 
@@ -130,7 +130,7 @@ def test_a_file_that_cannot_be_read(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"nothing\.yml cannot be read: No such file"):
         load(tmp_path / "nothing.yml")
     (tmp_path / "binary").write_bytes(b"\xff\xfe\x00")
-    with pytest.raises(ConfigError, match="it is not UTF-8 text"):
+    with pytest.raises(ConfigError, match="it is not UTF-16 text"):
         load(tmp_path / "binary")
 
 
@@ -197,3 +197,18 @@ def test_shaping_is_read_and_written() -> None:
 def test_what_is_no_delay_is_refused_with_its_line(delays: str) -> None:
     with pytest.raises(ConfigFileError, match=r":4: nodes\.n1\.shaping\.delays_ms"):
         parse(SHAPED.replace("{n2: 35}", delays))
+
+
+def test_merge_keys_exponents_and_utf16(tmp_path: Path) -> None:
+    file = tmp_path / "cluster.yml"
+    file.write_text(
+        "cluster: {name: 12e3, id: local}\n"
+        "nodes: {1e3: {port: 7400, weight: 5e-1}}\n"
+        "tables:\n"
+        "  cart: &base {n: 1, r: 1, w: 1, ttl: 1h}\n"
+        "  session: {<<: *base, ttl: 2h}\n",
+        encoding="utf-16",
+    )
+    config = load(file)
+    assert (config.name, config.nodes[0].name, config.nodes[0].weight) == ("12e3", "1e3", 0.5)
+    assert [(table.n, table.ttl) for table in config.tables] == [(1, "1h"), (1, "2h")]

@@ -51,7 +51,7 @@ def test_invoices_of_a_file_are_baskets(tmp_path: Path) -> None:
     for file in (plain, packed):
         assert baskets_in(file) == [{"mug", "pot"}, {"mug", "pot"}]
     plain.write_text("a,b\n1,2\n")
-    with pytest.raises(Refused, match="has no columns InvoiceNo and StockCode"):
+    with pytest.raises(Refused, match="header with InvoiceNo,StockCode"):
         baskets_in(plain)
 
 
