@@ -400,7 +400,7 @@ CLIENT: tuple[Bound, ...] = (
     ),
     Bound(
         "a line of an import",
-        ("dynamo_client.row_files:LINE_BYTES_MAX",),
+        ("dynamo.inputs.source:RECORD_CHARS_MAX",),
         "the import stops there; no legal record makes so long a line",
         "",
         "unit/dynamo_client/test_cli_export.py::test_a_line_without_end_is_refused",
@@ -468,7 +468,10 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo_node.metrics:EngineState.memory_table_bytes_max": "a figure that is shown",
     "dynamo.storage.port:EngineFigures.memory_bytes_max": "a figure that is shown",
     "dynamo_node.restarts:ATTEMPTS_MAX": "deaths before `up` gives up",
-    "dynamo_node.yaml_tree:_DEPTH_MAX": "nesting of a configuration file",
+    "dynamo.inputs.json_files:DEPTH_MAX": "nesting of a JSON value",
+    "dynamo.inputs.yaml_files:DEPTH_MAX": "nesting of a YAML file",
+    "dynamo.inputs.yaml_files:ALIAS_VALUES_MAX": "alias expansion in a YAML file",
+    "dynamo_client.transfer.reader:TRACKED_KEYS_MAX": "keys of one import checked for repeats",
     **SHOP_OTHER_LIMITS,
 }
 """Names that end in `max` and bound nothing that grows while a node or a client runs."""
