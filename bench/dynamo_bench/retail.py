@@ -10,9 +10,10 @@ import gzip
 import hashlib
 import itertools
 import operator
+import re
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
-from functools import cache, lru_cache, partial
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -33,6 +34,7 @@ SAMPLE = Path(__file__).parent / "data" / "online_retail_20000.csv.gz"
 
 _PERIOD = (datetime(2010, 12, 1), datetime(2011, 12, 10))
 """The time that the published data set covers."""
+_DATE_COLUMN = HEADER.index("InvoiceDate")
 _CACHED_CELLS = 4096
 _NO_CUSTOMER = ("", "na", "n/a", "#n/a", "nan", "null", "none")
 
@@ -55,6 +57,8 @@ def read_rows(path: Path, lines: int | None = None) -> Iterator[Row]:
             table = read_table(source, HEADER)
             parsers = _build_parsers(path, table.separator)
             for line, cells in itertools.islice(table.select(HEADER), lines):
+                if _is_total(cells):
+                    continue
                 try:
                     yield tuple(map(operator.call, parsers, cells))
                 except InputError:
@@ -65,20 +69,25 @@ def read_rows(path: Path, lines: int | None = None) -> Iterator[Row]:
         raise BadRetailFile(str(error)) from error
 
 
+def _is_total(cells: list[object]) -> bool:
+    """Return whether this is a spreadsheet's summary row, which has a label and no date."""
+    return not cells[_DATE_COLUMN] and any("total" in str(cell).lower() for cell in cells[:2])
+
+
 def _build_parsers(path: Path, separator: str) -> list[Callable[[object], str]]:
     """Return one parser per column. Cells repeat often, so results are cached and shared."""
-    day_first = cache(partial(_detect_day_first, path))
+    modified_ns = path.stat().st_mtime_ns
 
     def parse_date(cell: object) -> str:
         try:
             moment = parse_datetime(cell)
         except AmbiguousDate:
-            moment = parse_datetime(cell, day_first())
+            moment = parse_datetime(cell, _detect_day_first(path, modified_ns))
         return moment.isoformat(" ", "seconds")
 
     def parse_customer(cell: object) -> str:
         text = _format_as_float(cell).strip()
-        return "" if text.lower() in _NO_CUSTOMER else text
+        return "" if text.lower() in _NO_CUSTOMER else re.sub(r"[.,]0{1,2}$", ".0", text)
 
     parsers: dict[str, Callable[[object], str]] = {
         "Description": str,
@@ -96,7 +105,8 @@ def _format_as_float(cell: object) -> str:
     return str(float(cell) if isinstance(cell, int) else cell)
 
 
-def _detect_day_first(path: Path) -> bool | None:
+@lru_cache(maxsize=1)  # commands read a file several times; scan and warn only once
+def _detect_day_first(path: Path, modified_ns: int) -> bool | None:
     """Decide the date order by all of the file's dates, or else by the data set's period."""
     if not path.is_file():
         return None  # a pipe cannot be read twice

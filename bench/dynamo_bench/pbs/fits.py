@@ -126,6 +126,8 @@ def _part(path: str, told: object) -> Pareto | Exponential:
 
 
 def _number(path: str, told: Any, *, zero_allowed: bool = False) -> float:
+    if isinstance(told, str):
+        raise BadFit(f"{path}: {told!r} is text; write a number without quotes or units")
     is_number = isinstance(told, int | float) and not isinstance(told, bool)
     if is_number and (0 < told < float("inf") or (zero_allowed and told == 0)):
         return float(told)

@@ -103,7 +103,8 @@ class RowReader:
         if fingerprint in self._seen:
             if self._key != self._options.key:  # the key field was guessed, and wrongly
                 key = row.key.decode(errors="replace")
-                raise InvalidRequest(f"`{self._key}` {key!r} is not unique; {_KEY_HINT}")
+                problem = f"`{self._key}` {key!r} is not unique"
+                raise InvalidRequest(f"{problem}; start again without --skip and {_KEY_HINT}")
             self.repeated += 1
         elif len(self._seen) < TRACKED_KEYS_MAX:
             self._seen.add(fingerprint)

@@ -138,3 +138,9 @@ def test_fetching_accepts_only_the_rows_expected(
     assert not retail_source.fetch(target, "nowhere")
     assert list(read_rows(target)) == [ROW_A, ROW_B]
     assert [file.name for file in target.parent.iterdir()] == ["x.csv.gz"]
+
+
+def test_european_csv_with_a_total_row(tmp_path: Path) -> None:
+    line = '1;85123A;A "HEART", WHITE;6;01.12.2010 08:26;2,55;17850,0;France'
+    (tmp_path / "x.csv").write_text("\n".join([";".join(HEADER), line, "Total;;;6;;2,55;;"]))
+    assert list(read_rows(tmp_path / "x.csv")) == [ROW_A]

@@ -49,7 +49,7 @@ def test_the_published_fits_are_those_of_table_3() -> None:
         ({"w": [1], "q": [1]}, "nothing is called q"),
         ({"w": []}, "w: a list"),
         ({"w": [1], "r": 3}, "r: a list"),
-        ({"w": [1, "x"]}, "w: 'x' is no number"),
+        ({"w": [1, "x"]}, "w: 'x' is text"),
         ({"w": [float("nan")]}, "w: nan is no number"),
         ({"w": [ONE, ONE]}, "the shares are 2 together"),
         ({"w": [{"share": 1, "normal": 3}]}, r"w\[0\]: a share with"),
