@@ -10,7 +10,7 @@ from typing import NoReturn
 
 from dynamo.terminal import escape_controls
 
-_EXTRA = ("hdrh", "lmdb", "matplotlib", "numpy", "uvloop")
+_EXTRA = ("hdrh", "lmdb", "matplotlib", "numpy", "prometheus_client", "uvloop")
 """What `dynamo-kv[bench]` installs beyond `dynamo-kv`."""
 
 

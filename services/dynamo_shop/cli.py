@@ -12,10 +12,12 @@ from dynamo.terminal import escape_controls
 
 _EXTRA = (
     "cryptography",
+    "email_validator",
     "grpc",
     "grpc_health",
     "grpc_reflection",
     "grpc_status",
+    "iso4217",
     "prometheus_client",
     "structlog",
     "uvloop",
