@@ -44,6 +44,8 @@ async def read_live_values(db: Database, table: TableConfig, key: ItemKey) -> Li
         if isinstance(answer, Read):
             break
         if answer.code is Code.QUORUM_NOT_REACHED:
+            if calls.now_ms() < deadline_ms and "no answer" in dict(answer.causes).values():
+                continue  # a replica that merely pauses must not cost the item its TTL
             return None
         if answer.code is not Code.WRONG_RING:
             raise answer.error()

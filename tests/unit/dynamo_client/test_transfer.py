@@ -13,7 +13,7 @@ from uuid import UUID
 
 import pyarrow.parquet
 import pytest
-from fake_cluster import FakeCluster, fake_cluster, reply
+from fake_cluster import FakeCluster, fake_cluster, reply, silent
 
 from dynamo.errors import InvalidRequest
 from dynamo.messages import REPLICA_GET, REPLICA_REFUSED
@@ -211,3 +211,13 @@ def test_typed_values_are_printed_as_text() -> None:
     assert shown(Decimal("19.90")) == "19.90"
     printed = json.loads(shown(TYPED))['["shirt", 2]']
     assert printed == ["19.90", str(UUID(int=1)), "2030-01-02T00:00:00+00:00"]
+
+
+async def test_export_waits_for_paused_replicas(
+    cluster: FakeCluster, db: Database, file: Path
+) -> None:
+    await db.table("cart").put("k", 1, ttl="1h")
+    await cluster["n3"].stop()
+    cluster["n2"].rule(REPLICA_GET, silent, times=1)
+    await export_table(db, "cart", file)
+    assert read_expiries(file)[1] < NEVER
