@@ -118,7 +118,7 @@ bench-shop: $(MEASURED)
 	$(BENCH) shoppers
 
 kernel: $(INSTALLED)
-	$(BIN)/python -m dynamo_bench.kernel
+	$(BIN)/python -m dynamo_bench.suites.kernel
 
 data: $(INSTALLED)
 	$(BIN)/dynamo-bench data

@@ -4,7 +4,6 @@ from dynamo_shop.ads.servicer import SERVICE as ADS
 from dynamo_shop.cart.servicer import SERVICE as CART
 from dynamo_shop.catalog.servicer import SERVICE as CATALOG
 from dynamo_shop.checkout.servicer import SERVICE as CHECKOUT
-from dynamo_shop.common.service import Service
 from dynamo_shop.currency.servicer import SERVICE as CURRENCY
 from dynamo_shop.email.servicer import SERVICE as EMAIL
 from dynamo_shop.hipstershop.servicer import SERVICE as HIPSTERSHOP
@@ -12,6 +11,7 @@ from dynamo_shop.inventory.servicer import SERVICE as INVENTORY
 from dynamo_shop.order.servicer import SERVICE as ORDER
 from dynamo_shop.payment.servicer import SERVICE as PAYMENT
 from dynamo_shop.recommendation.servicer import SERVICE as RECOMMENDATION
+from dynamo_shop.runtime.service import Service
 from dynamo_shop.session.servicer import SERVICE as SESSION
 from dynamo_shop.shipping.servicer import SERVICE as SHIPPING
 

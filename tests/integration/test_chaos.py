@@ -14,9 +14,9 @@ from cluster_process import pause
 from typer.testing import CliRunner
 
 from dynamo_bench.chaos import run
-from dynamo_bench.chaos.health import Look, look
+from dynamo_bench.chaos.checks.health import Look, look
 from dynamo_bench.chaos.nodes import Daemon, Nodes
-from dynamo_bench.commands import app
+from dynamo_bench.cli.commands import app
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from dynamo_bench.chaos.namespaces import Namespaces, are_possible
-from dynamo_bench.chaos.weather import CLIENTS, Weather
+from dynamo_bench.chaos.network.conditions import CLIENTS, Weather
+from dynamo_bench.chaos.network.namespaces import Namespaces, are_possible
 
 pytestmark = [
     pytest.mark.integration,

@@ -14,9 +14,9 @@ import pytest_asyncio
 from cluster_process import CLIENT_COMMAND, ClusterProcess, Program, run
 from remembering import serves_all
 
-from dynamo_bench.cluster import CannotMeasure
-from dynamo_bench.pbs import measured
-from dynamo_bench.pbs.store import store_trials
+from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.tuning.pbs import measured
+from dynamo_bench.tuning.pbs.store import store_trials
 from dynamo_client import Unavailable, connect
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]

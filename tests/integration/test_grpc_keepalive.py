@@ -9,8 +9,8 @@ from kernel_door import KernelDoor
 
 from dynamo.config import builtin
 from dynamo_node.grpc_edge import start_grpc
-from dynamo_shop.common.calls import Calls
-from dynamo_shop.common.server import new_server
+from dynamo_shop.runtime.calls import Calls
+from dynamo_shop.runtime.server import new_server
 
 PING_EVERY_SECOND = [
     ("grpc.keepalive_time_ms", 1000),

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 from cluster_process import until
 
-from dynamo_shop.up import keeper as keeping
-from dynamo_shop.up import life
-from dynamo_shop.up.keeper import Keeper
-from dynamo_shop.up.plan import Program
+from dynamo_shop.local import keeper as keeping
+from dynamo_shop.local import life
+from dynamo_shop.local.keeper import Keeper
+from dynamo_shop.local.plan import Program
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 

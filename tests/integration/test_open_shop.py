@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from dynamo_bench.shopping.chaos import Plan, bought_out
-from dynamo_bench.shopping.opened import OpenShop
-from dynamo_shop.commands import app
-from dynamo_shop.common.errors import CannotServe
+from dynamo_bench.shop.chaos import Plan, bought_out
+from dynamo_bench.shop.process import OpenShop
+from dynamo_shop.cli.commands import app
+from dynamo_shop.domain.errors import CannotServe
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from dynamo_bench import retail_tables
-from dynamo_bench.retail import SAMPLE, read_rows
-from dynamo_bench.retail_books import Books, orders
-from dynamo_bench.retail_tables import RetailTables
+from dynamo_bench.retail import tables as retail_tables
+from dynamo_bench.retail.accounts import Books, orders
+from dynamo_bench.retail.dataset import SAMPLE, read_rows
+from dynamo_bench.retail.tables import RetailTables
 from dynamo_client import connect
 from dynamo_node import LocalCluster
 from dynamo_node.config_file import load

@@ -18,12 +18,12 @@ from cluster_process import pause
 from shop_canary import CANARY, forms
 from shop_town import purchase
 
-from dynamo_bench.shopping.buyers import PRODUCT, Buyers, Purchase
-from dynamo_bench.shopping.calls import Patience, channel
-from dynamo_bench.shopping.checks import Inspector
-from dynamo_bench.shopping.opened import OpenShop
-from dynamo_bench.shopping.stubs import Stubs
-from dynamo_bench.shopping.verdicts import verdicts
+from dynamo_bench.shop.buyers import PRODUCT, Buyers, Purchase
+from dynamo_bench.shop.calls import Patience, channel
+from dynamo_bench.shop.checks import Inspector
+from dynamo_bench.shop.process import OpenShop
+from dynamo_bench.shop.stubs import Stubs
+from dynamo_bench.shop.verdicts import verdicts
 from dynamo_protos.shop import cart_pb2, checkout_pb2, provider_pb2_grpc, vault_pb2, vault_pb2_grpc
 from dynamo_shop.checkout.purchase import order_id_of
 from dynamo_shop.checkout.saga import BUYING, FINISHING

@@ -19,16 +19,16 @@ from structlog.testing import capture_logs
 from dynamo_client import connect
 from dynamo_node import LocalCluster, engines
 from dynamo_protos.shop import payment_pb2
-from dynamo_shop.common.calls import Calls
-from dynamo_shop.common.peers import Peers
-from dynamo_shop.common.server import start_server
-from dynamo_shop.common.service import Host
-from dynamo_shop.common.tables import open_tables
 from dynamo_shop.payment.replay import Replay
-from dynamo_shop.provider.ledger import Ledger
-from dynamo_shop.provider.servicer import Behaviour, provider_service
+from dynamo_shop.runtime.calls import Calls
+from dynamo_shop.runtime.peers import Peers
+from dynamo_shop.runtime.server import start_server
+from dynamo_shop.runtime.service import Host
 from dynamo_shop.services import SERVICES
-from dynamo_shop.vault.sealing import Seal, key_of
+from dynamo_shop.simulated.provider.ledger import Ledger
+from dynamo_shop.simulated.provider.servicer import Behaviour, provider_service
+from dynamo_shop.store.tables import open_tables
+from dynamo_shop.vault.encryption import Seal, key_of
 from dynamo_shop.vault.servicer import vault_service
 
 TABLES = ("shop_payment", "shop_vault")

@@ -19,12 +19,9 @@ from shop_store import Fault, MemoryStore
 from virtual_loop import VirtualLoop, passing
 
 from dynamo_client import DynamoError
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import PeerFailed, Precluded, ShopError
-from dynamo_shop.common.money import Money
-from dynamo_shop.payment.asking import PHASES
+from dynamo_shop.domain.errors import PeerFailed, Precluded, ShopError
+from dynamo_shop.domain.money import Money
 from dynamo_shop.payment.events import NO_MONEY, Event, Intent, Phase, Step
-from dynamo_shop.payment.fulfilling import Payments
 from dynamo_shop.payment.logic import (
     ALL,
     LOOK_AFTER_MS,
@@ -33,7 +30,10 @@ from dynamo_shop.payment.logic import (
     Payment,
     Request,
 )
-from dynamo_shop.provider import logic as bank
+from dynamo_shop.payment.processor import Payments
+from dynamo_shop.payment.provider_client import PHASES
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.simulated.provider import logic as bank
 
 pytestmark = pytest.mark.slow
 

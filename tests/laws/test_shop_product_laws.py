@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from dynamo_client import MSGPACK
 from dynamo_shop.catalog.logic import Product
 from dynamo_shop.catalog.merging import FIELDS, NOTHING, Stamped, found, joined
-from dynamo_shop.common.money import Money
+from dynamo_shop.domain.money import Money
 
 MUG = Product("p", "Mug", "For tea.", "", Money("USD", 9), ("kitchen",), True, False)
 POT = Product("p", "Pot", "", "pot.jpg", Money("EUR", 12), (), False, True)

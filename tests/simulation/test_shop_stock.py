@@ -16,10 +16,10 @@ from shop_store import Fault, MemoryStore
 from virtual_loop import passing, run_virtually
 
 from dynamo_client import DynamoError
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import Precluded, ShopError
+from dynamo_shop.domain.errors import Precluded, ShopError
 from dynamo_shop.inventory.logic import State, Stock, stock_from, wanted
 from dynamo_shop.inventory.reservations import Reservations
+from dynamo_shop.runtime.deadline import Deadline
 
 PRODUCTS = {"bag": 1000, "cup": 8, "lid": 45, "mug": 8, "pot": 8}
 """How many there are: what is scarce is held in order, the rest at once."""

@@ -234,7 +234,7 @@ def _is_nothing(statement: ast.stmt) -> bool:
 def no_printing(source: Source) -> Iterator[str]:
     """Only commands and the bench speak to stdout; everything else logs or returns."""
     top = source.module.partition(".")[0]
-    if source.is_test or top == "dynamo_bench" or Path(source.path).name.startswith("cli"):
+    if source.is_test or top == "dynamo_bench" or ".cli" in source.module.replace(".client", ""):
         return
     for name, call in _calls(source):
         if name == "print":

@@ -6,7 +6,7 @@ from urllib.request import urlopen
 
 from cluster_process import pause
 
-from dynamo_bench.pages import parse_samples
+from dynamo_bench.harness.http import parse_samples
 
 DEADLINE_S = 20.0
 

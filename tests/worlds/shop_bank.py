@@ -7,8 +7,8 @@ from functools import partialmethod
 from typing import Any
 
 from dynamo_protos.shop import common_pb2, provider_pb2, vault_pb2
-from dynamo_shop.common.money import Money, as_message, from_message
-from dynamo_shop.provider.logic import SUCCEEDED, Entry, Request, answered
+from dynamo_shop.domain.money import Money, as_message, from_message
+from dynamo_shop.simulated.provider.logic import SUCCEEDED, Entry, Request, answered
 
 
 class Bank:

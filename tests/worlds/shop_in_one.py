@@ -14,9 +14,9 @@ from shop_store import Fault, MemoryStore
 from virtual_loop import passing
 
 from dynamo_client import DynamoError
-from dynamo_shop.common.errors import PeerFailed, Precluded, Refused, ShopError
-from dynamo_shop.common.failures import code_of
-from dynamo_shop.common.service import Host
+from dynamo_shop.domain.errors import PeerFailed, Precluded, Refused, ShopError
+from dynamo_shop.runtime.failures import code_of
+from dynamo_shop.runtime.service import Host
 from dynamo_shop.services import SERVICES
 
 EPOCH_MS = 10**12

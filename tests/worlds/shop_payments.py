@@ -3,7 +3,7 @@
 from typing import Any
 
 from dynamo_protos.shop import common_pb2, email_pb2, payment_pb2
-from dynamo_shop.common.errors import Precluded
+from dynamo_shop.domain.errors import Precluded
 
 
 class Payments:

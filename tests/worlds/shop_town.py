@@ -20,7 +20,7 @@ from dynamo_protos.shop import (
 )
 from dynamo_shop.checkout.purchase import order_id_of
 from dynamo_shop.checkout.saga import ENDS, Stage
-from dynamo_shop.common.errors import PeerFailed
+from dynamo_shop.domain.errors import PeerFailed
 
 STOCK = 6
 LOOK_S = 0.05

@@ -10,13 +10,13 @@ import uvloop
 from rich.console import Console
 
 from dynamo.config import Durability
-from dynamo_bench import report as reports
-from dynamo_bench.chaos.namespaces import are_possible
+from dynamo_bench.chaos.network.namespaces import are_possible
 from dynamo_bench.chaos.plan import MAXIMUM_S, Network, Outcome, Plan
 from dynamo_bench.chaos.report import as_json, show
 from dynamo_bench.chaos.run import run
 from dynamo_bench.chaos.schedule import KINDS, NEWCOMERS, Schedule, draw, length_s, named, usual
-from dynamo_bench.machine import machine_facts
+from dynamo_bench.harness.machine import machine_facts
+from dynamo_bench.reports import terminal as reports
 
 SEED_MAX = 1 << 32
 ITEMS = 50_000

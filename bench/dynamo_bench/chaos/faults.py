@@ -6,13 +6,13 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
-from dynamo_bench.chaos.audit import Auditor
 from dynamo_bench.chaos.ballast import Ballast
-from dynamo_bench.chaos.journal import Place
+from dynamo_bench.chaos.checks.audit import Auditor
+from dynamo_bench.chaos.load.journal import Place
 from dynamo_bench.chaos.members import Change, Members
+from dynamo_bench.chaos.network.conditions import CLIENTS, Weather
 from dynamo_bench.chaos.nodes import N, Nodes, R
 from dynamo_bench.chaos.schedule import NEWCOMERS, TAKES_ALL, TWO, Fault
-from dynamo_bench.chaos.weather import CLIENTS, Weather
 
 FLAP_S = 0.7
 """Half a period of a flapping link."""

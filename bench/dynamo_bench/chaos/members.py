@@ -22,8 +22,8 @@ from dynamo.membership.plan import Join, Leave, plan_of
 from dynamo.ring import Member, Ring
 from dynamo.ring.placement import slots_of
 from dynamo.types import NodeId
-from dynamo_bench.chaos.audit import Auditor
-from dynamo_bench.chaos.judging import MOMENT_S
+from dynamo_bench.chaos.checks.audit import Auditor
+from dynamo_bench.chaos.checks.history import MOMENT_S
 from dynamo_bench.chaos.nodes import Nodes
 from dynamo_bench.chaos.operator import Operator, Refused
 from dynamo_bench.chaos.schedule import Fault

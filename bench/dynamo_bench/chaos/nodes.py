@@ -18,10 +18,10 @@ from types import TracebackType
 from typing import Any
 
 from dynamo.config import Durability
+from dynamo_bench.chaos.network.addresses import Site
 from dynamo_bench.chaos.schedule import zone_of
-from dynamo_bench.chaos.sites import Site
-from dynamo_bench.cluster import CannotMeasure
-from dynamo_bench.pages import page, parse_values
+from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.http import page, parse_values
 
 GRPC, METRICS = 100, 200
 """Groups of ports above that of frames."""

@@ -5,11 +5,11 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from dynamo.config import Durability
-from dynamo_bench.chaos.health import Health
-from dynamo_bench.chaos.judging import Judgement
+from dynamo_bench.chaos.checks.health import Health
+from dynamo_bench.chaos.checks.history import Judgement
+from dynamo_bench.chaos.checks.verdicts import End, Verdict
+from dynamo_bench.chaos.load.windows import Around, Fates, Window
 from dynamo_bench.chaos.schedule import Schedule
-from dynamo_bench.chaos.verdicts import End, Verdict
-from dynamo_bench.chaos.windows import Around, Fates, Window
 
 MAXIMUM_S = 4.0
 

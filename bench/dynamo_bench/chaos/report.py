@@ -6,9 +6,9 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from dynamo_bench.chaos.load.windows import Around, Measured, Window
 from dynamo_bench.chaos.plan import Outcome, Plan
-from dynamo_bench.chaos.windows import Around, Measured, Window
-from dynamo_bench.report import numbers
+from dynamo_bench.reports.terminal import numbers
 
 TOLD_MAX = 20
 """Violations, and reasons of failures, that people are told; machines get all."""

@@ -13,26 +13,26 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
-from dynamo_bench.chaos.audit import Auditor, Held
 from dynamo_bench.chaos.ballast import Ballast
+from dynamo_bench.chaos.checks.audit import Auditor, Held
+from dynamo_bench.chaos.checks.health import Look, health, look
+from dynamo_bench.chaos.checks.history import Judge, Said
+from dynamo_bench.chaos.checks.verdicts import End, verdicts
 from dynamo_bench.chaos.faults import Faults, Happened
-from dynamo_bench.chaos.health import Look, health, look
-from dynamo_bench.chaos.items import Found, together
-from dynamo_bench.chaos.journal import Place, load
-from dynamo_bench.chaos.judging import Judge, Said
-from dynamo_bench.chaos.namespaces import LEFT_OUT, Namespaces
+from dynamo_bench.chaos.load.cold_items import Found, together
+from dynamo_bench.chaos.load.journal import Place, load
+from dynamo_bench.chaos.load.windows import around, fates, windows
+from dynamo_bench.chaos.network.addresses import FRONT, OWN, behind_proxy
+from dynamo_bench.chaos.network.conditions import Weather
+from dynamo_bench.chaos.network.namespaces import LEFT_OUT, Namespaces
+from dynamo_bench.chaos.network.proxy import Proxy
 from dynamo_bench.chaos.nodes import GRPC, METRICS, SLOPPY, TABLES, N, Nodes
 from dynamo_bench.chaos.plan import Outcome, Plan, Tell
-from dynamo_bench.chaos.proxy import Proxy
 from dynamo_bench.chaos.schedule import NEWCOMERS, Fault, named
-from dynamo_bench.chaos.sites import FRONT, OWN, behind_proxy
-from dynamo_bench.chaos.verdicts import End, verdicts
-from dynamo_bench.chaos.weather import Weather
-from dynamo_bench.chaos.windows import around, fates, windows
-from dynamo_bench.clients import Clients
-from dynamo_bench.cluster import free_base_port
+from dynamo_bench.harness.clients import Clients
+from dynamo_bench.harness.cluster import free_base_port
 
-LOAD = "dynamo_bench.chaos.load_process"
+LOAD = "dynamo_bench.chaos.load.process"
 LOAD_SHARE = 0.3
 """Of the measured maximum."""
 RATE_MAX = 3000.0

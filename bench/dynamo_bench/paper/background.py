@@ -14,13 +14,13 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from dynamo_bench.behind import CaughtUp, filled, under_load
-from dynamo_bench.behind import Plan as Behind
-from dynamo_bench.machine import machine_facts
-from dynamo_bench.measure import Figures
+from dynamo_bench.harness.machine import machine_facts
+from dynamo_bench.harness.measure import Figures
 from dynamo_bench.paper.clusters import middle
 from dynamo_bench.paper.document import Column, Found, Table, Value
 from dynamo_bench.paper.plan import Plan
+from dynamo_bench.suites.catch_up import CaughtUp, filled, under_load
+from dynamo_bench.suites.catch_up import Plan as Behind
 
 KEYS, VALUE_BYTES, RATE = 20_000, 512, 300.0
 WAYS = {"with the governor": {}, "without it": {"background_share_min": 1}}

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from dynamo.inputs.json_files import read_json
-from dynamo_bench.cell import BadCell
+from dynamo_bench.harness.result import BadCell
 from dynamo_bench.paper.document import Found
 
 HEAD = """# The Dynamo paper's experiments, on this store

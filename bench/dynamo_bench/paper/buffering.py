@@ -12,10 +12,10 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 from dynamo.config import Durability
+from dynamo_bench.baseline.load import Load
 from dynamo_bench.chaos.nodes import STRICT
-from dynamo_bench.load import Load
-from dynamo_bench.machine import machine_facts
-from dynamo_bench.measure import Figures
+from dynamo_bench.harness.machine import machine_facts
+from dynamo_bench.harness.measure import Figures
 from dynamo_bench.paper.clusters import middle, started
 from dynamo_bench.paper.document import Column, Found, Table, Value
 from dynamo_bench.paper.plan import Plan

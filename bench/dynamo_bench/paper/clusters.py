@@ -13,10 +13,10 @@ from statistics import median
 from typing import Any
 
 from dynamo.config import Durability
+from dynamo_bench.chaos.network.addresses import HOST, Site
 from dynamo_bench.chaos.nodes import Nodes
-from dynamo_bench.chaos.sites import HOST, Site
-from dynamo_bench.cluster import free_base_port
-from dynamo_bench.measure import Figures
+from dynamo_bench.harness.cluster import free_base_port
+from dynamo_bench.harness.measure import Figures
 
 
 async def started(

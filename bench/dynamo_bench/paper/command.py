@@ -9,9 +9,9 @@ from typing import Annotated, Any, Literal, get_args
 import typer
 import uvloop
 
-from dynamo_bench import report
+from dynamo_bench.harness.progress import steps
 from dynamo_bench.paper.plan import Plan
-from dynamo_bench.progress import steps
+from dynamo_bench.reports import terminal as report
 
 Name = Literal["partitioning", "coordination", "buffering", "versions", "background"]
 NAMES: tuple[Name, ...] = get_args(Name)

@@ -15,17 +15,17 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, cast
 
-from dynamo_bench.anyone import Anyone
+from dynamo_bench.baseline.load import Load
+from dynamo_bench.baseline.targets import WORKLOADS
 from dynamo_bench.chaos.nodes import STRICT, N
-from dynamo_bench.connection import loads_over
-from dynamo_bench.load import Load
-from dynamo_bench.machine import machine_facts
-from dynamo_bench.measure import Figures
+from dynamo_bench.harness.connection import loads_over
+from dynamo_bench.harness.machine import machine_facts
+from dynamo_bench.harness.measure import Figures
+from dynamo_bench.harness.ports import Table as Items
+from dynamo_bench.harness.random_coordinator import Anyone
 from dynamo_bench.paper.clusters import middle, started
 from dynamo_bench.paper.document import Column, Found, Table, Value
 from dynamo_bench.paper.plan import Plan
-from dynamo_bench.ports import Table as Items
-from dynamo_bench.targets import WORKLOADS
 from dynamo_client import connect
 
 NODES = 6

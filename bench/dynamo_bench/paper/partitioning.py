@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from dynamo_bench.machine import machine_facts
+from dynamo_bench.harness.machine import machine_facts
 from dynamo_bench.paper.document import Column, Found, Table, Value
 from dynamo_bench.paper.strategies import Floats, Layout, Strategy, layout
 

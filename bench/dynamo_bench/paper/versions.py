@@ -14,13 +14,13 @@ from pathlib import Path
 from random import Random
 
 from dynamo_bench.chaos.nodes import SLOPPY, Nodes
-from dynamo_bench.in_flight import for_each
-from dynamo_bench.machine import machine_facts
-from dynamo_bench.measure import Operate, closed_loop
+from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.machine import machine_facts
+from dynamo_bench.harness.measure import Operate, closed_loop
+from dynamo_bench.harness.ports import Table as Carts
 from dynamo_bench.paper.clusters import started
 from dynamo_bench.paper.document import Column, Found, Table, Value
 from dynamo_bench.paper.plan import Plan
-from dynamo_bench.ports import Table as Carts
 from dynamo_client import connect
 
 NODES = 4

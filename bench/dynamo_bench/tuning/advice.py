@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from dynamo_bench.tuning.choices import Choice
+from dynamo_bench.tuning.requirements import Wants, lacks
 from dynamo_bench.tuning.traffic import Traffic
-from dynamo_bench.tuning.wants import Wants, lacks
 
 MUCH_SLOWER = 1.1
 """Times the quickest: below it chance decides who is."""

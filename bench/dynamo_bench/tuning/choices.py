@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dynamo_bench.cell import Cell
-from dynamo_bench.pbs.wars import Trials
+from dynamo_bench.harness.result import Cell
+from dynamo_bench.tuning.pbs.wars import Trials
 
 AGES_MS = (0.0, *np.geomspace(0.1, 100_000, 121).tolist())
 """At which the model is asked; between them shares change evenly."""

@@ -10,10 +10,10 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from dynamo_bench import report
-from dynamo_bench.cell import load_cells
-from dynamo_bench.pbs.command import Fit, Seeds, trials_of
-from dynamo_bench.words import COPIES, chosen
+from dynamo_bench.cli.options import COPIES, chosen
+from dynamo_bench.harness.result import load_cells
+from dynamo_bench.reports import terminal as report
+from dynamo_bench.tuning.pbs.command import Fit, Seeds, trials_of
 
 if TYPE_CHECKING:  # numpy is not for those who only want help
     from dynamo_bench.tuning.advice import Advice
@@ -70,8 +70,8 @@ def tune(
     Without any of them by delays published of LinkedIn's stores. Exit status 1: none does all.
     """
     from dynamo_bench.tuning.advice import ranked, section
+    from dynamo_bench.tuning.requirements import Wants, milliseconds, staleness, survival
     from dynamo_bench.tuning.traffic import Traffic, traffic_of
-    from dynamo_bench.tuning.wants import Wants, milliseconds, staleness, survival
     from dynamo_bench.workloads.trace import timed
 
     named = sum(each is not None for each in (sweep, fit, seeds))
@@ -100,7 +100,7 @@ def tune(
 
 
 def _understood(said: str | None, read: Callable[[str], T], option: str) -> T | None:
-    from dynamo_bench.tuning.wants import BadWant
+    from dynamo_bench.tuning.requirements import BadWant
 
     try:
         return None if said is None else read(said)

@@ -7,7 +7,7 @@ from bisect import bisect
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from dynamo_bench.cell import READING, WRITING
+from dynamo_bench.harness.result import READING, WRITING
 from dynamo_bench.tuning.choices import AGES_MS, Choice
 from dynamo_bench.workloads.shopping import Timed
 

@@ -24,7 +24,7 @@ class Action(NamedTuple):
     """One operation."""
 
     kind: str
-    """Of `dynamo_bench.cell.READING` or `WRITING`."""
+    """Of `dynamo_bench.harness.result.READING` or `WRITING`."""
     key: bytes
     size: int
     """Bytes to write, or that are expected there; of a scan, how many items."""

@@ -22,15 +22,15 @@ from zlib import crc32
 import numpy as np
 import uvloop
 
-from dynamo_bench.chaos.arrivals import arrivals, open_loop
-from dynamo_bench.clients import Answer, serve
-from dynamo_bench.in_flight import for_each
-from dynamo_bench.measure import closed_loop
-from dynamo_bench.ports import Table
-from dynamo_bench.retail import BadRetailFile
+from dynamo_bench.chaos.load.arrivals import arrivals, open_loop
+from dynamo_bench.harness.clients import Answer, serve
+from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.measure import closed_loop
+from dynamo_bench.harness.ports import Table
+from dynamo_bench.retail.dataset import BadRetailFile
 from dynamo_bench.workloads.actions import Action, drawn
+from dynamo_bench.workloads.load_client import Notes, Player
 from dynamo_bench.workloads.mixes import REPLAY, profile_called
-from dynamo_bench.workloads.player import Notes, Player
 from dynamo_bench.workloads.trace import BadTrace, there_before, timed
 from dynamo_client import RAW, DynamoError, connect
 

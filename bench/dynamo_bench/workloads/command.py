@@ -10,10 +10,10 @@ import uvloop
 from rich.console import Console
 from rich.text import Text
 
-from dynamo_bench import report
-from dynamo_bench.cell import Cell
-from dynamo_bench.load import Reads
-from dynamo_bench.progress import progress_bar, steps
+from dynamo_bench.baseline.load import Reads
+from dynamo_bench.harness.progress import progress_bar, steps
+from dynamo_bench.harness.result import Cell
+from dynamo_bench.reports import terminal as report
 from dynamo_bench.workloads import Distribution, Workload
 from dynamo_bench.workloads.driver import Driver, Plan, setup_of
 

@@ -14,11 +14,11 @@ from typing import Any, NamedTuple
 
 from hdrh.histogram import HdrHistogram
 
-from dynamo_bench.cell import Cell, Kind, Setup, Traffic, figures_together
-from dynamo_bench.clients import Answer, Clients
-from dynamo_bench.load import Reads
-from dynamo_bench.machine import machine_facts
-from dynamo_bench.measure import Progress, figures_of, histogram_of, ticking
+from dynamo_bench.baseline.load import Reads
+from dynamo_bench.harness.clients import Answer, Clients
+from dynamo_bench.harness.machine import machine_facts
+from dynamo_bench.harness.measure import Progress, figures_of, histogram_of, ticking
+from dynamo_bench.harness.result import Cell, Kind, Setup, Traffic, figures_together
 from dynamo_bench.workloads import Distribution, Workload
 from dynamo_bench.workloads.ladder import Rung
 from dynamo_client import connect

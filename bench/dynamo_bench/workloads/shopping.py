@@ -16,7 +16,7 @@ from typing import TypeAlias
 
 import msgpack
 
-from dynamo_bench.retail_books import NOBODY, Order
+from dynamo_bench.retail.accounts import NOBODY, Order
 from dynamo_bench.workloads.actions import Action
 
 SERVICES = ("cart", "session", "catalog")

@@ -5,7 +5,7 @@
     0.013,update,alice,840         operation: read, update, insert, or modify (read and write)
     0.021,modify,bob,95            bytes: of the value that was written or found, 0 for none
 
-The invoices of a shop (`dynamo_bench.retail`) are one as well.
+The invoices of a shop (`dynamo_bench.retail.dataset`) are one as well.
 """
 
 from collections import Counter, defaultdict
@@ -16,9 +16,9 @@ from dynamo.inputs.errors import InputError
 from dynamo.inputs.numbers import parse_decimal, parse_integer
 from dynamo.inputs.source import open_source
 from dynamo.inputs.tables import InputTable, read_table
-from dynamo_bench import retail
-from dynamo_bench.cluster import CannotMeasure
-from dynamo_bench.retail_books import orders
+from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.retail import dataset as retail
+from dynamo_bench.retail.accounts import orders
 from dynamo_bench.workloads.actions import Action, Profile
 from dynamo_bench.workloads.shopping import Timed, shopping
 

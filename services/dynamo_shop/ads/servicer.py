@@ -4,8 +4,8 @@ from itertools import count
 
 from dynamo_protos.shop import ads_pb2, ads_pb2_grpc
 from dynamo_shop.ads.logic import ads_for
-from dynamo_shop.common.calls import reads
-from dynamo_shop.common.service import Host, Service
+from dynamo_shop.runtime.calls import reads
+from dynamo_shop.runtime.service import Host, Service
 
 
 class AdsService(ads_pb2_grpc.AdsServiceServicer):

@@ -26,9 +26,9 @@ from dynamo_shop.cart.logic import (
     merged,
     tidied,
 )
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import ShopError, Unreadable
-from dynamo_shop.common.service import WallClock
+from dynamo_shop.domain.errors import ShopError, Unreadable
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.service import WallClock
 
 PARTS_MAX = 64
 """With more a cart is folded. Raising it: each read has more to add up; lowering it: more changes

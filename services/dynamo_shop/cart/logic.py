@@ -22,8 +22,8 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from dynamo_shop.common.cart_contexts import as_context, names_in
-from dynamo_shop.common.errors import Full, Refused
+from dynamo_shop.domain.cart_contexts import as_context, names_in
+from dynamo_shop.domain.errors import Full, Refused
 
 LINES_MAX = 500
 """Products in a cart. Raising it: larger answers and records."""

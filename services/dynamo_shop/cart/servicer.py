@@ -19,14 +19,14 @@ from dynamo_shop.cart.logic import (
     lines,
     quantity_set,
 )
-from dynamo_shop.common.calls import changes, reads
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import Refused
-from dynamo_shop.common.failures import once_begun
-from dynamo_shop.common.ids import check_id
-from dynamo_shop.common.joined import Joined
-from dynamo_shop.common.service import Host, Service
-from dynamo_shop.common.tables import TableSpec
+from dynamo_shop.domain.errors import Refused
+from dynamo_shop.domain.ids import check_id
+from dynamo_shop.runtime.calls import changes, reads
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.failures import once_begun
+from dynamo_shop.runtime.service import Host, Service
+from dynamo_shop.store.coalescer import Joined
+from dynamo_shop.store.tables import TableSpec
 
 CARTS = TableSpec("shop_cart", "crdt", {"ttl": "30d"})
 """Every change lets a cart live on for so long."""

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from dynamo_client import MSGPACK
-from dynamo_shop.common.errors import Full, Refused, Unreadable
-from dynamo_shop.common.ids import check_id
-from dynamo_shop.common.money import NANOS, Money
+from dynamo_shop.domain.errors import Full, Refused, Unreadable
+from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.money import NANOS, Money
 
 PRODUCT_BYTES_MAX = 64 * 1024
 """Of a write, without stamps. Raising it: with BATCH_MAX it must stay below the 4 MiB that gRPC

@@ -13,8 +13,8 @@ from functools import reduce
 from typing import Any, NamedTuple
 
 from dynamo_shop.catalog.logic import Product, as_value, check, from_value
-from dynamo_shop.common.errors import NotThere, Unreadable
-from dynamo_shop.common.money import Money
+from dynamo_shop.domain.errors import NotThere, Unreadable
+from dynamo_shop.domain.money import Money
 
 FIELDS = Product._fields
 

@@ -15,16 +15,16 @@ from dynamo_client import DynamoError, InvalidRequest
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
 from dynamo_shop.catalog.logic import Product, check, check_batch, fields_of
 from dynamo_shop.catalog.merging import NOTHING, Stamped, found, joined
-from dynamo_shop.common.calls import changes, reads
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import Full, NotThere, Refused
-from dynamo_shop.common.failures import once_begun
-from dynamo_shop.common.ids import check_id
-from dynamo_shop.common.keys import first_choice
-from dynamo_shop.common.money import as_message, from_message
-from dynamo_shop.common.read_models import ReadModel, Row
-from dynamo_shop.common.service import Host, Service
-from dynamo_shop.common.tables import KEYS, Tables, TableSpec
+from dynamo_shop.domain.errors import Full, NotThere, Refused
+from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.money import as_message, from_message
+from dynamo_shop.runtime.calls import changes, reads
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.failures import once_begun
+from dynamo_shop.runtime.service import Host, Service
+from dynamo_shop.store.idempotency import first_choice
+from dynamo_shop.store.read_models import ReadModel, Row
+from dynamo_shop.store.tables import KEYS, Tables, TableSpec
 
 PRODUCTS = TableSpec("shop_product", "siblings", {"r": 1})
 FEATURED = TableSpec("shop_featured", "lww")

@@ -19,10 +19,10 @@ from dynamo_protos.shop import (
 )
 from dynamo_shop.checkout.purchase import Purchase
 from dynamo_shop.checkout.saga import Event, Succeeded
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import PeerFailed
-from dynamo_shop.common.peers import Peers, asked
-from dynamo_shop.common.together import for_each
+from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.runtime.concurrency import for_each
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.peers import Peers, asked
 
 RESTOCKED_AT_ONCE = 16
 """Raising it: a few large orders take all the calls that a process answers at a time."""

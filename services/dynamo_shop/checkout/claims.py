@@ -15,10 +15,10 @@ from collections.abc import Awaitable, Callable
 from dynamo_client import Conflict
 from dynamo_shop.checkout.purchase import Purchase, is_waiting
 from dynamo_shop.checkout.saga import Event, Refused, Stage, Succeeded
-from dynamo_shop.common.cart_contexts import names_in
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.service import Host
-from dynamo_shop.common.tables import TableSpec
+from dynamo_shop.domain.cart_contexts import names_in
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.service import Host
+from dynamo_shop.store.tables import TableSpec
 
 CLAIMS = TableSpec("shop_claim", "strong")
 CLAIMS_KEPT = 4

@@ -20,12 +20,12 @@ from dynamo_shop.checkout.purchase import Lease, Purchase, as_value, from_value,
 from dynamo_shop.checkout.saga import Answered, Call, Effect, Saga, Save, Stage, Step, TimePassed
 from dynamo_shop.checkout.saga import Event as SagaEvent
 from dynamo_shop.checkout.steps import Steps
-from dynamo_shop.common.alarms import ALARMS, Alarms
-from dynamo_shop.common.calls import TIMEOUT_MS_MAX
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import Busy, ShopError
-from dynamo_shop.common.service import Host
-from dynamo_shop.common.tables import TableSpec
+from dynamo_shop.domain.errors import Busy, ShopError
+from dynamo_shop.runtime.calls import TIMEOUT_MS_MAX
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.service import Host
+from dynamo_shop.store.tables import TableSpec
+from dynamo_shop.store.timers import ALARMS, Alarms
 
 SAGAS = TableSpec("shop_saga", "strong")
 

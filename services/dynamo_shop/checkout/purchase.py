@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 from dynamo_protos.shop import checkout_pb2, order_pb2
 from dynamo_shop.checkout import saga
-from dynamo_shop.common.errors import Unreadable
+from dynamo_shop.domain.errors import Unreadable
 
 ID_HEX = 24
 """Characters of an order's id that are its hash: 96 bits."""

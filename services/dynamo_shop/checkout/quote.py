@@ -22,11 +22,11 @@ from dynamo_protos.shop import (
     shipping_pb2,
     shipping_pb2_grpc,
 )
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import Precluded
-from dynamo_shop.common.money import Money, as_message, from_message, total
-from dynamo_shop.common.peers import Peers, asked
-from dynamo_shop.common.together import for_each
+from dynamo_shop.domain.errors import Precluded
+from dynamo_shop.domain.money import Money, as_message, from_message, total
+from dynamo_shop.runtime.concurrency import for_each
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.peers import Peers, asked
 
 PRODUCTS_AT_ONCE = 50
 """As many as the catalog gives at once."""

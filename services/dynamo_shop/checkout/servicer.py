@@ -6,15 +6,15 @@ from dynamo_shop.checkout.orchestrator import SAGAS, Orchestrator, is_settled
 from dynamo_shop.checkout.purchase import Purchase, digest_of, is_waiting, order_id_of
 from dynamo_shop.checkout.quote import Quotes
 from dynamo_shop.checkout.saga import Stage, begun
-from dynamo_shop.common.alarms import ALARMS
-from dynamo_shop.common.calls import changes, reads
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import NotThere, Precluded
-from dynamo_shop.common.failures import once_begun
-from dynamo_shop.common.ids import check_answer, check_card_token, check_id
-from dynamo_shop.common.peers import nowhere
-from dynamo_shop.common.recipients import check_email, check_texts
-from dynamo_shop.common.service import Host, Service
+from dynamo_shop.domain.errors import NotThere, Precluded
+from dynamo_shop.domain.ids import check_answer, check_card_token, check_id
+from dynamo_shop.domain.recipients import check_email, check_texts
+from dynamo_shop.runtime.calls import changes, reads
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.failures import once_begun
+from dynamo_shop.runtime.peers import nowhere
+from dynamo_shop.runtime.service import Host, Service
+from dynamo_shop.store.timers import ALARMS
 
 RING_INTERVAL_S = 2.0
 """Between two looks for purchases that nobody works on."""

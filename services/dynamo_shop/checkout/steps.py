@@ -38,11 +38,11 @@ from dynamo_shop.checkout.saga import (
     Step,
     Succeeded,
 )
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import PeerFailed, ShopError, Unsettled
-from dynamo_shop.common.failures import REFUSALS
-from dynamo_shop.common.peers import Peers, asked
-from dynamo_shop.common.recipients import check_email
+from dynamo_shop.domain.errors import PeerFailed, ShopError, Unsettled
+from dynamo_shop.domain.recipients import check_email
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.failures import REFUSALS
+from dynamo_shop.runtime.peers import Peers, asked
 
 HOLD_MS = CHALLENGE_MS + 300_000
 """Longer than a saga may take before its pivot; then goods that it left held come back."""

@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from decimal import Decimal, localcontext
 from importlib.resources import files
 
-from dynamo_shop.common.errors import Refused
-from dynamo_shop.common.money import Money
+from dynamo_shop.domain.errors import Refused
+from dynamo_shop.domain.money import Money
 
 
 def known_rates() -> dict[str, Decimal]:

@@ -1,10 +1,10 @@
 """The methods of `shop.v1.CurrencyService`: parse, call, render. No rule is here."""
 
 from dynamo_protos.shop import common_pb2, currency_pb2, currency_pb2_grpc
-from dynamo_shop.common.calls import reads
-from dynamo_shop.common.money import as_message, from_message
-from dynamo_shop.common.service import Host, Service
 from dynamo_shop.currency.logic import converted, known_rates
+from dynamo_shop.domain.money import as_message, from_message
+from dynamo_shop.runtime.calls import reads
+from dynamo_shop.runtime.service import Host, Service
 
 
 class CurrencyService(currency_pb2_grpc.CurrencyServiceServicer):

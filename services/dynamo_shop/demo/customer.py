@@ -11,8 +11,8 @@ from dynamo_protos.shop import (
     vault_pb2,
     vault_pb2_grpc,
 )
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.peers import Peers, patiently
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.peers import Peers, patiently
 
 CURRENCY = "EUR"
 ADDRESS = common_pb2.Address(

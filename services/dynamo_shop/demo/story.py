@@ -23,11 +23,11 @@ from dynamo_protos.shop import (
     payment_pb2,
     payment_pb2_grpc,
 )
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import PeerFailed, Precluded
-from dynamo_shop.common.peers import PASSING, Peers, asked, patiently
 from dynamo_shop.demo.customer import ASKS_FIRST, GOOD, TIME_MS, WITHOUT_MONEY, Customer
-from dynamo_shop.sink.mailbox import file_name
+from dynamo_shop.domain.errors import PeerFailed, Precluded
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.peers import PASSING, Peers, asked, patiently
+from dynamo_shop.simulated.sink.mailbox import file_name
 
 LOOK_S = 0.1
 """Between two looks whether a purchase has ended."""

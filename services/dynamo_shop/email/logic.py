@@ -13,10 +13,10 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from dynamo_protos.shop import common_pb2
 from dynamo_protos.shop.order_pb2 import Order
-from dynamo_shop.common.errors import Refused
-from dynamo_shop.common.ids import check_id
-from dynamo_shop.common.money import DECIMALS, from_message
-from dynamo_shop.common.recipients import check_email
+from dynamo_shop.domain.errors import Refused
+from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.money import DECIMALS, from_message
+from dynamo_shop.domain.recipients import check_email
 
 SENDER = "orders@shop.invalid"
 DOMAIN = "shop.invalid"

@@ -6,11 +6,11 @@ Nothing is stored here: who wants a mail repeats the call until a server has tak
 import aiosmtplib
 
 from dynamo_protos.shop import email_pb2, email_pb2_grpc
-from dynamo_shop.common.calls import changes
-from dynamo_shop.common.errors import PeerFailed, Precluded
-from dynamo_shop.common.peers import nowhere
-from dynamo_shop.common.service import Host, Service
+from dynamo_shop.domain.errors import PeerFailed, Precluded
 from dynamo_shop.email.logic import DOMAIN, confirmation
+from dynamo_shop.runtime.calls import changes
+from dynamo_shop.runtime.peers import nowhere
+from dynamo_shop.runtime.service import Host, Service
 
 SMTP = "smtp"
 """What `--peer` calls the mail server."""

@@ -23,11 +23,11 @@ from dynamo_protos.shop import (
     shipping_pb2_grpc,
     vault_pb2_grpc,
 )
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import PeerFailed, Precluded, Unsettled
-from dynamo_shop.common.peers import asked
-from dynamo_shop.common.service import Host
+from dynamo_shop.domain.errors import PeerFailed, Precluded, Unsettled
 from dynamo_shop.hipstershop import translated
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.peers import asked
+from dynamo_shop.runtime.service import Host
 
 JUST_NOW_MS = 120_000
 """So long after an order the same request with an empty cart means that order, and so long after a

@@ -30,14 +30,14 @@ from dynamo_protos.shop import (
     shipping_pb2_grpc,
     vault_pb2_grpc,
 )
-from dynamo_shop.common.calls import changes, reads
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import Precluded, Unsettled
-from dynamo_shop.common.failures import once_begun
-from dynamo_shop.common.peers import asked
-from dynamo_shop.common.service import Host, Service
+from dynamo_shop.domain.errors import Precluded, Unsettled
 from dynamo_shop.hipstershop import translated
 from dynamo_shop.hipstershop.checkout import Purchases
+from dynamo_shop.runtime.calls import changes, reads
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.failures import once_begun
+from dynamo_shop.runtime.peers import asked
+from dynamo_shop.runtime.service import Host, Service
 
 RECOMMENDED = 5
 

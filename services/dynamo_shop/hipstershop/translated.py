@@ -5,9 +5,9 @@ from collections.abc import Iterable
 
 from dynamo_protos import hipstershop_pb2 as demo
 from dynamo_protos.shop import catalog_pb2, common_pb2, order_pb2, vault_pb2
-from dynamo_shop.common.errors import Refused
-from dynamo_shop.common.ids import check_id
-from dynamo_shop.common.money import as_message, from_message, total
+from dynamo_shop.domain.errors import Refused
+from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.money import as_message, from_message, total
 
 
 def id_of(user_id: str) -> str:

@@ -15,8 +15,8 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Any, NamedTuple, TypeVar
 
-from dynamo_shop.common.errors import Busy, Full, Precluded, Refused, Unreadable
-from dynamo_shop.common.ids import check_id
+from dynamo_shop.domain.errors import Busy, Full, Precluded, Refused, Unreadable
+from dynamo_shop.domain.ids import check_id
 
 LINES_MAX = 500
 """Products of a reservation, as many as a cart has."""

@@ -16,15 +16,15 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
 from dynamo_client import Conflict
-from dynamo_shop.common.alarms import ALARMS, Alarms
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import Busy, Precluded, Refused
-from dynamo_shop.common.failures import once_begun
-from dynamo_shop.common.service import Host
-from dynamo_shop.common.tables import TableSpec
-from dynamo_shop.common.together import for_each
+from dynamo_shop.domain.errors import Busy, Precluded, Refused
 from dynamo_shop.inventory.logic import Hold, Reservation, Short, State, Stock, as_value, from_value
 from dynamo_shop.inventory.stocks import AT_ONCE, Seen, Stocks
+from dynamo_shop.runtime.concurrency import for_each
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.failures import once_begun
+from dynamo_shop.runtime.service import Host
+from dynamo_shop.store.tables import TableSpec
+from dynamo_shop.store.timers import ALARMS, Alarms
 
 STOCKS = TableSpec("shop_stock", "strong")
 RESERVATIONS = TableSpec("shop_reservation", "strong")

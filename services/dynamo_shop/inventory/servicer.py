@@ -5,16 +5,16 @@ from collections.abc import Sequence
 from functools import partial
 
 from dynamo_protos.shop import common_pb2, inventory_pb2, inventory_pb2_grpc
-from dynamo_shop.common.alarms import ALARMS
-from dynamo_shop.common.calls import changes, reads
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import Full, Refused
-from dynamo_shop.common.ids import check_id
-from dynamo_shop.common.keys import first_time
-from dynamo_shop.common.service import Host, Service
-from dynamo_shop.common.tables import KEYS
+from dynamo_shop.domain.errors import Full, Refused
+from dynamo_shop.domain.ids import check_id
 from dynamo_shop.inventory.logic import Reservation, State, Stock, extended, wanted
 from dynamo_shop.inventory.reservations import RESERVATIONS, STOCKS, Reservations
+from dynamo_shop.runtime.calls import changes, reads
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.service import Host, Service
+from dynamo_shop.store.idempotency import first_time
+from dynamo_shop.store.tables import KEYS
+from dynamo_shop.store.timers import ALARMS
 
 PRODUCTS_MAX = 50
 """Asked for at once."""

@@ -12,9 +12,9 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from dynamo_client import Conflict, StrongItem, StrongTable
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.together import for_each
 from dynamo_shop.inventory.logic import Stock, stock_as_value, stock_from
+from dynamo_shop.runtime.concurrency import for_each
+from dynamo_shop.runtime.deadline import Deadline
 
 REMEMBERED_MAX = 16_384
 """Products. Raising it: more memory, some 1 KB each; lowering it: more are read before a hold."""

@@ -13,10 +13,10 @@ from typing import Any
 
 from dynamo_protos.shop import order_pb2
 from dynamo_protos.shop.order_pb2 import Order
-from dynamo_shop.common.errors import Full, Precluded, Refused, Unreadable
-from dynamo_shop.common.ids import check_id
-from dynamo_shop.common.money import from_message, total
-from dynamo_shop.common.recipients import check_texts
+from dynamo_shop.domain.errors import Full, Precluded, Refused, Unreadable
+from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.money import from_message, total
+from dynamo_shop.domain.recipients import check_texts
 
 LINES_MAX = 500
 """As many as a cart has."""

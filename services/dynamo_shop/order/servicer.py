@@ -12,14 +12,14 @@ from collections.abc import AsyncIterator
 
 from dynamo_client import Conflict
 from dynamo_protos.shop import order_pb2, order_pb2_grpc
-from dynamo_shop.common.calls import changes, reads
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import Full, NotThere, Precluded, Refused
-from dynamo_shop.common.ids import check_id
-from dynamo_shop.common.read_models import ReadModel, Row
-from dynamo_shop.common.service import Host, Service
-from dynamo_shop.common.tables import Tables, TableSpec
+from dynamo_shop.domain.errors import Full, NotThere, Precluded, Refused
+from dynamo_shop.domain.ids import check_id
 from dynamo_shop.order.logic import advanced, as_value, confirmed, from_value, is_same
+from dynamo_shop.runtime.calls import changes, reads
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.service import Host, Service
+from dynamo_shop.store.read_models import ReadModel, Row
+from dynamo_shop.store.tables import Tables, TableSpec
 
 ORDERS = TableSpec("shop_order", "strong")
 OF_USERS = TableSpec("shop_order_of_user", "lww")

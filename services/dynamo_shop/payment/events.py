@@ -11,8 +11,8 @@ nothing was set aside yet, happen without a request to the provider.
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from dynamo_shop.common.errors import Unreadable
-from dynamo_shop.common.money import Money
+from dynamo_shop.domain.errors import Unreadable
+from dynamo_shop.domain.money import Money
 
 _FORMAT = 1
 

@@ -14,8 +14,8 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import NamedTuple
 
-from dynamo_shop.common.errors import Full, NotThere, Precluded, Refused, Unreadable
-from dynamo_shop.common.money import Money
+from dynamo_shop.domain.errors import Full, NotThere, Precluded, Refused, Unreadable
+from dynamo_shop.domain.money import Money
 from dynamo_shop.payment.events import NO_INTENT, NO_MONEY, OPEN, Event, Intent, Phase, Step
 
 EVENTS_MAX = 120

@@ -11,12 +11,12 @@ from dataclasses import dataclass, field
 
 from dynamo_client import StrongTable
 from dynamo_protos.shop import order_pb2, order_pb2_grpc, provider_pb2, provider_pb2_grpc
-from dynamo_shop.common.errors import PeerFailed
-from dynamo_shop.common.peers import Peers, asked
+from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.payment.events import from_value
 from dynamo_shop.payment.logic import NOTHING, Payment, State, applied
-from dynamo_shop.payment.reconciling import Difference, Ledger, differences
+from dynamo_shop.payment.reconciliation import Difference, Ledger, differences
 from dynamo_shop.payment.streams import Streams, sort_key
+from dynamo_shop.runtime.peers import Peers, asked
 
 CALL_MS = 10_000
 ORDERS_AT_ONCE = 32

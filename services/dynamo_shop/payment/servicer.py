@@ -4,18 +4,18 @@ import asyncio
 from typing import TypeAlias
 
 from dynamo_protos.shop import payment_pb2, payment_pb2_grpc, vault_pb2, vault_pb2_grpc
-from dynamo_shop.common.alarms import ALARMS
-from dynamo_shop.common.calls import changes, reads
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import NotThere
-from dynamo_shop.common.ids import check_answer, check_id
-from dynamo_shop.common.money import Money, as_message, from_message
-from dynamo_shop.common.peers import asked
-from dynamo_shop.common.service import Host, Service
-from dynamo_shop.payment.asking import ProviderOverGrpc
+from dynamo_shop.domain.errors import NotThere
+from dynamo_shop.domain.ids import check_answer, check_id
+from dynamo_shop.domain.money import Money, as_message, from_message
 from dynamo_shop.payment.events import NO_MONEY, OPEN, Event, Intent, Phase, Step
-from dynamo_shop.payment.fulfilling import PAYMENTS, Payments
 from dynamo_shop.payment.logic import ALL, Payment, State
+from dynamo_shop.payment.processor import PAYMENTS, Payments
+from dynamo_shop.payment.provider_client import ProviderOverGrpc
+from dynamo_shop.runtime.calls import changes, reads
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.peers import asked
+from dynamo_shop.runtime.service import Host, Service
+from dynamo_shop.store.timers import ALARMS
 
 RING_INTERVAL_S = 5.0
 """Between two looks for what callers have left. Raising it: it stays open for longer."""

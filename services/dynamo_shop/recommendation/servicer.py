@@ -13,14 +13,14 @@ from dynamo_protos.shop import (
     recommendation_pb2,
     recommendation_pb2_grpc,
 )
-from dynamo_shop.common.calls import reads
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import Full
-from dynamo_shop.common.ids import check_id
-from dynamo_shop.common.peers import asked
-from dynamo_shop.common.service import Host, Service
-from dynamo_shop.common.tables import TableSpec
+from dynamo_shop.domain.errors import Full
+from dynamo_shop.domain.ids import check_id
 from dynamo_shop.recommendation.logic import ASKED_MAX, LIMIT_DEFAULT, LIMIT_MAX, alike, voted
+from dynamo_shop.runtime.calls import reads
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.peers import asked
+from dynamo_shop.runtime.service import Host, Service
+from dynamo_shop.store.tables import TableSpec
 
 RELATED = TableSpec("shop_related", "lww", {"r": 1})
 

@@ -17,7 +17,7 @@ from enum import Enum
 from functools import reduce
 from typing import Any, NamedTuple
 
-from dynamo_shop.common.errors import NotThere, Precluded, Refused, Unreadable
+from dynamo_shop.domain.errors import NotThere, Precluded, Refused, Unreadable
 
 TTL_MS_DEFAULT = 24 * 3600 * 1000
 TTL_MS_MIN, TTL_MS_MAX = 1_000, 30 * 24 * 3600 * 1000

@@ -8,14 +8,11 @@ import secrets
 from collections.abc import Callable
 
 from dynamo_protos.shop import session_pb2, session_pb2_grpc
-from dynamo_shop.common.calls import changes, reads
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import NotThere, Underway
-from dynamo_shop.common.ids import check_id
-from dynamo_shop.common.joined import Joined
-from dynamo_shop.common.keys import first_choice, first_time
-from dynamo_shop.common.service import Host, Service
-from dynamo_shop.common.tables import KEYS, TableSpec
+from dynamo_shop.domain.errors import NotThere, Underway
+from dynamo_shop.domain.ids import check_id
+from dynamo_shop.runtime.calls import changes, reads
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.service import Host, Service
 from dynamo_shop.session.logic import (
     ID_BYTES,
     Session,
@@ -30,6 +27,9 @@ from dynamo_shop.session.logic import (
     store_key,
     touched,
 )
+from dynamo_shop.store.coalescer import Joined
+from dynamo_shop.store.idempotency import first_choice, first_time
+from dynamo_shop.store.tables import KEYS, TableSpec
 
 SESSIONS = TableSpec("shop_session", "siblings", {"ttl": "31d"})
 """What is left of a session goes after the longest life that one may have."""

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple
 
-from dynamo_shop.common.errors import Full, Precluded, Refused, Unreadable
-from dynamo_shop.common.ids import check_id
-from dynamo_shop.common.money import Money
+from dynamo_shop.domain.errors import Full, Precluded, Refused, Unreadable
+from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.money import Money
 
 COST = Money.of("USD", "8.99")
 LINES_MAX = 500

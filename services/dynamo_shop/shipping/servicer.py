@@ -3,12 +3,11 @@
 from collections.abc import Callable
 
 from dynamo_protos.shop import common_pb2, shipping_pb2, shipping_pb2_grpc
-from dynamo_shop.common.calls import changes, reads
-from dynamo_shop.common.errors import NotThere, Refused
-from dynamo_shop.common.ids import check_id
-from dynamo_shop.common.money import as_message
-from dynamo_shop.common.service import Host, Service
-from dynamo_shop.common.tables import TableSpec
+from dynamo_shop.domain.errors import NotThere, Refused
+from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.money import as_message
+from dynamo_shop.runtime.calls import changes, reads
+from dynamo_shop.runtime.service import Host, Service
 from dynamo_shop.shipping.logic import (
     Shipment,
     State,
@@ -20,6 +19,7 @@ from dynamo_shop.shipping.logic import (
     reported,
     tracking_id_of,
 )
+from dynamo_shop.store.tables import TableSpec
 
 SHIPMENTS = TableSpec("shop_shipment", "strong")
 """By tracking id."""

@@ -10,7 +10,7 @@ import re
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from dynamo_shop.common.errors import Refused
+from dynamo_shop.domain.errors import Refused
 
 SECURITY_CODE_DIGITS = 3
 

@@ -10,13 +10,13 @@ from functools import partial
 
 from dynamo_client import Conflict
 from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
-from dynamo_shop.common.calls import Context, reads
-from dynamo_shop.common.errors import NotThere
-from dynamo_shop.common.ids import check_card_token
-from dynamo_shop.common.service import Host, Service
-from dynamo_shop.common.tables import TableSpec
+from dynamo_shop.domain.errors import NotThere
+from dynamo_shop.domain.ids import check_card_token
+from dynamo_shop.runtime.calls import Context, reads
+from dynamo_shop.runtime.service import Host, Service
+from dynamo_shop.store.tables import TableSpec
+from dynamo_shop.vault.encryption import NONCE_BYTES, Seal
 from dynamo_shop.vault.logic import Card, Hidden, check, without_spaces
-from dynamo_shop.vault.sealing import NONCE_BYTES, Seal
 
 CARDS = TableSpec("shop_vault", "strong")
 

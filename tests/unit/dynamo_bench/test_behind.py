@@ -4,9 +4,9 @@ from collections import Counter
 
 import pytest
 
-from dynamo_bench.behind import CaughtUp, Found, Plan, Seen, Step, checks, read_step
-from dynamo_bench.cluster import CannotMeasure
-from dynamo_bench.measure import figures
+from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.measure import figures
+from dynamo_bench.suites.catch_up import CaughtUp, Found, Plan, Seen, Step, checks, read_step
 
 PLAN = Plan(keys=1000, value_bytes=100)
 CALM = figures([0.010] * 100, 1.0, Counter())

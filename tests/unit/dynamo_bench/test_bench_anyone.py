@@ -20,7 +20,7 @@ from dynamo.messages_strong import STRONG_DONE, STRONG_PUT, StrongDone
 from dynamo.paxos.register import Verdict
 from dynamo.types import Stamp, TableId
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message
-from dynamo_bench.anyone import Anyone
+from dynamo_bench.harness.random_coordinator import Anyone
 
 
 class Node:

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from dynamo_bench.cell import Cell, Kind, Setup, Traffic, load_cells
-from dynamo_bench.measure import figures_of, histogram_of
-from dynamo_bench.pbs.curve import Curve, Step
+from dynamo_bench.harness.measure import figures_of, histogram_of
+from dynamo_bench.harness.result import Cell, Kind, Setup, Traffic, load_cells
+from dynamo_bench.tuning.pbs.curve import Curve, Step
 from dynamo_bench.workloads.ladder import Rung
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from dynamo_bench import cli
-from dynamo_bench.retail import SAMPLE
+from dynamo_bench.retail.dataset import SAMPLE
 
 
 def status(*arguments: str) -> int:

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from dynamo_bench.cell import Cell
-from dynamo_bench.cluster import Cluster
-from dynamo_bench.retail import SAMPLE
+from dynamo_bench.harness.cluster import Cluster
+from dynamo_bench.harness.result import Cell
+from dynamo_bench.retail.dataset import SAMPLE
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration]
 

@@ -4,10 +4,10 @@ from collections import Counter
 
 import pytest
 
-from dynamo_bench.compare import Plan, Rounds, Row, as_json, errors, measure_rounds, rows
-from dynamo_bench.measure import Figures
-from dynamo_bench.scale import Scale, checks
-from dynamo_bench.targets import CELLS, TARGETS, Cell, Target
+from dynamo_bench.baseline.compare import Plan, Rounds, Row, as_json, errors, measure_rounds, rows
+from dynamo_bench.baseline.targets import CELLS, TARGETS, Cell, Target
+from dynamo_bench.harness.measure import Figures
+from dynamo_bench.suites.scale import Scale, checks
 
 
 def figures(ops_per_s: float = 1000, p50_ms: float = 1, p99_ms: float = 2) -> Figures:

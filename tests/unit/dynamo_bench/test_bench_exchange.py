@@ -1,8 +1,8 @@
-"""What anti-entropy puts on the wire, for few keys; `python -m dynamo_bench.exchange`: for many."""
+"""What anti-entropy puts on the wire, for few keys; `python -m dynamo_bench.suites.anti_entropy`: for many."""
 
 import pytest
 
-from dynamo_bench.exchange import exchange
+from dynamo_bench.suites.anti_entropy import exchange
 
 pytestmark = pytest.mark.slow
 

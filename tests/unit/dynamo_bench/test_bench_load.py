@@ -3,7 +3,7 @@
 import pytest
 from fake_table import FakeTable
 
-from dynamo_bench.load import Load
+from dynamo_bench.baseline.load import Load
 
 SECONDS = 0.01
 

@@ -6,8 +6,8 @@ from collections import Counter
 import pytest
 
 from dynamo.errors import Code, Failure, Overloaded
-from dynamo_bench.in_flight import for_each
-from dynamo_bench.measure import closed_loop, figures
+from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.measure import closed_loop, figures
 
 
 def test_percentiles_are_those_of_the_latencies() -> None:

@@ -7,7 +7,7 @@ from fake_table import FakeTable
 
 from dynamo_bench.workloads.actions import Action
 from dynamo_bench.workloads.driver import together
-from dynamo_bench.workloads.player import Notes, Player
+from dynamo_bench.workloads.load_client import Notes, Player
 from dynamo_client import Unavailable
 
 

@@ -3,7 +3,8 @@
 import pytest
 from fake_table import FakeDatabase, FakeTable
 
-from dynamo_bench.replay import (
+from dynamo_bench.retail.dataset import SAMPLE, Invoice, invoices, read_rows
+from dynamo_bench.retail.replay import (
     AlreadyThere,
     Comparison,
     GaveUp,
@@ -12,7 +13,6 @@ from dynamo_bench.replay import (
     compare_cart,
     merged,
 )
-from dynamo_bench.retail import SAMPLE, Invoice, invoices, read_rows
 
 INVOICES = invoices(read_rows(SAMPLE, 200))
 TWO_LINES = Invoice("1", [("1", "a"), ("1", "a")])

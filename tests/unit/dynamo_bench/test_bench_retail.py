@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from openpyxl import Workbook
 
-from dynamo_bench import retail_source
-from dynamo_bench.retail import (
+from dynamo_bench.retail import download as retail_source
+from dynamo_bench.retail.dataset import (
     HEADER,
     SAMPLE,
     BadRetailFile,

@@ -4,8 +4,8 @@ from decimal import Decimal
 
 import pytest
 
-from dynamo_bench.retail import SAMPLE, BadRetailFile, Row, read_rows
-from dynamo_bench.retail_books import NOBODY, Books, orders
+from dynamo_bench.retail.accounts import NOBODY, Books, orders
+from dynamo_bench.retail.dataset import SAMPLE, BadRetailFile, Row, read_rows
 
 
 def row(

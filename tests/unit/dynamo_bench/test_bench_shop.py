@@ -7,7 +7,7 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from dynamo_bench.shop import ADDITIONS, ADDITIONS_HOT, CartLoad, CartWorkload
+from dynamo_bench.shop.carts import ADDITIONS, ADDITIONS_HOT, CartLoad, CartWorkload
 
 
 class Carts:

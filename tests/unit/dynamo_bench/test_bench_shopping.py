@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from dynamo_bench.measure import Figures
-from dynamo_bench.shopping import pace
-from dynamo_bench.shopping.buyers import PRODUCT, Buyers, Purchase
-from dynamo_bench.shopping.checks import Seen
-from dynamo_bench.shopping.killing import drawn
-from dynamo_bench.shopping.verdicts import verdicts
+from dynamo_bench.harness.measure import Figures
+from dynamo_bench.shop import latency as pace
+from dynamo_bench.shop.buyers import PRODUCT, Buyers, Purchase
+from dynamo_bench.shop.checks import Seen
+from dynamo_bench.shop.kill_schedule import drawn
+from dynamo_bench.shop.verdicts import verdicts
 from dynamo_protos.shop import checkout_pb2, common_pb2, inventory_pb2, order_pb2
 
 UNITS, PRICE = 3, 17_980_000_000

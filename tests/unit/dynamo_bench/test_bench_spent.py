@@ -4,8 +4,8 @@ import asyncio
 import os
 import time
 
-from dynamo_bench.measure import Figures
-from dynamo_bench.spent import spent
+from dynamo_bench.harness.measure import Figures
+from dynamo_bench.suites.cpu import spent
 
 BUSY_S = 0.01
 

@@ -8,18 +8,17 @@ from rich.console import Console
 from test_bench_cell import CELL
 from test_bench_cli import status
 
-from dynamo_bench.cell import Cell, Fault, load_cells
+from dynamo_bench.chaos.network.conditions import CLIENTS, Weather
+from dynamo_bench.chaos.network.shaped import Shaped
 from dynamo_bench.chaos.nodes import Nodes
-from dynamo_bench.chaos.shaped import Shaped
-from dynamo_bench.chaos.weather import CLIENTS, Weather
-from dynamo_bench.cluster import CannotMeasure
-from dynamo_bench.pbs.line import HELLO
-from dynamo_bench.sweep import measuring
-from dynamo_bench.sweep.command import QUICK_S, measure_all
-from dynamo_bench.sweep.grid import Point, cell_s, grid
-from dynamo_bench.sweep.measuring import Wanted
-from dynamo_bench.sweep.report import cell_tables
-from dynamo_bench.sweep.weather import (
+from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.result import Cell, Fault, load_cells
+from dynamo_bench.tuning.pbs.line import HELLO
+from dynamo_bench.tuning.sweep import measuring
+from dynamo_bench.tuning.sweep.command import QUICK_S, measure_all
+from dynamo_bench.tuning.sweep.grid import Point, cell_s, grid
+from dynamo_bench.tuning.sweep.measuring import Wanted
+from dynamo_bench.tuning.sweep.network_faults import (
     DELAYS,
     FAULTS,
     BadDelays,
@@ -28,6 +27,7 @@ from dynamo_bench.sweep.weather import (
     shapings,
     strike,
 )
+from dynamo_bench.tuning.sweep.report import cell_tables
 from dynamo_bench.workloads.driver import Plan
 
 NAMES = [f"n{number}" for number in range(1, 7)]

@@ -9,13 +9,12 @@ import pytest
 from test_bench_cell import CELL
 from test_bench_cli import status
 
-from dynamo_bench.cell import Kind
-from dynamo_bench.measure import figures_of, histogram_of
-from dynamo_bench.pbs.wars import Trials
+from dynamo_bench.harness.measure import figures_of, histogram_of
+from dynamo_bench.harness.result import Kind
 from dynamo_bench.tuning.advice import ranked, section
 from dynamo_bench.tuning.choices import Choice, expected, measured
-from dynamo_bench.tuning.traffic import Traffic, traffic_of
-from dynamo_bench.tuning.wants import (
+from dynamo_bench.tuning.pbs.wars import Trials
+from dynamo_bench.tuning.requirements import (
     Away,
     BadWant,
     Stale,
@@ -25,6 +24,7 @@ from dynamo_bench.tuning.wants import (
     staleness,
     survival,
 )
+from dynamo_bench.tuning.traffic import Traffic, traffic_of
 from dynamo_bench.workloads.actions import Action
 from dynamo_node.config_file import parse
 

@@ -9,9 +9,9 @@ from typing import get_args
 import numpy as np
 import pytest
 
-from dynamo_bench.cell import READING, WRITING
-from dynamo_bench.retail import SAMPLE, read_rows
-from dynamo_bench.retail_books import orders
+from dynamo_bench.harness.result import READING, WRITING
+from dynamo_bench.retail.accounts import orders
+from dynamo_bench.retail.dataset import SAMPLE, read_rows
 from dynamo_bench.workloads import Workload
 from dynamo_bench.workloads.actions import Action, Profile, drawn
 from dynamo_bench.workloads.mixes import MIXES, REPLAY, TRACE, profile_called

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from dynamo_bench.yardstick import Yardstick
-from dynamo_bench.yardstick_wire import GET
+from dynamo_bench.baseline.cluster import Yardstick
+from dynamo_bench.baseline.wire import GET
 
 
 @pytest.mark.slow

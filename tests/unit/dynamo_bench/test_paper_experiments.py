@@ -6,9 +6,9 @@ from collections import Counter
 import pytest
 from fake_table import FakeItem, FakeTable
 
-from dynamo_bench.behind import CaughtUp
-from dynamo_bench.measure import Figures
+from dynamo_bench.harness.measure import Figures
 from dynamo_bench.paper import background, buffering, coordination, versions
+from dynamo_bench.suites.catch_up import CaughtUp
 
 
 def figures(p999_ms: float) -> Figures:

@@ -15,14 +15,14 @@ from shop_store import MemoryStore
 
 from dynamo_client import MSGPACK, Item
 from dynamo_protos.shop import cart_pb2_grpc, catalog_pb2_grpc, session_pb2_grpc
-from dynamo_shop.common.calls import Calls
-from dynamo_shop.common.peers import Peers
-from dynamo_shop.common.server import ShopServer, start_server
-from dynamo_shop.common.service import Host, Service
-from dynamo_shop.provider.ledger import Ledger
-from dynamo_shop.provider.servicer import Behaviour, provider_service
+from dynamo_shop.runtime.calls import Calls
+from dynamo_shop.runtime.peers import Peers
+from dynamo_shop.runtime.server import ShopServer, start_server
+from dynamo_shop.runtime.service import Host, Service
 from dynamo_shop.services import SERVICES
-from dynamo_shop.vault.sealing import KEY_BYTES
+from dynamo_shop.simulated.provider.ledger import Ledger
+from dynamo_shop.simulated.provider.servicer import Behaviour, provider_service
+from dynamo_shop.vault.encryption import KEY_BYTES
 from dynamo_shop.vault.servicer import vault_service
 
 

@@ -6,8 +6,8 @@ from typing import Any
 from shop_store import MemoryStore
 from virtual_loop import passing, run_virtually
 
-from dynamo_shop.common.alarms import AGAIN_MS, LATE_MS, RINGS_MAX, SLOT_MS, SWEEP_MS, Alarms
-from dynamo_shop.common.errors import Busy
+from dynamo_shop.domain.errors import Busy
+from dynamo_shop.store.timers import AGAIN_MS, LATE_MS, RINGS_MAX, SLOT_MS, SWEEP_MS, Alarms
 
 NOW_MS = 1_000 * SLOT_MS
 

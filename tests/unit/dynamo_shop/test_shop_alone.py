@@ -10,10 +10,10 @@ from structlog.testing import capture_logs
 
 import dynamo_shop
 from dynamo_protos.shop import checkout_pb2, checkout_pb2_grpc
-from dynamo_shop.common.errors import PeerFailed
-from dynamo_shop.common.peers import Peers, asked
-from dynamo_shop.common.serve import _able
-from dynamo_shop.common.service import Running
+from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.runtime.peers import Peers, asked
+from dynamo_shop.runtime.serve import _able
+from dynamo_shop.runtime.service import Running
 from dynamo_shop.services import ELSEWHERE, SERVICES
 
 

@@ -20,8 +20,8 @@ from dynamo_shop.cart.logic import (
     merged,
     quantity_set,
 )
-from dynamo_shop.common.errors import Full, Refused
-from dynamo_shop.common.ids import ID_CHARS_MAX
+from dynamo_shop.domain.errors import Full, Refused
+from dynamo_shop.domain.ids import ID_CHARS_MAX
 
 NOW_MS = 1_000_000
 

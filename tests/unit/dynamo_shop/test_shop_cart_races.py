@@ -15,8 +15,8 @@ from dynamo_shop.cart import documents
 from dynamo_shop.cart.documents import FACTS_MAX, LINES_APART_MAX, PARTS_MAX, parts_of
 from dynamo_shop.cart.logic import MARKS_MAX, REMEMBER_MS, REMEMBERED_MAX, Cart, Mark, merged
 from dynamo_shop.cart.servicer import CartService
-from dynamo_shop.common.errors import Refused, Unreadable
-from dynamo_shop.common.service import Host
+from dynamo_shop.domain.errors import Refused, Unreadable
+from dynamo_shop.runtime.service import Host
 
 Lines = dict[str, int]
 

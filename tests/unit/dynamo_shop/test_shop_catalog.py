@@ -20,8 +20,8 @@ from dynamo_shop.catalog.logic import (
     from_value,
 )
 from dynamo_shop.catalog.merging import NOTHING, found
-from dynamo_shop.common.errors import Full, Refused, Unreadable
-from dynamo_shop.common.money import Money, as_message
+from dynamo_shop.domain.errors import Full, Refused, Unreadable
+from dynamo_shop.domain.money import Money, as_message
 
 MUG = Product("mug-1", "Mug", "For tea.", "mug.jpg", Money.of("USD", "8.99"), ("kitchen",))
 

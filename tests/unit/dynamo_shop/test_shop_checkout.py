@@ -18,7 +18,7 @@ from dynamo_protos.shop import (
     vault_pb2,
 )
 from dynamo_shop.checkout import orchestrator, servicer
-from dynamo_shop.common.errors import PeerFailed
+from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.hipstershop.checkout import JUST_NOW_MS
 
 CONFIRMED = checkout_pb2.CHECKOUT_STATE_CONFIRMED

@@ -13,8 +13,8 @@ from virtual_loop import passing, run_virtually
 from dynamo_protos.shop import cart_pb2, checkout_pb2, payment_pb2
 from dynamo_shop.checkout.claims import Claims
 from dynamo_shop.checkout.saga import Refused, Stage, Succeeded
-from dynamo_shop.common.cart_contexts import as_context
-from dynamo_shop.common.clock import Deadline
+from dynamo_shop.domain.cart_contexts import as_context
+from dynamo_shop.runtime.deadline import Deadline
 
 CONFIRMED = checkout_pb2.CHECKOUT_STATE_CONFIRMED
 ASKED = checkout_pb2.CHECKOUT_STATE_REQUIRES_ACTION

@@ -11,13 +11,13 @@ import structlog
 from shop_store import MemoryStore
 
 from dynamo_client import InvalidRequest
-from dynamo_shop import cli_payment
 from dynamo_shop.cli import main
-from dynamo_shop.common.errors import CannotServe
-from dynamo_shop.common.tables import TableSpec, open_tables
-from dynamo_shop.options import beside
+from dynamo_shop.cli import payment as cli_payment
+from dynamo_shop.cli.options import beside
+from dynamo_shop.domain.errors import CannotServe
+from dynamo_shop.local.plan import Plan
 from dynamo_shop.payment.replay import Account
-from dynamo_shop.up.plan import Plan
+from dynamo_shop.store.tables import TableSpec, open_tables
 
 COMMANDS = ("rebuild", "replay", "provider", "vault", "serve")
 Answer = tuple[int, str, str]

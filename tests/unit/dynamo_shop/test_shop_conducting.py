@@ -10,7 +10,7 @@ from shop_town import Town, purchase
 from virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2, checkout_pb2
-from dynamo_shop.common.errors import Unsettled
+from dynamo_shop.domain.errors import Unsettled
 
 CONFIRMED = checkout_pb2.CHECKOUT_STATE_CONFIRMED
 SLOW_S = 2.5

@@ -9,9 +9,9 @@ import grpc.aio
 import pytest
 
 from dynamo_protos.shop import catalog_pb2
-from dynamo_shop.common.errors import Precluded
 from dynamo_shop.demo import story
 from dynamo_shop.demo.story import Story
+from dynamo_shop.domain.errors import Precluded
 
 
 class Opening:

@@ -12,10 +12,10 @@ import dynamo_client
 from dynamo.errors import Code, Failure
 from dynamo_client import DynamoError, OutcomeUnknown, Overloaded, QuorumNotReached
 from dynamo_protos import kv_pb2
-from dynamo_shop.common import errors
-from dynamo_shop.common.calls import MARGIN_MS_MAX, TIMEOUT_MS_DEFAULT, TIMEOUT_MS_MAX, timeout_of
-from dynamo_shop.common.errors import Busy, Full, NotThere, Refused, ShopError, Unsettled
-from dynamo_shop.common.failures import code_of, status_of
+from dynamo_shop.domain import errors
+from dynamo_shop.domain.errors import Busy, Full, NotThere, Refused, ShopError, Unsettled
+from dynamo_shop.runtime.calls import MARGIN_MS_MAX, TIMEOUT_MS_DEFAULT, TIMEOUT_MS_MAX, timeout_of
+from dynamo_shop.runtime.failures import code_of, status_of
 
 NO_QUORUM = Failure(Code.QUORUM_NOT_REACHED, needed=2, got=1, asked=3, causes=(("n2", "dead"),))
 

@@ -9,10 +9,10 @@ from shop_store import Fault, MemoryStore
 from dynamo_client import DynamoError
 from dynamo_protos.shop import cart_pb2, common_pb2, inventory_pb2
 from dynamo_shop.cart.servicer import CartService
-from dynamo_shop.common.errors import ShopError
-from dynamo_shop.common.service import Host
+from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.inventory.reservations import KEPT_MS
 from dynamo_shop.inventory.servicer import InventoryService
+from dynamo_shop.runtime.service import Host
 
 MINUTE_MS = 60_000
 

@@ -13,11 +13,11 @@ import pytest
 import pytest_asyncio
 from shop_world import Shop, whole_shop
 
-from dynamo_bench.shopping.boutique import visits
+from dynamo_bench.shop.boutique import visits
 from dynamo_protos import hipstershop_pb2 as demo
 from dynamo_protos import hipstershop_pb2_grpc as demo_grpc
 from dynamo_protos.shop import catalog_pb2, common_pb2, inventory_pb2, inventory_pb2_grpc
-from dynamo_shop.common.failures import peer_error
+from dynamo_shop.runtime.failures import peer_error
 
 NANOS_MAX = 999_999_999
 EMPTY = demo.Empty()

@@ -8,11 +8,11 @@ import pytest_asyncio
 from shop_world import Shop, running_shop
 
 from dynamo_protos.shop import common_pb2, inventory_pb2, inventory_pb2_grpc
-from dynamo_shop.common.errors import Busy, Full, PeerFailed, Precluded, Refused
-from dynamo_shop.common.peers import asked
+from dynamo_shop.domain.errors import Busy, Full, PeerFailed, Precluded, Refused
 from dynamo_shop.inventory import logic
 from dynamo_shop.inventory.logic import Hold, Short, Stock, wanted
 from dynamo_shop.inventory.servicer import PRODUCTS_MAX
+from dynamo_shop.runtime.peers import asked
 
 MINUTE_MS = 60_000
 

@@ -12,8 +12,8 @@ import pytest
 
 from dynamo.errors import Code, Failure
 from dynamo_client import Item, OutcomeUnknown, QuorumNotReached
-from dynamo_shop.common.errors import NotThere, Refused, TooLate, Unsettled
-from dynamo_shop.common.joined import CHANGES_PER_TURN_MAX, Joined
+from dynamo_shop.domain.errors import NotThere, Refused, TooLate, Unsettled
+from dynamo_shop.store.coalescer import CHANGES_PER_TURN_MAX, Joined
 
 Letters = frozenset[str]
 NO_QUORUM = QuorumNotReached(Failure(Code.QUORUM_NOT_REACHED, needed=2, got=1, asked=3))

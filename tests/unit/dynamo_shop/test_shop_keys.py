@@ -10,9 +10,9 @@ from dynamo_client import DynamoError
 from dynamo_protos.shop import catalog_pb2, common_pb2, inventory_pb2, session_pb2
 from dynamo_protos.shop.session_pb2 import SESSION_STATE_ACTIVE, SESSION_STATE_REVOKED
 from dynamo_shop.catalog.servicer import CatalogService
-from dynamo_shop.common.errors import Precluded, Refused, Underway
-from dynamo_shop.common.service import Host
+from dynamo_shop.domain.errors import Precluded, Refused, Underway
 from dynamo_shop.inventory.servicer import InventoryService
+from dynamo_shop.runtime.service import Host
 from dynamo_shop.session.servicer import SessionService
 
 KEY = "6f1c0b0e-52d7-4c3a-9a41-d07be2a85f13"

@@ -10,9 +10,9 @@ from shop_store import FAILURE, MemoryStore
 
 from dynamo_client import OutcomeUnknown
 from dynamo_protos.shop import order_pb2
-from dynamo_shop import learn as learning
-from dynamo_shop.common.errors import Refused
-from dynamo_shop.learn import BATCH, Learned, baskets_in, baskets_of, learn
+from dynamo_shop.cli import learn as learning
+from dynamo_shop.cli.learn import BATCH, Learned, baskets_in, baskets_of, learn
+from dynamo_shop.domain.errors import Refused
 from dynamo_shop.order.logic import as_value
 
 CSV = """InvoiceNo,StockCode,Quantity

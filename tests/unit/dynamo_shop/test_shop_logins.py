@@ -9,7 +9,7 @@ from shop_town import Town
 from virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2, session_pb2
-from dynamo_shop.common.service import Host
+from dynamo_shop.runtime.service import Host
 from dynamo_shop.session.servicer import SessionService
 
 HOUR_MS = 3_600_000

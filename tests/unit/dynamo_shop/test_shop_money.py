@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo_protos.shop import common_pb2
-from dynamo_shop.common.errors import Full, Refused
-from dynamo_shop.common.money import NANOS, Money, as_message, from_message, total
+from dynamo_shop.domain.errors import Full, Refused
+from dynamo_shop.domain.money import NANOS, Money, as_message, from_message, total
 
 AMOUNTS = st.builds(Money, st.just("EUR"), st.integers(-(10**15) * NANOS, 10**15 * NANOS))
 

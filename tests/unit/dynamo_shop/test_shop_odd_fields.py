@@ -20,13 +20,13 @@ from dynamo_protos.shop import (
     email_pb2_grpc,
     order_pb2,
 )
-from dynamo_shop.common.cart_contexts import as_context, names_in
-from dynamo_shop.common.errors import PeerFailed, Refused
-from dynamo_shop.common.peers import asked
-from dynamo_shop.common.recipients import check_email
+from dynamo_shop.domain.cart_contexts import as_context, names_in
+from dynamo_shop.domain.errors import PeerFailed, Refused
+from dynamo_shop.domain.recipients import check_email
 from dynamo_shop.email.logic import confirmation
 from dynamo_shop.hipstershop.translated import native_card
 from dynamo_shop.order.logic import advanced
+from dynamo_shop.runtime.peers import asked
 from dynamo_shop.shipping.logic import created
 
 DOLLAR = common_pb2.Money(currency_code="USD", units=1)

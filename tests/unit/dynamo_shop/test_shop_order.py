@@ -8,11 +8,11 @@ import pytest_asyncio
 from shop_world import Shop, running_shop
 
 from dynamo_protos.shop import common_pb2, order_pb2, order_pb2_grpc
-from dynamo_shop.common.errors import Full, PeerFailed, Precluded, Refused
-from dynamo_shop.common.peers import asked
-from dynamo_shop.common.recipients import TEXT_CHARS_MAX
+from dynamo_shop.domain.errors import Full, PeerFailed, Precluded, Refused
+from dynamo_shop.domain.recipients import TEXT_CHARS_MAX
 from dynamo_shop.order import logic
 from dynamo_shop.order.servicer import PAGE_MAX
+from dynamo_shop.runtime.peers import asked
 
 
 def usd(units: int) -> common_pb2.Money:

@@ -19,16 +19,16 @@ from virtual_loop import passing, run_virtually
 from dynamo_protos.shop import (
     payment_pb2,
 )
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import PeerFailed, Unsettled
-from dynamo_shop.common.money import Money
+from dynamo_shop.domain.errors import PeerFailed, Unsettled
+from dynamo_shop.domain.money import Money
 from dynamo_shop.payment import streams
 from dynamo_shop.payment.events import NO_MONEY, Event, Intent, Phase, Step
-from dynamo_shop.payment.fulfilling import Payments
 from dynamo_shop.payment.logic import ALL, LOOK_AFTER_MS, Payment, Request, State
-from dynamo_shop.provider.ledger import Ledger
-from dynamo_shop.provider.servicer import Behaviour, provider_service
-from dynamo_shop.vault.sealing import KEY_BYTES
+from dynamo_shop.payment.processor import Payments
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.simulated.provider.ledger import Ledger
+from dynamo_shop.simulated.provider.servicer import Behaviour, provider_service
+from dynamo_shop.vault.encryption import KEY_BYTES
 from dynamo_shop.vault.servicer import vault_service
 
 

@@ -3,8 +3,8 @@
 import pytest
 
 from dynamo_client import MSGPACK
-from dynamo_shop.common.errors import Full, NotThere, Precluded, Refused, Unreadable
-from dynamo_shop.common.money import Money
+from dynamo_shop.domain.errors import Full, NotThere, Precluded, Refused, Unreadable
+from dynamo_shop.domain.money import Money
 from dynamo_shop.payment.events import (
     NO_MONEY,
     Event,

@@ -16,11 +16,11 @@ import pytest_asyncio
 from shop_world import Shop, running_shop
 
 from dynamo_protos.shop import common_pb2, provider_pb2, provider_pb2_grpc
-from dynamo_shop.common.errors import CannotServe, Precluded, Unsettled
-from dynamo_shop.common.money import Money
-from dynamo_shop.provider.ledger import ENTRIES_MAX, Ledger
-from dynamo_shop.provider.logic import AUTHORIZED_MS, DECLINES, Entry, Request, answered
-from dynamo_shop.provider.servicer import Behaviour, provider_service
+from dynamo_shop.domain.errors import CannotServe, Precluded, Unsettled
+from dynamo_shop.domain.money import Money
+from dynamo_shop.simulated.provider.ledger import ENTRIES_MAX, Ledger
+from dynamo_shop.simulated.provider.logic import AUTHORIZED_MS, DECLINES, Entry, Request, answered
+from dynamo_shop.simulated.provider.servicer import Behaviour, provider_service
 
 PRICE, PART = Money.of("EUR", 10), Money.of("EUR", "2.50")
 

@@ -9,13 +9,13 @@ from shop_store import MemoryStore
 from dynamo_protos.shop import order_pb2
 from dynamo_shop.catalog.logic import Product
 from dynamo_shop.catalog.logic import as_value as product_value
-from dynamo_shop.cli_rebuild import rebuilt, verified
-from dynamo_shop.common.money import Money
-from dynamo_shop.common.read_models import ReadModel, Row, digest, rebuild
-from dynamo_shop.common.tables import TableSpec
+from dynamo_shop.cli.rebuild import rebuilt, verified
+from dynamo_shop.domain.money import Money
 from dynamo_shop.order.logic import as_value as order_value
 from dynamo_shop.order.servicer import place_of
 from dynamo_shop.services import SERVICES
+from dynamo_shop.store.read_models import ReadModel, Row, digest, rebuild
+from dynamo_shop.store.tables import TableSpec
 
 MODELS = [model for service in SERVICES.values() for model in service.read_models]
 

@@ -11,15 +11,15 @@ from payment_town import Town, euros
 from shop_world import running_shop
 
 from dynamo_protos.shop import order_pb2, order_pb2_grpc
-from dynamo_shop.cli_payment import _as_json, _as_lines
-from dynamo_shop.common.errors import PeerFailed
-from dynamo_shop.common.money import Money
-from dynamo_shop.common.peers import Peers
+from dynamo_shop.cli.payment import _as_json, _as_lines
+from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.domain.money import Money
 from dynamo_shop.payment.replay import Account, Replay
-from dynamo_shop.provider.ledger import Ledger
-from dynamo_shop.provider.logic import Request
-from dynamo_shop.provider.servicer import Behaviour, provider_service
-from dynamo_shop.vault.sealing import KEY_BYTES
+from dynamo_shop.runtime.peers import Peers
+from dynamo_shop.simulated.provider.ledger import Ledger
+from dynamo_shop.simulated.provider.logic import Request
+from dynamo_shop.simulated.provider.servicer import Behaviour, provider_service
+from dynamo_shop.vault.encryption import KEY_BYTES
 from dynamo_shop.vault.servicer import vault_service
 
 

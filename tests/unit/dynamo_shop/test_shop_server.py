@@ -16,11 +16,11 @@ from shop_world import Shop, running_shop
 from dynamo.errors import Code, Failure
 from dynamo_client import QuorumNotReached
 from dynamo_protos.shop import cart_pb2, catalog_pb2, common_pb2, session_pb2
-from dynamo_shop.common.calls import Calls
-from dynamo_shop.common.errors import CannotServe
-from dynamo_shop.common.peers import Peers
-from dynamo_shop.common.server import MESSAGE_BYTES_MAX, start_server
-from dynamo_shop.common.service import Host
+from dynamo_shop.domain.errors import CannotServe
+from dynamo_shop.runtime.calls import Calls
+from dynamo_shop.runtime.peers import Peers
+from dynamo_shop.runtime.server import MESSAGE_BYTES_MAX, start_server
+from dynamo_shop.runtime.service import Host
 from dynamo_shop.session.logic import store_key
 
 NAMES = ("shop.v1.CartService", "shop.v1.SessionService", "shop.v1.CatalogService")

@@ -3,7 +3,7 @@
 import pytest
 
 from dynamo_client import MSGPACK
-from dynamo_shop.common.errors import NotThere, Precluded, Refused, Unreadable
+from dynamo_shop.domain.errors import NotThere, Precluded, Refused, Unreadable
 from dynamo_shop.session.logic import (
     TTL_MS_DEFAULT,
     TTL_MS_MAX,

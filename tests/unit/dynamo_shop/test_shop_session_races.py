@@ -5,7 +5,7 @@ from typing import Any
 from shop_store import MemoryStore
 
 from dynamo_protos.shop import session_pb2
-from dynamo_shop.common.service import Host
+from dynamo_shop.runtime.service import Host
 from dynamo_shop.session.servicer import SessionService
 
 

@@ -19,10 +19,10 @@ from dynamo_protos.shop import (
     recommendation_pb2_grpc,
 )
 from dynamo_shop.catalog.servicer import FEATURED_MAX, PAGE_MAX
-from dynamo_shop.common.errors import PeerFailed
-from dynamo_shop.common.peers import asked
+from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.recommendation.learning import RELATED_MAX, related_products
 from dynamo_shop.recommendation.logic import ASKED_MAX, LIMIT_MAX
+from dynamo_shop.runtime.peers import asked
 
 PRICE = common_pb2.Money(currency_code="USD", units=8)
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import aiosmtplib
 import pytest
 
-from dynamo_shop.common.errors import Full
-from dynamo_shop.sink import mailbox, server
-from dynamo_shop.sink.mailbox import Mailbox, deliveries
+from dynamo_shop.domain.errors import Full
+from dynamo_shop.simulated.sink import mailbox, server
+from dynamo_shop.simulated.sink.mailbox import Mailbox, deliveries
 
 
 def mail(message_id: str, text: str = "Thank you.") -> EmailMessage:

@@ -20,11 +20,11 @@ from dynamo_protos.shop import (
     shipping_pb2_grpc,
 )
 from dynamo_shop.ads.logic import ADS, KEYS_MAX, ads_for
-from dynamo_shop.common.errors import Full, PeerFailed, Precluded, Refused
-from dynamo_shop.common.money import Money
-from dynamo_shop.common.peers import asked
 from dynamo_shop.currency.logic import converted, known_rates
+from dynamo_shop.domain.errors import Full, PeerFailed, Precluded, Refused
+from dynamo_shop.domain.money import Money
 from dynamo_shop.email.logic import confirmation
+from dynamo_shop.runtime.peers import asked
 from dynamo_shop.shipping import logic as shipping
 from dynamo_shop.shipping.logic import State
 

@@ -9,12 +9,12 @@ import pytest
 from shop_store import MemoryStore
 from virtual_loop import passing, run_virtually
 
-from dynamo_shop.common.clock import Deadline
-from dynamo_shop.common.errors import Precluded
-from dynamo_shop.common.service import Host
+from dynamo_shop.domain.errors import Precluded
 from dynamo_shop.inventory import stocks
 from dynamo_shop.inventory.logic import LINES_MAX, wanted
 from dynamo_shop.inventory.reservations import KEPT_MS, Reservations
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.service import Host
 
 
 class Depot:

@@ -10,9 +10,9 @@ from shop_in_one import ShopInOne
 from virtual_loop import run_virtually
 
 from dynamo_protos.shop import catalog_pb2, inventory_pb2
-from dynamo_shop.up.plan import APART_MAX, PORT_MAX, PORT_MIN, Plan, Program
-from dynamo_shop.up.shelves import PLENTY, fill, known_products
-from dynamo_shop.up.teller import warning
+from dynamo_shop.local.plan import APART_MAX, PORT_MAX, PORT_MIN, Plan, Program
+from dynamo_shop.local.reporter import warning
+from dynamo_shop.local.seed_data import PLENTY, fill, known_products
 
 APART = ("cart", "inventory", "payment", "checkout", "order", "email")
 

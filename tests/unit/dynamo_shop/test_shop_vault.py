@@ -14,10 +14,10 @@ from shop_world import FakeTables, Shop, running_shop
 
 from dynamo_client import MSGPACK
 from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
-from dynamo_shop.common.errors import CannotServe, Refused, Unreadable
-from dynamo_shop.common.ids import check_card_token
+from dynamo_shop.domain.errors import CannotServe, Refused, Unreadable
+from dynamo_shop.domain.ids import check_card_token
+from dynamo_shop.vault.encryption import KEY_BYTES, NONCE_BYTES, Seal, key_of
 from dynamo_shop.vault.logic import Card, CardInvalid, Hidden, check, without_spaces
-from dynamo_shop.vault.sealing import KEY_BYTES, NONCE_BYTES, Seal, key_of
 from dynamo_shop.vault.servicer import VaultService, vault_service
 
 VISA, MASTERCARD = "4242424242424242", "5555555555554444"

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from shop_world import whole_shop
 
-from dynamo_bench.retail import read_rows
-from dynamo_bench.retail_books import NOBODY, Line, Order, orders
-from dynamo_bench.shop_year import Year
-from dynamo_bench.shop_year_plan import PIECES_MAX, PRODUCTS_MAX, Plan, Purchase, Return
+from dynamo_bench.retail.accounts import NOBODY, Line, Order, orders
+from dynamo_bench.retail.dataset import read_rows
+from dynamo_bench.shop.year.plan import PIECES_MAX, PRODUCTS_MAX, Plan, Purchase, Return
+from dynamo_bench.shop.year.replay import Year
 from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
 
 

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from dynamo_bench.chaos.arrivals import arrivals, open_loop
+from dynamo_bench.chaos.load.arrivals import arrivals, open_loop
 
 
 def test_arrivals_are_the_seeds_and_as_many_as_the_rate_says() -> None:

@@ -6,9 +6,9 @@ from dynamo.ring import Ring
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
 from dynamo.types import NodeId
-from dynamo_bench.chaos.audit import Auditor
+from dynamo_bench.chaos.checks.audit import Auditor
+from dynamo_bench.chaos.network.addresses import behind_proxy
 from dynamo_bench.chaos.schedule import named, zone_of
-from dynamo_bench.chaos.sites import behind_proxy
 
 OLD = plan([Member(NodeId(name), name, zone_of(name), 1.0) for name in named(4)], 64, 3).ring
 NEW = OLD.at(OLD.epoch + 2)

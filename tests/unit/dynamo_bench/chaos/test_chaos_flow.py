@@ -2,7 +2,7 @@
 
 from random import Random
 
-from dynamo_bench.chaos.flow import WAITING_BYTES_MAX, Flow, Way
+from dynamo_bench.chaos.network.flow import WAITING_BYTES_MAX, Flow, Way
 
 
 def test_in_fine_weather_all_goes_on_at_once() -> None:

@@ -1,7 +1,7 @@
 """Hints and repairs of all nodes between two looks, and the operations of clients meanwhile."""
 
-from dynamo_bench.chaos.health import HINTS, REPAIRS, Health, Look, counted, health
-from dynamo_bench.chaos.journal import Operation
+from dynamo_bench.chaos.checks.health import HINTS, REPAIRS, Health, Look, counted, health
+from dynamo_bench.chaos.load.journal import Operation
 
 PAGE = {HINTS: 3.0, REPAIRS[0]: 5.0, REPAIRS[1]: 7.0, "dynamo_hints": 1.0}
 

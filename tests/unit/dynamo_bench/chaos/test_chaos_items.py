@@ -1,8 +1,8 @@
 """Every item that nobody touched is read, and one that is missing or altered is told."""
 
 from dynamo.errors import Code, Failure, QuorumNotReached
-from dynamo_bench.chaos.items import Found, Items, together
-from dynamo_bench.chaos.player import Item
+from dynamo_bench.chaos.load.client import Item
+from dynamo_bench.chaos.load.cold_items import Found, Items, together
 from dynamo_client import DynamoError
 
 FAILED = QuorumNotReached(Failure(Code.QUORUM_NOT_REACHED, needed=2, got=1, asked=3))

@@ -5,8 +5,8 @@ from collections.abc import Mapping, Sequence
 from dynamo.siblings.codec import encode_record
 from dynamo.siblings.record import NOTHING, UNSEEN, Value, Window, operation_id, written
 from dynamo.types import Actor, Stamp
-from dynamo_bench.chaos.journal import Kind, Status, Step
-from dynamo_bench.chaos.judging import Judge, Judgement, Said
+from dynamo_bench.chaos.checks.history import Judge, Judgement, Said
+from dynamo_bench.chaos.load.journal import Kind, Status, Step
 
 TABLE, SLOPPY, KEY = "ledger", "basket", b"k1"
 

@@ -13,8 +13,8 @@ from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
 from dynamo.types import NodeId
 from dynamo_bench.chaos import members
-from dynamo_bench.chaos.audit import Auditor
-from dynamo_bench.chaos.judging import MOMENT_S
+from dynamo_bench.chaos.checks.audit import Auditor
+from dynamo_bench.chaos.checks.history import MOMENT_S
 from dynamo_bench.chaos.members import Change, Look, gained, least, moments
 from dynamo_bench.chaos.operator import Refused
 from dynamo_bench.chaos.schedule import zone_of

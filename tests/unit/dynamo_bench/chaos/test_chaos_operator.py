@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from dynamo_bench.chaos.operator import Operator, Refused
-from dynamo_bench.pages import parse_values
+from dynamo_bench.harness.http import parse_values
 
 NOBODY = "127.0.0.1:1"
 

@@ -9,9 +9,9 @@ from typing import NamedTuple
 import pytest
 
 from dynamo.errors import Code, Failure, QuorumNotReached
-from dynamo_bench.chaos.journal import Journal, Operation, load
-from dynamo_bench.chaos.judging import Judge
-from dynamo_bench.chaos.player import STILL_SHARE, Player
+from dynamo_bench.chaos.checks.history import Judge
+from dynamo_bench.chaos.load.client import STILL_SHARE, Player
+from dynamo_bench.chaos.load.journal import Journal, Operation, load
 from dynamo_client import DynamoError, OutcomeUnknown
 
 TABLE = "ledger"

@@ -8,9 +8,9 @@ from contextlib import suppress
 import pytest
 
 from dynamo.wire import Hello, encode_hello
-from dynamo_bench.chaos.flow import WAITING_BYTES_MAX
-from dynamo_bench.chaos.proxy import HOST, Proxy
-from dynamo_bench.chaos.weather import CLIENTS, Weather
+from dynamo_bench.chaos.network.conditions import CLIENTS, Weather
+from dynamo_bench.chaos.network.flow import WAITING_BYTES_MAX
+from dynamo_bench.chaos.network.proxy import HOST, Proxy
 
 N1 = encode_hello(Hello("node", "n1", b"cluster", durability="fsync"))
 CLIENT = encode_hello(Hello("client", "python 1", b""))

@@ -4,15 +4,15 @@ from collections import Counter
 
 import pytest
 
+from dynamo_bench.chaos.checks.health import Health
+from dynamo_bench.chaos.checks.history import Judgement
+from dynamo_bench.chaos.checks.verdicts import End, Verdict, verdicts
 from dynamo_bench.chaos.faults import Happened
-from dynamo_bench.chaos.health import Health
-from dynamo_bench.chaos.items import Found
-from dynamo_bench.chaos.judging import Judgement
+from dynamo_bench.chaos.load.cold_items import Found
+from dynamo_bench.chaos.load.windows import Around, Fates, Measured, Window
 from dynamo_bench.chaos.members import Change
 from dynamo_bench.chaos.schedule import Fault
-from dynamo_bench.chaos.verdicts import End, Verdict, verdicts
-from dynamo_bench.chaos.windows import Around, Fates, Measured, Window
-from dynamo_bench.measure import Figures
+from dynamo_bench.harness.measure import Figures
 
 GOOD = Judgement(100, 50, 20, 60, [], 0)
 WELL = End(0, 0, 0, 0, 3.0, [0, 0, 0])

@@ -1,6 +1,6 @@
 """Whose weather is whose."""
 
-from dynamo_bench.chaos.weather import CLIENTS, Weather
+from dynamo_bench.chaos.network.conditions import CLIENTS, Weather
 
 
 def test_a_partition_has_both_directions_and_one_way_has_one() -> None:

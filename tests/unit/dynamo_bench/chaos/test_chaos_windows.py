@@ -3,10 +3,10 @@
 import pytest
 
 from dynamo_bench.chaos.faults import Happened
-from dynamo_bench.chaos.journal import Operation
+from dynamo_bench.chaos.load.journal import Operation
+from dynamo_bench.chaos.load.windows import RECONNECT_S, around, fates, window, windows
 from dynamo_bench.chaos.members import Change
 from dynamo_bench.chaos.schedule import Fault, Schedule
-from dynamo_bench.chaos.windows import RECONNECT_S, around, fates, window, windows
 
 ORIGIN = 1000.0
 

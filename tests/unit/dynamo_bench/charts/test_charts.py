@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 
-from dynamo_bench.cell import BadCell, Cell, Kind, Setup, Traffic
-from dynamo_bench.charts.cells import charts_of, front
-from dynamo_bench.charts.drawing import DARK, LIGHT, MARKS, Palette, png, svg
-from dynamo_bench.charts.history import history
-from dynamo_bench.charts.labels import Box, placed, steps_of
-from dynamo_bench.charts.report import report
-from dynamo_bench.measure import figures_of, histogram_of
-from dynamo_bench.pbs.curve import Curve, Step
-from dynamo_bench.runs import append_run, runs_of
+from dynamo_bench.baseline.history import append_run, runs_of
+from dynamo_bench.harness.measure import figures_of, histogram_of
+from dynamo_bench.harness.result import BadCell, Cell, Kind, Setup, Traffic
+from dynamo_bench.reports.drawing import DARK, LIGHT, MARKS, Palette, png, svg
+from dynamo_bench.reports.history import history
+from dynamo_bench.reports.labels import Box, placed, steps_of
+from dynamo_bench.reports.report import report
+from dynamo_bench.reports.sweep import charts_of, front
+from dynamo_bench.tuning.pbs.curve import Curve, Step
 from dynamo_bench.workloads.ladder import Rung
 
 ROOM = Box(0, 0, 400, 300)

@@ -5,8 +5,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dynamo_bench.pbs.fits import BadFit, Fit, Mixture, Pareto, Samples, fit_called, fit_of
-from dynamo_bench.pbs.wars import drawn
+from dynamo_bench.tuning.pbs.fits import BadFit, Fit, Mixture, Pareto, Samples, fit_called, fit_of
+from dynamo_bench.tuning.pbs.wars import drawn
 
 ONE = {"share": 1, "exponential": 0.05}
 

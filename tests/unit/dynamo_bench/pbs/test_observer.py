@@ -16,10 +16,10 @@ from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
 from dynamo.types import NodeId, TableId
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message
-from dynamo_bench.cluster import CannotMeasure
-from dynamo_bench.pbs.observer import Observer, Schedule, Seen
-from dynamo_bench.pbs.verify import Plan, curves
-from dynamo_bench.pbs.wars import Trials
+from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.tuning.pbs.observer import Observer, Schedule, Seen
+from dynamo_bench.tuning.pbs.verify import Plan, curves
+from dynamo_bench.tuning.pbs.wars import Trials
 
 NAMES = ("n1", "n2", "n3")
 QUORUMS = {1: (1, 2), 2: (1,)}

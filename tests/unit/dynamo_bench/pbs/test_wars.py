@@ -6,8 +6,8 @@ from itertools import product
 import numpy as np
 import pytest
 
-from dynamo_bench.pbs.fits import PUBLISHED, Exponential, Fit, Mixture, Samples, fit_called
-from dynamo_bench.pbs.wars import Cell, Trials, cells, drawn, p_all_missed, wars
+from dynamo_bench.tuning.pbs.fits import PUBLISHED, Exponential, Fit, Mixture, Samples, fit_called
+from dynamo_bench.tuning.pbs.wars import Cell, Trials, cells, drawn, p_all_missed, wars
 
 TRIALS = 200_000
 LATENCY_DIFFERS = 0.08

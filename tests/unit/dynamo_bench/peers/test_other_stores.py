@@ -11,10 +11,17 @@ from typing import Any
 
 import pytest
 
-from dynamo_bench.measure import Figures
-from dynamo_bench.peers import cassandra, comparison, dynamodb, redis
-from dynamo_bench.peers.comparison import Plan, Turn, compare, figures_table, open_all, page_of
-from dynamo_bench.peers.peer import Absent, Peer, Wanted, client, program
+from dynamo_bench.harness.measure import Figures
+from dynamo_bench.other_stores import cassandra, comparison, dynamodb, redis
+from dynamo_bench.other_stores.comparison import (
+    Plan,
+    Turn,
+    compare,
+    figures_table,
+    open_all,
+    page_of,
+)
+from dynamo_bench.other_stores.peer import Absent, Peer, Wanted, client, program
 
 PLAN = Plan(rounds=2, seconds=0.001, keys=6, value_bytes=10, in_flight=2, settle_s=0)
 

@@ -1,0 +1,41 @@
+"""The door of `dynamo-bench`: runs the command line and turns errors into exit statuses.
+
+0 done · 1 it failed, or a replay found lines missing or doubled · 2 wrong usage
+"""
+
+import sys
+from collections.abc import Sequence
+from importlib.util import find_spec
+from typing import NoReturn
+
+from dynamo.terminal import escape_controls
+
+_EXTRA = ("hdrh", "lmdb", "matplotlib", "numpy", "prometheus_client", "uvloop")
+"""What `dynamo-kv[bench]` installs beyond `dynamo-kv`."""
+
+
+def main(arguments: Sequence[str] | None = None) -> NoReturn:
+    """Run `dynamo-bench` and exit."""
+    missing = [name for name in _EXTRA if find_spec(name) is None]
+    if missing:
+        _exit(f"{', '.join(missing)} not installed; pip install 'dynamo-kv[bench]'")
+
+    from dynamo_bench.cli.commands import app
+    from dynamo_bench.harness.cluster import CannotMeasure
+    from dynamo_bench.harness.result import BadCell
+    from dynamo_bench.retail.dataset import BadRetailFile
+    from dynamo_bench.retail.replay import AlreadyThere, GaveUp
+    from dynamo_client import DynamoError
+
+    try:
+        app(args=arguments)
+    except (AlreadyThere, BadCell, BadRetailFile, CannotMeasure) as error:
+        _exit(str(error))
+    except (DynamoError, GaveUp, OSError) as error:
+        _exit(str(error))
+    sys.exit(0)
+
+
+def _exit(sentence: str) -> NoReturn:
+    print(f"dynamo-bench: {escape_controls(sentence)}", file=sys.stderr)
+    sys.exit(1)

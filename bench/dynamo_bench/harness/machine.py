@@ -1,0 +1,54 @@
+"""On what, and beside what else, figures were measured."""
+
+import os
+import platform
+import shutil
+import subprocess
+from datetime import UTC, datetime
+from importlib.metadata import version
+from pathlib import Path
+
+
+def machine_facts() -> dict[str, object]:
+    """The machine and the moment, for the head of a report."""
+    uptime_s = float(Path("/proc/uptime").read_text().split()[0])
+    return {
+        "date": datetime.now(UTC).isoformat(timespec="seconds"),
+        "processor": _processor(),
+        "cores": len(os.sched_getaffinity(0)),
+        "kernel": platform.release(),
+        "python": platform.python_version(),
+        "version": version("dynamo-kv"),
+        "commit": _commit(),
+        "uptime_s": round(uptime_s),
+        "load_average": load_average(),
+    }
+
+
+def load_average() -> list[float]:
+    """Of the last 1, 5 and 15 minutes. Near zero before a run if the machine is ours alone."""
+    return [round(load, 2) for load in os.getloadavg()]
+
+
+def _processor() -> str:
+    for line in Path("/proc/cpuinfo").read_text().splitlines():
+        if line.startswith("model name"):
+            return line.partition(":")[2].strip()
+    return platform.machine()
+
+
+def _commit() -> str | None:
+    """Of the clone that this file is in, `-dirty` if more than that was measured, or of the one
+    that it was built from (`make compiled`); None: neither. One that is installed may lie within
+    somebody else's clone."""
+    file = Path(__file__).parent
+    if (built := file.with_name("commit")).exists():
+        return built.read_text().strip() or None
+
+    def git(*arguments: str) -> str:
+        command = ("git", "-C", str(file.parent), *arguments)
+        return subprocess.run(command, capture_output=True, text=True).stdout.strip()
+
+    if shutil.which("git") is None or not git("ls-files", file.name):
+        return None
+    return git("describe", "--always", "--dirty", "--exclude=*")

@@ -1,0 +1,67 @@
+"""How the ratios to the yardstick went, run by run.
+
+Runs of different machines stand side by side: ratios differ less than rates, but they differ.
+"""
+
+from collections.abc import Sequence
+from functools import partial
+
+from matplotlib.figure import Figure
+from matplotlib.ticker import MaxNLocator
+
+from dynamo_bench.baseline.history import Run
+from dynamo_bench.reports.drawing import Chart, Palette, figure, lined
+from dynamo_bench.reports.page import figure_of, page, table_of
+
+COLUMNS = 2
+ROW_IN = 1.75
+
+
+def history(runs: Sequence[Run]) -> str:
+    """A page."""
+    chart: Chart = partial(ratios, runs)
+    caption = (
+        "The line is the store's figure divided by the yardstick's, in turn on the same machine. "
+        "Dashed: what it must keep, dotted: the aim. Rates must be above, latencies below."
+    )
+    headers = ["run", "begun", "cores", "commit", *(row["name"] for row in runs[-1]["rows"])]
+    rows = [
+        [
+            str(number),
+            str(run["machine"]["date"])[:16].replace("T", " "),
+            f"{run['machine']['cores']} × {run['machine']['processor']}",
+            str(run["machine"].get("commit") or ""),
+            *(f"{_ratio(run, row['name']) or 0:.2f}" for row in runs[-1]["rows"]),
+        ]
+        for number, run in reversed(list(enumerate(runs, 1)))
+    ]
+    drawn = figure_of("history", "Ratios to the yardstick", caption, chart)
+    return page("How fast, run by run", [drawn, table_of(headers, rows, words=(0, 1, 2, 3))])
+
+
+def ratios(runs: Sequence[Run], palette: Palette) -> Figure:
+    """A small chart for each figure of the last run."""
+    targets = runs[-1]["rows"]
+    lines = -(-len(targets) // COLUMNS)
+    drawn, grid = figure(COLUMNS, lines, ROW_IN * lines)
+    for axes, target in zip(grid.flat, targets, strict=False):
+        seen = [(number, _ratio(run, target["name"])) for number, run in enumerate(runs, 1)]
+        points = [(number, ratio) for number, ratio in seen if ratio is not None]
+        axes.plot(*zip(*points, strict=True), "o-", color=palette.series_1, markersize=4)
+        axes.axhline(target["at_least"], color=palette.bad, linestyle="--", linewidth=1.2)
+        axes.axhline(target["aim"], color=palette.muted, linestyle=":", linewidth=1.2)
+        axes.set_title(target["name"])
+        axes.set_ylim(0, 1.15 * max(target["at_least"], target["aim"], *(y for _, y in points)))
+        axes.set_xlim(0.5, len(runs) + 0.5)
+        axes.xaxis.set_major_locator(MaxNLocator(integer=True, nbins=8))
+        lined(axes, palette, "y")
+    for axes in grid.flat[len(targets) :]:
+        axes.set_visible(False)
+    for axes in grid[-1]:
+        axes.set_xlabel("run")
+    return drawn
+
+
+def _ratio(run: Run, name: str) -> float | None:
+    """None: that run did not have it."""
+    return next((float(row["ratio"]) for row in run["rows"] if row["name"] == name), None)

@@ -1,0 +1,122 @@
+"""Puts a label beside each point so that none lies on another label, or on a point.
+
+     ·b            tried in turn: right, left, above, below, the corners; then farther away,
+a·        c·       with a line to the point
+"""
+
+from collections.abc import Sequence
+from itertools import pairwise, product
+from typing import Any, NamedTuple, TypeAlias
+
+from matplotlib.axes import Axes
+
+from dynamo_bench.reports.drawing import TEXT_PT, Palette
+
+Point: TypeAlias = tuple[float, float]
+
+POINT_PX = 10.0
+"""What a point takes, across."""
+LETTER_PX, LINE_PX = 0.66 * TEXT_PT, 1.25 * TEXT_PT
+"""At 72 dots an inch. Fonts of pages are narrower than that, if anything."""
+FAR = (1.0, 2.0, 3.2)
+"""Distances that are tried, in points' widths."""
+SIDES = ((1, 0), (-1, 0), (0, 1), (0, -1), (1, 1), (-1, 1), (1, -1), (-1, -1))
+
+
+class Box(NamedTuple):
+    """In pixels, from the lower left corner."""
+
+    left: float
+    low: float
+    right: float
+    high: float
+
+    def meets(self, other: "Box") -> bool:
+        """Whether they have anything in common."""
+        return (
+            self.left < other.right
+            and other.left < self.right
+            and self.low < other.high
+            and other.low < self.high
+        )
+
+    def is_in(self, other: "Box") -> bool:
+        """Whether all of it lies there."""
+        return (
+            other.left <= self.left
+            and self.right <= other.right
+            and other.low <= self.low
+            and self.high <= other.high
+        )
+
+
+def placed(
+    points: Sequence[Point], texts: Sequence[str], room: Box, taken: Sequence[Box] = ()
+) -> list[Box | None]:
+    """Where each text goes, the first have the choice; None: there is no room for it."""
+    half = POINT_PX / 2
+    taken = [*taken, *(Box(x - half, y - half, x + half, y + half) for x, y in points)]
+    found: list[Box | None] = []
+    for (x, y), text in zip(points, texts, strict=True):
+        tried = [_beside(x, y, LETTER_PX * len(text), *way) for way in product(FAR, SIDES)]
+        free = [
+            box for box in tried if box.is_in(room) and not any(box.meets(other) for other in taken)
+        ]
+        box = free[0] if free else None
+        if box:
+            taken.append(box)
+        found.append(box)
+    return found
+
+
+def _beside(x: float, y: float, width: float, far: float, side: tuple[int, int]) -> Box:
+    across, up = side
+    gap = far * POINT_PX * 0.7
+    middle_x = x + across * (gap + width / 2)
+    middle_y = y + up * (gap + LINE_PX / 2)
+    return Box(
+        *(middle_x - width / 2, middle_y - LINE_PX / 2),
+        *(middle_x + width / 2, middle_y + LINE_PX / 2),
+    )
+
+
+def label(
+    axes: Axes,
+    points: Sequence[Point],
+    texts: Sequence[str],
+    palette: Palette,
+    stairs: Sequence[Point] = (),
+) -> None:
+    """Write the texts beside the points when all else is drawn, the most important first, and not
+    over a line of steps."""
+    drawn: Any = axes.figure
+    drawn.draw_without_rendering()  # only now is it known where the axes are
+    scale = 72 / drawn.dpi
+    pixels = [(x * scale, y * scale) for x, y in axes.transData.transform(points)]
+    line = [(x * scale, y * scale) for x, y in axes.transData.transform(stairs or [(0, 0)])]
+    window = axes.get_window_extent()
+    room = Box(*(each * scale for each in (window.x0, window.y0, window.x1, window.y1)))
+    for point, pixel, text, box in zip(
+        points, pixels, texts, placed(pixels, texts, room, steps_of(line)), strict=True
+    ):
+        if box is None:
+            continue
+        offset = (box.left + box.right) / 2 - pixel[0], (box.low + box.high) / 2 - pixel[1]
+        far = max(abs(offset[0]) - LETTER_PX * len(text) / 2, abs(offset[1])) > 2 * POINT_PX
+        axes.annotate(
+            text,
+            point,
+            offset,
+            textcoords="offset points",
+            ha="center",
+            va="center",
+            arrowprops={"arrowstyle": "-", "color": palette.muted, "lw": 0.7} if far else None,
+        ).set_in_layout(False)
+
+
+def steps_of(line: Sequence[Point]) -> list[Box]:
+    """What a line takes that goes first to the right and then down to each next point."""
+    found = []
+    for (x, y), (next_x, next_y) in pairwise(line):
+        found += [Box(x, y - 1, next_x, y + 1), Box(next_x - 1, next_y, next_x + 1, y)]
+    return found

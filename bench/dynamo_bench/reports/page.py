@@ -1,0 +1,86 @@
+"""One page that needs no other file: text, tables and charts, for light and dark."""
+
+import re
+from collections.abc import Iterable, Sequence
+from html import escape
+
+from dynamo_bench.reports.drawing import DARK, LIGHT, Chart, svg
+
+_STYLE = """
+:root { color-scheme: light dark; LIGHT }
+@media (prefers-color-scheme: dark) { :root { DARK } }
+body { font: 16px/1.55 system-ui, sans-serif; color: var(--ink); background: var(--surface);
+  max-width: 54rem; margin: 2.5rem auto 5rem; padding: 0 1.25rem; }
+h1 { font-size: 1.7rem; line-height: 1.25; margin-bottom: .3rem; }
+h2 { font-size: 1.25rem; margin: 3rem 0 .5rem; }
+h3 { font-size: 1rem; margin: 2rem 0 .25rem; }
+p { margin: .5rem 0; }
+.muted, figcaption, caption { color: var(--muted); font-size: .875rem; }
+figure { margin: 1.75rem 0; }
+figcaption strong { color: var(--ink); font-size: 1rem; }
+svg { display: block; width: 100%; height: auto; margin-top: .5rem; }
+svg text { font-family: system-ui, sans-serif !important; }
+.scroll { overflow-x: auto; margin: 1rem 0; }
+table { border-collapse: collapse; font-size: .875rem; font-variant-numeric: tabular-nums; }
+caption { text-align: left; padding-bottom: .4rem; }
+th, td { padding: .3rem .9rem .3rem 0; border-bottom: 1px solid var(--grid); text-align: left;
+  vertical-align: bottom; }
+th { font-weight: 600; }
+td { white-space: nowrap; }
+.number { text-align: right; }
+li { margin: .5rem 0; }
+summary { cursor: pointer; }
+"""
+
+
+def page(title: str, parts: Iterable[str]) -> str:
+    """The file."""
+    style = _STYLE.replace("LIGHT", LIGHT.as_css()).replace("DARK", DARK.as_css())
+    head = (
+        '<!doctype html>\n<html lang="en">\n<meta charset="utf-8">\n'
+        '<meta name="viewport" content="width=device-width, initial-scale=1">\n'
+        f"<title>{escape(title)}</title>\n<style>{style}</style>\n"
+    )
+    return "\n".join([f"{head}<h1>{escape(title)}</h1>", *parts, "</html>\n"])
+
+
+def figure_of(name: str, title: str, caption: str, chart: Chart) -> str:
+    """A chart with what one must know to read it."""
+    drawn = svg(name, chart).replace("<svg ", f'<svg role="img" aria-label="{escape(title)}" ', 1)
+    said = f"<figcaption><strong>{escape(title)}</strong><br>{escape(caption)}</figcaption>"
+    return f"<figure>{said}{drawn}</figure>"
+
+
+def table_of(
+    headers: Sequence[str],
+    rows: Iterable[Sequence[str]],
+    caption: str = "",
+    words: Sequence[int] = (0,),
+) -> str:
+    """`words`: the columns that are no numbers."""
+
+    def line(tag: str, cells: Sequence[str]) -> str:
+        kinds = ("" if at in words else ' class="number"' for at in range(len(cells)))
+        inner = (f"<{tag}{k}>{escape(c)}</{tag}>" for k, c in zip(kinds, cells, strict=True))
+        return f"<tr>{''.join(inner)}</tr>"
+
+    said = f"<caption>{escape(caption)}</caption>" if caption else ""
+    body = "\n".join([line("th", headers), *(line("td", row) for row in rows)])
+    return f'<div class="scroll"><table>{said}{body}</table></div>'
+
+
+def paragraph(text: str, *, muted: bool = False) -> str:
+    """Text, with `code`."""
+    said = re.sub(r"`(.+?)`", r"<code>\1</code>", escape(text))
+    return f"<p{' class=muted' if muted else ''}>{said}</p>"
+
+
+def heading(text: str, level: int = 2) -> str:
+    """Of a part."""
+    return f"<h{level}>{escape(text)}</h{level}>"
+
+
+def items(texts: Iterable[tuple[str, str]]) -> str:
+    """A list; each item begins with what matters most."""
+    lines = (f"<li><strong>{escape(head)}</strong> {escape(text)}</li>" for head, text in texts)
+    return f"<ul>{''.join(lines)}</ul>"

@@ -1,0 +1,163 @@
+"""What is said of the shop afterwards, by those who should agree: held against each other.
+
+goods     on the shelves + in orders = what there was
+money     what the provider's ledger captured = what the orders cost
+purchases all in a final state; asked again, the same answer
+mails     one for each order in the sink's directory, and no other
+"""
+
+import asyncio
+import secrets
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import grpc
+import grpc.aio
+
+from dynamo_bench.shop.buyers import LEFT_LYING, PRODUCT, Buyers, Purchase
+from dynamo_bench.shop.calls import Patience
+from dynamo_bench.shop.stubs import Stubs
+from dynamo_protos.shop import (
+    checkout_pb2,
+    inventory_pb2,
+    order_pb2,
+    provider_pb2,
+)
+
+FINAL = ("done", "failed", "cancelled")
+LOOK_S = 0.5
+"""Between two looks at what is not over."""
+AT_ONCE = 32
+
+
+class Seen(NamedTuple):
+    """Everything that was asked afterwards."""
+
+    orders: Sequence[order_pb2.Order]
+    stock: inventory_pb2.Stock
+    is_lying_free: bool
+    """Whether nothing is held any more of what nobody fetched."""
+    stages: Counter[str]
+    """Of the purchases."""
+    captured: dict[str, int]
+    """Billionths, by payment; those that were taken back are not there."""
+    aside: set[str]
+    """Payments of which something is set aside and neither taken nor given back."""
+    mails: dict[str, int]
+    """How often each came, by order."""
+    changed: int
+    """Purchases that answered something else when they were asked for again."""
+
+
+class Inspector:
+    """Asks all services."""
+
+    def __init__(self, shop: Stubs, provider: Any, mails: Path, patience: Patience) -> None:
+        self._shop, self._provider, self._mails = shop, provider, mails
+        self._patience, self._places = patience, asyncio.Semaphore(AT_ONCE)
+
+    async def seen(self, buyers: Buyers, names: Iterable[str]) -> Seen:
+        """How it all ended. Raises GaveUp."""
+        purchases = buyers.purchases
+        stages = Counter(await asyncio.gather(*(self._stage(each) for each in purchases)))
+        is_lying_free = await self._is_free(LEFT_LYING)
+        request = inventory_pb2.GetAvailabilityRequest(product_ids=[PRODUCT])
+        stock = (await self._asked(self._shop.inventory.GetAvailability, request)).stocks[0]
+        orders = await asyncio.gather(*(self._orders(name) for name in names))
+        captured, aside = await self._ledger()
+        again = await asyncio.gather(*(self._is_same(each) for each in purchases))
+        return Seen(
+            [order for each in orders for order in each],
+            stock,
+            is_lying_free,
+            stages,
+            captured,
+            aside,
+            mails_in(self._mails),
+            again.count(False),
+        )
+
+    async def _stage(self, purchase: Purchase) -> str:
+        """Where a purchase ended; where it is, if the time runs out."""
+        request = checkout_pb2.GetSagaRequest(order_id=purchase.checkout.order_id)
+        while True:
+            stage = str((await self._asked(self._shop.checkout.GetSaga, request)).stage)
+            if stage in FINAL or self._patience.is_short:
+                return stage
+            await asyncio.sleep(LOOK_S)
+
+    async def _is_free(self, product_id: str) -> bool:
+        """Whether all that is on the shelves can be taken off them: that is refused while any is
+        held, however long ago the time of the hold was over."""
+        while True:
+            ask = inventory_pb2.GetAvailabilityRequest(product_ids=[product_id])
+            stock = (await self._asked(self._shop.inventory.GetAvailability, ask)).stocks[0]
+            if not stock.on_hand:
+                return True
+            take = inventory_pb2.AdjustRequest(
+                product_id=product_id, difference=-stock.on_hand, request_id=secrets.token_hex(16)
+            )
+            try:
+                await self._asked(self._shop.inventory.Adjust, take)
+            except grpc.aio.AioRpcError as error:
+                if error.code() is not grpc.StatusCode.FAILED_PRECONDITION:
+                    raise
+            if self._patience.is_short:
+                return False
+            await asyncio.sleep(LOOK_S)
+
+    async def _orders(self, user_id: str) -> Sequence[order_pb2.Order]:
+        request = order_pb2.ListOrdersRequest(user_id=user_id, limit=100)
+        answer: order_pb2.ListOrdersResponse = await self._asked(
+            self._shop.orders.ListOrders, request
+        )
+        return answer.orders
+
+    async def _is_same(self, purchase: Purchase) -> bool:
+        again = await self._asked(self._shop.checkout.PlaceOrder, purchase.request)
+        return bool(again == purchase.checkout)
+
+    async def _ledger(self) -> tuple[dict[str, int], set[str]]:
+        captured, aside, last = Counter[str](), Counter[str](), 0
+        while True:
+            request = provider_pb2.ListLedgerRequest(after=last)
+            entries = (await self._asked(self._provider.ListLedger, request)).entries
+            if not entries:
+                return dict(captured), {id for id, nanos in aside.items() if nanos}
+            for entry in entries:
+                last = entry.entry
+                if entry.result == "succeeded":
+                    _enter(entry, captured, aside)
+
+    async def _asked(self, method: Any, request: Any) -> Any:
+        async with self._places:
+            return await self._patience.asked(method, request)
+
+
+def _enter(entry: provider_pb2.LedgerEntry, captured: Counter[str], aside: Counter[str]) -> None:
+    nanos, id = _nanos(entry.amount), entry.payment_id
+    match entry.kind:
+        case "authorize" | "confirm":
+            aside[id] += nanos
+        case "capture":
+            aside[id] -= nanos
+            captured[id] += nanos
+        case "void":
+            aside[id] = 0
+        case "refund":
+            captured[id] -= nanos
+
+
+def mails_in(directory: Path) -> dict[str, int]:
+    """How often each mail came, by the order that its name begins with."""
+    found = {}
+    for file in directory.glob("*.eml"):
+        with file.open("rb") as mail:
+            found[file.name.partition("@")[0]] = int(mail.readline().split()[1])
+    return found
+
+
+def _nanos(money: Any) -> int:
+    return int(money.units) * 10**9 + int(money.nanos)

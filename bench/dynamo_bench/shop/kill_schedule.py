@@ -1,0 +1,42 @@
+"""Who is killed when: drawn from the seed, so that a run can be repeated."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import NamedTuple
+
+from dynamo_bench.shop.process import OpenShop
+
+APART = ("checkout", "inventory", "payment")
+"""Services that also have a process of their own: the purchases' second conductor, and two that
+take part in them."""
+
+
+class Kill(NamedTuple):
+    """One `kill -9`."""
+
+    at_s: float
+    name: str
+
+
+def drawn(seed: int, seconds: float, kills: int, processes: Sequence[str]) -> list[Kill]:
+    """So many, spread over the time; everybody once before anybody twice."""
+    chance, names = Random(seed), list[str]()
+    while len(names) < kills:
+        names += chance.sample(processes, len(processes))
+    each_s = seconds / kills if kills else 0.0
+    return [
+        Kill((number + chance.random()) * each_s, name) for number, name in enumerate(names[:kills])
+    ]
+
+
+async def kill_all(shop: OpenShop, plan: list[Kill], tell: Callable[[str], None]) -> list[Kill]:
+    """Those that were running when their time came."""
+    loop, done = asyncio.get_running_loop(), list[Kill]()
+    begin_s = loop.time()
+    for kill in plan:
+        await asyncio.sleep(max(0.0, begin_s + kill.at_s - loop.time()))
+        if shop.kill(kill.name):
+            tell(f"{kill.at_s:6.1f} s  kill -9 {kill.name}")
+            done.append(kill)
+    return done

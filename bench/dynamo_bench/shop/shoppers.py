@@ -1,0 +1,145 @@
+"""Shoppers who act by the clock, whatever becomes of what they did before.
+
+home ─▶ product ─▶ add ─▶ product ─▶ add ─▶ what goes with it ─▶ add ─▶ quote ─▶ card ─▶ checkout
+
+Each does about one thing a second, so at any rate there are as many shoppers as actions a second,
+and one action of ten is a checkout. A latency counts from the intended start, through all attempts.
+"""
+
+import asyncio
+import time
+import uuid
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from random import Random
+from typing import Any
+
+import grpc.aio
+
+from dynamo_bench.harness.measure import Figures, figures
+from dynamo_bench.shop.buyers import GOOD
+from dynamo_bench.shop.calls import GaveUp, Patience
+from dynamo_bench.shop.stubs import Stubs
+from dynamo_protos.shop import (
+    cart_pb2,
+    catalog_pb2,
+    checkout_pb2,
+    recommendation_pb2,
+    vault_pb2,
+)
+
+ACTIONS = (
+    *("home", "product", "add", "product", "add"),
+    *("recommendations", "add", "quote", "card", "checkout"),
+)
+CURRENCY = "USD"
+
+
+class Shoppers:
+    """All of one run."""
+
+    def __init__(self, shop: Stubs, vault: Any, patience: Patience, rate: float, seed: int) -> None:
+        self._shop, self._vault, self._patience = shop, vault, patience
+        self._places = max(1, round(rate))
+        self._chance, self._run = Random(seed), uuid.uuid4().hex[:12]
+        self._begun = 0
+        self._shoppers: dict[int, _Shopper] = {}
+        self._products: list[str] = []
+        self._latencies_s: dict[str, list[float]] = {action: [] for action in ACTIONS}
+        self._errors: dict[str, Counter[str]] = {action: Counter() for action in ACTIONS}
+        self.measured_from = float("inf")
+        """Actions that are meant to begin earlier do not count."""
+
+    async def learn(self) -> None:
+        """What there is to buy."""
+        request = catalog_pb2.ListFeaturedRequest()
+        found = await self._patience.asked(self._shop.catalog.ListFeatured, request)
+        self._products = [product.product_id for product in found.products]
+
+    async def act(self, start_s: float) -> None:
+        """The next action of whoever's turn it is, meant to begin then (monotonic)."""
+        place, turn = self._begun % self._places, self._begun // self._places
+        self._begun += 1
+        turn -= place % len(ACTIONS)  # so that not all are at the same page
+        story, page = divmod(turn, len(ACTIONS))
+        if turn < 0:
+            story, page = 0, 0
+        action = ACTIONS[page]
+        shopper = self._shoppers.setdefault(place, _Shopper())
+        counts = start_s >= self.measured_from
+        async with shopper.turn:
+            try:
+                await self._doing(action)(f"{self._run}-{place}-{story}", shopper)
+            except (GaveUp, grpc.aio.AioRpcError) as error:
+                name = error.code().name if isinstance(error, grpc.aio.AioRpcError) else "NO_ANSWER"
+                self._errors[action][name] += counts
+                return
+        if counts:
+            self._latencies_s[action].append(time.monotonic() - start_s)
+
+    def figures(self, seconds: float) -> dict[str, Figures]:
+        """What was measured, by action."""
+        return {
+            action: figures(latencies_s, seconds, +self._errors[action])
+            for action, latencies_s in self._latencies_s.items()
+        }
+
+    def _doing(self, action: str) -> "Callable[[str, _Shopper], Awaitable[None]]":
+        does: Callable[[str, _Shopper], Awaitable[None]] = getattr(self, f"_{action}")
+        return does
+
+    async def _home(self, name: str, shopper: "_Shopper") -> None:
+        request = catalog_pb2.ListFeaturedRequest()
+        await self._patience.asked(self._shop.catalog.ListFeatured, request)
+
+    async def _product(self, name: str, shopper: "_Shopper") -> None:
+        shopper.product_id = self._chance.choice(self._products)
+        request = catalog_pb2.GetProductRequest(product_id=shopper.product_id)
+        await self._patience.asked(self._shop.catalog.GetProduct, request)
+
+    async def _add(self, name: str, shopper: "_Shopper") -> None:
+        request = cart_pb2.AddItemRequest(
+            cart_id=name,
+            product_id=shopper.product_id,
+            quantity=1,
+            request_id=uuid.uuid4().hex,
+        )
+        await self._patience.asked(self._shop.carts.AddItem, request)
+
+    async def _recommendations(self, name: str, shopper: "_Shopper") -> None:
+        request = recommendation_pb2.ListRecommendationsRequest(product_ids=[shopper.product_id])
+        await self._patience.asked(self._shop.recommendations.ListRecommendations, request)
+
+    async def _quote(self, name: str, shopper: "_Shopper") -> None:
+        request = checkout_pb2.CreateQuoteRequest(cart_id=name, currency_code=CURRENCY)
+        await self._patience.asked(self._shop.checkout.CreateQuote, request)
+
+    async def _card(self, name: str, shopper: "_Shopper") -> None:
+        request = vault_pb2.TokenizeRequest(
+            number=GOOD, security_code="123", expiration_year=2099, expiration_month=12
+        )
+        shopper.card_token = (await self._patience.asked(self._vault.Tokenize, request)).card_token
+
+    async def _checkout(self, name: str, shopper: "_Shopper") -> None:
+        """Over when the order is confirmed."""
+        request = checkout_pb2.PlaceOrderRequest(
+            idempotency_key="one",
+            user_id=name,
+            cart_id=name,
+            currency_code=CURRENCY,
+            email=f"{name}@example.com",
+            card_token=shopper.card_token,
+        )
+        state = checkout_pb2.CHECKOUT_STATE_PENDING
+        while state == checkout_pb2.CHECKOUT_STATE_PENDING:
+            state = (await self._patience.asked(self._shop.checkout.PlaceOrder, request)).state
+        if state != checkout_pb2.CHECKOUT_STATE_CONFIRMED:
+            raise GaveUp("nothing was bought")
+
+
+class _Shopper:
+    """Who does one thing after the other."""
+
+    def __init__(self) -> None:
+        self.turn = asyncio.Lock()
+        self.product_id = self.card_token = ""

@@ -1,0 +1,109 @@
+"""`dynamo-bench shop-year`: real invoices bought in a running shop, and whether all adds up."""
+
+import json
+import statistics
+from pathlib import Path
+from typing import Annotated, Any
+
+import grpc.aio
+import typer
+import uvloop
+from rich.text import Text
+
+from dynamo.terminal import escape_controls
+from dynamo_bench.harness.progress import progress_bar
+from dynamo_bench.reports.terminal import console
+from dynamo_bench.retail.accounts import orders
+from dynamo_bench.retail.dataset import read_rows
+from dynamo_bench.shop.process import OpenShop
+from dynamo_bench.shop.year.plan import Plan
+from dynamo_bench.shop.year.replay import Outcome, Year
+from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
+
+CARD = "4242 4242 4242 4242"
+SHOWN_MAX = 10
+"""Differences that are printed; all are counted."""
+
+
+def shop_year(
+    file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="Retail CSV or XLSX.")],
+    address: Annotated[str, typer.Option(metavar="HOST:PORT", help="The shop.")] = "127.0.0.1:7900",
+    vault: Annotated[
+        str, typer.Option(metavar="HOST:PORT", help="Its card vault.")
+    ] = "127.0.0.1:7901",
+    lines: Annotated[int | None, typer.Option(min=1, help="Only that many lines.")] = None,
+    at_once: Annotated[int, typer.Option(min=1, max=256, help="Customers at a time.")] = 32,
+    own: Annotated[
+        bool, typer.Option("--own", help="Open a shop for it, and remove that at the end.")
+    ] = False,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="One JSON object on stdout, nothing else.")
+    ] = False,
+) -> None:
+    """Buy what customers of a real shop bought, bring back what they brought back, and compare."""
+    plan = Plan(orders(read_rows(file, lines)))
+    outcome = uvloop.run(_in_own(plan, at_once) if own else _run(plan, address, vault, at_once))
+    facts = as_facts(plan, outcome)
+    if as_json:
+        typer.echo(json.dumps(facts))
+        for difference in outcome.differences[:SHOWN_MAX]:
+            typer.echo(escape_controls(difference), err=True)
+    else:
+        _show(facts, outcome)
+    raise typer.Exit(1 if outcome.differences else 0)
+
+
+async def _in_own(plan: Plan, at_once: int) -> Outcome:
+    async with OpenShop() as shop:
+        return await _run(plan, shop.facts["shop"], shop.facts["vault"], at_once)
+
+
+async def _run(plan: Plan, address: str, vault: str, at_once: int) -> Outcome:
+    async with grpc.aio.insecure_channel(vault) as channel:
+        stub: Any = vault_pb2_grpc.VaultServiceStub(channel)
+        card = vault_pb2.TokenizeRequest(
+            number=CARD, security_code="123", expiration_year=2099, expiration_month=1
+        )
+        token = (await stub.Tokenize(card, timeout=10)).card_token
+    async with grpc.aio.insecure_channel(address) as channel:
+        with progress_bar("purchases") as progress:
+            total = len(plan.steps)
+            report = (lambda done: progress(done / total)) if progress else (lambda done: None)
+            return await Year(channel, token).replay(plan, at_once, report)
+
+
+def as_facts(plan: Plan, outcome: Outcome) -> dict[str, Any]:
+    """The shape that scripts rely on."""
+    times = sorted(outcome.checkout_ms)
+    p99 = times[min(len(times) - 1, len(times) * 99 // 100)] if times else 0.0
+    return {
+        "lines": plan.lines,
+        "left_out": dict(plan.left_out.most_common()),
+        "customers": len(plan.spent),
+        "products": len(plan.sold),
+        "purchases": outcome.purchases,
+        "returns": outcome.returns,
+        "seconds": round(outcome.seconds, 1),
+        "purchases_per_second": round(outcome.purchases / outcome.seconds, 1),
+        "checkout_p50_ms": round(statistics.median(times), 1) if times else 0.0,
+        "checkout_p99_ms": round(p99, 1),
+        "differences": len(outcome.differences),
+    }
+
+
+def _show(facts: dict[str, Any], outcome: Outcome) -> None:
+    out = console()
+    out.print(
+        f"{facts['lines']:,} lines: {facts['purchases']:,} purchases and {facts['returns']:,} "
+        f"returns of {facts['customers']:,} customers, {facts['products']:,} products"
+    )
+    for reason, count in facts["left_out"].items():
+        out.print(f"{count:>9,} {reason}")
+    out.print(
+        f"{facts['purchases_per_second']} purchases a second for {facts['seconds']} s; a checkout "
+        f"took {facts['checkout_p50_ms']} ms (p50), {facts['checkout_p99_ms']} ms (p99)"
+    )
+    for difference in outcome.differences[:SHOWN_MAX]:
+        out.print(difference, soft_wrap=True, markup=False)
+    style = "bold red" if outcome.differences else "green"
+    out.print(Text(f"{facts['differences']} differences", style), "between the file and the shop")

@@ -1,0 +1,256 @@
+"""A year of real purchases through the doors of a running shop, as fast as it holds.
+
+customer by customer, many at once:  AddItems ─▶ PlaceOrder      Refund ─▶ Advance ─▶ Receive
+in the end:                          orders, payments and stock ═ the plan
+
+Every call has a name made of the invoice, so one without an answer is repeated. What fails all the
+same is a difference, and the other customers go on.
+"""
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from decimal import Decimal
+from typing import Any, NamedTuple
+
+import grpc
+import grpc.aio
+
+from dynamo_bench.shop.year.plan import Plan, Purchase, Return, price_of
+from dynamo_protos.shop import (
+    cart_pb2,
+    cart_pb2_grpc,
+    catalog_pb2,
+    catalog_pb2_grpc,
+    checkout_pb2,
+    checkout_pb2_grpc,
+    common_pb2,
+    inventory_pb2,
+    inventory_pb2_grpc,
+    order_pb2,
+    order_pb2_grpc,
+    payment_pb2,
+    payment_pb2_grpc,
+)
+
+STOCK = 10_000_000
+TIMEOUT_S, ATTEMPTS, PAUSE_S = 10.0, 120, 0.5
+OFFERS_AT_ONCE = 64
+CURRENCY = "GBP"
+_REPEAT = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
+
+
+class NotDone(Exception):
+    """The shop has answered, and not done what the file says."""
+
+
+class Outcome(NamedTuple):
+    """What a run did and found."""
+
+    purchases: int
+    returns: int
+    seconds: float
+    checkout_ms: list[float]
+    """How long each took, in order."""
+    differences: list[str]
+
+
+class Year:
+    """The shop as its customers see it."""
+
+    def __init__(self, channel: grpc.aio.Channel, card_token: str) -> None:
+        self._card_token = card_token
+        self._carts: Any = cart_pb2_grpc.CartServiceStub(channel)
+        self._catalog: Any = catalog_pb2_grpc.CatalogServiceStub(channel)
+        self._checkout: Any = checkout_pb2_grpc.CheckoutServiceStub(channel)
+        self._stock: Any = inventory_pb2_grpc.InventoryServiceStub(channel)
+        self._orders: Any = order_pb2_grpc.OrderServiceStub(channel)
+        self._payments: Any = payment_pb2_grpc.PaymentServiceStub(channel)
+        self._products: dict[str, asyncio.Task[None]] = {}
+        self._offering = asyncio.Semaphore(OFFERS_AT_ONCE)
+        self._order_ids: dict[str, str] = {}
+        self._checkout_ms: list[float] = []
+        self._found: list[str] = []
+        """Differences."""
+
+    async def replay(
+        self, plan: Plan, at_once: int, report: Callable[[int], None] = lambda done: None
+    ) -> Outcome:
+        """Do all of it, `at_once` customers at a time, and compare. Raises AioRpcError."""
+        waiting: dict[str, list[Purchase | Return]] = {}
+        for step in plan.steps:
+            waiting.setdefault(step.customer, []).append(step)
+        done: Counter[type] = Counter()
+        began = time.perf_counter()
+
+        async def serve(customer: str) -> None:
+            for step in waiting[customer]:
+                await (self._buy(step) if isinstance(step, Purchase) else self._return(step))
+                done[type(step)] += 1
+                report(done.total())
+
+        # Who has most to do begins first, or he would still be buying when all others are done.
+        busiest = sorted(waiting, key=lambda customer: -len(waiting[customer]))
+        await self._for_each(busiest, serve, at_once)
+        seconds = time.perf_counter() - began
+        await self._differences(plan, waiting, at_once)
+        return Outcome(done[Purchase], done[Return], seconds, self._checkout_ms, self._found)
+
+    async def _for_each(
+        self, customers: Iterable[str], act: Callable[[str], Awaitable[None]], at_once: int
+    ) -> None:
+        """Raises AioRpcError if the shop is gone."""
+        waiting = iter(customers)
+
+        async def work() -> None:
+            for customer in waiting:
+                try:
+                    await act(customer)
+                except NotDone as error:
+                    self._found.append(f"customer {customer}: {error}")
+
+        await asyncio.gather(*(work() for _ in range(at_once)))
+
+    async def _buy(self, purchase: Purchase) -> None:
+        await asyncio.gather(*(self._offered(product) for product in purchase.pieces))
+        lines = [common_pb2.Line(product_id=id, quantity=n) for id, n in purchase.pieces.items()]
+        add = cart_pb2.AddItemsRequest(
+            cart_id=purchase.customer, lines=lines, request_id=f"add.{purchase.name}"
+        )
+        request = checkout_pb2.PlaceOrderRequest(
+            idempotency_key=purchase.name,
+            user_id=purchase.customer,
+            cart_id=purchase.customer,
+            currency_code=CURRENCY,
+            email=f"{purchase.customer}@example.com",
+            card_token=self._card_token,
+        )
+        await _asked(self._carts.AddItems, add)
+        began = time.perf_counter()
+        while True:
+            answer = await _asked(self._checkout.PlaceOrder, request)
+            if answer.state != checkout_pb2.CHECKOUT_STATE_PENDING:
+                break
+        self._checkout_ms.append((time.perf_counter() - began) * 1000)
+        if answer.state != checkout_pb2.CHECKOUT_STATE_CONFIRMED:
+            raise NotDone(f"invoice {purchase.name} was not bought: {answer.reason}")
+        self._order_ids[purchase.name] = answer.order_id
+
+    async def _return(self, back: Return) -> None:
+        amount = sum((price_of(id) * count for id, count in back.pieces.items()), Decimal())
+        refund = payment_pb2.RefundRequest(
+            payment_id=self._order_ids[back.purchase], amount=_money(amount), request_id=back.name
+        )
+        told = order_pb2.AdvanceRequest(  # never wholly: the delivery is not paid back
+            order_id=refund.payment_id,
+            payment_state=order_pb2.ORDER_PAYMENT_STATE_PARTIALLY_REFUNDED,
+        )
+        await self._sent(told.order_id)
+        await _asked(self._payments.Refund, refund)
+        await _asked(self._orders.Advance, told)
+        for id, count in back.pieces.items():
+            goods = inventory_pb2.ReceiveRequest(
+                product_id=id, quantity=count, request_id=back.name
+            )
+            await _asked(self._stock.Receive, goods)
+
+    async def _sent(self, order_id: str) -> None:
+        """Once it is paid and on its way, which is after the customer was told."""
+        get = order_pb2.GetOrderRequest(order_id=order_id)
+        for _ in range(ATTEMPTS):
+            if (await _asked(self._orders.GetOrder, get)).tracking_id:
+                return
+            await asyncio.sleep(PAUSE_S)
+        raise NotDone(f"order {order_id} is not sent")
+
+    def _offered(self, product: str) -> Awaitable[None]:
+        """The product is in the catalog, and there is plenty of it."""
+        if product not in self._products:
+            self._products[product] = asyncio.ensure_future(self._offer(product))
+        return self._products[product]
+
+    async def _offer(self, product: str) -> None:
+        said = catalog_pb2.Product(
+            product_id=product, name=product, price=_money(price_of(product))
+        )
+        received = inventory_pb2.ReceiveRequest(
+            product_id=product, quantity=STOCK, request_id="first"
+        )
+        async with self._offering:
+            await _asked(self._catalog.PutProduct, catalog_pb2.PutProductRequest(product=said))
+            await _asked(self._stock.Receive, received)
+
+    async def _differences(
+        self, plan: Plan, steps: dict[str, list[Purchase | Return]], at_once: int
+    ) -> None:
+        """A sentence for each customer and product whose totals are not the plan's."""
+
+        async def compare(customer: str) -> None:
+            spent, ordered = await self._account(customer)
+            self._compare(f"customer {customer}", plan.spent[customer], spent)
+            wanted: Counter[str] = Counter()
+            for step in steps[customer]:
+                wanted.update(step.pieces if isinstance(step, Purchase) else {})
+            for id in sorted(wanted | ordered):
+                self._compare(f"customer {customer}, {id}", wanted[id], ordered[id])
+
+        await self._for_each(steps, compare, at_once)
+        for products in _parts(sorted(plan.sold)):
+            request = inventory_pb2.GetAvailabilityRequest(product_ids=products)
+            for stock in (await _asked(self._stock.GetAvailability, request)).stocks:
+                self._compare(stock.product_id, plan.sold[stock.product_id], STOCK - stock.on_hand)
+                self._compare(f"{stock.product_id}, held", 0, stock.held)
+
+    def _compare(self, what: str, wanted: object, known: object) -> None:
+        if known != wanted:
+            self._found.append(f"{what}: {wanted} in the file, {known} in the shop")
+
+    async def _account(self, customer: str) -> tuple[Decimal, Counter[str]]:
+        """What was paid for goods and not paid back, and the pieces of all orders."""
+        total, token, ordered = Decimal(), "", Counter[str]()
+        while True:
+            request = order_pb2.ListOrdersRequest(user_id=customer, limit=100, page_token=token)
+            page = await _asked(self._orders.ListOrders, request)
+            for order in page.orders:
+                if not order.tracking_id:
+                    await self._sent(order.order_id)
+                get = payment_pb2.GetPaymentRequest(payment_id=order.payment_id)
+                payment = await _asked(self._payments.GetPayment, get)
+                total += _amount(payment.captured) - _amount(payment.refunded)
+                total -= _amount(order.shipping_cost)
+                ordered.update({line.product_id: line.quantity for line in order.lines})
+            token = page.next_page_token
+            if not token:
+                return total, ordered
+
+
+async def _asked(method: Any, request: Any) -> Any:
+    """The answer, patiently: every call has a name and may be repeated."""
+    for attempt in range(ATTEMPTS):
+        try:
+            return await method(request, timeout=TIMEOUT_S)
+        except grpc.aio.AioRpcError as error:
+            code, is_last = error.code().name, attempt == ATTEMPTS - 1
+            if is_last and code == "UNAVAILABLE":
+                raise
+            if is_last or code not in _REPEAT:
+                raise NotDone(f"{type(request).__name__}: {code}: {error.details()}") from None
+        await asyncio.sleep(PAUSE_S)
+    raise AssertionError("the last attempt returns or raises")
+
+
+def _money(amount: Decimal) -> common_pb2.Money:
+    units = int(amount)
+    return common_pb2.Money(
+        currency_code=CURRENCY, units=units, nanos=int((amount - units) * 1_000_000_000)
+    )
+
+
+def _amount(said: common_pb2.Money) -> Decimal:
+    return said.units + Decimal(said.nanos) / 1_000_000_000
+
+
+def _parts(products: Sequence[str]) -> Iterator[Sequence[str]]:
+    for start in range(0, len(products), 50):
+        yield products[start : start + 50]
