@@ -246,7 +246,7 @@ def newest_operation(record: Record) -> int:
     """The stamp of the newest one that a tombstone tells of, or its own if that is newer."""
     told = [operation_stamp(operation) for operation in record.operations]
     told += [max(value.stamp, operation_stamp(value.operation)) for value in record.values]
-    return max(record.floor, *told)
+    return max((record.floor, *told))
 
 
 def is_removed(taken: Taken, record: Record) -> bool:
