@@ -10,16 +10,20 @@
 The decision is durable before the node says a word to anyone: no dot of an epoch is issued twice.
 """
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 import msgpack
 
-from dynamo.repair.lives import start_number
+from dynamo.errors import CorruptData
+from dynamo.repair.lives import BOOT_HISTORY_MAX, start_number
 from dynamo.repair.rebuild import MISSING, decode_partitions, encode_partitions
 from dynamo.types import PartitionId
 
 IDENTITY = "identity"
 """The name under which a store keeps incarnation, epoch and newest unclean epoch."""
+BOOT_HISTORY = "boot history"
+"""Meta name of the incarnation and the numbers of its most recent starts."""
 ROLLED_BACK = "rolled back"
 """Set when a peer remembers a later start than this disk does: an old copy of a disk came back."""
 
@@ -40,6 +44,7 @@ class Found(NamedTuple):
     identity: bytes | None
     missing: bytes | None
     rolled_back: bool
+    history: bytes | None = None
 
 
 class Boot(NamedTuple):
@@ -50,6 +55,8 @@ class Boot(NamedTuple):
     unclean_epoch: int
     missing: frozenset[PartitionId]
     wall_ms: int = 0
+    history: tuple[int, ...] = ()
+    """Numbers of this incarnation's earlier starts, oldest first. It may have gaps."""
 
     @property
     def number(self) -> int:
@@ -60,7 +67,15 @@ class Boot(NamedTuple):
         """What must be durable before serving."""
         identity = msgpack.packb((self.incarnation, self.epoch, self.unclean_epoch))
         missing = encode_partitions(tuple(sorted(self.missing)))
-        return {IDENTITY: identity, MISSING: missing, ROLLED_BACK: b"", FORGOT: b""}
+        starts = (*self.history, self.number)[-BOOT_HISTORY_MAX:]
+        return {
+            IDENTITY: identity,
+            MISSING: missing,
+            ROLLED_BACK: b"",
+            FORGOT: b"",
+            # After the identity, so the history never lists an epoch that a later start reuses.
+            BOOT_HISTORY: msgpack.packb((self.incarnation, starts)),
+        }
 
 
 def boot(found: Found, mine: tuple[PartitionId, ...], bootstrap: bool, wall_ms: int) -> Boot:
@@ -72,7 +87,23 @@ def boot(found: Found, mine: tuple[PartitionId, ...], bootstrap: bool, wall_ms: 
         return Boot(_new_incarnation(wall_ms), epoch + 1, 0, frozenset(mine), wall_ms)
     missing = decode_partitions(found.missing or b"")
     unclean = unclean if found.clean else epoch + 1
-    return Boot(incarnation, epoch + 1, unclean, missing, wall_ms)
+    history = _decode_history(found.history, incarnation)
+    return Boot(incarnation, epoch + 1, unclean, missing, wall_ms, history)
+
+
+def read_boot_history(get_meta: Callable[[str], bytes | None]) -> bytes | None:
+    """Return the stored history, or None if it is corrupt: that is no reason to discard a store."""
+    try:
+        return get_meta(BOOT_HISTORY)
+    except CorruptData:
+        return None
+
+
+def _decode_history(data: bytes | None, incarnation: str) -> tuple[int, ...]:
+    if not data:
+        return ()
+    recorded_by, starts = msgpack.unpackb(data)
+    return tuple(starts) if recorded_by == incarnation else ()
 
 
 def decode_identity(data: bytes | None) -> tuple[str, int, int]:
