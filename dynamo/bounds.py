@@ -228,6 +228,13 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/repair/test_strays.py::test_a_page_has_a_bound_in_number_and_in_bytes",
     ),
     Bound(
+        "starts in a node's boot history",
+        ("dynamo.repair.lives:BOOT_HISTORY_MAX",),
+        "the oldest is dropped",
+        "",
+        "unit/dynamo/repair/test_boot_history.py::test_a_full_history_fits_in_the_handshake",
+    ),
+    Bound(
         "former lives of a peer's disk",
         ("dynamo.repair.lives:FORMER_MAX",),
         "the oldest is forgotten",

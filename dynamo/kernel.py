@@ -101,6 +101,7 @@ from dynamo.messages_versions import VERSIONS
 from dynamo.meters import Meters
 from dynamo.parts import governed, hints_of, parts_of, strong_of, vouching
 from dynamo.ports import RecordStore
+from dynamo.protocol import PROTOCOL_MIN
 from dynamo.repair.collection import Damaged
 from dynamo.repair.dropped import Dropped
 from dynamo.repair.knowledge import Knowledge, knowledge
@@ -215,9 +216,7 @@ class Kernel:
         dropped = Dropped(known.trees, self.hints, schema, scope.ring.partitions)
         # The council first: by which epoch a node asks is its first word on a link.
         self._batches = Batches(scope, self._copy, self._replica.get_many)
-        batches = BatchPart(
-            self._batches, self._replica.put_many, lambda: bool(self._counting.unconfirmed)
-        )
+        batches = BatchPart(self._batches, self._replica.put_many, self._requests.is_recovering)
         serving = (acceptors, self._strong, *others, batches, dropped)
         membership = () if council is None else (council, council.upgrades)
         every = [part for part in (*membership, *parts, *serving, transfers) if part is not None]
@@ -364,6 +363,7 @@ class Kernel:
 
     def _table_of_handlers(self) -> dict[type[Any], Any]:
         """Who takes which message: (source, message, now) -> decisions."""
+        links = self._scope.versions.links
         return {
             **self._requests.handlers(),
             AskRepair: self._ask_repair,
@@ -371,7 +371,7 @@ class Kernel:
             AskStatus: lambda s, m, _: [Send(s, StatusIs(STATUS_IS, m.id, self.status()))],
             ReplicaPut: self._replica_put,
             ReplicaGet: self._replica_get,
-            ReplicaScan: lambda s, m, _: [self._replica.scan(s, m)],
+            ReplicaScan: lambda s, m, _: [self._replica.scan(s, m, links.get(s, PROTOCOL_MIN))],
             ReplicaPage: self._pages.take,
             **dict.fromkeys((PutDone, GetDone, OutcomeDone, Failed), self._forwarded),
             **dict.fromkeys((ReplicaDigest, ClusterIs, StatusIs, QueryDone), self._unasked),

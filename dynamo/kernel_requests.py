@@ -8,6 +8,7 @@ Put · Get · AskOutcome ─▶ in time, by this ring? ─┬─ an owner is ask
 from typing import Any, Final
 
 from dynamo.coordination.decisions import Decision
+from dynamo.coordination.fence_guard import find_fence_holders
 from dynamo.coordination.forwards import Forwards
 from dynamo.coordination.gets import Gets
 from dynamo.coordination.outcomes import Outcomes
@@ -55,6 +56,9 @@ class Requests:
         self._scope, self._counting, self._rebuild = scope, counting, rebuild
         self._puts, self._gets, self._outcomes = puts, gets, outcomes
         self._forwards = forwards
+        self._owners_change = scope.rings.target is not None or any(
+            table.extra for table in scope.tables.values()
+        )
         self._owning_all = frozenset(
             table.id for table in scope.tables.values() if scope.rings.owns_all(scope.me, table.n)
         )
@@ -63,6 +67,10 @@ class Requests:
         """Who takes which message: (source, message, now) -> decisions."""
         return {Put: self._put, Get: self._get, AskOutcome: self._ask_outcome}
 
+    def is_recovering(self) -> bool:
+        """Return whether some local partitions do not count yet, after a restart or disk loss."""
+        return bool(self._counting.unconfirmed) or self._rebuild.missing() > 0
+
     def _put(self, source: Source, message: Put, now: Instant) -> list[Decision]:
         if (elsewhere := self._elsewhere(source, message, now)) is not None:
             return elsewhere
@@ -70,6 +78,14 @@ class Requests:
             # An old copy would issue its dots again.
             early = Failure(Code.NOT_SERVING, "no peer has spoken to this start yet")
             return [Send(source, failed(message.id, early))]
+        if self._owners_change or self.is_recovering():
+            holders = find_fence_holders(self._scope, self._counting.ready, message)
+            if holders:
+                # A write that another holder forwarded goes no further, so it cannot loop.
+                relay = source not in holders
+                return [
+                    *self._forwards.begin(source, message, holders, now.monotonic_ms, relay=relay)
+                ]
         return self._puts.begin(source, message, now)
 
     def _get(self, source: Source, message: Get, now: Instant) -> list[Decision]:

@@ -50,6 +50,8 @@ REPLICA_PUT, REPLICA_GET, REPLICA_SCAN = range(20, 23)
 PUT_DONE, GET_DONE, FAILED, OUTCOME_DONE, CLUSTER_IS, STATUS_IS = range(30, 36)
 REPLICA_STORED, REPLICA_MERGED, REPLICA_SAME, REPLICA_RECORD = range(40, 44)
 REPLICA_REFUSED, REPLICA_PAGE, REPLICA_DIGEST = range(44, 47)
+REPLICA_PARTIAL_PAGE = 155
+"""Kind of a ReplicaPage whose partition has corrupt records, which are omitted (protocol 10)."""
 HINT_PUT = 60
 
 BARRED = frozenset((REPLICA_PUT, REPLICA_GET, REPLICA_GETS, REPLICA_PUTS, HINT_PUT, REPLICA_QUERY))
@@ -411,6 +413,7 @@ _KINDS: Final[dict[int, _Kind]] = {
     ),
     **{kind: _kind(make, *fields, check=check) for kind, make, fields, check in _ELSEWHERE},
 }
+_KINDS[REPLICA_PARTIAL_PAGE] = _KINDS[REPLICA_PAGE]
 
 
 class Ack(NamedTuple):

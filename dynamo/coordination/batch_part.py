@@ -21,8 +21,8 @@ class BatchPart(Part):
     serves = frozenset((BatchPut, BatchGet, ReplicaGets))
 
     def __init__(self, batches: Batches, replicate: Replicate, is_new: Callable[[], bool]) -> None:
-        """`replicate`: has this node take in a coordinator's group; `is_new`: whether no peer has
-        spoken to this start yet: then each put is for itself."""
+        """`replicate`: has this node take in a coordinator's group; `is_new`: whether this node is
+        recovering from a restart or disk loss: then each put is for itself."""
         self._batches, self._replicate, self._is_new = batches, replicate, is_new
 
     def handlers(self) -> dict[type[Any], Handler]:

@@ -72,13 +72,15 @@ class Forwards:
         request: Put | Get | AskOutcome,
         owners: tuple[NodeId, ...],
         now_ms: float,
+        *,
+        relay: bool = False,
     ) -> list[Effect]:
-        """Hand the request to the best linked owner."""
+        """Hand the request to the best linked owner; with `relay`, even if a peer forwarded it."""
         scope = self._scope
         if (source, request.id) in self._requests:
             return []  # it came twice; the answer to one is the answer
         linked = scope.peers.by_preference(list(owners), now_ms)
-        if not linked or not self._asks_here(source):
+        if not linked or not (relay or self._asks_here(source)):
             causes = tuple((node, "unreachable") for node in owners)
             failure = Failure(Code.NOT_SERVING, "no owner of the key is reachable", causes=causes)
             return [Send(source, failed(request.id, failure))]

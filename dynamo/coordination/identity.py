@@ -35,15 +35,24 @@ class Identity:
         "epoch",
         "incarnation",
         "node",
+        "started_ms",
     )
 
     def __init__(
-        self, node: NodeId, incarnation: str, epoch: int, unclean_epoch: int, partitions: int
+        self,
+        node: NodeId,
+        incarnation: str,
+        epoch: int,
+        unclean_epoch: int,
+        partitions: int,
+        started_ms: int = 0,
     ) -> None:
         assert 0 <= unclean_epoch <= epoch, "an unclean start is one of the starts"
         self.node, self.incarnation = node, incarnation
         self.actor = Actor(f"{node}/{incarnation}")
         self.epoch = epoch
+        self.started_ms = started_ms
+        """Wall-clock time at which this process started."""
         self._unclean = unclean_epoch << EPOCH_BITS
         self._forgotten: dict[PartitionId, int] = {}
         self._away: dict[PartitionId, int] = {}

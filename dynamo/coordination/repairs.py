@@ -154,7 +154,10 @@ class Repairs:
         table = scope.tables.get(table_of_key(key))
         if table is None or partition_of_key(key) >= scope.ring.partitions:
             return []  # the key itself is damaged: no owner knows it
-        enough = len(read.answers) >= min(table.n - table.w_least + 1, table.n - 1)
+        # A joining owner answers before it has copied the partition, so it does not count.
+        sources = set(scope.ring.preference_list(partition_of_key(key), table.n)) - {scope.me}
+        answered = sources.intersection([node for node, _ in read.answers])
+        enough = len(answered) >= min(table.n - table.w_least + 1, len(sources))
         if is_damaged and not enough:
             self._try_again(id, key)
         if not read.answers:

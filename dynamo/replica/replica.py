@@ -27,6 +27,7 @@ from dynamo.messages import (
     DIGEST_ONLY,
     REPLICA_MERGED,
     REPLICA_PAGE,
+    REPLICA_PARTIAL_PAGE,
     REPLICA_REFUSED,
     REPLICA_SAME,
     REPLICA_STORED,
@@ -65,6 +66,7 @@ from dynamo.ports import (
     UNKNOWN_TABLE,
     RecordStore,
 )
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
 from dynamo.siblings.codec import DIGEST_BYTES, decode_record, encode_record, verified
 from dynamo.siblings.patch import is_patch, patched
 from dynamo.siblings.record import (
@@ -82,8 +84,8 @@ from dynamo.types import ItemKey, PartitionId, TableId
 PAGE_ITEMS_MAX: Final = 256
 PAGE_BYTES_MAX: Final = 1 << 20
 LACKING_PAGES: Final = 20
-"""So often a partition with something damaged is no source of a copy; who copies asks again after
-half a second. Raising it: more time for repairs; lowering it: an earlier end where none comes."""
+"""Scans by protocol 9 peers, which cannot read partial pages, that a partition with a corrupt
+record declines. Raising it leaves more time for the repair; lowering it ends their wait sooner."""
 
 
 class Stale(Protocol):
@@ -371,8 +373,8 @@ class Replica:
         self._store.put_meta(BARRIER, b"", Durable(lambda _: [answer]))
         return []
 
-    def scan(self, source: Source, message: ReplicaScan) -> Effect:
-        """One page of a partition, for a node that rebuilds it."""
+    def scan(self, source: Source, message: ReplicaScan, protocol: int = PROTOCOL_MIN) -> Effect:
+        """One page of a partition, for a node that rebuilds it over a link of that `protocol`."""
         found = self._rows(message.partition, message.after)
         size = 0
         items: list[tuple[ItemKey, bytes]] = []
@@ -382,15 +384,20 @@ class Replica:
                 break
             items.append((key, record))
         last = len(items) == len(found) < PAGE_ITEMS_MAX
-        whole = message.partition in self._ready and not self._lacks(message.partition)
+        kind, whole = REPLICA_PAGE, message.partition in self._ready
+        if whole and self._lacks(message.partition):
+            if protocol >= PROTOCOL_10:
+                kind = REPLICA_PARTIAL_PAGE
+            else:
+                self._lacked[message.partition] = self._lacked.get(message.partition, 0) + 1
+                whole = self._lacked[message.partition] > LACKING_PAGES
         whole = whole and self._vouches(source, message.partition)
         floors = self._stale.floors([(message.partition, n) for n in self._numbers])
-        page = ReplicaPage(REPLICA_PAGE, message.id, tuple(items), last, whole, floors)
+        page = ReplicaPage(kind, message.id, tuple(items), last, whole, floors)
         return Send(source, page)
 
     def _lacks(self, partition: PartitionId) -> bool:
-        """Whether something of a partition was left out that is damaged and soon repaired. What is
-        not repaired in time has no other owners, and must not hold up who takes their place."""
+        """Return whether scans of a partition omit corrupt records, and queue their repair."""
         found = self._store.damaged_keys
         if not found:
             return False
@@ -400,8 +407,7 @@ class Replica:
             self._lacked.pop(partition, None)
             return False
         self.damaged += hit
-        self._lacked[partition] = times = self._lacked.get(partition, 0) + 1
-        return times <= LACKING_PAGES
+        return True
 
     def _rows(self, partition: PartitionId, after: ItemKey) -> list[tuple[ItemKey, bytes]]:
         """The next records of a partition, and behind them the registers of its strong items."""

@@ -52,6 +52,8 @@ class Hello(NamedTuple):
     learns: bool = False
     """Said by a node that does not know the dialer, and whose ring is another: this link stays,
     whoever dialed it, for whose ring is older has no other way to hear who the members are."""
+    boot_history: tuple[int, ...] = ()
+    """The node's earlier `boot` numbers, from which peers detect a rolled-back disk."""
 
 
 class Refusal(NamedTuple):
@@ -143,6 +145,7 @@ def _decode(body: bytes) -> Hello | Refusal:
         version_max=_number(fields, "version_max"),
         incarnation=_text(fields, "incarnation", TEXT_MAX),
         boot=_number(fields, "boot"),
+        boot_history=_numbers(fields, "boot_history"),
         durability=cast(Durability, _word(fields, "durability", get_args(Durability))),
         boot_remembered=(
             None if fields.get("boot_remembered") is None else _number(fields, "boot_remembered")
@@ -176,6 +179,13 @@ def _number(fields: dict[Any, Any], name: str) -> int:
     if type(value) is not int or not 0 <= value < 1 << 63:
         raise ProtocolViolation(f"a hello's {name} is not a number")
     return value
+
+
+def _numbers(fields: dict[Any, Any], name: str) -> tuple[int, ...]:
+    values = fields.get(name, [])
+    if type(values) is not list or any(type(value) is not int for value in values):
+        raise ProtocolViolation(f"a hello's {name} is not a list of numbers")
+    return tuple(values)
 
 
 def _fingerprint(fields: dict[Any, Any]) -> bytes:

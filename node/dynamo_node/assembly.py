@@ -21,7 +21,7 @@ from dynamo.errors import CorruptData, StorageFailed
 from dynamo.membership.epochs import STATE
 from dynamo.membership.topology import Topology
 from dynamo.meters import Meters
-from dynamo.repair.boot import FORGOT, IDENTITY, ROLLED_BACK, Boot, Found, boot
+from dynamo.repair.boot import FORGOT, IDENTITY, ROLLED_BACK, Boot, Found, boot, read_boot_history
 from dynamo.repair.rebuild import MISSING
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member, Ring
@@ -121,7 +121,12 @@ async def _begun(
             first = await joins()
         decided, known = _boot(opened, recovery, first, me.name, bootstrap)
         identity = Identity(
-            me.name, decided.incarnation, decided.epoch, decided.unclean_epoch, config.partitions
+            me.name,
+            decided.incarnation,
+            decided.epoch,
+            decided.unclean_epoch,
+            config.partitions,
+            decided.wall_ms,
         )
         return opened, decided, Brain(config, identity, opened, meters, known, decided.missing)
     except BaseException:
@@ -142,6 +147,7 @@ def _boot(
         engine.get_meta(IDENTITY),
         engine.get_meta(MISSING),
         bool(engine.get_meta(ROLLED_BACK)),
+        read_boot_history(engine.get_meta),
     )
     ring = known.state.topology.ring
     mine = ring.primaries_of(me, ring.n_max)

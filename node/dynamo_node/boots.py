@@ -7,6 +7,7 @@ The rules are in `dynamo.repair.lives`.
 
 from dynamo.repair.lives import decode_lives, encode_lives, met
 from dynamo.storage.port import Engine
+from dynamo.wire.handshake import Hello
 
 _NAME = "starts of peers"
 
@@ -18,20 +19,22 @@ class Boots:
         self._engine = engine
         self._known = decode_lives(engine.get_meta(_NAME))
 
-    def above(self, name: str, incarnation: str, boot: int) -> int | None:
+    def above(self, hello: Hello) -> int | None:
         """A start number above this one if it is that of an old copy, else None."""
-        known = self._known.get(name)
-        if known is None or not known.shows_old_copy(incarnation, boot):
+        known = self._known.get(hello.name)
+        if known is None or not known.shows_old_copy(
+            hello.incarnation, hello.boot, hello.boot_history
+        ):
             return None
-        return max(known.number, boot + 1)
+        return max(known.number, hello.boot + 1)
 
-    def remember(self, name: str, incarnation: str, boot: int) -> bool:
+    def remember(self, hello: Hello) -> bool:
         """Whether this start is no old copy; it is durable with the next log group."""
-        known = self._known.get(name)
-        now_known = met(known, incarnation, boot)
+        known = self._known.get(hello.name)
+        now_known = met(known, hello.incarnation, hello.boot, hello.boot_history)
         if now_known is None:
             return False
         if now_known != known:
-            self._known[name] = now_known
+            self._known[hello.name] = now_known
             self._engine.put_meta(_NAME, encode_lives(self._known), None)
         return True

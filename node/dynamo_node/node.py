@@ -131,10 +131,9 @@ class Node:
             version_min=PROTOCOL_MIN if is_client else self.kernel.scope.protocol,
             incarnation=self._boot.incarnation,
             boot=self._boot.number,
+            boot_history=self._boot.history if theirs is None or theirs.role == "node" else (),
             durability=self.config.node(self.me).durability,
-            boot_remembered=None
-            if theirs is None
-            else self._boots.above(theirs.name, theirs.incarnation, theirs.boot),
+            boot_remembered=None if theirs is None else self._boots.above(theirs),
             epoch=self.brain.topology.epoch,
             learns=theirs is not None and (self._learns_from(theirs) or self._teaches(theirs)),
         )
@@ -343,8 +342,8 @@ class Node:
             self.engine.put_meta(ROLLED_BACK, b"1", None)
             self.fail(RolledBack(f"{node} remembers a later start of {self.me} than this disk"))
             return
-        if not self._boots.remember(node, hello.incarnation, hello.boot):
-            above = self._boots.above(node, hello.incarnation, hello.boot)
+        if not self._boots.remember(hello):
+            above = self._boots.above(hello)
             assert above is not None, "an old copy is below some start"
             self._old_copies[node] = above
             link.close(f"this disk of {node} is older than one that {self.me} has met")

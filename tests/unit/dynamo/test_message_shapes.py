@@ -49,6 +49,7 @@ SAMPLES: list[Any] = [
     m.ReplicaRecord(m.REPLICA_RECORD, 17, b"record"),
     m.ReplicaDigest(m.REPLICA_DIGEST, 17, b"digest"),
     m.ReplicaRefused(m.REPLICA_REFUSED, 18, "rebuilding"),
+    m.ReplicaPage(m.REPLICA_PARTIAL_PAGE, 19, (), True, True),
     m.ReplicaPage(m.REPLICA_PAGE, 19, ((KEY, b"record"),), True, False, FLOORS),  # type: ignore[arg-type]
     x.CompareNodes(x.COMPARE_NODES, 20, ((65535, 3, 1056, (1 << 64) - 1),), FLOORS),  # type: ignore[arg-type]
     x.NodesDiffer(x.NODES_DIFFER, 20, False, ((1, 3, 0, bytes(256)), (1, 3, 40, b"")), FLOORS),  # type: ignore[arg-type]
