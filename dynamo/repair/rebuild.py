@@ -9,6 +9,9 @@ A co-owner that is itself rebuilding at any page does not count as a source (wha
 may lie behind the cursor), and is asked again, from the start, after a pause. Where more disks were
 lost at one time than leave N-W+1 sources, nobody would ever count again: then an operator gives up
 what only those held (`dynamo member force NODE …`), and they count with what they have.
+
+A source that omitted a corrupt record is not one of the N-W+1 either. If too few intact sources
+exist, the copy ends when every source has been read: no owner has more to give (decision 069).
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -17,13 +20,24 @@ from typing import Any, NamedTuple
 
 from dynamo.background import Part
 from dynamo.config import TableConfig
-from dynamo.messages import REPLICA_SCAN, Effect, ReplicaPage, ReplicaScan, Send, Source
+from dynamo.messages import (
+    REPLICA_PARTIAL_PAGE,
+    REPLICA_SCAN,
+    Effect,
+    ReplicaPage,
+    ReplicaScan,
+    Send,
+    Source,
+)
 from dynamo.ring.ring import Ring
 from dynamo.types import ItemKey, NodeId, PartitionId
 
 SCANS_MAX = 2
 """Scans in flight. Raising it: a faster rebuild that takes more from the foreground."""
 RETRY_MS = 500.0
+RESCAN_MS = 5000.0
+"""Delay before a source with corrupt records is read again. Raising it repeats fewer scans while
+another source is unreachable; lowering it notices a repair sooner."""
 SCAN_TIMEOUT_MS = 5000.0
 PAUSE_MS = 5.0
 """Rest after each page of a scan at full pace. Raising it: less taken from the foreground, here and
@@ -83,6 +97,10 @@ class Rebuild(Part):
         self._next_id, self._has_room, self._given_up = next_id, has_room, given_up
         self._holds_epoch = holds
         self._copied: dict[PartitionId, set[NodeId]] = {p: set() for p in sorted(missing)}
+        self._partial: dict[PartitionId, set[NodeId]] = {}
+        """Sources that were read to the end but omitted corrupt records."""
+        self._omitting: set[PartitionId] = set()
+        """Partitions whose current scan has returned a partial page."""
         self._scans: dict[int, _Scan] = {}
         self._resting: list[_Rest] = []
         self._pause_ms = PAUSE_MS
@@ -122,6 +140,7 @@ class Rebuild(Part):
             if partition in busy:
                 continue
             if (node := self._source(partition, up, now_ms)) is not None:
+                self._omitting.discard(partition)
                 effects.append(self._ask(node, partition, ItemKey(b""), now_ms))
         self._retry_ms = now_ms + RETRY_MS
         return effects
@@ -131,6 +150,8 @@ class Rebuild(Part):
         if not self.waits_for(node, page.id):
             return []
         partition = self._scans.pop(page.id).partition
+        if page.kind == REPLICA_PARTIAL_PAGE:
+            self._omitting.add(partition)
         whole = page.whole or node in self._given_up
         if whole and not page.last and page.items and self._has_room():
             due_ms = now_ms + self._pause_ms
@@ -139,7 +160,11 @@ class Rebuild(Part):
         if not whole or not page.last:
             self._put_off[partition, node] = now_ms + RETRY_MS
             return []
-        self._copied[partition].add(node)
+        if partition in self._omitting:
+            self._partial.setdefault(partition, set()).add(node)
+            self._put_off[partition, node] = now_ms + RESCAN_MS
+        else:
+            self._copied[partition].add(node)
         if not self._is_complete(partition):
             return []
         del self._copied[partition]
@@ -167,8 +192,9 @@ class Rebuild(Part):
     def _is_complete(self, partition: PartitionId) -> bool:
         """Whether the sources so far hold, for every table, all that was acknowledged here."""
         copied = self._copied[partition]
+        read = copied.union(self._partial.get(partition, ()))
         return all(
-            sum(node in copied for node in sources) >= needed
+            sum(node in copied for node in sources) >= needed or read.issuperset(sources)
             for sources, needed in self._needs(partition)
         )
 
@@ -201,8 +227,9 @@ class Rebuild(Part):
     def _source(self, partition: PartitionId, up: set[NodeId], now_ms: float) -> NodeId | None:
         """A linked co-owner that was not copied from yet."""
         copied, put_off = self._copied[partition], self._put_off
-        needs = self._needs(partition)
-        for node in dict.fromkeys(node for sources, _ in needs for node in sources):
+        nodes = dict.fromkeys(node for sources, _ in self._needs(partition) for node in sources)
+        # Unread sources come first, so that long rescans cannot starve them.
+        for node in sorted(nodes, key=self._partial.get(partition, set()).__contains__):
             due_ms = put_off.get((partition, node), now_ms)
             if node in up and node not in copied and due_ms <= now_ms:
                 return node

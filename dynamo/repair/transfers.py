@@ -105,10 +105,12 @@ class Transfers(Rebuild):
         for sources, needed in self._needs(partition):
             copied = [node for node in sources if node in self._copied[partition]]
             able = [node for node in sources if node in self._up]
-            if len(copied) < needed and set(able) <= set(copied):
+            corrupt = sorted(self._partial.get(partition, set()).difference(copied))
+            if len(copied) < needed and set(able) <= {*copied, *corrupt}:
+                damage = f"{', '.join(corrupt)}: corrupt records; " if corrupt else ""
                 lost = ", ".join(node for node in sources if node not in self._up)
                 return (
-                    f"{len(copied)} of {needed} sources copied; "
+                    f"{len(copied)} of {needed} sources copied; {damage}"
                     f"{lost}: not linked, or not yet in this epoch"
                 )
         return f"waits for its turn, {SCANS_MAX} at a time"
