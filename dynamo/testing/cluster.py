@@ -68,6 +68,14 @@ class Machine:
         self._end("killed", (KILL_NOTICE_MS, KILL_NOTICE_MS))
         self.disk.files.process_crash()
 
+    def crash_loop(self, starts: int) -> None:
+        """Start a stopped node `starts` times, killing it each time before it reaches a peer."""
+        for _ in range(starts):
+            self.start()
+            if self.process is not None:
+                self._serve(self.process)
+            self.kill()
+
     def lose_power(self) -> None:
         """The power fails, in the middle of whatever the disk does; peers find out by silence."""
         process = self.process

@@ -12,6 +12,8 @@ from typing import ClassVar
 
 from dynamo.errors import CorruptData
 from dynamo.keys import is_register_key, item_of_register, partition_of_key, table_of_key
+from dynamo.repair.boot import IDENTITY
+from dynamo.repair.hints import is_hint_key
 from dynamo.repair.lives import decode_lives, start_number
 from dynamo.testing.cluster import Cluster, Machine
 from dynamo.testing.links import LIVES
@@ -23,6 +25,8 @@ from dynamo.types import ItemKey
 LOW_BYTES = (1 << 18, 1 << 19)
 """Free room on a disk that is nearly full: below the reserve, so that only deletes go on."""
 VALUES_TRIED = 5
+ISOLATED_STARTS = (0, 1, 5)
+"""How often a rolled-back node starts and crashes before it can reach a peer."""
 LOSES_DISKS = ("lost disk", "old image", "damaged value")
 """What happens only while all disks are whole."""
 NEEDS_FSYNC = ("failed fsync",)
@@ -37,9 +41,8 @@ class DiskFaults:
         *("slow disk", "failed fsync", "full disk", "damaged value"),
         *("lost disk", "old image"),
     )
-    ON_REQUEST: ClassVar = ("damaged value", "old image")
-    """Not among the kinds that are drawn by themselves: what they find, together with others, is
-    not all mended yet (docs/simulator.md)."""
+    SILENT: ClassVar = ("damaged value", "old image")
+    """Data loss that a node does not notice when it starts; the swarm draws these separately."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -66,7 +69,7 @@ class DiskFaults:
         """The next sync fails, which ends the process."""
         machine = self._machine()
         runs = machine.process is not None and machine.process.accepts()
-        if not runs or machine.disk.is_old:
+        if not runs:
             return None
         machine.disk.next_sync_fails = True
 
@@ -115,13 +118,14 @@ class DiskFaults:
         """A disk is what it was some time ago."""
         machine = self._machine()
         image = self._images.get(machine.name)
-        if not self.may_lose():
+        if not self.may_lose() or IDENTITY not in machine.disk.promised:
             return None
         if image is None or not self._is_known_as_old(machine, image):
             self._images.setdefault(machine.name, machine.disk.image())
             return None
         self.loses()
         machine.lose_disk(self._images.pop(machine.name))
+        machine.crash_loop(self.rng.choice(ISOLATED_STARTS))
         return self._down(), machine.start
 
     def may_lose(self, while_changing: bool = False) -> bool:
@@ -137,6 +141,8 @@ class DiskFaults:
 
     def _owns(self, machine: Machine, key: ItemKey) -> bool:
         """A node may also hold what it owned before."""
+        if is_hint_key(key):
+            return False
         if is_register_key(key):
             key = item_of_register(key)
         if self._cluster.is_dropped(key):

@@ -22,7 +22,7 @@ from dynamo.testing.script import PlannedFault
 
 KINDS: tuple[str, ...] = (
     *(*NetworkFaults.KINDS, *MachineFaults.KINDS, *MemberFaults.KINDS),
-    *(kind for kind in DiskFaults.KINDS if kind not in DiskFaults.ON_REQUEST),
+    *(kind for kind in DiskFaults.KINDS if kind not in DiskFaults.SILENT),
 )
 GAP_MS = 60.0
 DEATH_MS = 1500.0

@@ -25,8 +25,8 @@ from dynamo.testing.world import World
 from dynamo.types import NodeId
 
 HELLO = 1
-"""Kind of the first message from an acceptor: (HELLO, incarnation, boot, is the dialer's disk an
-old copy)."""
+"""Kind of the first message from an acceptor: (HELLO, incarnation, boot, boot history, whether
+the dialer's disk was rolled back)."""
 LIVES = "boots"
 """The name under which a node keeps what it remembers of its peers' starts."""
 
@@ -148,22 +148,23 @@ class Links:
             self._start_over()
             return
         known = self._lives().get(name)
-        old = known is not None and known.shows_old_copy(theirs.incarnation, theirs.number)
-        answer = (HELLO, mine.incarnation, mine.number, old)
+        start = theirs.incarnation, theirs.number, theirs.history
+        old = known is not None and known.shows_old_copy(*start)
+        answer = (HELLO, mine.incarnation, mine.number, mine.history, old)
         connection.send(ACCEPTOR, (answer,), exactly=True)
-        self._open(connection, ACCEPTOR, name, (theirs.incarnation, theirs.number))
+        self._open(connection, ACCEPTOR, name, start)
 
     def hello_answered(self, connection: Connection, messages: Messages) -> None:
         """The first word on a connection that this node has dialed, if it is that."""
         kind, *said = messages[0]
         if kind != HELLO or connection.names[DIALER] != self._owner.name:
             return  # from a link that a newer one has replaced
-        incarnation, number, old = said
+        incarnation, number, history, old = said
         if old:
             self._start_over()
             return
         peer = NodeId(connection.names[ACCEPTOR])
-        self._open(connection, DIALER, peer, (incarnation, number))
+        self._open(connection, DIALER, peer, (incarnation, number, history))
 
     def _seek(self, peer: NodeId) -> None:
         """Have a link to a peer as soon as there can be one."""
@@ -219,7 +220,11 @@ class Links:
             other.links.greet(connection, owner.name, owner.boot, is_old)
 
     def _open(
-        self, connection: Connection, side: int, name: NodeId, start: tuple[str, int]
+        self,
+        connection: Connection,
+        side: int,
+        name: NodeId,
+        start: tuple[str, int, tuple[int, ...]],
     ) -> None:
         """A peer takes the place of its older link, unless its disk is an old copy."""
         lives = self._lives()

@@ -1,8 +1,4 @@
-"""What befalls a machine: its process and its clock.
-
-A node that stands on an old image is let run until a peer finds it out: the number of its start is
-all that tells, and with every further start it comes closer to what the peers remember.
-"""
+"""What befalls a machine: its process and its clock."""
 
 from random import Random
 from typing import ClassVar
@@ -42,16 +38,14 @@ class MachineFaults:
         machine.pause()
         return self.rng.uniform(*PAUSE_MS), machine.resume
 
-    def crash(self) -> Episode | None:
+    def crash(self) -> Episode:
         """kill -9 or power loss; often of several machines at once. Power is lost only where
         every group is synced before it counts."""
         rng = self.rng
         chosen = [machine for machine in self._machines if rng.random() < 0.25]
         if rng.random() < 0.1:
             chosen = list(self._machines)
-        chosen = [machine for machine in chosen or [self._machine()] if not machine.disk.is_old]
-        if not chosen:
-            return None
+        chosen = chosen or [self._machine()]
         for machine in chosen:
             if rng.random() < 0.6 and self._cluster.options.durability == "fsync":
                 machine.lose_power()
@@ -89,7 +83,7 @@ class MachineFaults:
         machine = self._machine()
         process = machine.process
         runs = process is not None and process.accepts()
-        return machine if runs and not machine.disk.is_old else None
+        return machine if runs else None
 
     def _down(self) -> float:
         return self.rng.uniform(*DOWN_MS)

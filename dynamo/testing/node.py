@@ -43,7 +43,7 @@ from dynamo.messages import (
 from dynamo.messages_batches import BATCH_PUT, BatchDone
 from dynamo.meters import Meters
 from dynamo.paxos.acceptor import Acceptor
-from dynamo.repair.boot import FORGOT, IDENTITY, ROLLED_BACK, Boot, Found, boot
+from dynamo.repair.boot import FORGOT, IDENTITY, ROLLED_BACK, Boot, Found, boot, read_boot_history
 from dynamo.repair.rebuild import MISSING
 from dynamo.ring.ring import Ring
 from dynamo.siblings.codec import decode_record
@@ -144,6 +144,7 @@ class Process:
             engine.get_meta(IDENTITY),
             engine.get_meta(MISSING),
             bool(engine.get_meta(ROLLED_BACK)),
+            read_boot_history(engine.get_meta),
         )
         lost = found.damaged or found.rolled_back
         first = founders(around.ring, around.config)
@@ -163,6 +164,7 @@ class Process:
             decided.epoch,
             decided.unclean_epoch,
             around.ring.partitions,
+            decided.wall_ms,
         )
         self.brain = Brain(around.config, identity, engine, Meters(), known, decided.missing)
         self._look_at_ring()

@@ -30,6 +30,7 @@ from dynamo.testing.faults import GAP_MS, KINDS, Faults
 from dynamo.testing.finale import Finale
 from dynamo.testing.history import KeyHistory
 from dynamo.testing.lives import LIFE, Keeper, Lives
+from dynamo.testing.replays import Replays
 from dynamo.testing.script import Script
 from dynamo.testing.store import OPTIONS, Violation
 from dynamo.testing.table_orders import TableOrders, holds_dropped
@@ -110,6 +111,8 @@ class Shape(NamedTuple):
     """Clients who follow the changes of the first table (dynamo.testing.watching)."""
     table_orders: int = 0
     """Orders of an operator who alters, creates and drops tables (dynamo.testing.table_orders)."""
+    replays: bool = False
+    """Whether writes reported as not applied are delivered again (dynamo.testing.replays)."""
     limit_ms: float = LIMIT_MS
     """Virtual time after which a cluster that has not healed never will."""
 
@@ -185,6 +188,8 @@ class Scenario:
         ]
         quorums = [each for each in QUORUMS if not shape.deaths or min(each[1:]) > 1]
         self.orders = TableOrders(self.cluster, shape.table_orders, shape.tables, quorums)
+        unwatched = shape.tables[1:] if shape.watchers else shape.tables
+        self.replays = Replays(self.cluster, unwatched, self.counts)
         self.faults = Faults(*(self.cluster, shape.tracks, shape.kinds, shape.gap_ms, shape.deaths))
 
     def script(self) -> Script:
@@ -252,11 +257,14 @@ class Scenario:
         for watcher in self.watchers:
             watcher.begin()
         self.orders.begin()
+        if self.shape.replays:
+            self.replays.run()
         self._until(lambda: self.workload.done and self.documents.done, "the clients never finish")
         self._until(lambda: all(each.done for each in self.browsers), "a browser never finishes")
         self._until(lambda: all(each.done for each in self.watchers), "a watcher never rests")
         self._until(lambda: self.lives.done, "some lives never end")
         self.orders.stop()
+        self.replays.stop()
         self.faults.stop()
         self._until(self.cluster.is_quiet, "the cluster never heals")
         self._until(self._mended, "a damaged value is never repaired")

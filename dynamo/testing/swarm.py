@@ -14,7 +14,7 @@ from random import Random
 from dynamo.config import TableConfig
 from dynamo.limits import Limits, NodeLimits, Timing
 from dynamo.storage.port import EngineOptions
-from dynamo.testing.disk_faults import LOSES_DISKS, NEEDS_FSYNC
+from dynamo.testing.disk_faults import LOSES_DISKS, NEEDS_FSYNC, DiskFaults
 from dynamo.testing.faults import KINDS
 from dynamo.testing.lives import LIFE_SKEW_MS
 from dynamo.testing.scenario import DEFAULT, QUORUMS, TABLES, TIMING, Shape
@@ -39,7 +39,7 @@ def drawn(seed: int, base: Shape = DEFAULT) -> Shape:
         tracks=rng.choice((3, 3, 4, 6)),
         gap_ms=rng.choice((10.0, 20.0, 60.0, 60.0)),
         hasty=rng.choice((0.0, 0.05, 0.05, 0.3)),
-        kinds=_kinds(rng, interval),
+        kinds=_kinds(rng, interval) + _silent_disk_faults(seed),
         mix=_mix(rng)._replace(get_blocking=_blocking(seed), batch=_batches(seed)),
         tables=_tables(rng, nodes),
         partitions=rng.choice((32, 64)),
@@ -50,6 +50,7 @@ def drawn(seed: int, base: Shape = DEFAULT) -> Shape:
         browsers=Random(f"{seed} browsers").choice((0, 0, 2, 4)),
         documents=Random(f"{seed} documents").choice((0, 0, 4)),
         watchers=Random(f"{seed} watchers").choice((0, 0, 1, 2)),
+        replays=Random(f"{seed} replays").random() < 0.25,
         table_orders=Random(f"{seed} table orders").choice((0, 0, 6, 20)),
     )
     fresh = fresh._replace(deaths=_deaths(seed, fresh.tables))
@@ -82,6 +83,11 @@ def _kinds(rng: Random, interval: bool) -> tuple[str, ...]:
     steady = [kind for kind in possible if kind not in LOSES_DISKS and kind not in chosen]
     chosen += rng.sample(steady, min(len(steady), max(0, KINDS_MIN - len(chosen))))
     return tuple(chosen)
+
+
+def _silent_disk_faults(seed: int) -> tuple[str, ...]:
+    """Draw each for one seed in four: only one disk fails at a time, so they displace disk loss."""
+    return tuple(kind for kind in DiskFaults.SILENT if Random(f"{seed} {kind}").random() < 0.25)
 
 
 def _mix(rng: Random) -> Mix:

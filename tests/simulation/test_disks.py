@@ -1,7 +1,8 @@
-"""Damaged values, which seeds do not draw by themselves, on networks that come and go."""
+"""Runs that concentrate on corrupt records and rolled-back disks, which are rare in the swarm."""
 
 import pytest
 
+from dynamo.testing.replays import REPLAYED
 from dynamo.testing.scenario import Scenario, Shape
 
 KINDS = ("damaged value", "damaged value", "full disk", "partition", "one-way", "loss", "slow disk")
@@ -18,3 +19,33 @@ def test_what_was_acknowledged_outlives_a_damaged_value(first: int) -> None:
         assert not result.violation, f"seed {seed}: {result.violation}"
         damages += result.faults.get("damaged value", 0)
     assert damages, "some values were damaged"
+
+
+ROLLBACKS = Shape(
+    operations=600,
+    clients=3,
+    nodes=3,
+    spares=0,
+    kinds=("old image", "old image", "restart", "crash", "partition", "delay"),
+    replays=True,
+)
+CORRUPT_TRANSFERS = Shape(
+    nodes=3,
+    keys=120,
+    kinds=("damaged value", "damaged value", "join", "leave", "partition"),
+    replays=True,
+)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("runs", [1, pytest.param(20, marks=pytest.mark.long)])
+@pytest.mark.parametrize("shape", [ROLLBACKS, CORRUPT_TRANSFERS], ids=["rollback", "corruption"])
+def test_guarantees_hold_with_silent_data_loss_and_late_writes(shape: Shape, runs: int) -> None:
+    exercised = 0
+    for seed in range(200):
+        result = Scenario(seed, shape).run()
+        assert not result.violation, f"seed {seed}: {result.violation}"
+        exercised += shape.kinds[0] in result.faults and REPLAYED in result.outcomes
+        if exercised == runs:
+            return
+    pytest.fail(f"only {exercised} runs had both the disk fault and a replayed write")

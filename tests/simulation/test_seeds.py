@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 import pytest
 
+from dynamo.testing.disk_faults import DiskFaults
 from dynamo.testing.faults import KINDS
 from dynamo.testing.runs import Summary, run_seed, run_seeds
 from dynamo.testing.swarm import drawn
@@ -31,17 +32,17 @@ def test_every_promise_holds(first: int, record_property: Callable[[str, object]
     assert summary.overlapping_min >= FAULTS_AT_ONCE_MIN
     shapes = map(drawn, range(first, first + CHUNK))
     drawn_kinds = {kind for shape in shapes for kind in shape.kinds}
+    drawn_kinds -= set(DiskFaults.SILENT)  # their preconditions are rare; see test_disks.py
     assert {kind for kind in KINDS if summary.faults[kind]} >= drawn_kinds, "what is drawn occurs"
 
 
 def test_every_kind_of_fault_is_drawn_often() -> None:
     kinds = Counter(kind for seed in range(SEEDS) for kind in drawn(seed).kinds)
-    assert set(kinds) == set(KINDS)
+    assert set(kinds) == {*KINDS, *DiskFaults.SILENT}
     assert min(kinds.values()) >= SEEDS // 5
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [347, 698, 746, 3122])
 def test_seeds_that_once_failed(seed: int) -> None:
-    """docs/simulator.md tells what each found."""
     assert not run_seed(seed).violation

@@ -1,6 +1,6 @@
 """Every drawn shape is one in which the promises can be kept, and together they cover all."""
 
-from dynamo.testing.disk_faults import NEEDS_FSYNC
+from dynamo.testing.disk_faults import NEEDS_FSYNC, DiskFaults
 from dynamo.testing.faults import KINDS
 from dynamo.testing.scenario import DEFAULT, Shape
 from dynamo.testing.swarm import KINDS_MIN, QUORUMS, described, drawn
@@ -21,7 +21,7 @@ def test_reads_see_writes_and_a_disk_may_be_lost() -> None:
 
 
 def test_every_kind_of_fault_and_every_quorum_is_drawn() -> None:
-    assert {kind for shape in SHAPES for kind in shape.kinds} == set(KINDS)
+    assert {kind for shape in SHAPES for kind in shape.kinds} == {*KINDS, *DiskFaults.SILENT}
     assert {(t.n, t.r, t.w) for shape in SHAPES for t in shape.tables} == set(QUORUMS)
     assert all(len(set(shape.kinds)) == len(shape.kinds) >= KINDS_MIN for shape in SHAPES)
     assert any(set(shape.kinds) == set(KINDS) for shape in SHAPES)

@@ -1,0 +1,92 @@
+"""Peers detect a rolled-back disk from its boot history, and never suspect an intact one."""
+
+from itertools import count, product
+
+import pytest
+
+from dynamo.errors import CorruptData, ProtocolViolation
+from dynamo.repair.boot import BOOT_HISTORY, IDENTITY, Found, boot, read_boot_history
+from dynamo.repair.lives import BOOT_HISTORY_MAX
+from dynamo.storage.memory_engine import MemoryEngine
+from dynamo.wire.handshake import Hello, HelloDecoder, encode_hello
+from dynamo_node.boots import Boots
+
+CLOCK_MS = count(1_700_000_000_000)
+
+
+def start(disk: dict[str, bytes], *, first_release: bool = False) -> Hello:
+    """Start a node and return its decoded handshake. The first release ignores the history."""
+    history = None if first_release else read_boot_history(disk.get)
+    found = Found(not disk, True, False, disk.get(IDENTITY), None, False, history)
+    started = boot(found, (), True, next(CLOCK_MS))
+    meta = started.meta()
+    if first_release:
+        del meta[BOOT_HISTORY]
+    disk.update(meta)
+    hello = Hello(
+        role="node",
+        name="n1",
+        cluster=b"cluster",
+        durability="fsync",
+        incarnation=started.incarnation,
+        boot=started.number,
+        boot_history=started.history,
+    )
+    decoded = HelloDecoder().feed(encode_hello(hello))
+    assert isinstance(decoded, Hello)
+    return decoded
+
+
+@pytest.mark.parametrize("first_release", [False, True])
+@pytest.mark.parametrize("restarts", [0, 1, 5, BOOT_HISTORY_MAX])
+def test_a_rollback_is_detected_after_isolated_restarts(restarts: int, first_release: bool) -> None:
+    disk: dict[str, bytes] = {}
+    peer = Boots(MemoryEngine())
+    start(disk, first_release=first_release)
+    image = dict(disk)
+    assert peer.remember(start(disk, first_release=first_release))
+    for _ in range(restarts):
+        start(image)
+    hello = start(image)
+    assert not peer.remember(hello)
+    assert (peer.above(hello) or 0) > hello.boot
+
+
+def test_no_sequence_of_upgrades_and_downgrades_looks_like_a_rollback() -> None:
+    for releases, meetings in product(product([False, True], repeat=5), repeat=2):
+        disk: dict[str, bytes] = {}
+        peer = Boots(MemoryEngine())
+        for first_release, meets_peer in zip(releases, meetings, strict=True):
+            hello = start(disk, first_release=first_release)
+            assert not meets_peer or peer.remember(hello), (releases, meetings)
+
+
+def test_the_history_of_a_former_incarnation_is_ignored() -> None:
+    disk: dict[str, bytes] = {}
+    start(disk)
+    del disk[IDENTITY]
+    start(disk, first_release=True)
+    assert start(disk).boot_history == ()
+
+
+def test_a_full_history_fits_in_the_handshake() -> None:
+    disk: dict[str, bytes] = {}
+    peer = Boots(MemoryEngine())
+    peer.remember(start(disk))
+    for _ in range(BOOT_HISTORY_MAX + 5):
+        hello = start(disk)
+    assert len(hello.boot_history) == BOOT_HISTORY_MAX
+    assert peer.remember(hello), "a crash loop is not a rollback"
+
+
+def test_a_corrupt_history_is_ignored() -> None:
+    def get_meta(name: str) -> bytes:
+        raise CorruptData(name)
+
+    assert read_boot_history(get_meta) is None
+
+
+@pytest.mark.parametrize("history", [7, ("7",), (None,)])
+def test_a_malformed_history_is_rejected(history: tuple[int, ...]) -> None:
+    with pytest.raises(ProtocolViolation):
+        HelloDecoder().feed(encode_hello(start({})._replace(boot_history=history)))
