@@ -6,6 +6,7 @@
     overloaded, not serving       ELSEWHERE (budget, or    LATER (budget)
                                   of a write: somebody
                                   who did not just refuse)
+    a replica's memtable is full  LATER                    LATER
     corrupt data                  ELSEWHERE (budget)       END
     link lost                     ELSEWHERE                ELSEWHERE: whoever comes back
     silence                       ELSEWHERE (budget)       WAIT
@@ -21,6 +22,7 @@ with a sure `not applied`. END becomes WAIT while another attempt is still unans
 
 from enum import IntEnum
 
+from dynamo.coordination.overload import is_transient_overload
 from dynamo.errors import Code, Failure
 from dynamo.types import NodeId
 
@@ -80,6 +82,8 @@ class Attempts:
         self._open |= failure.unknown
         code = failure.code
         if code == Code.QUORUM_NOT_REACHED:
+            if is_transient_overload(failure):
+                return Step.LATER
             unreachable = {name for name, _ in failure.causes}
             return self._elsewhere_or_end(any(other in unreachable for other in others))
         if code in _ROUNDS and not others:

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from dynamo.coordination.overload import Backoff, is_transient_overload
 from dynamo.coordination.reading import Read
 from dynamo.errors import (
     ERRORS,
@@ -134,11 +135,13 @@ class BatchOperations(Operations):
         if not writes:
             return []
         puts = self._puts_of(of, writes, w, deadline_ms)
-        await self._enter(len(writes), deadline_ms)
+        # Large values take several slots each, so at most BATCH_BYTES_MAX is in flight.
+        slots = max(len(writes), sum(puts.sizes) * IN_FLIGHT_ITEMS_MAX // BATCH_BYTES_MAX)
+        await self._enter(slots, deadline_ms)
         try:
             told = await self._ask_to_write(puts)
         finally:
-            self._room.leave(len(writes))
+            self._room.leave(slots)
         late = [place for place, answer in enumerate(told) if type(answer) is not bytes]
         if late:
             again = [self._put_alone(puts, at, told[at], w, writes[at].ttl) for at in late]
@@ -348,16 +351,34 @@ class BatchOperations(Operations):
         place, deadline_ms = puts.places.at(at), puts.deadline_ms
         _, _, covered, payload, operation, _, _ = puts.items[at]
         is_final = not failure.unknown and issubclass(ERRORS[failure.code], InvalidRequest)
-        if failure.code is Code.OVERLOADED:
+        is_overloaded = is_transient_overload(failure)
+        if is_overloaded:
+            is_final = not await self._wait_to_retry(Backoff(at), deadline_ms)
+        elif failure.code is Code.OVERLOADED:
             is_final = not self._calls.retries.spend()
         if is_final or self.left_ms(deadline_ms) <= 0:
             return write_error(failure, place, operation)
         of = Handle(place.table.id, RAW, place.strict, ttl=ttl)
         within, tried = Within(0.0, deadline_ms), (operation, failure.unknown)
         try:
-            return await self.put(of, place.key, place.sort_key, payload, covered, w, within, tried)
+            context = await self.put(
+                of, place.key, place.sort_key, payload, covered, w, within, tried
+            )
         except DynamoError as error:
             return error
+        if is_overloaded:
+            self._calls.retries.record_recovery()
+        return context
+
+    async def _wait_to_retry(self, backoff: Backoff, deadline_ms: float) -> bool:
+        """Back off until the retry budget allows an attempt; return False at the deadline."""
+        while not self._calls.retries.spend_or_probe(self._calls.now_ms()):
+            # Another owner may have room, so one node's retry-after does not bind the item.
+            pause_ms = backoff.next_pause_ms(0, self.left_ms(deadline_ms))
+            if pause_ms is None or self._calls.failure is not None:
+                return False
+            await asyncio.sleep(pause_ms / 1000)
+        return True
 
     # both
 

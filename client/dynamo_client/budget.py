@@ -1,5 +1,12 @@
 """A share of something, saved up: at most so many extra requests per request."""
 
+from typing import Final
+
+PROBE_INTERVAL_MS: Final = 100.0
+"""How often one request may test an overloaded cluster while the budget is empty."""
+RECOVERY_TOKENS: Final = 4.0
+"""The retries that each successful retry allows, so that a backlog drains exponentially."""
+
 
 class Budget:
     """Each `earn` saves `share` of a token, up to `burst`; `spend` takes a whole one.
@@ -8,10 +15,11 @@ class Budget:
     what a client adds to an overload that its own retries or hedges would otherwise feed.
     """
 
-    __slots__ = ("_burst", "_share", "_tokens")
+    __slots__ = ("_burst", "_next_probe_ms", "_share", "_tokens")
 
     def __init__(self, share: float, burst: float) -> None:
         self._share, self._burst, self._tokens = share, burst, burst
+        self._next_probe_ms = 0.0
 
     def earn(self) -> None:
         """An ordinary request was made."""
@@ -24,3 +32,16 @@ class Budget:
             return False
         self._tokens -= 1
         return True
+
+    def spend_or_probe(self, now_ms: float) -> bool:
+        """Return whether a request that is waiting out an overload may be sent again now."""
+        if self.spend():
+            return True
+        if now_ms < self._next_probe_ms:
+            return False
+        self._next_probe_ms = now_ms + PROBE_INTERVAL_MS
+        return True
+
+    def record_recovery(self) -> None:
+        """Credit a request that succeeded after waiting out an overload."""
+        self._tokens = min(self._tokens + RECOVERY_TOKENS, self._burst)

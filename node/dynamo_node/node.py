@@ -19,6 +19,7 @@ import structlog
 
 from dynamo.brain import Brain, JoinsAnew
 from dynamo.config import ClusterConfig, TableConfig
+from dynamo.coordination.write_window import WriteWindow
 from dynamo.errors import CorruptData, DynamoError, StorageFailed
 from dynamo.kernel import Kernel
 from dynamo.messages import (
@@ -96,6 +97,8 @@ class Node:
         self._numbers = count(1)
         self._calls: dict[int, asyncio.Future[Answer]] = {}
         self._call_numbers = count(1)
+        # The rest of a link's send buffer is for small writes, reads and repair.
+        self._window = WriteWindow(config.node(me).limits.link_bytes_max // 3)
         self._ticking = False
         self._alarm: asyncio.TimerHandle | None = None
         self._epoch = brain.epoch
@@ -210,13 +213,12 @@ class Node:
             return
         now = made(Instant, (time.monotonic() * 1000, time.time_ns() // 1_000_000))
         try:
-            effects = self.brain.handle(event, now)
+            self._handle(event, now)
         except (CorruptData, StorageFailed, JoinsAnew) as error:
             # Damage not of a record, which the kernel bears, but of a whole table, or no answer at
             # all from the disk: a node that went on would fail every link that asks for anything.
             self.fail(error)
             return
-        self._perform(effects)
         if self.brain.epoch != self._epoch:
             self._epoch = self.brain.epoch
             log.info("ring changed", epoch=self._epoch, change=self.brain.topology.change)
@@ -281,6 +283,25 @@ class Node:
     def tables(self) -> tuple[TableConfig, ...]:
         """All that are in force."""
         return self.brain.config.tables
+
+    def _handle(self, event: Event, now: Instant) -> None:
+        """Process an event, then the queued writes for which it made space."""
+        window = self._window
+        if isinstance(event, Received):
+            event, rejections = window.admit(event, now.monotonic_ms)
+            if rejections:
+                self.meters.overloaded += len(rejections)
+                self._perform(rejections)
+        elif isinstance(event, ClientGone):
+            window.disconnect(event.source)
+        elif isinstance(event, PeerDown):
+            window.disconnect(event.node)
+        pending: Event | None = event
+        while pending is not None:
+            effects = self.brain.handle(pending, now)
+            self._perform(effects)
+            window.complete(effects)
+            pending = window.release(now.monotonic_ms)
 
     def _perform(self, effects: list[Effect]) -> None:
         links = self._links

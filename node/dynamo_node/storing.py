@@ -5,6 +5,9 @@
 
 While one group syncs the next one gathers, so that the busier the node, the larger the groups. A
 failed sync ends the process: what the disk holds is unknown from then on, a restart reads it.
+
+When writes outrun checkpoints, the checkpoint first stops pausing, then log groups are delayed.
+Every kind of write waits for its group, so writers slow to the checkpoint's rate (decision 071).
 """
 
 import asyncio
@@ -27,8 +30,22 @@ DISK_FULL_RETRY_S = 0.5
 SLICE_PAUSE_SHARE = 1.0
 """Pause after a checkpoint slice, as a share of the time it took. Raising it: checkpoints disturb
 the log's fsyncs less and take longer."""
+FULL_SPEED_FILL = 0.6
+"""The memtable fill from which a checkpoint no longer pauses; checkpoints start at 0.5."""
+THROTTLE_FILL = 0.75
+"""The memtable fill from which log groups are delayed. Raising it: longer bursts run at full speed;
+lowering it: the memtable fills up less often."""
+THROTTLE_S_MAX = 0.2
+"""The delay per group at a full memtable. Raising it: peers and clients mistake the node for a
+stalled one; lowering it: more writes are rejected and retried."""
 
 log = structlog.get_logger()
+
+
+def throttle_delay_s(fill: float) -> float:
+    """Return the delay before the next log group at a memtable fill between 0 and 1."""
+    pressure = (fill - THROTTLE_FILL) / (1 - THROTTLE_FILL)
+    return THROTTLE_S_MAX * min(max(pressure, 0.0), 1.0)
 
 
 class StoreDriver:
@@ -113,13 +130,25 @@ class StoreDriver:
         self._meters.fsync_ms.observe((time.perf_counter() - self._began) * 1000)
         self._meters.commit_group.observe(len(tokens))
         self._persisted(tokens)
+        self._schedule_next_group()
+        self._checkpoint_if_due()
+
+    def _schedule_next_group(self) -> None:
+        # A delay helps only while a checkpoint is making space.
+        is_flushing = self._checkpointing is not None and not self._checkpoint_put_off
+        if is_flushing and (delay_s := throttle_delay_s(self._memtable_fill())):
+            self._loop.call_later(delay_s, self._next_group)
+            return
         # The next group is sealed after one look at the sockets: what the others have sent
         # meanwhile goes into it. Groups are larger, and puts at 64 in flight 7 % more.
         self._loop.call_soon(self._loop.call_soon, self._next_group)
-        self._checkpoint_if_due()
+
+    def _memtable_fill(self) -> float:
+        figures = self._engine.figures()
+        return figures.memory_bytes / figures.memory_bytes_max if figures.memory_bytes_max else 0.0
 
     def _checkpoint_if_due(self) -> None:
-        if self._checkpointing is None and self._engine.checkpoint_due():
+        if self._checkpointing is None and not self.is_closing and self._engine.checkpoint_due():
             self._checkpointing = self._loop.create_task(self._checkpoint())
 
     async def _checkpoint(self) -> None:
@@ -133,11 +162,13 @@ class StoreDriver:
             for piece in checkpoint.slices():
                 began = time.perf_counter()
                 await self._slice(piece)
-                await asyncio.sleep((time.perf_counter() - began) * self._pause_share)
+                if self._memtable_fill() < FULL_SPEED_FILL:
+                    await asyncio.sleep((time.perf_counter() - began) * self._pause_share)
             self._engine.checkpointed(checkpoint)
             self.checkpoints += 1
             self.checkpoint_ms += (time.perf_counter() - started) * 1000
             self._checkpoint_put_off = False
+            self._loop.call_soon(self._checkpoint_if_due)
         except DiskFull as error:
             if not self._checkpoint_put_off:
                 log.error("disk full, the checkpoint is put off", reason=str(error))
@@ -172,6 +203,7 @@ class StoreDriver:
         assert self._interval_ms is not None
         delay = self._loop.call_later(self._interval_ms / 1000, self._sync_later)
         self._timers.append(delay)
+        self._checkpoint_if_due()  # It may have been waiting for this sync.
 
     async def _slice(self, piece: Callable[[], object]) -> None:
         """Run one slice of a checkpoint in its thread."""

@@ -11,6 +11,7 @@ from dynamo.errors import StorageFailed
 from dynamo.meters import Meters
 from dynamo.storage.files import DiskFull
 from dynamo.storage.memory_engine import MemoryEngine
+from dynamo.storage.port import EngineFigures
 from dynamo.types import ItemKey
 from dynamo_node import storing
 from dynamo_node.storing import StoreDriver
@@ -70,6 +71,41 @@ async def test_a_checkpoint_that_is_due_needs_no_write_to_begin(trouble: dict[st
     ):
         await engine.emptied.wait()
     assert not failures
+
+
+class SlowCheckpoint(FullOfMemory):
+    """A memtable at a fixed fill, whose checkpoint runs until it is told to finish."""
+
+    def __init__(self, percent: int) -> None:
+        super().__init__()
+        self._percent = percent
+        self.finish = threading.Event()
+
+    def figures(self) -> EngineFigures:
+        return EngineFigures(self._percent, 100)
+
+    def _slice(self) -> int:
+        self.finish.wait(30)
+        return 0
+
+
+@pytest.mark.parametrize(("percent", "is_delayed"), [(70, False), (90, True)])
+async def test_acknowledgements_are_delayed_when_the_memtable_is_nearly_full(
+    monkeypatch: pytest.MonkeyPatch, percent: int, is_delayed: bool
+) -> None:
+    monkeypatch.setattr(storing, "THROTTLE_S_MAX", 3600.0)
+    engine, groups = SlowCheckpoint(percent), asyncio.Queue[list[Any]]()
+    async with StoreDriver(engine, groups.put_nowait, pytest.fail, Meters(), None) as driver:
+        engine.put(ItemKey(b"00k"), b"record", 1)
+        driver.kick()
+        assert await groups.get() == [1]
+        engine.put(ItemKey(b"00k"), b"record", 2)
+        driver.kick()
+        second = asyncio.create_task(groups.get())
+        _, pending = await asyncio.wait([second], timeout=0.1 if is_delayed else 20)
+        second.cancel()
+        engine.finish.set()
+    assert bool(pending) == is_delayed
 
 
 class Vanished(MemoryEngine):

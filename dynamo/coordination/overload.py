@@ -1,0 +1,44 @@
+"""The overload retry policy shared by the Python client and the gRPC API (decision 071)."""
+
+from typing import Final
+
+from dynamo.errors import Code, Failure
+from dynamo.ports import DISK_FULL, MEMORY_FULL
+
+BACKOFF_MS_MIN: Final = 20.0
+BACKOFF_MS_MAX: Final = 400.0
+"""Raising it: fewer wake-ups during an overload; lowering it: writes resume sooner afterwards."""
+
+_GOLDEN_RATIO: Final = 0.618034
+"""Its multiples modulo 1 are evenly spread, which gives jitter without a random source."""
+
+
+def is_transient_overload(failure: Failure) -> bool:
+    """Return whether the failure clears by itself once the nodes catch up.
+
+    A full disk does not. A full memtable at a replica is reported as a missed quorum.
+    """
+    if failure.code == Code.OVERLOADED:
+        return DISK_FULL not in failure.message
+    return failure.code == Code.QUORUM_NOT_REACHED and any(
+        cause == MEMORY_FULL for _, cause in failure.causes
+    )
+
+
+class Backoff:
+    """Exponential backoff with jitter for one request."""
+
+    __slots__ = ("_jitter", "_step_ms")
+
+    def __init__(self, seed: int) -> None:
+        """`seed` must differ between concurrent requests, so that their retries are spread out."""
+        self._jitter = 1 - (seed * _GOLDEN_RATIO % 1) / 2
+        self._step_ms = BACKOFF_MS_MIN
+
+    def next_pause_ms(self, retry_after_ms: int, left_ms: float) -> float | None:
+        """Return the pause before the next attempt, or None if none fits before the deadline."""
+        shortest_ms = max(float(retry_after_ms), BACKOFF_MS_MIN)
+        if shortest_ms >= left_ms:
+            return None
+        self._step_ms = min(2 * max(self._step_ms, shortest_ms), BACKOFF_MS_MAX)
+        return max(shortest_ms, min(self._step_ms * self._jitter, left_ms / 2))

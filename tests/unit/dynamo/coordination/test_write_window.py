@@ -1,0 +1,58 @@
+"""Large writes queue in order, within a bound."""
+
+from typing import Any
+
+import pytest
+
+from dynamo.coordination.write_window import QUEUED_BYTES_MAX, WriteWindow
+from dynamo.errors import Code, Failure
+from dynamo.messages import PUT, Received, Send, failed
+from dynamo.messages_batches import BATCH_PUT
+from dynamo.messages_strong import STRONG_PUT
+
+VALUE = bytes(1 << 20)
+CLIENT, OTHER_CLIENT = 1, 2
+
+
+def put(id: int, value: bytes | None = VALUE, kind: int = PUT) -> tuple[Any, ...]:
+    if kind == BATCH_PUT:
+        return kind, id, 0, 0, 1, ((b"key", b"", None, value),)
+    return kind, id, 0, 0, 1, b"key", b"", None, value
+
+
+def full_window() -> WriteWindow:
+    window = WriteWindow(len(VALUE))
+    event, _ = window.admit(Received(CLIENT, [put(0)]), 0.0)
+    assert len(event.messages) == 1
+    return window
+
+
+@pytest.mark.parametrize("kind", [PUT, STRONG_PUT, BATCH_PUT])
+def test_a_response_releases_the_oldest_write_with_its_age(kind: int) -> None:
+    window, first, second = full_window(), put(1, kind=kind), put(2, kind=kind)
+    event, rejections = window.admit(Received(CLIENT, [first, first, second], 5.0), 100.0)
+    assert (event.messages, rejections) == ([], [])
+    for answered, released in enumerate((first, second)):
+        assert window.release(300.0) is None
+        window.complete([Send(CLIENT, failed(answered, Failure(Code.DEADLINE_EXCEEDED)))])
+        assert window.release(300.0) == Received(CLIENT, (released,), 205.0)
+
+
+@pytest.mark.parametrize(
+    "message", [put(1, b"small"), put(1, None), (), (PUT, 1), ({}, 1), (BATCH_PUT, 1, 0, 0, 1, 7)]
+)
+def test_small_and_malformed_messages_bypass_the_queue(message: tuple[Any, ...]) -> None:
+    event, _ = full_window().admit(Received(CLIENT, [put(9), message]), 0.0)
+    assert event.messages == [message]
+
+
+def test_a_full_queue_rejects_and_a_disconnect_empties_it() -> None:
+    window, capacity = full_window(), QUEUED_BYTES_MAX // len(VALUE)
+    burst = [put(id) for id in range(1, capacity + 2)]
+    _, rejections = window.admit(Received(CLIENT, burst), 0.0)
+    ((_, rejection),) = rejections
+    assert (rejection.id, rejection.code) == (capacity + 1, Code.OVERLOADED)
+    assert not rejection.unknown
+    window.disconnect(CLIENT)
+    event, rejections = window.admit(Received(OTHER_CLIENT, burst), 0.0)
+    assert (len(event.messages), rejections) == (1, [])
