@@ -345,8 +345,8 @@ STORE: tuple[Bound, ...] = (
             f"{_NODE}.memory_table_bytes_max",
             f"{_ENGINE}.memory_bytes_max",
         ),
-        "a checkpoint is due at half; at the bound every write and delete is refused, at the "
-        "coordinator (Overloaded) and at replicas, and a rebuild waits",
+        "a checkpoint is due at half; acknowledgements are delayed from three quarters; at the "
+        "bound writes are rejected and retried until their deadline, and a rebuild waits",
         "dynamo_memory_table_bytes",
         f"{_KERNEL_TEST}::test_a_full_store",
     ),

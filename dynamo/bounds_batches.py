@@ -35,6 +35,21 @@ BATCHES: tuple[Bound, ...] = (
         f"{_CLIENT_BATCHES_TEST}::test_a_batch_that_finds_no_room_writes_nothing",
     ),
     Bound(
+        "values of 4 KiB or more that a client's single writes have in flight",
+        ("dynamo_client.coordinated:LARGE_WRITES_BYTES_MAX",),
+        "further large writes wait until their deadline; other requests go on",
+        "",
+        "unit/dynamo_client/test_overload.py::test_large_writes_wait_without_blocking_reads",
+    ),
+    Bound(
+        "large writes queued at a node that has a third of `link_bytes_max` in flight",
+        ("dynamo.coordination.write_window:QUEUED_BYTES_MAX",),
+        "the next is rejected as Overloaded and retried until its deadline",
+        "dynamo_overloaded_total",
+        "unit/dynamo/coordination/test_write_window.py"
+        "::test_a_full_queue_rejects_and_a_disconnect_empties_it",
+    ),
+    Bound(
         "items of a session's batch over gRPC that are read again at a time",
         ("dynamo_node.grpc_sessions:READS_AGAIN_MAX",),
         "the others wait, until the call's deadline",

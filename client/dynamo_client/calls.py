@@ -77,6 +77,8 @@ class Calls:
         self._armed_ms = inf
         self._timer: asyncio.TimerHandle | None = None
         self.retries = Budget(RETRY_SHARE, RETRY_BURST)
+        self.large_write_bytes = 0
+        """The size of the large values that single writes have in flight."""
         self.hedging = Hedging()
         self._mean_ms = 0.0
         self.heard_of_epoch: Callable[[int], object] = lambda _: None
@@ -114,6 +116,8 @@ class Calls:
         self.retries.earn()
         if not ahead and (self._waiting or len(self._open) > OPEN_MAX):
             self.park(call)
+            if self.large_write_bytes:
+                self.changed()  # Other calls need not wait behind large writes.
         else:
             call.advance(now_ms)
             if call.future.done():

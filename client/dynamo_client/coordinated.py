@@ -11,6 +11,8 @@ import asyncio
 from math import inf
 from typing import Any, Final
 
+from dynamo.coordination.overload import Backoff, is_transient_overload
+from dynamo.coordination.write_window import LARGE_WRITE_BYTES
 from dynamo.errors import Code, Failure
 from dynamo.hlc import STAMP_AHEAD
 from dynamo.messages import FAILED, Failed, failure_of, parse
@@ -28,6 +30,12 @@ MARGIN_MS: Final = 15.0
 """A node is given so much less than the caller has left, so that its own verdict, which has the
 counts, arrives before the deadline here."""
 
+LARGE_WRITES_BYTES_MAX: Final = 8 << 20
+"""Large values in flight in single writes; further ones wait. Together with batches and small
+writes it must fit a link's send buffer. Lowering it: less throughput over long distances."""
+_PAYLOAD_FIELD: Final = 4
+"""The value's position in the body of a Put or StrongPut."""
+
 REFUSALS: Final = (Code.OVERLOADED, Code.NOT_SERVING)
 """Answers to a write that hold for the next one too."""
 PASSED_ON: Final = (*REFUSALS, Code.QUORUM_NOT_REACHED)
@@ -40,6 +48,7 @@ class Coordinated:
     __slots__ = (
         "_asked",
         "_attempts",
+        "_backoff",
         "_behind",
         "_body",
         "_calls",
@@ -50,6 +59,7 @@ class Coordinated:
         "_once",
         "_owners",
         "_partition",
+        "_reserved_bytes",
         "_resume_ms",
         "_ring_asked",
         "_router",
@@ -93,11 +103,16 @@ class Coordinated:
         self._epoch = router.view.ring.epoch
         self._silent_ms = self._resume_ms = inf
         self._ring_asked = False
+        self._backoff: Backoff | None = None
+        self._reserved_bytes = 0
 
     def advance(self, now_ms: float) -> None:
         """Ask the best coordinator there is."""
         if self._once and self._attempts.is_open:
             self._end_open(now_ms)
+            return
+        if self._attempts.is_write and not self._reserve_bytes():
+            self._calls.park(self)
             return
         if self._epoch != self._router.view.ring.epoch:
             self._owners = self._router.owners(self._partition, self._n)
@@ -125,6 +140,8 @@ class Coordinated:
         if message[0] != FAILED:
             if self._attempts.is_write:
                 peer.took_write()
+            if self._backoff is not None:
+                self._calls.retries.record_recovery()
             self._calls.coordinated(now_ms - sent_ms)
             self._calls.finish(self, parsed)
             return
@@ -139,7 +156,7 @@ class Coordinated:
             self._await_ring(now_ms)
         elif self._goes_on(peer, step, failure, now_ms):
             self.advance(now_ms)
-        elif step is Step.LATER:
+        elif step is Step.LATER or self._is_overloaded():
             self._later(failure.retry_after_ms or PAUSE_MS, now_ms)
         elif step is not Step.WAIT and not self._attempts.pending:
             self._calls.finish(self, self._attempts.verdict(failure))
@@ -159,9 +176,7 @@ class Coordinated:
             return
         self._calls.wake(self, self.deadline_ms)
         if now_ms >= self._resume_ms:
-            self._resume_ms = inf
-            self._attempts.tried.clear()
-            self.advance(now_ms)
+            self._resume(now_ms)
         elif now_ms >= self._silent_ms:
             if self._others() and self._calls.retries.spend():
                 self.advance(now_ms)
@@ -173,6 +188,31 @@ class Coordinated:
         for peer in self._asked:
             peer.released()
         self._asked.clear()
+        self._calls.large_write_bytes -= self._reserved_bytes
+
+    def _reserve_bytes(self) -> bool:
+        """Count a large value as in flight; return False if it has to wait."""
+        payload = self._body[_PAYLOAD_FIELD]
+        if type(payload) is not bytes or len(payload) < LARGE_WRITE_BYTES or self._reserved_bytes:
+            return True
+        if self._calls.large_write_bytes >= LARGE_WRITES_BYTES_MAX:
+            return False
+        self._reserved_bytes = len(payload)
+        self._calls.large_write_bytes += len(payload)
+        return True
+
+    def _is_overloaded(self) -> bool:
+        failure = self._attempts.failure
+        return failure is not None and is_transient_overload(failure)
+
+    def _resume(self, now_ms: float) -> None:
+        """Start another round after a pause, unless an overload has used up the retry budget."""
+        self._resume_ms = inf
+        if self._is_overloaded() and not self._calls.retries.spend_or_probe(now_ms):
+            self._later(PAUSE_MS, now_ms)
+            return
+        self._attempts.tried.clear()
+        self.advance(now_ms)
 
     def _choice(self, now_ms: float) -> Peer | None:
         tried = self._attempts.tried
@@ -242,8 +282,18 @@ class Coordinated:
             self._calls.wake(self, self._resume_ms)
 
     def _later(self, pause_ms: float, now_ms: float) -> None:
-        """Everybody was asked: another round after a pause, if the budget and the time allow."""
-        if now_ms + pause_ms >= self.deadline_ms or not self._calls.retries.spend():
+        """Everybody was asked: another round after a pause, if the budget and the time allow.
+
+        A transient overload is waited out until the deadline: the budget only delays its retries.
+        """
+        is_overloaded = self._is_overloaded()
+        if is_overloaded:
+            if not self._attempts.pending:
+                self._silent_ms = inf
+            self._backoff = self._backoff or Backoff(self.id)
+            pause_ms = self._backoff.next_pause_ms(int(pause_ms), self.deadline_ms - now_ms) or inf
+        has_time = now_ms + pause_ms < self.deadline_ms
+        if not has_time or not (is_overloaded or self._calls.retries.spend()):
             if not self._attempts.pending:
                 self._calls.finish(self, self._attempts.verdict(None))
             return

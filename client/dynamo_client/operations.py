@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final, Literal, NamedTuple, TypeAlias, get_args
 
 from dynamo.config import TableConfig
+from dynamo.coordination.overload import is_transient_overload
 from dynamo.coordination.reading import Read
 from dynamo.errors import (
     Code,
@@ -213,6 +214,12 @@ class Operations:
                 if await self._was_applied(place, operation, answer, deadline_ms):
                     return b""
                 continue
+            if of.once and is_transient_overload(answer):
+                # Nothing was applied, so the time reserved for learning the outcome is free.
+                pause_ms = max(float(answer.retry_after_ms), PAUSE_MS)
+                if self.left_ms(deadline_ms) > 2 * pause_ms:
+                    await asyncio.sleep(pause_ms / 1000)
+                    continue
             if answer.code is not Code.WRITE_TOO_OLD or answer.unknown or ahead_ms > AHEAD_MS_MAX:
                 raise write_error(answer, place, operation)
             # A record on which many write keeps only the newest ids; its floor is above our

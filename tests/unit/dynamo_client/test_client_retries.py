@@ -34,6 +34,7 @@ from dynamo_client import (
     calls,
     connect,
 )
+from dynamo_client.budget import PROBE_INTERVAL_MS
 
 CART = 1
 BUSY = Failure(Code.OVERLOADED, "busy", retry_after_ms=1)
@@ -135,11 +136,11 @@ async def test_busy_everywhere_is_tried_again_after_a_pause(
 async def test_busy_until_the_end_is_not_applied(
     db: Database, cluster: FakeCluster, retry_after_ms: int
 ) -> None:
-    """The end is that of the retry budget, or a pause for which there is no time."""
+    """The write fails once the next pause would pass the deadline."""
     for node in cluster.nodes.values():
         node.rule(PUT, refuse(BUSY._replace(retry_after_ms=retry_after_ms)))
     with pytest.raises(Overloaded) as error:
-        await db.table("cart").put("alice", 1, timeout_ms=20_000)
+        await db.table("cart").put("alice", 1, timeout_ms=1500)
     assert error.value.outcome == "not applied"
     assert error.value.failure.retry_after_ms == retry_after_ms
 
@@ -151,10 +152,11 @@ async def test_the_retry_budget_ends_retries_under_overload(
     for node in cluster.nodes.values():
         node.rule(PUT, refuse(BUSY))
     cart = db.table("cart")
-    puts = [cart.put(f"k{number}", 1, timeout_ms=5000) for number in range(100)]
+    puts = [cart.put(f"k{number}", 1, timeout_ms=2000) for number in range(100)]
     answers = await asyncio.gather(*puts, return_exceptions=True)
     assert all(isinstance(answer, Overloaded) for answer in answers)
-    assert len(cluster.requests(PUT)) <= 100 + 100 + 10
+    probes = 2000 / PROBE_INTERVAL_MS * len(cluster.nodes)
+    assert len(cluster.requests(PUT)) <= 100 + 100 + 10 + probes
 
 
 async def test_no_put_fails_while_one_node_is_full_and_the_budget_is_gone(

@@ -258,7 +258,7 @@ async def test_an_overload_is_not_fed(db: Database, cluster: FakeCluster) -> Non
         node.rule(BATCH_PUT, full)
         node.rule(PUT, full)
     writes = [(number, number) for number in map(str, range(400))]
-    told = await db.table("cart").batch_put(writes)
+    told = await db.table("cart").batch_put(writes, timeout_ms=3000)
     assert all(isinstance(error, Overloaded) for error in told)
     assert len(cluster.requests(PUT)) < 300
 
