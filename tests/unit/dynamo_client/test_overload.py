@@ -47,7 +47,7 @@ async def delete(db: Database) -> None:
 
 
 async def touch(db: Database) -> None:
-    assert await db.table("cart").touch("existing", ttl=7200)
+    assert await db.table("cart").touch("existing", ttl="2h")
 
 
 async def count(db: Database) -> None:
@@ -70,7 +70,7 @@ async def test_writes_wait_for_full_memtables(
 ) -> None:
     monkeypatch.setattr(calls, "RETRY_BURST", 4.0)
     async with connect(cluster.seeds, timeout_ms=TIMEOUT_MS) as db:
-        await db.table("cart").put("existing", 1, w=3, ttl=3600)
+        await db.table("cart").put("existing", 1, w=3, ttl="1h")
         with monkeypatch.context() as patch:
             for node in list(cluster.nodes.values())[:full_nodes]:
                 patch.setattr(node.engine, "refusal", lambda: MEMORY_FULL)
