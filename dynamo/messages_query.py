@@ -2,19 +2,27 @@
 
 client ── Query ────────▶ coordinator ── ReplicaQuery ──▶ R replicas
        ◀─ QueryDone ──── one page ◀───── ReplicaSpan, or ReplicaSame, or ReplicaRefused
-client ── QueryKeys ────▶ the same of a strong table, without values
+client ── QueryKeys ────▶ the same for a strong table, with RegisterQuery to the replicas
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 import mmh3
 
 from dynamo.keys import ITEM_KEY_BYTES_MIN, partition_of_key, table_bounds, table_of_key
+from dynamo.messages_strong import version_context
 from dynamo.siblings.codec import DIGEST_BYTES
 from dynamo.types import ItemKey, Stamp
 
 QUERY, QUERY_DONE, REPLICA_QUERY, REPLICA_SPAN, QUERY_KEYS = range(70, 75)
+REGISTER_QUERY = 160
+
+NO_VOTE: Final = b""
+"""In a ReplicaSpan of a strong table: the replica has the key but cannot vouch for its value."""
+
+PageItem: TypeAlias = tuple[ItemKey, tuple[bytes, ...], bytes]
+"""Key, values and context. In a strong table the context is the version."""
 
 
 class Query(NamedTuple):
@@ -33,8 +41,8 @@ class Query(NamedTuple):
 
 
 class QueryKeys(NamedTuple):
-    """The items of a span of a strong table that have a value or had one, one page. Each is to be
-    read by itself: only that is linearizable."""
+    """One page of a strong table. An item returned without a value is unresolved: the caller
+    reads it with a StrongGet (dynamo.operations.strong_pages)."""
 
     kind: int
     id: int
@@ -70,6 +78,34 @@ class ReplicaQuery(NamedTuple):
     known: bytes
 
 
+class RegisterQuery(NamedTuple):
+    """A ReplicaQuery for a strong table, answered with votes in place of records. Protocol 10."""
+
+    kind: int
+    id: int
+    after: ItemKey
+    until: ItemKey
+    reverse: bool
+    limit: int
+    known: bytes
+    epoch: int
+
+
+class VoteCodec(Protocol):
+    """The format of those votes (dynamo.paxos.page_votes)."""
+
+    def encode(self, register_key: ItemKey, record: bytes) -> bytes:
+        """Return this node's vote for a stored register, or NO_VOTE."""
+
+    def decode(self, vote: bytes) -> tuple[int, bytes | None] | None:
+        """Return the version and value, or None if the item needs a read of its own."""
+
+
+def strong_item(key: ItemKey, version: int, payload: bytes | None) -> PageItem:
+    """Return one version of a strong item in the form that pages use."""
+    return key, () if payload is None else (payload,), version_context(version)
+
+
 class ReplicaSpan(NamedTuple):
     """Keys and records in the span's order; `more`: there may be others behind the last one."""
 
@@ -86,7 +122,7 @@ def digest_of(items: Sequence[tuple[ItemKey, bytes]], more: bool) -> bytes:
     return digest
 
 
-QueryMessage: TypeAlias = Query | QueryKeys | QueryDone | ReplicaQuery | ReplicaSpan
+QueryMessage: TypeAlias = Query | QueryKeys | QueryDone | ReplicaQuery | RegisterQuery | ReplicaSpan
 
 
 def _is_span(after: bytes, until: bytes) -> bool:
@@ -135,6 +171,7 @@ QUERIES: tuple[
     (QUERY_KEYS, QueryKeys, (int, int, int, bytes, bytes, bool, int), _asks_keys),
     (QUERY_DONE, QueryDone, (int, tuple, bytes, int), _holds_values),
     (REPLICA_QUERY, ReplicaQuery, (int, bytes, bytes, bool, int, bytes), _asks_replica),
+    (REGISTER_QUERY, RegisterQuery, (int, bytes, bytes, bool, int, bytes, int), _asks_replica),
     (REPLICA_SPAN, ReplicaSpan, (int, tuple, bool), _holds_records),
 )
 """(kind, class, types of its fields after the kind, what types alone do not say)."""

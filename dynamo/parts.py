@@ -24,6 +24,7 @@ from dynamo.messages import Source
 from dynamo.paxos.acceptors import Acceptors
 from dynamo.paxos.endings import Endings
 from dynamo.paxos.leftovers import Leftovers
+from dynamo.paxos.page_votes import PageVotes
 from dynamo.paxos.strong import Strong
 from dynamo.ports import RecordStore
 from dynamo.repair.burials import Burials
@@ -99,7 +100,8 @@ def parts_of(
     handoff = Handoff(hints, HANDOFF, Ids(HANDOFF, first).next, peers.up, replica.absorb)
     repair = (known, config.timing, ready)
     exchange = Exchange(*repair, replica.absorb, next_id, scope.meters)
-    serving = _serving(scope, known, hints, replica, ready, acceptors)
+    votes = PageVotes(trees, lambda: peers.clocks.earliest_ms(wall_ms()))
+    serving = _serving(scope, known, hints, replica, ready, acceptors, votes)
     removes = config.node(scope.me).durability == "fsync" and scope.rings.target is None
     bystanders = Bystanders(known.writer, scope.rings, trees, hints, scope.tables)
     may_remove = serving.restoring.is_over if removes else _never
@@ -158,6 +160,7 @@ def _serving(
     replica: Replica,
     ready: AbstractSet[PartitionId],
     acceptors: Acceptors,
+    votes: PageVotes,
 ) -> _Serving:
     trees, epoch, changing = known.trees, scope.ring.epoch, scope.rings.target is not None
     strong = frozenset(table.id for table in scope.config.tables if table.is_strong)
@@ -167,8 +170,10 @@ def _serving(
         return into(key, record)
 
     return _Serving(
-        SpanReader(trees, ready, scope.owns, replica.damaged, strong, acceptors.abstains),
-        Queries(scope),
+        SpanReader(
+            trees, ready, scope.owns, replica.damaged, strong, acceptors.abstains, votes, epoch
+        ),
+        Queries(scope, votes),
         Snapshots(trees, epoch, known.writer.actor, ready, hints.kept),
         Restoring(
             *(trees, known.writer.actor, epoch, changing, scope.is_mine, restore),

@@ -261,7 +261,7 @@ class Operations:
         return done
 
     async def keys(self, id: TableId, span: Span, limit: int, deadline_ms: float) -> QueryDone:
-        """The first items of a span of a strong table, by their keys alone. Raises DynamoError."""
+        """Return a page of a strong table; some items may be unresolved. Raises DynamoError."""
         place = Place(self._router.view.table_by_id(id), b"", b"", partition_of_key(span.after))
         body, needed = (*span, limit), place.table.r
         done: QueryDone = await self._coordinated(QUERY_KEYS, body, place, needed, deadline_ms)

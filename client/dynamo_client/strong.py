@@ -16,6 +16,7 @@ from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.keys import parse_item_key
 from dynamo.messages_query import QueryDone
 from dynamo.messages_strong import STRONG_GET, STRONG_PUT, STRONG_TOUCH
+from dynamo.operations.strong_pages import resolve_page
 from dynamo.spans import Span
 from dynamo.types import ItemKey, TableId
 from dynamo_client.changes import Asking, Changes
@@ -28,7 +29,7 @@ from dynamo_client.lives import Ttl, ttl_ms_of
 from dynamo_client.operations import Handle, Operations, Place, Wanted, write_error
 from dynamo_client.side_by_side import check_size, fates
 from dynamo_client.strong_changes import StrongChange, StrongChanges, Versions
-from dynamo_client.strong_entries import StrongEntries, read_page
+from dynamo_client.strong_entries import StrongEntries
 from dynamo_client.table import Key, pairs_of
 from dynamo_client.turns import Turns
 
@@ -334,11 +335,8 @@ class StrongTable:
 
         async def read(span: Span, most: int) -> QueryDone:
             deadline_ms = operations.deadline_ms(timeout_ms)
-            return await read_page(
-                lambda span, most: operations.keys(self._id, span, most, deadline_ms),
-                lambda key: self._found(key, deadline_ms),
-                *(span, most),
-            )
+            page = await operations.keys(self._id, span, most, deadline_ms)
+            return await resolve_page(page, most, lambda key: self._found(key, deadline_ms))
 
         walk = operations.walk(Handle(self._id, self.codec), wanted)
         return StrongEntries(read, partial(all_decoded, self.codec), walk, limit)

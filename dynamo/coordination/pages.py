@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from dynamo.config import ConflictRule
 from dynamo.coordination.reading import Read
+from dynamo.messages_query import NO_VOTE, PageItem, VoteCodec, strong_item
 from dynamo.siblings.codec import encode_context, payloads_of
 from dynamo.siblings.record import Record, Window, seen_by_reader
 from dynamo.types import ItemKey, NodeId
@@ -64,14 +65,48 @@ def merged_page(
     return Page(items, upto, differing)
 
 
-def merged_keys(
-    answers: Sequence[tuple[NodeId, Answer]], *, reverse: bool
-) -> tuple[list[ItemKey], ItemKey]:
-    """The items of a page, and where it ends, without what is in them."""
-    upto = _end_of(answers, reverse=reverse)
-    found = {key for _, answer in answers for key, _ in answer.items}
-    keys = [key for key in found if not _is_behind(key, upto, reverse=reverse)]
-    return sorted(keys, reverse=reverse), upto
+def tally_votes(
+    answers: Sequence[Answer], quorum: int, *, reverse: bool
+) -> tuple[list[tuple[ItemKey, bytes]], ItemKey]:
+    """Return each strong item with the vote that `quorum` replicas share, and the page's end.
+
+    The vote is NO_VOTE if they do not agree. An item that a quorum lacks is omitted. The page ends
+    where fewer than a quorum of answers reach, so one stale replica cannot shorten it.
+    """
+    ends = [answer.items[-1][0] if answer.more else NO_KEY for answer in answers]
+    if all(answer == answers[0] for answer in answers):
+        return list(answers[0].items), ends[0]
+    truncations = sorted(filter(None, ends), reverse=reverse)
+    spare = len(answers) - quorum
+    upto = truncations[spare] if spare < len(truncations) else NO_KEY
+    replicas = [dict(answer.items) for answer in answers]
+    tallied: list[tuple[ItemKey, bytes]] = []
+    for key in sorted({key for replica in replicas for key in replica}, reverse=reverse):
+        if _is_behind(key, upto, reverse=reverse):
+            break
+        votes = [
+            replica.get(key)
+            for replica, end in zip(replicas, ends, strict=True)
+            if not _is_behind(key, end, reverse=reverse)
+        ]
+        winner = next((vote for vote in votes if votes.count(vote) >= quorum), NO_VOTE)
+        if winner is not None:
+            tallied.append((key, winner))
+    return tallied, upto
+
+
+def strong_items(votes: Sequence[tuple[ItemKey, bytes]], codec: VoteCodec) -> tuple[PageItem, ...]:
+    """Return the live items of a tally with their values, and the unresolved ones without."""
+    items: list[PageItem] = []
+    for key, vote in votes:
+        decided = codec.decode(vote)
+        if decided is None:
+            items.append((key, (), b""))
+            continue
+        version, payload = decided
+        if payload is not None:
+            items.append(strong_item(key, version, payload))
+    return tuple(items)
 
 
 def _end_of(answers: Sequence[tuple[NodeId, Answer]], *, reverse: bool) -> ItemKey:

@@ -7,7 +7,8 @@ Any node does it, for it needs no copy of its own. Only owners count, also where
 sloppy: who keeps hints for some of the items knows nothing of the others. Nothing is kept between
 two pages, so the next one may come from another node, by another ring (decision 026).
 
-Of a strong table only the keys are told: a majority of the owners knows every item (decision 030).
+In a strong table the replicas vote on each item. If the first majority disagrees, the remaining
+owners are asked; what is still unresolved then is left to the caller (decision 072).
 """
 
 from typing import Any
@@ -21,7 +22,7 @@ from dynamo.coordination.decisions import (
     NeedsRepair,
     short_of_quorum,
 )
-from dynamo.coordination.pages import Answer, merged_keys, merged_page, shown
+from dynamo.coordination.pages import Answer, merged_page, shown, strong_items, tally_votes
 from dynamo.coordination.peers import SUSPECT_AFTER_MS
 from dynamo.coordination.reading import Read
 from dynamo.coordination.scope import Scope
@@ -29,16 +30,21 @@ from dynamo.errors import Code, CorruptData, Failure
 from dynamo.keys import partition_of_key, table_of_key
 from dynamo.messages import ASK_REPAIR, AskRepair, Disconnect, Send, Source, failed
 from dynamo.messages_query import (
+    NO_VOTE,
     QUERY,
     QUERY_DONE,
+    REGISTER_QUERY,
     REPLICA_QUERY,
     Query,
     QueryDone,
     QueryKeys,
+    RegisterQuery,
     ReplicaQuery,
     ReplicaSpan,
+    VoteCodec,
     digest_of,
 )
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
 from dynamo.spans import Span
 from dynamo.timers import TimerWheel
 from dynamo.types import Instant, NodeId, Stamp
@@ -46,6 +52,9 @@ from dynamo.types import Instant, NodeId, Stamp
 PAGE_BYTES_MAX = 1 << 20
 """What a client is sent at once, and one item more. Raising it: fewer questions for the same items;
 lowering it: shorter pauses, and less that waits for a slow client."""
+TIEBREAK_MS_MIN = 20.0
+"""The shortest wait for the remaining owners of a strong page. Raising it: slower pages beside a
+stalled owner; lowering it: more items are read one by one."""
 
 
 class _Query:
@@ -53,7 +62,7 @@ class _Query:
 
     __slots__ = (
         *("answers", "candidates", "deadline_ms", "owners", "read"),
-        *("request", "source", "span", "started_ms", "wall_ms"),
+        *("request", "source", "span", "started_ms", "tiebreak_until_ms", "wall_ms"),
     )
 
     def __init__(self, source: Source, request: Query, read: Read, now: Instant) -> None:
@@ -65,6 +74,8 @@ class _Query:
         """Owners that can still be asked."""
         self.started_ms, self.wall_ms = now
         self.deadline_ms = self.started_ms
+        self.tiebreak_until_ms: float | None = None
+        """Set once a strong page has a majority of answers and waits for more."""
 
 
 class Queries(Part):
@@ -73,8 +84,8 @@ class Queries(Part):
     tag = QUERIES
     serves = frozenset((Query, QueryKeys))
 
-    def __init__(self, scope: Scope) -> None:
-        self._scope = scope
+    def __init__(self, scope: Scope, votes: VoteCodec) -> None:
+        self._scope, self._votes = scope, votes
         self._ids = Ids(QUERIES, scope.identity.first_request())
         self._open: dict[int, _Query] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
@@ -89,7 +100,7 @@ class Queries(Part):
     def begin(
         self, source: Source, request: Query, now: Instant, *, strong: bool = False
     ) -> list[Decision]:
-        """A client asks for a page; `strong`: of a strong table, and so for keys only."""
+        """A client asks for a page; `strong`: of a strong table."""
         scope, now_ms = self._scope, now.monotonic_ms
         failure = self._refusal(request, strong) or scope.gate.enter(source)
         if failure is not None:
@@ -117,7 +128,7 @@ class Queries(Part):
         query = self._open.get(id)
         if query is None or not query.read.refuse(node, cause):
             return []
-        return self._ask_more(id, query, now_ms)
+        return self._proceed(id, query, now_ms)
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
         """The link to a replica is gone: it is waited for no more, and asked no more."""
@@ -140,7 +151,9 @@ class Queries(Part):
             query = self._open.get(id)
             if query is None:
                 continue
-            if now_ms >= query.deadline_ms:
+            if query.read.reached:
+                decisions += self._finish(id, query, now_ms)
+            elif now_ms >= query.deadline_ms:
                 decisions += self._fail(id, Code.DEADLINE_EXCEEDED, now_ms)
             elif query.candidates:
                 self._timers.add(now_ms + SUSPECT_AFTER_MS, id)
@@ -158,7 +171,8 @@ class Queries(Part):
     def validate(self) -> None:
         """Assert that no page waits without reason."""
         for query in self._open.values():
-            assert not query.read.reached, "a page with R answers was not answered"
+            is_tiebreak = query.tiebreak_until_ms is not None
+            assert query.read.reached == is_tiebreak, "a page with R answers was not answered"
             assert query.read.pending, "a page waits for nobody"
 
     def _refusal(self, request: Query, strong: bool) -> Failure | None:
@@ -201,8 +215,15 @@ class Queries(Part):
         if node != self._scope.me:
             self._scope.peers.asked(node, now_ms)
         known = digest_of(*query.answers[0][1]) if query.answers else b""
-        asked = ReplicaQuery(REPLICA_QUERY, id, *query.span, request.limit, known)
-        return Send(node, asked)
+        fields = (id, *query.span, request.limit, known)
+        if self._scope.tables[table_of_key(request.after)].is_strong and self._can_vote(node):
+            return Send(node, RegisterQuery(REGISTER_QUERY, *fields, self._scope.rings.epoch))
+        return Send(node, ReplicaQuery(REPLICA_QUERY, *fields))
+
+    def _can_vote(self, node: NodeId) -> bool:
+        """Return whether the node understands RegisterQuery; older ones list keys with NO_VOTE."""
+        scope = self._scope
+        return node == scope.me or scope.versions.links.get(node, PROTOCOL_MIN) >= PROTOCOL_10
 
     def _span(self, source: NodeId, message: ReplicaSpan, now: Instant) -> list[Decision]:
         """A replica's records."""
@@ -219,7 +240,11 @@ class Queries(Part):
         if node not in query.read.pending:
             return []
         query.answers.append((node, answer))
-        if query.read.answer(node, None):
+        query.read.answer(node, None)
+        return self._proceed(id, query, now_ms)
+
+    def _proceed(self, id: int, query: _Query, now_ms: float) -> list[Decision]:
+        if query.read.reached:
             return self._finish(id, query, now_ms)
         return self._ask_more(id, query, now_ms)
 
@@ -228,12 +253,7 @@ class Queries(Part):
         scope, request = self._scope, query.request
         rule = scope.tables[table_of_key(request.after)].conflict_rule
         if rule == "strong":
-            keys, upto = merged_keys(query.answers, reverse=request.reverse)
-            self._close(id)
-            scope.meters.query_ok.observe(now_ms - query.started_ms)
-            listed = tuple((key, (), b"") for key in keys)
-            done = QueryDone(QUERY_DONE, request.id, listed, upto, Stamp(0))
-            return [Send(query.source, done)]
+            return self._finish_strong(id, query, now_ms)
         try:
             page = merged_page(query.answers, rule, scope.window, reverse=request.reverse)
         except CorruptData as error:
@@ -247,6 +267,25 @@ class Queries(Part):
         owner = query.answers[0][0]
         repairs = [Send(owner, AskRepair(ASK_REPAIR, key)) for key in page.differing]
         return [Send(query.source, done), *repairs]
+
+    def _finish_strong(self, id: int, query: _Query, now_ms: float) -> list[Decision]:
+        """Respond, unless further owners may still resolve items on which the others disagree."""
+        answers = [answer for _, answer in query.answers]
+        votes, upto = tally_votes(answers, query.read.needed, reverse=query.span.reverse)
+        if any(vote == NO_VOTE for _, vote in votes):
+            requests: list[Decision] = []
+            if query.tiebreak_until_ms is None:
+                wait_ms = max(TIEBREAK_MS_MIN, 2 * (now_ms - query.started_ms))
+                query.tiebreak_until_ms = now_ms + min(wait_ms, (query.deadline_ms - now_ms) / 4)
+                self._timers.add(query.tiebreak_until_ms, id)
+                while query.candidates:
+                    requests.append(self._ask(id, query, now_ms))
+            if requests or (query.read.pending and now_ms < query.tiebreak_until_ms):
+                return requests
+        self._close(id)
+        self._scope.meters.query_ok.observe(now_ms - query.started_ms)
+        items = strong_items(votes, self._votes)
+        return [Send(query.source, QueryDone(QUERY_DONE, query.request.id, items, upto, Stamp(0)))]
 
     def _close(self, id: int) -> None:
         self._scope.gate.leave(self._open.pop(id).source)

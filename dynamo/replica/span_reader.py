@@ -5,7 +5,8 @@
 
 Law: an answer has every item of the span up to its last one, or up to the end. So a replica that
 rebuilds the partition, or finds something damaged on the way, refuses: what it lacks would look
-deleted. Of strong items it tells the keys, and only if it has a vote on them (dynamo.paxos).
+deleted. For a strong table it returns votes, or only keys to a protocol 9 coordinator, and
+refuses unless it is a voter (dynamo.paxos).
 """
 
 from collections.abc import Callable
@@ -30,8 +31,16 @@ from dynamo.messages import (
     Send,
     Source,
 )
-from dynamo.messages_query import REPLICA_SPAN, ReplicaQuery, ReplicaSpan, digest_of
-from dynamo.ports import CORRUPT, DAMAGED_KEYS_MAX, RecordStore
+from dynamo.messages_query import (
+    NO_VOTE,
+    REPLICA_SPAN,
+    RegisterQuery,
+    ReplicaQuery,
+    ReplicaSpan,
+    VoteCodec,
+    digest_of,
+)
+from dynamo.ports import BEHIND, CORRUPT, DAMAGED_KEYS_MAX, RecordStore
 from dynamo.siblings.codec import decode_record
 from dynamo.spans import Span
 from dynamo.types import Instant, ItemKey, PartitionId, TableId
@@ -58,40 +67,49 @@ class SpanReader(Part):
         damaged: list[ItemKey],
         strong: AbstractSet[TableId] = frozenset(),
         abstains: Callable[[PartitionId], str] = lambda partition: "",
+        votes: VoteCodec | None = None,
+        epoch: int = 0,
     ) -> None:
         """`ready`: the partitions that count for reads, at any moment; `owns`: whether the items
         of a table and partition are this node's; `damaged`: takes what is to be repaired;
-        `abstains`: why it has no vote in a partition of a `strong` table, if it has none."""
+        `abstains`: why it has no vote in a partition of a `strong` table, if it has none;
+        `epoch`: the ring epoch in which its `votes` count."""
         self._store, self._ready, self._owns, self._damaged = store, ready, owns, damaged
         self._strong, self._abstains = strong, abstains
+        self._votes, self._epoch = votes, epoch
 
     def handlers(self) -> dict[type[Any], Handler]:
         """What coordinators ask."""
-        return {ReplicaQuery: self.answer}
+        return {ReplicaQuery: self.answer, RegisterQuery: self.answer}
 
-    def answer(self, source: Source, message: ReplicaQuery, now: Instant) -> list[Effect]:
+    def answer(
+        self, source: Source, message: ReplicaQuery | RegisterQuery, now: Instant
+    ) -> list[Effect]:
         """One page of a span."""
-        _, id, after, until, reverse, limit, known = message
+        id, after, until, known = message.id, message.after, message.until, message.known
         is_strong = table_of_key(after) in self._strong
         why = self._abstains(partition_of_key(after)) if is_strong else ""
         if not why and (partition_of_key(after) not in self._ready or not self._owns(after)):
             why = "rebuilding or not an owner"
+        if isinstance(message, RegisterQuery) and message.epoch != self._epoch:
+            why = BEHIND
         if why:
             return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, why))]
-        span = Span(after, until, reverse)
+        span = Span(after, until, message.reverse)
         if is_strong:
-            span = Span(register_key(after), register_key(until), reverse)
-        items, more = self._read(span, limit)
+            span = Span(register_key(after), register_key(until), message.reverse)
+        votes = self._votes if is_strong and isinstance(message, RegisterQuery) else None
+        items, more = self._read(span, message.limit, votes)
         if self._is_damaged(span, items[-1][0] if more else span.end):
             return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, CORRUPT))]
         if is_strong:
-            items = [(item_of_register(key), b"") for key, _ in items]
+            items = [(item_of_register(key), vote if votes else NO_VOTE) for key, vote in items]
         found = ReplicaSpan(REPLICA_SPAN, id, tuple(items), more)
         if known and known == digest_of(found.items, more):
             return [Send(source, ReplicaSame(REPLICA_SAME, id))]
         return [Send(source, found)]
 
-    def _read(self, span: Span, limit: int) -> tuple[Items, bool]:
+    def _read(self, span: Span, limit: int, votes: VoteCodec | None) -> tuple[Items, bool]:
         """The first records of a span until so many have a value, and whether there may be others.
         What is deleted does not count: else a small limit meant a question for each of these."""
         items: Items = []
@@ -103,8 +121,9 @@ class SpanReader(Part):
                 size += len(key) + len(record)
                 if items and size > SPAN_BYTES_MAX:
                     return items, True
-                items.append((key, record))
-                found += limit >= SPAN_ITEMS_MAX or is_register_key(key) or _has_value(record)
+                entry = votes.encode(key, record) if votes else record
+                items.append((key, entry))
+                found += limit >= SPAN_ITEMS_MAX or _counts_toward_limit(key, entry, votes)
                 if found == limit:
                     return items, True
             if len(rows) < wanted:
@@ -121,6 +140,13 @@ class SpanReader(Part):
         hit = [ItemKey(key) for key in found if low <= key <= high]
         self._damaged += hit
         return bool(hit) or len(found) >= DAMAGED_KEYS_MAX
+
+
+def _counts_toward_limit(key: ItemKey, entry: bytes, votes: VoteCodec | None) -> bool:
+    if votes is None:
+        return is_register_key(key) or _has_value(entry)
+    _, payload = votes.decode(entry) or (0, None)
+    return payload is not None
 
 
 def _has_value(record: bytes) -> bool:

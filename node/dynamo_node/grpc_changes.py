@@ -20,14 +20,15 @@ from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure
 from dynamo.keys import parse_item_key
 from dynamo.messages import GET, Failed, Get, GetDone
+from dynamo.messages_query import PageItem, strong_item
 from dynamo.messages_streams import WATCH, Watch, WatchDone
 from dynamo.messages_versions import STRONG_VERSIONS, StrongVersions, VersionsDone
+from dynamo.operations.strong_pages import READS_AT_ONCE
 from dynamo.paxos.following import Shown
 from dynamo.types import ItemKey
 from dynamo_node.door import Answer, Ask, Request
 from dynamo_node.grpc_failures import failure_in
 from dynamo_node.grpc_pages import NOT_TAKEN, entry_of, is_taken, portions
-from dynamo_node.grpc_strong_pages import READS_AT_ONCE, Found, strong_found
 from dynamo_protos import kv_pb2
 
 WAIT_MS = 1000
@@ -117,9 +118,9 @@ class Newest:
 
     def found(
         self, asked: Reads, answers: list[Answer | Failure], waiting: Reads
-    ) -> list[Found] | Failure:
+    ) -> list[PageItem] | Failure:
         """What is to be shown."""
-        found: list[Found] = []
+        found: list[PageItem] = []
         for (key, _), answer in zip(asked, answers, strict=True):
             if not isinstance(answer, GetDone):
                 return failure_in(answer)
@@ -149,9 +150,9 @@ class Versions:
 
     def found(
         self, asked: Reads, answers: list[Answer | Failure], waiting: Reads
-    ) -> list[Found] | Failure:
+    ) -> list[PageItem] | Failure:
         """What is to be shown; an item that has more versions joins those `waiting`."""
-        found: list[Found] = []
+        found: list[PageItem] = []
         for (key, read), answer in zip(asked, answers, strict=True):
             assert isinstance(read, StrongVersions), "as it was asked for"
             if not isinstance(answer, VersionsDone):
@@ -159,7 +160,7 @@ class Versions:
             if isinstance(after := self._shown[key].after(answer), Failure):
                 return after
             news, self._shown[key] = after
-            found += [strong_found(key, *version) for version in news]
+            found += [strong_item(key, *version) for version in news]
             if answer.left:
                 waiting.append((key, read._replace(known=answer.upto)))
         return found

@@ -18,13 +18,13 @@ from dynamo.coordination.queries import PAGE_BYTES_MAX
 from dynamo.errors import Code, Failure, KeyTooLarge
 from dynamo.keys import parse_item_key
 from dynamo.messages import Failed
-from dynamo.messages_query import QUERY, Query, QueryDone
+from dynamo.messages_query import QUERY, PageItem, Query, QueryDone
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.spans import Walk, encode_cursor, query_of, scan_of
 from dynamo.types import ItemKey
 from dynamo_node.door import Answer, Ask
 from dynamo_node.grpc_documents import fields_of
-from dynamo_node.grpc_strong_pages import Found, strong_page
+from dynamo_node.grpc_strong_pages import strong_page
 from dynamo_protos import kv_pb2
 
 ANY_NUMBER = 1 << 30
@@ -67,7 +67,7 @@ class Pages:
                 told += 1
         return None
 
-    def _page(self, items: Sequence[Found], left: Walk | None) -> kv_pb2.ItemsPage:
+    def _page(self, items: Sequence[PageItem], left: Walk | None) -> kv_pb2.ItemsPage:
         entries = [entry_of(self._table, *item) for item in items]
         cursor = b"" if left is None else encode_cursor(left.span.edge)
         return kv_pb2.ItemsPage(items=entries, cursor=cursor)
@@ -109,7 +109,7 @@ async def is_taken(writing: Awaitable[None], until_s: float) -> bool:
     return True
 
 
-def portions(items: Sequence[Found]) -> Iterator[tuple[Sequence[Found], bool]]:
+def portions(items: Sequence[PageItem]) -> Iterator[tuple[Sequence[PageItem], bool]]:
     """What goes into one message each, and whether it is the last one; there is one at least. A
     client takes 4 MiB, unless it says otherwise."""
     first = size = 0

@@ -47,7 +47,7 @@ FLOORS: dict[int, tuple[str, ...]] = {
     2: ("messages",),
     3: ("coordination", "membership", "repair", "replica", "paxos"),
     4: ("kernel", "answers", "brain", "parts"),
-    5: ("wire", "storage"),
+    5: ("wire", "storage", "operations"),
     6: ("testing", "doors"),
 }
 SEPARATE_FLOORS = (1, 3)

@@ -98,6 +98,7 @@ SAMPLES: list[Any] = [
     q.Query(q.QUERY, 26, 1000, 1, KEY[:6], KEY, True, 10, 0),  # type: ignore[arg-type]
     q.QueryKeys(q.QUERY_KEYS, 26, 1000, 1, KEY[:6], KEY, True, 10),  # type: ignore[arg-type]
     q.QueryDone(q.QUERY_DONE, 26, ((KEY, (b"a", b"b"), b"c"),), KEY, 5),  # type: ignore[arg-type]
+    q.RegisterQuery(q.REGISTER_QUERY, 27, KEY[:6], KEY, False, 10, b"", 1),  # type: ignore[arg-type]
     q.ReplicaQuery(q.REPLICA_QUERY, 27, KEY[:6], KEY, False, 10, b""),  # type: ignore[arg-type]
     q.ReplicaSpan(q.REPLICA_SPAN, 27, ((KEY, b"record"),), True),  # type: ignore[arg-type]
     s.BeginSnapshot(s.BEGIN_SNAPSHOT, 28),

@@ -1,0 +1,1 @@
+"""Multi-request operations shared by the Python client and the gRPC API."""

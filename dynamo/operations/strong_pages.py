@@ -1,0 +1,46 @@
+"""Complete a page of a strong table by reading the items that its coordinator left unresolved.
+
+Each item is linearizable by itself: it is what a get would have returned at some moment during the
+call. The page is not a snapshot. Protocol 9 coordinators resolve no items (decision 072).
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import islice
+
+from dynamo.messages_query import PageItem, QueryDone, strong_item
+from dynamo.types import ItemKey
+
+READS_AT_ONCE = 32
+"""Raising it: fewer sequential round trips; lowering it: less memory for each page."""
+PAGE_BYTES_TARGET = 1 << 20
+"""A page of this size ends rather than start more reads."""
+
+ReadItem = Callable[[ItemKey], Awaitable[tuple[bytes | None, int]]]
+"""A linearizable read that returns the value, or None, and the version."""
+
+
+async def resolve_page(page: QueryDone, limit: int, read: ReadItem) -> QueryDone:
+    """Return the first `limit` live items of a response to QueryKeys. Raises what `read` raises."""
+    unresolved = (key for key, payloads, _ in page.items if not payloads)
+    fetched: dict[ItemKey, PageItem] = {}
+    items: list[PageItem] = []
+    size = 0
+    for key, payloads, version in page.items:
+        if len(items) >= limit or (size >= PAGE_BYTES_TARGET and not payloads and not fetched):
+            return page._replace(items=tuple(items), upto=items[-1][0])
+        if not payloads:
+            fetched = fetched or await _read_items(list(islice(unresolved, READS_AT_ONCE)), read)
+            _, payloads, version = fetched.pop(key)
+        if payloads:
+            items.append((key, payloads, version))
+            size += len(payloads[0])
+    return page._replace(items=tuple(items))
+
+
+async def _read_items(keys: Sequence[ItemKey], read: ReadItem) -> dict[ItemKey, PageItem]:
+    results = await asyncio.gather(*map(read, keys))
+    return {
+        key: strong_item(key, version, payload)
+        for key, (payload, version) in zip(keys, results, strict=True)
+    }

@@ -1,0 +1,30 @@
+"""Items read through strong queries are linearizable under the simulator's faults."""
+
+from collections import Counter
+
+import pytest
+
+from dynamo.coordination import queries
+from dynamo.coordination.pages import tally_votes
+from dynamo.testing.strong_queries import StrongQueryScenario
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", [range(8), pytest.param(range(8, 100), marks=pytest.mark.long)])
+def test_queried_items_are_linearizable(seeds: range) -> None:
+    outcomes: Counter[str] = Counter()
+    for seed in seeds:
+        result = StrongQueryScenario(seed).run()
+        assert not result.violation, f"seed {seed}: {result.violation}"
+        outcomes.update(result.outcomes)
+    for outcome in ("resolved", "omitted", "unresolved"):
+        assert outcomes[f"query {outcome}"] >= len(seeds)
+
+
+@pytest.mark.slow
+def test_the_checker_finds_a_page_that_trusts_one_replica(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        queries, "tally_votes", lambda answers, _, **order: tally_votes(answers[:1], 1, **order)
+    )
+    violations = (StrongQueryScenario(seed).run().violation for seed in range(50))
+    assert any("not linearizable" in violation for violation in violations)
