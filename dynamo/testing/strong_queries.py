@@ -12,6 +12,7 @@ from dynamo.messages_query import QUERY_KEYS, QueryDone, QueryKeys
 from dynamo.paxos.register import Verdict
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.testing.register_model import Asked, Told
+from dynamo.testing.scenario import Shape
 from dynamo.testing.store import Violation
 from dynamo.testing.strong_client import DEADLINE_MS, PATIENCE_MS, ItemHistory, StrongClient
 from dynamo.testing.strong_scenario import CLIENTS, StrongScenario, strong_shape
@@ -19,6 +20,8 @@ from dynamo.types import NodeId
 
 QUERY_SHARE = 0.8
 PAGE_LIMIT = 100
+THINK_MS = 80.0
+"""Long enough that items are often idle; a page cannot resolve one that is being written."""
 
 
 class QueryingClient(StrongClient):
@@ -64,12 +67,16 @@ class QueryingClient(StrongClient):
         coordinator = node or self._rng.choice(self._cluster.topology.members)
         self._calls.call(coordinator, query, answered, PATIENCE_MS)
 
+    def _end(self, history: ItemHistory) -> None:
+        history.under_way -= 1
+        self._world.at(THINK_MS * self._rng.random(), self.work)
+
 
 class StrongQueryScenario(StrongScenario):
     """One seeded run with querying clients."""
 
-    def __init__(self, seed: int) -> None:
-        super().__init__(seed, strong_shape(seed)._replace(watchers=0))
+    def __init__(self, seed: int, shape: Shape | None = None) -> None:
+        super().__init__(seed, shape or strong_shape(seed)._replace(watchers=0))
         self._clients = [
             QueryingClient(self._cluster, number, self.histories, self._counts)
             for number in range(CLIENTS)

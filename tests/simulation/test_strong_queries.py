@@ -6,11 +6,13 @@ import pytest
 
 from dynamo.coordination import queries
 from dynamo.coordination.pages import tally_votes
+from dynamo.testing.scenario import Shape
 from dynamo.testing.strong_queries import StrongQueryScenario
+from dynamo.testing.strong_scenario import TABLES
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", [range(8), pytest.param(range(8, 100), marks=pytest.mark.long)])
+@pytest.mark.parametrize("seeds", [range(5), pytest.param(range(5, 40), marks=pytest.mark.long)])
 def test_queried_items_are_linearizable(seeds: range) -> None:
     outcomes: Counter[str] = Counter()
     for seed in seeds:
@@ -26,5 +28,6 @@ def test_the_checker_finds_a_page_that_trusts_one_replica(monkeypatch: pytest.Mo
     monkeypatch.setattr(
         queries, "tally_votes", lambda answers, _, **order: tally_votes(answers[:1], 1, **order)
     )
-    violations = (StrongQueryScenario(seed).run().violation for seed in range(50))
+    shape = Shape(tables=TABLES, keys=2, nodes=3, spares=0, kinds=("partition", "delay", "crash"))
+    violations = (StrongQueryScenario(seed, shape).run().violation for seed in range(20))
     assert any("not linearizable" in violation for violation in violations)

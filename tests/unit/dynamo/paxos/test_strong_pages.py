@@ -79,10 +79,8 @@ def test_a_disagreement_without_a_tiebreaker_is_left_to_the_caller(fault: str) -
 
 
 def test_protocol_9_replicas_are_asked_for_keys_only() -> None:
-    cluster = queue()
-    cluster.part(N1)
-    cluster.old_release |= {N2, N3}
-    cluster.part()
+    cluster = BrainCluster(old_release=(N2, N3))
+    write(cluster, JOBS, b"job")
     assert first_page(cluster, N1, 100) == [(job, ()) for job in JOBS]
 
 
