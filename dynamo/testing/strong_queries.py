@@ -12,7 +12,6 @@ from dynamo.messages_query import QUERY_KEYS, QueryDone, QueryKeys
 from dynamo.paxos.register import Verdict
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.testing.register_model import Asked, Told
-from dynamo.testing.scenario import Shape
 from dynamo.testing.store import Violation
 from dynamo.testing.strong_client import DEADLINE_MS, PATIENCE_MS, ItemHistory, StrongClient
 from dynamo.testing.strong_scenario import CLIENTS, StrongScenario, strong_shape
@@ -75,8 +74,8 @@ class QueryingClient(StrongClient):
 class StrongQueryScenario(StrongScenario):
     """One seeded run with querying clients."""
 
-    def __init__(self, seed: int, shape: Shape | None = None) -> None:
-        super().__init__(seed, shape or strong_shape(seed)._replace(watchers=0))
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed, strong_shape(seed)._replace(watchers=0))
         self._clients = [
             QueryingClient(self._cluster, number, self.histories, self._counts)
             for number in range(CLIENTS)

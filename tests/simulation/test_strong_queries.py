@@ -6,9 +6,7 @@ import pytest
 
 from dynamo.coordination import queries
 from dynamo.coordination.pages import tally_votes
-from dynamo.testing.scenario import Shape
 from dynamo.testing.strong_queries import StrongQueryScenario
-from dynamo.testing.strong_scenario import TABLES
 
 
 @pytest.mark.slow
@@ -28,6 +26,5 @@ def test_the_checker_finds_a_page_that_trusts_one_replica(monkeypatch: pytest.Mo
     monkeypatch.setattr(
         queries, "tally_votes", lambda answers, _, **order: tally_votes(answers[:1], 1, **order)
     )
-    shape = Shape(tables=TABLES, keys=2, nodes=3, spares=0, kinds=("partition", "delay", "crash"))
-    violations = (StrongQueryScenario(seed, shape).run().violation for seed in range(20))
+    violations = (StrongQueryScenario(seed).run().violation for seed in range(20))
     assert any("not linearizable" in violation for violation in violations)
