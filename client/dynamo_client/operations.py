@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final, Literal, NamedTuple, TypeAlias, get_args
 
 from dynamo.config import TableConfig
+from dynamo.coordination.overload import is_transient_overload
 from dynamo.coordination.reading import Read
 from dynamo.errors import (
     Code,
@@ -223,6 +224,12 @@ class Operations:
                 if await self._was_applied(place, operation, answer, deadline_ms):
                     return b""
                 continue
+            if of.once and is_transient_overload(answer):
+                # Nothing was applied, so the time reserved for learning the outcome is free.
+                pause_ms = max(float(answer.retry_after_ms), PAUSE_MS)
+                if self.left_ms(deadline_ms) > 2 * pause_ms:
+                    await asyncio.sleep(pause_ms / 1000)
+                    continue
             if answer.code is not Code.WRITE_TOO_OLD or answer.unknown or ahead_ms > AHEAD_MS_MAX:
                 raise write_error(answer, place, operation)
             # A record on which many write keeps only the newest ids; its floor is above our
@@ -264,7 +271,7 @@ class Operations:
         return done
 
     async def keys(self, id: TableId, span: Span, limit: int, deadline_ms: float) -> QueryDone:
-        """The first items of a span of a strong table, by their keys alone. Raises DynamoError."""
+        """Return a page of a strong table; some items may be unresolved. Raises DynamoError."""
         place = Place(self._router.view.table_by_id(id), b"", b"", partition_of_key(span.after))
         body, needed = (*span, limit), place.table.r
         done: QueryDone = await self._coordinated(QUERY_KEYS, body, place, needed, deadline_ms)
