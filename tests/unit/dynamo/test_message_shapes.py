@@ -49,6 +49,7 @@ SAMPLES: list[Any] = [
     m.ReplicaRecord(m.REPLICA_RECORD, 17, b"record"),
     m.ReplicaDigest(m.REPLICA_DIGEST, 17, b"digest"),
     m.ReplicaRefused(m.REPLICA_REFUSED, 18, "rebuilding"),
+    m.ReplicaPage(m.REPLICA_PARTIAL_PAGE, 19, (), True, True),
     m.ReplicaPage(m.REPLICA_PAGE, 19, ((KEY, b"record"),), True, False, FLOORS),  # type: ignore[arg-type]
     x.CompareNodes(x.COMPARE_NODES, 20, ((65535, 3, 1056, (1 << 64) - 1),), FLOORS),  # type: ignore[arg-type]
     x.NodesDiffer(x.NODES_DIFFER, 20, False, ((1, 3, 0, bytes(256)), (1, 3, 40, b"")), FLOORS),  # type: ignore[arg-type]
@@ -98,6 +99,7 @@ SAMPLES: list[Any] = [
     q.Query(q.QUERY, 26, 1000, 1, KEY[:6], KEY, True, 10, 0),  # type: ignore[arg-type]
     q.QueryKeys(q.QUERY_KEYS, 26, 1000, 1, KEY[:6], KEY, True, 10),  # type: ignore[arg-type]
     q.QueryDone(q.QUERY_DONE, 26, ((KEY, (b"a", b"b"), b"c"),), KEY, 5),  # type: ignore[arg-type]
+    q.RegisterQuery(q.REGISTER_QUERY, 27, KEY[:6], KEY, False, 10, b"", 1),  # type: ignore[arg-type]
     q.ReplicaQuery(q.REPLICA_QUERY, 27, KEY[:6], KEY, False, 10, b""),  # type: ignore[arg-type]
     q.ReplicaSpan(q.REPLICA_SPAN, 27, ((KEY, b"record"),), True),  # type: ignore[arg-type]
     s.BeginSnapshot(s.BEGIN_SNAPSHOT, 28),
