@@ -36,7 +36,7 @@ def locked(directory: Path, name: str, in_use: str) -> Iterator[None]:
     file lets two processes hold two locks. Raises CannotStart with `in_use` and the holder's pid.
     """
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        _create_directory(directory)
         file = os.open(directory / name, os.O_RDWR | os.O_CREAT, 0o644)
     except OSError as error:
         why = "it is a file, not a directory" if directory.is_file() else error.strerror
@@ -97,7 +97,7 @@ def cluster_id(directory: Path, wanted: str = LOCAL_ID) -> str:
     """
     file = directory / CLUSTER_ID
     if not file.exists():
-        directory.mkdir(parents=True, exist_ok=True)
+        _create_directory(directory)
         _create(file, secrets.token_hex(16) if wanted == LOCAL_ID else wanted)
     id = file.read_text(encoding="ascii", errors="replace").strip()
     check_cluster_id(id)
@@ -114,6 +114,14 @@ def write_atomically(file: Path, text: str) -> None:
     partial = _partial(file, text)
     os.replace(partial, file)
     _sync(file.parent)
+
+
+def _create_directory(directory: Path) -> None:
+    """Create a directory and its parents durably; other nodes may be creating them too."""
+    existing = next(path for path in (directory, *directory.parents) if path.exists())
+    directory.mkdir(parents=True, exist_ok=True)
+    for parent in directory.relative_to(existing).parents:
+        sync_names(str(existing / parent))
 
 
 def _create(file: Path, text: str) -> None:
