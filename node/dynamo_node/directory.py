@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from dynamo.config import LOCAL_ID, ConfigError, check_cluster_id
+from dynamo.storage.files import sync_names
 
 
 class CannotStart(Exception):
