@@ -31,6 +31,7 @@ SORT_KEYS = 4096
 Slice = Callable[[], int]
 """One blocking step; answers the bytes that it wrote, for pacing."""
 
+STATE_PREFIX = "state "
 _POSITION = "engine position"
 
 
@@ -148,4 +149,4 @@ def _position_meta(position: Position) -> dict[str, bytes]:
 
 
 def _state_name(name: str) -> str:
-    return f"state {name}"
+    return STATE_PREFIX + name

@@ -13,7 +13,8 @@ which groups it holds; all later ones are in the log.
 from collections import deque
 from collections.abc import Hashable, Iterable, Iterator
 from contextlib import suppress
-from typing import Final
+from itertools import chain
+from typing import Any, Final
 
 from zlib_ng.zlib_ng import crc32
 
@@ -23,10 +24,12 @@ from dynamo.storage.changed_keys import ChangedKeys, unpacked
 from dynamo.storage.checkpoint import (
     Checkpoint,
     Position,
+    Slice,
     read_position,
     read_state,
     write_position,
 )
+from dynamo.storage.compaction import Compactor
 from dynamo.storage.files import DiskFull, Files
 from dynamo.storage.layers import PinnedLayers, newest
 from dynamo.storage.log import Log
@@ -65,12 +68,29 @@ class Group:
         self._log.append(self.number, self._payload, self._checksum)
 
 
+class _Steps:
+    """A `RunningCheckpoint` made of given slices."""
+
+    def __init__(self, steps: Iterator[Slice]) -> None:
+        self._steps = steps
+
+    def slices(self) -> Iterator[Slice]:
+        return self._steps
+
+
 class LogEngine:
     """`Engine` over a directory of log segments and a checkpoint table."""
 
     def __init__(
-        self, files: Files, table: CheckpointTable, options: EngineOptions = _DEFAULTS
+        self,
+        files: Files,
+        table: CheckpointTable,
+        options: EngineOptions = _DEFAULTS,
+        compactor: Compactor | None = None,
     ) -> None:
+        self._compactor = compactor
+        self._has_deletes = False
+        self._table_room_bytes = options.memory_bytes_max
         self._files = files
         self._table = table
         self._options = options
@@ -95,7 +115,7 @@ class LogEngine:
         self._under_way: Group | None = None
         self._frozen_number: int | None = None
         self._frozen_log_bytes = self._covered_log_bytes = 0
-        self._running: Checkpoint | None = None
+        self._running: RunningCheckpoint | None = None
         self._disk_low = False
         self.damaged_keys: dict[bytes, None] = {}
         """Keys whose value in the table was found damaged, at most `DAMAGED_KEYS_MAX`."""
@@ -148,6 +168,7 @@ class LogEngine:
 
     def delete(self, key: ItemKey, token: Hashable) -> None:
         """A logged removal; visible at once."""
+        self._has_deletes = True
         self._silent.add(key)
         self._set(key, None, 0, token)
 
@@ -194,17 +215,49 @@ class LogEngine:
 
     def refusal(self) -> str | None:
         """Why no client write is accepted now (`memory full`, `disk full`), or None."""
-        if self._active.bytes + self._frozen.bytes >= self._options.memory_bytes_max:
+        held = self._active.bytes + self._frozen.bytes
+        if held >= self._options.memory_bytes_max:
             return MEMORY_FULL
         if self._disk_low or self._log.disk_full:
             return DISK_FULL
-        return None
+        return MEMORY_FULL if held >= self._table_room_bytes else None
 
     def check_disk(self) -> None:
         """Look how much room is left; about once a second is often enough."""
-        self._disk_low = self._files.free_bytes() < self._options.disk_reserve_bytes
+        self._measure_room()
         if not self._disk_low:
             self._log.disk_full = False  # whether a segment has room shows at the next attempt
+        if self._compactor is not None:
+            self._compactor.check(
+                has_deletes=self._has_deletes,
+                has_writes=bool(self._active.entries),
+                is_full=self._disk_low,
+            )
+
+    def compact(self) -> None:
+        """Start returning all unused space to the file system."""
+        if self._compactor is not None:
+            self._compactor.request()
+
+    def disk_status(self) -> dict[str, Any]:
+        """Return disk usage and the progress of compaction."""
+        details = {} if self._compactor is None else self._compactor.status()
+        return {"full": self._disk_low or self._log.disk_full, **details}
+
+    def _measure_room(self) -> None:
+        room = self._files.free_bytes()
+        at_size_limit = False
+        if self._compactor is not None:
+            if room >= self._options.segment_bytes:  # the log cannot use the table's free pages
+                room += self._compactor.reusable_bytes()
+            table_room = self._compactor.table_room_bytes()
+            at_size_limit = table_room < self._options.slice_bytes
+            self._table_room_bytes = max(table_room, self._options.slice_bytes)
+        self._disk_low = at_size_limit or room < self._options.disk_reserve_bytes
+
+    def _is_memory_half_full(self) -> bool:
+        held = self._active.bytes + self._frozen.bytes
+        return held * 2 >= min(self._options.memory_bytes_max, self._table_room_bytes)
 
     # Groups
 
@@ -240,12 +293,13 @@ class LogEngine:
             return False
         return (
             self._frozen_number is not None
-            or self._active.bytes * 2 >= self._options.memory_bytes_max
+            or self._is_memory_half_full()
             or self._log.appended_bytes - self._covered_log_bytes >= self._options.log_bytes_max
             or self._log.segments() > SEGMENTS_MAX
+            or (self._compactor is not None and self._compactor.wants_checkpoint())
         )
 
-    def begin_checkpoint(self) -> Checkpoint | None:
+    def begin_checkpoint(self) -> RunningCheckpoint | None:
         """Freeze what is in memory; None while the log has still to sync some of it."""
         if self._running is not None:
             return None
@@ -254,6 +308,13 @@ class LogEngine:
         if self._log.synced_number < (self._frozen_number or 0):
             return None
         self._running = self._make_checkpoint(clean=False)
+        if self._compactor is not None:
+            steps = chain(
+                self._compactor.before_flush(),
+                self._running.slices(),
+                self._compactor.after_flush(self._log.trim_spares, self._is_memory_half_full),
+            )
+            self._running = _Steps(steps)
         return self._running
 
     def checkpointed(self, checkpoint: RunningCheckpoint) -> None:
@@ -263,6 +324,8 @@ class LogEngine:
         self._table.refresh()
         self._running = self._frozen_number = None
         self._covered_log_bytes = self._frozen_log_bytes
+        if self._compactor is not None:
+            self._measure_room()
 
     def checkpoint_failed(self, checkpoint: RunningCheckpoint) -> None:
         """A slice raised DiskFull: keep everything in memory and in the log."""
@@ -274,6 +337,9 @@ class LogEngine:
         self._newest = self._active.entries
         self._running = self._frozen_number = None
         self._disk_low = True
+        if self._compactor is not None:
+            self._has_deletes = None in self._newest.values()
+            self._compactor.flush_failed()
 
     def figures(self) -> EngineFigures:
         """What is held now."""
@@ -298,6 +364,7 @@ class LogEngine:
         replay = Replay(position, self._replay)
         replay.run(self._files, new_table=found is None)
         self._number = replay.last_number
+        self._has_deletes = None in self._newest.values()
         if replay.damaged:
             self._changed = ChangedKeys(self._number)
         self._log.start(replay, position.generation)
@@ -336,6 +403,8 @@ class LogEngine:
 
     def close(self) -> None:
         """Let go of the files as they are; the next open replays the log."""
+        if self._compactor is not None:
+            self._compactor.close()
         self._log.close()
         self._table.close()
         self._files.release()
@@ -368,6 +437,9 @@ class LogEngine:
         self._frozen_number = self._number + len(self._full)
         self._frozen_log_bytes = self._log.appended_bytes
         self._frozen_changes = self._changed.packed()
+        self._has_deletes = False
+        if self._compactor is not None:
+            self._compactor.memtable_frozen()
 
     def _make_checkpoint(self, *, clean: bool) -> Checkpoint:
         number = self._frozen_number

@@ -18,12 +18,13 @@ from contextlib import suppress
 from typing import Protocol
 
 from dynamo.errors import DynamoError, StorageFailed
+from dynamo.storage.system import preallocate, sync_data, sync_file
 
 SECTOR_BYTES = 512
 """What a disk writes at once or not at all."""
 
 _ZEROS = bytes(1 << 20)
-_NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
+NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 class DiskFull(DynamoError):
@@ -132,10 +133,11 @@ class OsFiles:
         try:
             handle = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o644)
             try:
-                os.posix_fallocate(handle, 0, size)
-                for offset in range(0, size if written else 0, len(_ZEROS)):
-                    os.pwrite(handle, _ZEROS[: size - offset], offset)
-                os.fsync(handle)
+                reserved = preallocate(handle, size)
+                offset = size if reserved and not written else 0
+                while offset < size:
+                    offset += os.pwrite(handle, _ZEROS[: size - offset], offset)
+                sync_file(handle)
             except OSError:
                 os.unlink(path)
                 raise
@@ -168,12 +170,14 @@ class OsFiles:
     def fdatasync(self, handle: int) -> None:
         """Sync the bytes; no metadata changes, since the file never grows."""
         try:
-            os.fdatasync(handle)
+            sync_data(handle)
         except OSError as error:
             raise _translated(error, "sync", self._path) from error
 
     def uncache(self, handle: int, offset: int, size: int) -> None:
         """Pages that are not yet on the disk stay."""
+        if not hasattr(os, "posix_fadvise"):
+            return
         with suppress(OSError):
             os.posix_fadvise(handle, offset, size, os.POSIX_FADV_DONTNEED)
 
@@ -211,7 +215,7 @@ class OsFiles:
     def sync_directory(self) -> None:
         """Sync the directory itself."""
         try:
-            os.fsync(self._directory)
+            sync_file(self._directory)
         except OSError as error:
             raise _translated(error, "sync", self._path) from error
 
@@ -248,11 +252,11 @@ def sync_names(path: str) -> None:
     """Make the names in a directory durable."""
     handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(handle)
+        sync_file(handle)
     finally:
         os.close(handle)
 
 
 def _translated(error: OSError, verb: str, what: str) -> DynamoError:
     sentence = f"cannot {verb} {what}: {error.strerror}"
-    return DiskFull(sentence) if error.errno in _NO_ROOM else StorageFailed(sentence)
+    return DiskFull(sentence) if error.errno in NO_ROOM else StorageFailed(sentence)

@@ -172,6 +172,14 @@ class Log:
             if changed:
                 self._files.sync_directory()
 
+    def trim_spares(self) -> int:
+        """Delete all spare segments but one. A checkpoint slice: returns 0 bytes written."""
+        with self._lock:
+            while len(self._spares) > 1:
+                self._files.remove(segment_name(self._spares.pop().generation))
+                self._files.sync_directory()
+        return 0
+
     def segments(self) -> int:
         """How many files hold groups that no checkpoint has covered."""
         return len(self._old) + 1

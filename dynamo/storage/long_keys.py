@@ -15,7 +15,7 @@ stands for belong: a direct key above K[:C] cannot begin with it, and so is abov
 A bucket that becomes empty goes, and its link with it.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 import lmdb
@@ -98,6 +98,24 @@ def scan(
         if key >= until:
             return
         yield key, value
+
+
+def join_chunks(
+    keys: Iterable[tuple[bytes, bytes]], buckets: Iterable[tuple[bytes, bytes]]
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield (key, value) from the ordered physical rows of both databases.
+
+    A link precedes its bucket because ids only grow. If the link is lost, the bucket's keys come
+    out incomplete and fail their checksums.
+    """
+    paths: dict[bytes, bytes] = {}
+    for rows, id_bytes in ((keys, 0), (buckets, _ID_BYTES)):
+        for physical, value in rows:
+            key = paths.get(physical[:id_bytes], b"") + physical[id_bytes:]
+            if len(physical) == _LINK_BYTES:
+                paths[value] = key[:-1]
+            else:
+                yield key, value
 
 
 def _walk(

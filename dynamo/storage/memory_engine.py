@@ -6,6 +6,7 @@ at every stop; the handshake carries the durability `memory`.
 
 from collections.abc import Hashable
 from itertools import islice
+from typing import Any
 
 from dynamo.ports import COPIED, MEMORY_FULL, Changed, Written
 from dynamo.storage.changed_keys import ChangedKeys
@@ -127,6 +128,13 @@ class MemoryEngine:
 
     def check_disk(self) -> None:
         """There is none."""
+
+    def compact(self) -> None:
+        """Do nothing: there are no files."""
+
+    def disk_status(self) -> dict[str, Any]:
+        """Report that no disk is full."""
+        return {"full": False}
 
     def take_group(self) -> MemoryGroup | None:
         """The waiting tokens; None when there are none or a group is under way."""

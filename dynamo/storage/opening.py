@@ -5,12 +5,18 @@ DIR/log-0000000000000007    segments of the log
 DIR/table/data.mdb          the checkpoint table
 """
 
+from dynamo.errors import StorageFailed
+from dynamo.storage.compaction import Compactor
 from dynamo.storage.engine import LogEngine
 from dynamo.storage.files import OsFiles
 from dynamo.storage.lmdb_table import LmdbTable
 from dynamo.storage.memory_engine import MemoryEngine
 from dynamo.storage.port import Engine, EngineOptions
 from dynamo.storage.recovery import Recovery
+from dynamo.storage.system import file_size_limit
+
+FILE_BYTES_MIN = 16 << 20
+"""The lowest usable RLIMIT_FSIZE: the largest log group must fit in one segment."""
 
 
 def open_engine(path: str, options: EngineOptions) -> tuple[Engine, Recovery]:
@@ -22,9 +28,17 @@ def open_engine(path: str, options: EngineOptions) -> tuple[Engine, Recovery]:
     if options.durability == "memory":
         engine = MemoryEngine(options)
         return engine, engine.open()
+    limit = file_size_limit()
+    if limit < FILE_BYTES_MIN:
+        raise StorageFailed(
+            f"the file size limit is {limit} bytes, but a store needs {FILE_BYTES_MIN}; "
+            "raise `ulimit -f`"
+        )
+    options = options._replace(segment_bytes=min(options.segment_bytes, limit))
     files = OsFiles(path)
     try:
-        engine = LogEngine(files, LmdbTable(f"{path}/table"), options)
+        table = LmdbTable(f"{path}/table")
+        engine = LogEngine(files, table, options, Compactor(table, files, options))
     except BaseException:
         files.release()
         raise

@@ -12,6 +12,7 @@ from dynamo_node.config_file import load
 from dynamo_node.config_text import render
 from dynamo_node.joining import with_newcomer
 from dynamo_node.logs import LogFormat, LogLevel
+from dynamo_node.recovery.commands import recover, verify
 from dynamo_node.up import UpOptions
 from dynamo_node.up import up as run_cluster
 
@@ -159,6 +160,10 @@ def run(
         join,
     )
     raise typer.Exit(run_node(options, partial(serve, join=join)))
+
+
+app.command()(verify)
+app.command()(recover)
 
 
 def _configuration(

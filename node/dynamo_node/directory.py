@@ -8,6 +8,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from dynamo.config import LOCAL_ID, ConfigError, check_cluster_id
+from dynamo.storage.files import sync_names
+from dynamo.storage.system import sync_file
+from dynamo.types import NodeId
 
 
 class CannotStart(Exception):
@@ -73,6 +76,14 @@ def is_owned(directory: Path) -> bool:
     return (directory / _OWNER).exists()
 
 
+def read_owner(directory: Path) -> NodeId:
+    """Return the name of the node that uses `directory`. Raises CannotStart."""
+    if not is_owned(directory):
+        raise CannotStart(f"{directory} has no file `{_OWNER}`; pass a node's data directory")
+    owner = (directory / _OWNER).read_text(encoding="utf-8", errors="replace")
+    return NodeId(owner.partition(" of cluster ")[0])
+
+
 def require_own(directory: Path, cluster: str, node: str) -> None:
     """Mark `directory` as this node's when it is first used. Raises ConfigError if it is another's.
 
@@ -113,7 +124,7 @@ def write_atomically(file: Path, text: str) -> None:
     """Readers of `file` find the old text or the new one; after a power loss too."""
     partial = _partial(file, text)
     os.replace(partial, file)
-    _sync(file.parent)
+    sync_names(str(file.parent))
 
 
 def _create(file: Path, text: str) -> None:
@@ -125,7 +136,7 @@ def _create(file: Path, text: str) -> None:
         pass
     finally:
         partial.unlink()
-    _sync(file.parent)
+    sync_names(str(file.parent))
 
 
 def _partial(file: Path, text: str) -> Path:
@@ -133,13 +144,5 @@ def _partial(file: Path, text: str) -> Path:
     with partial.open("w", encoding="utf-8") as stream:
         stream.write(text)
         stream.flush()
-        os.fsync(stream.fileno())
+        sync_file(stream.fileno())
     return partial
-
-
-def _sync(directory: Path) -> None:
-    handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)

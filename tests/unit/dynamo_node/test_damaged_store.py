@@ -58,7 +58,10 @@ async def put(node: Node, number: int) -> None:
 
 
 @pytest.mark.slow
-async def test_a_page_that_is_found_damaged_makes_it_a_lost_disk(config: ClusterConfig) -> None:
+@pytest.mark.parametrize("is_real", [True, False])
+async def test_reported_damage_quarantines_only_if_verified(
+    config: ClusterConfig, is_real: bool
+) -> None:
     root = Path(config.nodes[0].data)
     files = OsFiles(str(root))
     table = DamagedTable(f"{root}/table")
@@ -77,11 +80,16 @@ async def test_a_page_that_is_found_damaged_makes_it_a_lost_disk(config: Cluster
         with pytest.raises(CorruptData, match="wrong type"):
             node.failed.result()
     assert "wrong type" in (root / CONDEMNED).read_text()
+    if is_real:
+        damaged = LmdbTable(f"{root}/table")
+        damaged.write([(b"key", b"wrong checksum")], {})
+        damaged.close()
     opened, recovery = opened_engine(config.nodes[0])
+    assert (opened.get_meta(STATE) is None) == is_real
     opened.close()
-    assert (recovery.damaged, recovery.fresh) == (True, False)
-    assert (root / "damaged-1" / "table" / "data.mdb").exists()
-    assert (root / "damaged-1" / CONDEMNED).exists()
+    assert (recovery.damaged, recovery.fresh) == (is_real, False)
+    assert (root / "damaged-1" / "table" / "data.mdb").exists() == is_real
+    assert (root / "damaged-1" / CONDEMNED).exists() == is_real
     opened, recovery = opened_engine(config.nodes[0])
     opened.close()
     assert not recovery.damaged, "once is enough"

@@ -1,0 +1,132 @@
+"""Read and verify a stopped store without changing it and without opening it in LMDB."""
+
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from dynamo.errors import CorruptData
+from dynamo.storage import long_keys
+from dynamo.storage.checkpoint import STATE_PREFIX, Position, read_position, read_state
+from dynamo.storage.files import OsFiles
+from dynamo.storage.pages import PageFile, Tree
+from dynamo.storage.recovery import Replay
+from dynamo.storage.sealing import opened
+from dynamo.storage.segment import Writes
+from dynamo.storage.tables import MemoryTable
+
+PROBLEMS_LISTED = 20
+
+
+class Findings:
+    """The result of reading a store."""
+
+    def __init__(self) -> None:
+        self.records = 0
+        self.problem_count = 0
+        self.problems: list[str] = []
+        """The first `PROBLEMS_LISTED` problems; empty for a healthy store."""
+
+    def report(self, problem: str) -> None:
+        """Record one problem."""
+        self.problem_count += 1
+        if len(self.problems) < PROBLEMS_LISTED:
+            self.problems.append(problem)
+
+
+class OfflineStore:
+    """Everything readable in a table and its log. Damage is skipped and listed in `findings`."""
+
+    def __init__(self, files: OsFiles, table_handle: int | None) -> None:
+        self.findings = Findings()
+        self.states: dict[str, bytes] = {}
+        """The node's metadata, by name."""
+        self._logged: Writes = {}
+        self._pages: PageFile | None = None
+        self._trees: dict[bytes, Tree] = {}
+        if table_handle is not None:
+            with self._reporting():
+                self._pages = PageFile(table_handle, self.findings.report)
+                self._trees = self._pages.databases()
+        self._replay_log(files, self._read_metadata())
+
+    def records(self) -> Iterator[tuple[bytes, bytes]]:
+        """Yield each record once, unordered. Call once; `findings` is complete afterwards."""
+        for key, data in long_keys.join_chunks(self._items(b"keys"), self._items(b"buckets")):
+            if key not in self._logged:
+                try:
+                    record = opened(key, data)
+                except CorruptData as error:
+                    self.findings.report(str(error))
+                else:
+                    self.findings.records += 1
+                    yield key, record
+        for name, logged in self._logged.items():
+            if isinstance(name, bytes) and logged is not None:
+                self.findings.records += 1
+                yield name, logged
+        list(self._items(b"counters"))
+        if self._pages is not None and self._pages.lacks_used_pages():
+            self.findings.report("data.mdb is truncated")
+
+    def verify(self) -> Findings:
+        """Read all records, instead of calling `records`, and return the findings."""
+        for _ in self.records():
+            pass
+        return self.findings
+
+    def _items(self, database: bytes) -> Iterator[tuple[bytes, bytes]]:
+        if self._pages is not None and database in self._trees:
+            yield from self._pages.items(self._trees[database])
+
+    def _read_metadata(self) -> Position | None:
+        table = MemoryTable()
+        table.meta = {name.decode(errors="replace"): data for name, data in self._items(b"meta")}
+        for stored_name in table.meta:
+            if stored_name.startswith(STATE_PREFIX):
+                name = stored_name.removeprefix(STATE_PREFIX)
+                with self._reporting():
+                    self.states[name] = read_state(table, name) or b""
+        if table.meta and not self._trees.keys() >= {b"keys", b"buckets", b"counters"}:
+            self.findings.report("a database is missing from data.mdb")
+        with self._reporting():
+            return read_position(table)
+        return None
+
+    def _replay_log(self, files: OsFiles, position: Position | None) -> None:
+        replay = Replay(position or Position(0, 0, begun=False, clean=False), self._logged.update)
+        with self._reporting():
+            replay.run(files, new_table=position is None)
+        if replay.damaged:
+            self.findings.report(
+                "synced writes are missing from the log"
+                if position
+                else "the log has no readable checkpoint to start from"
+            )
+        for name, value in self._logged.items():
+            if isinstance(name, str):
+                self.states[name] = value or b""
+
+    @contextmanager
+    def _reporting(self) -> Iterator[None]:
+        try:
+            yield
+        except CorruptData as error:
+            self.findings.report(str(error))
+
+
+@contextmanager
+def read_store(path: str) -> Iterator[OfflineStore]:
+    """Lock the store in `path` for reading. Raises DirectoryInUse, StorageFailed, OSError."""
+    with ExitStack() as stack:
+        files = OsFiles(path)
+        stack.callback(files.release)
+        table, handle = f"{path}/table/data.mdb", None
+        if os.path.exists(table) and os.path.getsize(table):
+            handle = stack.enter_context(open(table, "rb")).fileno()
+        yield OfflineStore(files, handle)
+
+
+def verify_store(path: str) -> Findings:
+    """Check every page, checksum and log group in `path`. Raises as `read_store`."""
+    with read_store(path) as store:
+        return store.verify()

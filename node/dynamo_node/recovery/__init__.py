@@ -1,0 +1,1 @@
+"""Quarantine, verification and recovery of a stopped node's data."""

@@ -1,0 +1,116 @@
+"""`dynamo-node verify` and `dynamo-node recover`."""
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from dynamo.errors import DynamoError
+from dynamo.storage.files import DirectoryInUse
+from dynamo.storage.offline import Findings, verify_store
+from dynamo_node.directory import CannotStart, is_owned
+from dynamo_node.recovery.quarantine import list_stores
+
+Directory = Annotated[
+    Path,
+    typer.Argument(
+        metavar="DIR",
+        exists=True,
+        file_okay=False,
+        help="A stopped node's data directory, or a directory that contains several.",
+    ),
+]
+
+
+def verify(directory: Directory) -> None:
+    """Check every page, checksum and log entry of a stopped node. Changes no data.
+
+    Quarantined stores (damaged-N) are checked and listed too. Exit status: 0 the current store is
+    healthy, 1 it is damaged or in use, 2 wrong usage.
+    """
+    _run_on_nodes(directory, _verify_node)
+
+
+def recover(
+    directory: Directory,
+    merge_all: Annotated[
+        bool,
+        typer.Option(
+            "--all",
+            help="Also merge partitions that were rebuilt since, stores of an earlier membership "
+            "and recovered-N stores. Deleted items may reappear.",
+        ),
+    ] = False,
+) -> None:
+    """Merge quarantined data (damaged-N) back into a stopped node; salvage a damaged store.
+
+    Newer writes are kept and nothing is deleted. Stop all affected nodes, recover each, then start
+    them. Exit status: 0 done, 1 some data could not be recovered, 2 wrong usage.
+    """
+    _run_on_nodes(directory, partial(_recover_node, merge_all=merge_all))
+
+
+def _run_on_nodes(directory: Path, action: Callable[[Path], bool]) -> None:
+    nodes = [directory] if _is_store(directory) else sorted(filter(_is_store, directory.iterdir()))
+    if not nodes:
+        raise typer.BadParameter(
+            f"{directory} holds no node data; pass a node's data directory", param_hint="DIR"
+        )
+    try:
+        succeeded = [action(node) for node in nodes]
+    except DirectoryInUse as error:
+        raise CannotStart(f"{error}; stop the node first") from error
+    except DynamoError as error:
+        raise CannotStart(str(error)) from error
+    raise typer.Exit(0 if all(succeeded) else 1)
+
+
+def _is_store(path: Path) -> bool:
+    return is_owned(path) or (path / "table" / "data.mdb").exists()
+
+
+def _verify_node(root: Path) -> bool:
+    findings = verify_store(str(root))
+    _print_findings(root, findings)
+    quarantined = list_stores(root)
+    for store in quarantined:
+        _print_findings(store, verify_store(str(store)))
+    if quarantined or findings.problems:
+        typer.echo(f"to restore the readable data, run: dynamo-node recover {root}")
+    return not findings.problems
+
+
+def _recover_node(root: Path, merge_all: bool) -> bool:
+    # Imported late: it loads the whole core, which the other commands do not need.
+    from dynamo_node.recovery.recover import recover_node
+
+    report = recover_node(root, merge_all=merge_all)
+    if not report.sources:
+        typer.echo(f"{root}: healthy, nothing to recover")
+    for source in report.sources:
+        _print_findings(source.path, source.findings)
+        typer.echo(f"  merged {source.merged:,} records; delete this copy after checking the data")
+        for table in source.conflicts:
+            typer.echo(f"  table {table} was not recovered: it conflicts with the current tables")
+        if skipped := source.findings.records - source.merged:
+            typer.echo(
+                f"  skipped {skipped:,} records: rebuilt from other replicas (see --all), "
+                "or their table no longer exists"
+            )
+    if report.partitions_missing:
+        typer.echo(
+            f"{root}: {report.partitions_missing} partitions will be rebuilt from other replicas; "
+            "if too few are intact, `dynamo member force` accepts the recovered data as it is"
+        )
+    return not any(source.conflicts or source.findings.problems for source in report.sources)
+
+
+def _print_findings(path: Path, findings: Findings) -> None:
+    verdict = "DAMAGED" if findings.problems else "healthy"
+    typer.echo(f"{path}: {verdict}, {findings.records:,} readable records")
+    for problem in findings.problems:
+        typer.echo(f"  {problem}")
+    if unlisted := findings.problem_count - len(findings.problems):
+        typer.echo(f"  and {unlisted:,} more problems")

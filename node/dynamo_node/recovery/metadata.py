@@ -1,0 +1,170 @@
+"""Combine the node metadata of a quarantined store with that of the current one (decision 061).
+
+Invariant: the node regains a vote, or counts in read quorums again, only if the merged store holds
+everything that both incarnations promised and acknowledged.
+"""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+import msgpack
+
+from dynamo.brain import WAS_MEMBER
+from dynamo.config import TableConfig
+from dynamo.membership.epochs import STATE, State
+from dynamo.membership.paxos import Acceptor, Voter
+from dynamo.membership.topology import FORCED_STEP, Topology, with_schema
+from dynamo.paxos.acceptors import FENCE
+from dynamo.repair.boot import FORGOT, IDENTITY, ROLLED_BACK, decode_identity
+from dynamo.repair.rebuild import MISSING, decode_partitions, encode_partitions
+from dynamo.repair.restoring import RESTORING
+from dynamo.types import NodeId, PartitionId
+
+GetMeta = Callable[[str], bytes | None]
+Partitions = frozenset[PartitionId]
+
+
+class NodeMetadata(NamedTuple):
+    """A node's identity and view of the cluster, as kept in one store."""
+
+    node: NodeId
+    identity: bytes
+    state: State
+    missing: Partitions
+
+    @property
+    def topology(self) -> Topology:
+        """The newest ring and tables that the store knows."""
+        return self.state.topology
+
+    def owned(self) -> Partitions:
+        """Return the partitions that the node owns."""
+        ring = self.topology.ring
+        return frozenset(ring.primaries_of(self.node, ring.n_max))
+
+    def votes_in(self, topology: Topology) -> bool:
+        """Return whether this incarnation is a voter of `topology`."""
+        voter = Voter(self.node, decode_identity(self.identity)[0])
+        return any(each in topology.voters for each in self.state.lives(voter))
+
+    def started_over(self) -> bool:
+        """Return whether an operator bootstrapped or forced this store into service."""
+        return self.state.founder or self.node in self.topology.given_up
+
+    def encode(self) -> dict[str, bytes]:
+        """Return the values to store."""
+        return {
+            IDENTITY: self.identity,
+            STATE: self.state.encoded(),
+            MISSING: encode_partitions(tuple(sorted(self.missing))),
+        }
+
+
+def read_metadata(node: NodeId, get_meta: GetMeta) -> NodeMetadata | None:
+    """Return a store's metadata, or None if its ring is unknown."""
+    state, missing = get_meta(STATE), get_meta(MISSING)
+    if state is None:
+        return None
+    identity = get_meta(IDENTITY) or msgpack.packb(decode_identity(None))
+    found = NodeMetadata(node, identity, State.decoded(state), decode_partitions(missing or b""))
+    if missing is None or get_meta(ROLLED_BACK):
+        state_without_vote = State(found.topology, False, Acceptor())
+        return found._replace(state=state_without_vote, missing=found.owned())
+    return found
+
+
+def rebuilt_partitions(successor: NodeMetadata, old: NodeMetadata) -> Partitions:
+    """Return the partitions that `successor` has copied from other replicas or no longer owns.
+
+    Merging old records there would bring back items whose tombstones have been collected.
+    """
+    if successor.started_over() or successor.topology.epoch < old.topology.epoch:
+        return frozenset()
+    if successor.topology.epoch == old.topology.epoch:
+        return successor.owned() - successor.missing
+    return frozenset(map(PartitionId, range(old.topology.ring.partitions))) - successor.missing
+
+
+def merge_metadata(current: NodeMetadata, old: NodeMetadata, *, is_complete: bool) -> NodeMetadata:
+    """Return the merged store's metadata. `is_complete`: nothing of the old store was lost."""
+    if current.started_over():
+        topology = _add_lost_tables(current.topology, old.topology)
+        if topology != current.topology:
+            current = current._replace(state=State(topology, current.state.founder, Acceptor()))
+        return current
+    was_behind = current.topology.epoch < old.topology.epoch
+    if was_behind:
+        current = current._replace(
+            state=State(old.topology, False, Acceptor()), missing=old.owned()
+        )
+    if not is_complete:
+        return current
+    if old.votes_in(current.topology) and not current.votes_in(current.topology):
+        current = _restore_vote(current, old, may_resume_identity=was_behind)
+    if not current.votes_in(current.topology):
+        return current
+    return current._replace(missing=current.missing - (old.owned() - old.missing))
+
+
+def find_conflicts(merged: Topology, old: Topology) -> list[TableConfig]:
+    """Return the old tables that are neither part of the merged schema nor dropped from it."""
+    present = {(table.id, table.name, table.conflict_rule) for table in merged.schema.tables}
+    return [
+        table
+        for table in old.schema.tables
+        if (table.id, table.name, table.conflict_rule) not in present
+        and not merged.schema.is_dropped(table.id)
+    ]
+
+
+def merge_watermarks(current: GetMeta, old: GetMeta, topology: Topology) -> dict[str, bytes]:
+    """Return the flags, ballot fence and tombstone GC state of the merged store."""
+    merged = {FORGOT: b"1"}
+    for name in (WAS_MEMBER, RESTORING):
+        if value := current(name) or old(name):
+            merged[name] = value
+    if fences := [value for value in (current(FENCE), old(FENCE)) if value]:
+        merged[FENCE] = max(fences, key=msgpack.unpackb)
+    for partition in range(topology.ring.partitions):
+        for n in range(1, topology.ring.n_max + 1):
+            name = f"settled {partition} {n}"
+            floors = [msgpack.unpackb(value)[2] for value in (current(name), old(name)) if value]
+            if floors:  # a stable version vector would classify the recovered values as stale
+                merged[name] = msgpack.packb(("", {}, max(floors)))
+    return merged
+
+
+def _restore_vote(
+    current: NodeMetadata, old: NodeMetadata, *, may_resume_identity: bool
+) -> NodeMetadata:
+    """A founder's vote is tied to no incarnation. Any other vote needs the old identity, which
+    peers reject if they have seen it replaced; such peers would have passed on their epoch."""
+    acceptor = current.state.acceptor
+    if old.topology.epoch == current.topology.epoch:
+        promised = max(acceptor.promised, old.state.acceptor.promised)
+        acceptor = old.state.acceptor._replace(promised=promised)
+    restored = current._replace(state=State(current.topology, old.state.founder, acceptor))
+    if restored.votes_in(current.topology):
+        return restored
+    return restored._replace(identity=old.identity) if may_resume_identity else current
+
+
+def _add_lost_tables(current: Topology, old: Topology) -> Topology:
+    """Add the tables that a cluster forgot by starting over. Every node computes the same epoch."""
+    schema = current.schema
+    names = {table.name for table in schema.tables}
+    lost = [
+        table
+        for table in old.schema.tables
+        if table.id >= schema.next_id and table.name not in names and table.n <= current.ring.n_max
+    ]
+    if current.is_joint or (not lost and current.epoch >= old.epoch):
+        return current
+    schema = schema._replace(
+        tables=(*schema.tables, *lost), next_id=max(schema.next_id, old.schema.next_id)
+    )
+    base = current._replace(
+        ring=current.ring.at(max(current.epoch, old.epoch) + FORCED_STEP),
+        moved=current.moved or old.moved,
+    )
+    return with_schema(base, schema, "recovered")

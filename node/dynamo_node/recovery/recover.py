@@ -1,0 +1,144 @@
+"""Bring a stopped node's quarantined stores back into service.
+
+Sources are only read. Metadata is written after all records, and sources are renamed last, so an
+interrupted recovery can be run again.
+"""
+
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+from dynamo.errors import StorageFailed
+from dynamo.membership.epochs import State
+from dynamo.membership.paxos import Acceptor
+from dynamo.repair.boot import IDENTITY, Found, boot
+from dynamo.storage.offline import Findings, OfflineStore, read_store, verify_store
+from dynamo.storage.opening import open_engine
+from dynamo.storage.port import Engine, EngineOptions
+from dynamo.types import NodeId
+from dynamo_node.directory import node_directory, read_owner
+from dynamo_node.recovery import metadata, quarantine
+from dynamo_node.recovery.metadata import NodeMetadata, Partitions
+from dynamo_node.recovery.records import flush, merge_records
+
+_OPTIONS = EngineOptions(disk_reserve_bytes=0)
+
+
+class SourceReport(NamedTuple):
+    """What was recovered from one quarantined store."""
+
+    path: Path
+    findings: Findings
+    merged: int
+    conflicts: list[str]
+    """Tables that were left out because the current schema has no place for them."""
+
+
+class RecoveryReport(NamedTuple):
+    """The result for one node."""
+
+    sources: list[SourceReport]
+    partitions_missing: int
+    """Partitions that the node must still copy from other replicas."""
+
+
+def recover_node(root: Path, *, merge_all: bool = False) -> RecoveryReport:
+    """Merge the quarantined stores of `root` into its store, after quarantining a damaged one.
+
+    `merge_all`: include rebuilt partitions, ended memberships and stores recovered before.
+    Raises CannotStart if the node is running, DiskFull, StorageFailed.
+    """
+    node = read_owner(root)
+    with node_directory(root):
+        reason = quarantine.confirm_marker(root)
+        if reason is None:
+            reason = next(iter(verify_store(str(root)).problems), None)
+        if reason is not None:
+            quarantine.move_aside(root, reason)
+        stores = quarantine.list_stores(root, include_recovered=merge_all)
+        if not stores:
+            return RecoveryReport([], 0)
+        engine, _ = open_engine(str(root), _OPTIONS)
+        try:
+            merger = _Merger(node, engine, merge_all)
+            reports = []
+            for path in stores:
+                with read_store(str(path)) as source:
+                    reports.append(merger.merge_store(path, source))
+            missing = merger.commit()
+            engine.close_clean()
+        except BaseException:
+            engine.close()
+            raise
+        # Oldest first: an older store must never be judged without its successor.
+        kept = [each._replace(path=quarantine.mark_recovered(each.path)) for each in reports[::-1]]
+        return RecoveryReport(kept, missing)
+
+
+class _Merger:
+    """Merges stores from the newest to the oldest; each one limits what the next may add."""
+
+    def __init__(self, node: NodeId, engine: Engine, merge_all: bool) -> None:
+        self._node = node
+        self._engine = engine
+        self._merge_all = merge_all
+        self._current = metadata.read_metadata(node, engine.get_meta)
+        self._successor = self._current
+        self._rebuilt: Partitions = frozenset()
+        self._is_complete = True
+        self._membership_ended = False
+
+    def merge_store(self, path: Path, source: OfflineStore) -> SourceReport:
+        self._membership_ended |= quarantine.is_from_ended_membership(path)
+        if self._membership_ended and not self._merge_all:
+            return SourceReport(path, source.verify(), 0, [])
+        stored = metadata.read_metadata(self._node, source.states.get)
+        old = stored or self._current
+        if old is None:
+            raise StorageFailed(
+                f"the ring and tables of {path} are unreadable; "
+                "start the node once without --bootstrap, stop it, and run recover again"
+            )
+        current = self._current or self._start_incarnation(old)
+        if self._successor is not None and not self._merge_all:
+            self._rebuilt |= metadata.rebuilt_partitions(self._successor, old)
+
+        topology = metadata.merge_metadata(current, old, is_complete=False).topology
+        conflicts = metadata.find_conflicts(topology, old.topology)
+        ids = {table.id for table in old.topology.schema.tables if table not in conflicts}
+        tables = [table for table in topology.schema.tables if table.id in ids]
+        merged = merge_records(self._engine, source.records(), tables, self._rebuilt)
+
+        # A single node has no replica to wait for: what is readable is all there is.
+        is_lossy = bool(source.findings.problems) and len(topology.members) > 1
+        if is_lossy or self._membership_ended or quarantine.is_recovered(path):
+            self._is_complete = False
+        self._successor = stored or self._successor
+        usable = old._replace(missing=old.missing | self._rebuilt)
+        self._current = metadata.merge_metadata(current, usable, is_complete=self._is_complete)
+        if merged or self._current != current:
+            self._put(metadata.merge_watermarks(self._engine.get_meta, source.states.get, topology))
+        return SourceReport(path, source.findings, merged, [table.name for table in conflicts])
+
+    def commit(self) -> int:
+        """Write the merged metadata in one log group; return the number of missing partitions."""
+        if self._current is None:
+            return 0
+        flush(self._engine)
+        self._put(self._current.encode())
+        return len(self._current.missing)
+
+    def _start_incarnation(self, old: NodeMetadata) -> NodeMetadata:
+        """Make the empty store a lost disk first, in case the recovery is interrupted."""
+        found = Found(
+            fresh=False, clean=False, damaged=True, identity=None, missing=None, rolled_back=False
+        )
+        identity = boot(found, (), False, time.time_ns() // 1_000_000).meta()[IDENTITY]
+        state = State(old.topology, False, Acceptor())
+        current = NodeMetadata(self._node, identity, state, old.owned())
+        self._put(current.encode())
+        return current
+
+    def _put(self, values: dict[str, bytes]) -> None:
+        for name, value in values.items():
+            self._engine.put_meta(name, value)

@@ -1,0 +1,84 @@
+"""The real engine on real files, next to a dict that says what it must hold."""
+
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+from dynamo.storage import EngineOptions, open_engine
+from dynamo.storage.offline import read_store
+from dynamo.types import ItemKey
+
+OPTIONS = EngineOptions(segment_bytes=1 << 17, slice_bytes=1 << 16, disk_reserve_bytes=0)
+ALL = (ItemKey(b""), ItemKey(b"\xff" * 8), 1 << 30)
+
+
+class RealStore:
+    def __init__(self, path: Path, options: EngineOptions = OPTIONS) -> None:
+        self.path = path
+        self.options = options
+        self.model: dict[bytes, bytes] = {}
+        self.state = b""
+        self.engine, _ = open_engine(str(path), options)
+
+    def file(self) -> os.stat_result:
+        return (self.path / "table" / "data.mdb").stat()
+
+    def write(self, writes: dict[bytes, bytes | None]) -> None:
+        """Apply and sync the writes; None deletes."""
+        for key, value in writes.items():
+            if value is None:
+                self.engine.delete(ItemKey(key), None)
+                self.model.pop(key, None)
+            else:
+                self.engine.put(ItemKey(key), value, None)
+                self.model[key] = value
+        self.state += b"."
+        self.engine.put_meta("state", self.state)
+        while (group := self.engine.take_group()) is not None:
+            group.run()
+            self.engine.synced(group)
+
+    def drop(self, prefix: bytes) -> None:
+        self.write({key: None for key in self.model if key.startswith(prefix)})
+
+    def checkpoint_steps(self) -> Iterator[None]:
+        """Run one checkpoint, pausing before and after each slice."""
+        checkpoint = self.engine.begin_checkpoint()
+        assert checkpoint is not None
+        for step in checkpoint.slices():
+            yield
+            step()
+            yield
+        self.engine.checkpointed(checkpoint)
+
+    def checkpoint(self) -> None:
+        list(self.checkpoint_steps())
+
+    def idle(self, seconds: int = 15) -> None:
+        """Do what a node does in that time without requests."""
+        for _ in range(seconds):
+            self.engine.check_disk()
+            if self.engine.checkpoint_due():
+                self.checkpoint()
+
+    def kill(self) -> None:
+        """Stop, leaving the files as they are at this moment."""
+        image = shutil.copytree(self.path, self.path.with_name("image"))
+        self.engine.close()
+        shutil.rmtree(self.path)
+        image.rename(self.path)
+
+    def reopen(self) -> None:
+        """Check the stopped store with the offline reader, then with the engine."""
+        with read_store(str(self.path)) as offline:
+            assert dict(offline.records()) == self.model
+            assert offline.findings.problems == []
+        self.engine, recovery = open_engine(str(self.path), self.options)
+        assert not recovery.damaged
+        assert not (self.path / "table" / "compacting").exists()
+        self.check()
+
+    def check(self) -> None:
+        assert self.engine.scan(*ALL) == sorted(self.model.items())
+        assert (self.engine.get_meta("state") or b"") == self.state

@@ -1,0 +1,158 @@
+"""Unused space returns to the file system, and the store works within the host's limits."""
+
+import errno
+import fcntl
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import lmdb
+import pytest
+from real_store import ALL, OPTIONS, RealStore
+
+from dynamo.errors import StorageFailed
+from dynamo.ports import DISK_FULL
+from dynamo.storage import DiskFull, OsFiles, compaction, opening, rewrite, system
+from dynamo.storage.lmdb_table import LmdbTable
+
+MIB = 1 << 20
+
+
+@pytest.fixture
+def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RealStore]:
+    """4 MB to drop, followed in the file by 1 MB to keep."""
+    monkeypatch.setattr(compaction, "WASTE_BYTES_MIN", MIB)
+    options = OPTIONS._replace(disk_reserve_bytes=8 * MIB, slice_bytes=MIB // 2)
+    store = RealStore(tmp_path / "store", options)
+    store.write({b"drop %d" % n: os.urandom(100_000) for n in range(40)})
+    store.write({b"keep %d" % n: os.urandom(100_000) for n in range(10)})
+    store.checkpoint()
+    yield store
+    store.check()
+    store.kill()
+    store.reopen()
+    store.engine.close()
+
+
+def leave_free(monkeypatch: pytest.MonkeyPatch, store: RealStore, free: int) -> None:
+    size = free + store.file().st_blocks * 512
+    monkeypatch.setattr(OsFiles, "free_bytes", lambda _: size - store.file().st_blocks * 512)
+    store.engine.check_disk()
+
+
+def unsupported(*_: object) -> None:
+    raise OSError(errno.ENOTSUP, "not supported")
+
+
+def test_file_shrinks_after_drop_without_further_writes(store: RealStore) -> None:
+    store.drop(b"drop")
+    store.idle()
+    assert store.file().st_size < 1.2 * MIB
+    assert not store.engine.checkpoint_due()
+
+
+def test_space_returns_without_room_for_a_copy(
+    store: RealStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leave_free(monkeypatch, store, MIB // 2)
+    inode = store.file().st_ino
+    store.drop(b"drop")
+    store.idle(4)
+    assert store.file().st_blocks * 512 < 1.2 * MIB
+    assert store.file().st_ino == inode
+
+
+def test_free_pages_count_as_room_without_hole_punching(
+    store: RealStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(system, "punch_hole", unsupported)
+    leave_free(monkeypatch, store, 7 * MIB)
+    assert store.engine.refusal() == DISK_FULL
+    store.drop(b"drop")
+    store.idle()
+    assert store.engine.refusal() is None
+    assert store.engine.disk_status()["warning"]
+    assert not store.engine.checkpoint_due()
+
+
+def test_snapshot_delays_compaction(store: RealStore) -> None:
+    view, expected = store.engine.pinned(), dict(store.model)
+    store.drop(b"drop")
+    store.engine.compact()
+    store.idle()
+    assert dict(view.scan(*ALL)) == expected
+    assert store.engine.disk_status()["compacting"]
+    view.close()
+    store.idle(1)
+    assert not store.engine.disk_status()["compacting"]
+    assert store.file().st_size < 1.2 * MIB
+
+
+def test_copy_that_runs_out_of_space_is_discarded(
+    store: RealStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rewrite, "LmdbTable", lambda path, _: LmdbTable(path, MIB))
+    store.engine.compact()
+    store.idle(1)
+    assert store.engine.disk_status()["warning"]
+    assert store.engine.refusal() is None
+    assert not (store.path / "table" / "compacting").exists()
+
+
+@pytest.mark.parametrize(("limit", "size"), [("file_size_limit", 4), ("address_space_limit", 12)])
+def test_store_at_a_process_limit_is_full_until_data_is_dropped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str, size: int
+) -> None:
+    monkeypatch.setattr(system, limit, lambda: size * MIB)
+    store = RealStore(tmp_path)
+    for number in range(100):
+        if store.engine.refusal() is None:
+            store.write({b"%d" % number: bytes(100_000)})
+        store.idle(1)
+    assert store.engine.refusal() == DISK_FULL
+    assert 3 * MIB < store.file().st_size <= 4 * MIB
+    store.check()
+    store.drop(b"")
+    store.idle()
+    assert store.engine.refusal() is None
+    store.engine.close()
+
+
+def test_unusable_file_size_limit_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(opening, "file_size_limit", lambda: MIB)
+    with pytest.raises(StorageFailed, match="ulimit -f"):
+        RealStore(tmp_path)
+
+
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT, errno.EFBIG])
+def test_lmdb_error_without_code_is_classified(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
+    def fail(*_: object, **__: object) -> None:
+        raise lmdb.Error(f"mdb_env_open: {os.strerror(code)}")
+
+    monkeypatch.setattr(lmdb, "open", fail)
+    with pytest.raises(DiskFull):
+        LmdbTable(str(tmp_path))
+
+
+def test_macos_syncs_log_and_table_with_fullfsync(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    synced: list[int] = []
+    for name in ("posix_fallocate", "posix_fadvise", "fdatasync"):
+        monkeypatch.delattr(os, name, raising=False)
+    monkeypatch.setattr(sys, "platform", "darwin")
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", lambda handle, _: synced.append(os.fstat(handle).st_ino))
+    store = RealStore(tmp_path)
+    synced.clear()
+    store.write({b"key": b"value"})
+    assert synced == [next(tmp_path.glob("log-*")).stat().st_ino]
+    store.checkpoint()
+    assert store.file().st_ino in synced
+    store.write({b"needs a new segment": bytes(3 * MIB)})
+    store.engine.close()
+    store.reopen()
+    store.engine.close()

@@ -1,0 +1,106 @@
+"""Seeded random histories against the real engine, LMDB and file system."""
+
+from collections.abc import Iterator
+from itertools import islice
+from pathlib import Path
+from random import Random
+
+import pytest
+from real_store import ALL, RealStore
+
+from dynamo.ports import Pinned
+from dynamo.storage import compaction
+
+TABLES = (b"a", b"b", b"c" * 509, b"d" * 1100)
+TOMBSTONE = b"tombstone"
+WEIGHTS = {
+    "put": 6,
+    "delete": 2,
+    "drop": 2,
+    "expire": 2,
+    "checkpoint": 12,
+    "compact": 1,
+    "snapshot": 1,
+    "kill": 1,
+    "restart": 1,
+}
+
+
+class History:
+    def __init__(self, path: Path, seed: int) -> None:
+        self.random = Random(seed)
+        self.store = RealStore(path)
+        self.running: Iterator[None] | None = None
+        self.pinned: tuple[Pinned, dict[bytes, bytes]] | None = None
+
+    def put(self) -> None:
+        table = self.random.choice(TABLES)
+        size = self.random.choice((20, 1100, 1100, 9000))
+        numbers = self.random.sample(range(200), self.random.choice((3, 30, 80)))
+        self.store.write({table + b"%d" % n: self.random.randbytes(size) for n in numbers})
+
+    def delete(self) -> None:
+        self.store.write(dict.fromkeys(self._some_keys()))
+
+    def drop(self) -> None:
+        self.store.drop(self.random.choice(TABLES))
+
+    def expire(self) -> None:
+        """Values become tombstones, and earlier tombstones are collected."""
+        collected = [key for key, value in self.store.model.items() if value == TOMBSTONE]
+        self.store.write(dict.fromkeys(self._some_keys(), TOMBSTONE) | dict.fromkeys(collected))
+
+    def checkpoint(self) -> None:
+        self.store.engine.check_disk()
+        self.running = self.running or self.store.checkpoint_steps()
+        steps = self.random.choice((1, 3, 7, 1000, 1000))
+        if len(list(islice(self.running, steps))) < steps:
+            self.running = None
+
+    def compact(self) -> None:
+        self.store.engine.compact()
+
+    def snapshot(self) -> None:
+        if self.pinned is None:
+            self.pinned = self.store.engine.pinned(), dict(self.store.model)
+        else:
+            self._end_snapshot()
+
+    def kill(self) -> None:
+        self._end_snapshot()
+        self.store.engine.put(b"unacknowledged", b"lost", None)
+        self.store.kill()
+        self.running = None
+        self.store.reopen()
+
+    def restart(self) -> None:
+        self._end_snapshot()
+        self.store.engine.close_clean()
+        self.running = None
+        self.store.reopen()
+
+    def _end_snapshot(self) -> None:
+        if self.pinned is not None:
+            view, expected = self.pinned
+            assert dict(view.scan(*ALL)) == expected
+            view.close()
+            self.pinned = None
+
+    def _some_keys(self) -> list[bytes]:
+        share = self.random.random()
+        return [key for key in self.store.model if self.random.random() < share]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 150))]
+)
+def test_engine_matches_model(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    monkeypatch.setattr(compaction, "WASTE_BYTES_MIN", 1 << 16)
+    monkeypatch.setattr(compaction, "STEPS_PER_CHECKPOINT", 2 + seed % 5)
+    history = History(tmp_path / "store", seed)
+    for action in history.random.choices(list(WEIGHTS), list(WEIGHTS.values()), k=120):
+        getattr(history, action)()
+        history.store.check()
+    history.restart()
+    history.store.engine.close()
