@@ -62,6 +62,7 @@ from dynamo.messages import (
     Broadcast,
     ClientGone,
     ClusterIs,
+    CompactRequest,
     Disconnect,
     Effect,
     Event,
@@ -117,7 +118,7 @@ from dynamo.types import Instant, ItemKey, NodeId, PartitionId
 _ANSWERS: Any = (*BATCHES, *MEMBERS, *EXPIRY, *SNAPSHOTS, *STREAMS, *STRONG, *VERSIONS)
 """Messages of parts: nobody may send those of them that no part takes."""
 _ASKED = (Put, Get, AskOutcome, AskRepair, AskCluster, AskStatus, AskExchange, ReplicaGet)
-CLIENT_MESSAGES = frozenset((*_ASKED, ClientEpoch, AskChange, AskTopology))
+CLIENT_MESSAGES = frozenset((*_ASKED, ClientEpoch, CompactRequest, AskChange, AskTopology))
 """What a client may send; all else is for members."""
 
 
@@ -327,13 +328,16 @@ class Kernel:
         """This node in plain words and numbers, as of the newest event."""
         peers = self._scope.peers
         others = [node for node in self._scope.rings.members if node != self._me]
+        disk = self._scope.store.disk_status()
+        state = "full" if disk["full"] else "serving"
         return {
             "node": self._me,
             "metrics_port": self._scope.config.node(self._me).metrics_port,
             "actor": self._scope.identity.actor,
             "epoch": self._scope.identity.epoch,
             "ring_epoch": self._scope.ring.epoch,
-            "state": "rebuilding" if self._rebuild.missing() else "serving",
+            "state": "rebuilding" if self._rebuild.missing() else state,
+            "disk": disk,
             "partitions": len(self._mine),
             "peers": {node: "up" if node in peers.up else "down" for node in others},
             "operations_in_flight": self._scope.gate.inside,
@@ -369,6 +373,7 @@ class Kernel:
             AskRepair: self._ask_repair,
             AskCluster: self._ask_cluster,
             AskStatus: lambda s, m, _: [Send(s, StatusIs(STATUS_IS, m.id, self.status()))],
+            CompactRequest: self._compact,
             ReplicaPut: self._replica_put,
             ReplicaGet: self._replica_get,
             ReplicaScan: lambda s, m, _: [self._replica.scan(s, m)],
@@ -430,6 +435,10 @@ class Kernel:
         if known and partition_of_key(message.key) in self._mine:
             self._repairs.request(message.key, now.monotonic_ms)
         return []
+
+    def _compact(self, source: Source, message: CompactRequest, now: Instant) -> list[Decision]:
+        self._scope.store.compact()
+        return [Send(source, StatusIs(STATUS_IS, message.id, self.status()))]
 
     def _ask_cluster(self, source: Source, message: AskCluster, now: Instant) -> list[Decision]:
         tenure = self._tenure

@@ -46,6 +46,7 @@ Source: TypeAlias = NodeId | int
 """Where a message comes from or goes: a peer by name, a client connection by number."""
 
 PUT, GET, ASK_OUTCOME, ASK_REPAIR, ASK_CLUSTER, ASK_STATUS = range(10, 16)
+COMPACT_REQUEST = 140
 REPLICA_PUT, REPLICA_GET, REPLICA_SCAN = range(20, 23)
 PUT_DONE, GET_DONE, FAILED, OUTCOME_DONE, CLUSTER_IS, STATUS_IS = range(30, 36)
 REPLICA_STORED, REPLICA_MERGED, REPLICA_SAME, REPLICA_RECORD = range(40, 44)
@@ -120,6 +121,13 @@ class AskRepair(NamedTuple):
 
 class AskCluster(NamedTuple):
     """Which ring, tables and limits hold?"""
+
+    kind: int
+    id: int
+
+
+class CompactRequest(NamedTuple):
+    """Start compaction; answered by `StatusIs`. Send only to nodes whose status has `disk`."""
 
     kind: int
     id: int
@@ -305,6 +313,7 @@ Message: TypeAlias = (
     | AskRepair
     | AskCluster
     | AskStatus
+    | CompactRequest
     | ReplicaPut
     | ReplicaGet
     | ReplicaScan
@@ -389,6 +398,7 @@ _KINDS: Final[dict[int, _Kind]] = {
     ASK_REPAIR: _kind(AskRepair, bytes, check=lambda raw: len(raw[1]) >= ITEM_KEY_BYTES_MIN),
     ASK_CLUSTER: _kind(AskCluster, int),
     ASK_STATUS: _kind(AskStatus, int),
+    COMPACT_REQUEST: _kind(CompactRequest, int),
     REPLICA_PUT: _kind(ReplicaPut, int, bytes, bytes, bytes, check=holds_key),
     REPLICA_GET: _kind(ReplicaGet, int, bytes, _OPTIONAL, check=holds_key),
     REPLICA_SCAN: _kind(ReplicaScan, int, int, bytes, check=lambda raw: 0 <= raw[2] < 1 << 16),

@@ -5,7 +5,7 @@ store (a shell or the simulator) then hands the tokens back to the kernel as `Pe
 """
 
 from collections.abc import Collection, Hashable
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from dynamo.types import ItemKey
 
@@ -130,6 +130,12 @@ class RecordStore(Protocol):
     def written(self, key: ItemKey, position: int) -> Written:
         """The same of one register (`dynamo.keys.register_key`), with each record that was durable
         there, as far as they are remembered. Behind position 0 lies all that was ever written."""
+
+    def compact(self) -> None:
+        """Start returning all unused disk space to the file system."""
+
+    def disk_status(self) -> dict[str, Any]:
+        """Return `full` and, for a store on disk, its sizes and the progress of compaction."""
 
     def refusal(self) -> str | None:
         """Why no write that can be refused is accepted now (MEMORY_FULL, DISK_FULL), or None."""

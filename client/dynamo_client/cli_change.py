@@ -41,7 +41,7 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> Answer:
     """Say what it may lose, or do it; nobody is lost who is there and serves."""
     nodes, lost = await _nodes(db), [*dict.fromkeys(lost)]
     found = _change(nodes)
-    here = [node for node in lost if nodes.get(node, {}).get("state") == "serving"]
+    here = [node for node in lost if nodes.get(node, {}).get("state") in ("serving", "full")]
     if here:
         refused = f"not lost, but here and serving: {', '.join(here)}"
         return Answer(NOT_APPLIED, {"change": found, "not_lost": here}, [], (refused,))

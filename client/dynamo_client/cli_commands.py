@@ -14,6 +14,7 @@ from dynamo_client import cli_actions as actions
 from dynamo_client import cli_batches as many
 from dynamo_client import cli_output as output
 from dynamo_client import cli_repair as compare
+from dynamo_client import compaction
 from dynamo_client.cli_answer import Answer, Target
 from dynamo_client.cli_input import standard_input, value_of
 from dynamo_client.cli_session import keep, token_in
@@ -267,6 +268,17 @@ def repair(
             output.tell((), (line,))
 
     run(context, lambda db: compare.repair(db, wait_ms, say))
+
+
+@app.command()
+def compact(
+    context: typer.Context,
+    wait_ms: Annotated[
+        float, typer.Option("--wait-ms", min=0, help="How long to wait for all nodes to finish.")
+    ] = 600_000,
+) -> None:
+    """Return unused disk space to the file system on all nodes, while they keep serving."""
+    run(context, lambda db: compaction.compact(db, wait_ms))
 
 
 @app.command()

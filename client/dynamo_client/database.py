@@ -165,7 +165,8 @@ class Database:
         """The cluster in plain words and numbers.
 
         {"cluster": fingerprint, "ring_epoch": …, "partitions": Q, "tables": {name: {"n": …, …}},
-        "nodes": {name: {"address": …, "state": "serving" | "rebuilding" | "unreachable", …}}}
+        "nodes": {name: {"address": …, "state": "serving" | "full" | "rebuilding" | "unreachable",
+        …}}}
         """
         nodes = await self._ask_all(ASK_STATUS, timeout_ms)
         view = self.view()

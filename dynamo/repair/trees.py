@@ -13,7 +13,7 @@ or behind the cursor change its trees and those ahead of it do not: the scan wil
 """
 
 from collections.abc import Callable, Collection, Hashable
-from typing import Final
+from typing import Any, Final
 
 from dynamo.config import TableConfig
 from dynamo.errors import CorruptData
@@ -127,6 +127,14 @@ class Trees:
     def written(self, key: ItemKey, position: int) -> Written:
         """What was written to a register behind a position."""
         return self._store.written(key, position)
+
+    def compact(self) -> None:
+        """Compact the underlying store."""
+        self._store.compact()
+
+    def disk_status(self) -> dict[str, Any]:
+        """Return the underlying store's disk status."""
+        return self._store.disk_status()
 
     def refusal(self) -> str | None:
         """Why no write is accepted now, or None."""

@@ -31,6 +31,7 @@ SAMPLES: list[Any] = [
     m.AskRepair(m.ASK_REPAIR, KEY),  # type: ignore[arg-type]
     m.AskCluster(m.ASK_CLUSTER, 4),
     m.AskStatus(m.ASK_STATUS, 5),
+    m.CompactRequest(m.COMPACT_REQUEST, 5),
     m.ReplicaPut(m.REPLICA_PUT, 6, KEY, b"record", b""),  # type: ignore[arg-type]
     m.ReplicaGet(m.REPLICA_GET, 7, KEY, None),  # type: ignore[arg-type]
     m.ReplicaGet(m.REPLICA_GET, 7, KEY, b"digest"),  # type: ignore[arg-type]
