@@ -184,6 +184,12 @@ class LmdbTable:
         except lmdb.Error as error:
             self._raise(error)
 
+    def count_rows(self) -> int:
+        """Return the number of physical rows that hold items. Safe in any thread."""
+        with self._environment.begin() as reading:
+            keys, buckets, _ = self._databases
+            return reading.stat(keys)["entries"] + reading.stat(buckets)["entries"]
+
     def usage(self) -> TableUsage:
         """Return the sizes as of the last commit. Safe in any thread."""
         return self._usage

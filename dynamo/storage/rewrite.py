@@ -46,6 +46,9 @@ class Rewrite:
         items = self._table.read_slice(self._cursor, _AFTER_ALL_KEYS, self._slice_bytes)
         self._write(items, {} if items else self._table.all_meta())
         self._cursor = items[-1][0] if items else _AFTER_ALL_KEYS
+        if self.is_complete and self._copy and self._copy.count_rows() != self._table.count_rows():
+            # A damaged key is out of order and can make the cursor skip healthy rows.
+            self.failure = "the copy has a different row count; run `dynamo-node verify`"
         return sum(len(value or b"") for _, value in items)
 
     def install(self) -> None:

@@ -79,7 +79,10 @@ def is_owned(directory: Path) -> bool:
 def read_owner(directory: Path) -> NodeId:
     """Return the name of the node that uses `directory`. Raises CannotStart."""
     if not is_owned(directory):
-        raise CannotStart(f"{directory} has no file `{_OWNER}`; pass a node's data directory")
+        raise CannotStart(
+            f"{directory} has no file `{_OWNER}`; pass a node's data directory "
+            "(for a LocalCluster, create that file with the node's name in it)"
+        )
     owner = (directory / _OWNER).read_text(encoding="utf-8", errors="replace")
     return NodeId(owner.partition(" of cluster ")[0])
 

@@ -36,7 +36,7 @@ def opened_engine(node: NodeConfig, engine: Engine | None = None) -> tuple[Engin
         if stores := [store.name for store in quarantine.list_stores(root)]:
             log.warning("quarantined data exists; see `dynamo-node recover --help`", stores=stores)
         try:
-            return open_engine(node.data, options)
+            opened, recovery = open_engine(node.data, options)
         except CorruptData as error:
             if not verify_store(node.data).problems:
                 raise StorageFailed(
@@ -44,6 +44,10 @@ def opened_engine(node: NodeConfig, engine: Engine | None = None) -> tuple[Engin
                     "were left in place; move them away to rebuild from the other nodes"
                 ) from error
             reason = str(error)
+        else:
+            if stores and recovery.fresh:  # stopped right after the move: never a new cluster
+                recovery = recovery._replace(damaged=True, fresh=False)
+            return opened, recovery
     log.error("the data is put aside; rebuilding from the other nodes", reason=reason)
     quarantine.move_aside(root, reason)
     opened, recovery = open_engine(node.data, options)

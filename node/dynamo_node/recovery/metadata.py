@@ -15,7 +15,7 @@ from dynamo.membership.epochs import STATE, State
 from dynamo.membership.paxos import Acceptor, Voter
 from dynamo.membership.topology import FORCED_STEP, Topology, with_schema
 from dynamo.paxos.acceptors import FENCE
-from dynamo.repair.boot import FORGOT, IDENTITY, ROLLED_BACK, decode_identity
+from dynamo.repair.boot import IDENTITY, ROLLED_BACK, decode_identity
 from dynamo.repair.rebuild import MISSING, decode_partitions, encode_partitions
 from dynamo.repair.restoring import RESTORING
 from dynamo.types import NodeId, PartitionId
@@ -119,7 +119,7 @@ def find_conflicts(merged: Topology, old: Topology) -> list[TableConfig]:
 
 def merge_watermarks(current: GetMeta, old: GetMeta, topology: Topology) -> dict[str, bytes]:
     """Return the flags, ballot fence and tombstone GC state of the merged store."""
-    merged = {FORGOT: b"1"}
+    merged = {}
     for name in (WAS_MEMBER, RESTORING):
         if value := current(name) or old(name):
             merged[name] = value

@@ -66,10 +66,8 @@ def recover_node(root: Path, *, merge_all: bool = False) -> RecoveryReport:
                 with read_store(str(path)) as source:
                     reports.append(merger.merge_store(path, source))
             missing = merger.commit()
-            engine.close_clean()
-        except BaseException:
-            engine.close()
-            raise
+        finally:
+            engine.close()  # not a clean stop: either store may have ended in a crash
         # Oldest first: an older store must never be judged without its successor.
         kept = [each._replace(path=quarantine.mark_recovered(each.path)) for each in reports[::-1]]
         return RecoveryReport(kept, missing)
@@ -97,7 +95,7 @@ class _Merger:
         if old is None:
             raise StorageFailed(
                 f"the ring and tables of {path} are unreadable; "
-                "start the node once without --bootstrap, stop it, and run recover again"
+                "start the node once, stop it, and run recover again"
             )
         current = self._current or self._start_incarnation(old)
         if self._successor is not None and not self._merge_all:
@@ -126,6 +124,7 @@ class _Merger:
             return 0
         flush(self._engine)
         self._put(self._current.encode())
+        flush(self._engine)
         return len(self._current.missing)
 
     def _start_incarnation(self, old: NodeMetadata) -> NodeMetadata:

@@ -100,6 +100,20 @@ def test_copy_that_runs_out_of_space_is_discarded(
     assert not (store.path / "table" / "compacting").exists()
 
 
+def test_damaged_key_does_not_make_the_copy_lose_rows(tmp_path: Path) -> None:
+    store = RealStore(tmp_path, OPTIONS._replace(slice_bytes=1))
+    store.write({b"key %d" % n: b"value" for n in range(9)})
+    store.engine.close_clean()
+    file = tmp_path / "table" / "data.mdb"
+    file.write_bytes(file.read_bytes().replace(b"key 0", b"zey 0"))
+    store = RealStore(tmp_path, store.options)
+    store.engine.compact()
+    store.idle(1)
+    assert store.engine.get(b"key 8") == b"value"
+    assert store.engine.disk_status()["warning"]
+    store.engine.close()
+
+
 @pytest.mark.parametrize(("limit", "size"), [("file_size_limit", 4), ("address_space_limit", 12)])
 def test_store_at_a_process_limit_is_full_until_data_is_dropped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str, size: int

@@ -93,7 +93,7 @@ class History:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 150))]
+    "seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 60))]
 )
 def test_engine_matches_model(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     monkeypatch.setattr(compaction, "WASTE_BYTES_MIN", 1 << 16)

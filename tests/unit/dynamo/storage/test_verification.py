@@ -27,8 +27,8 @@ def test_file_that_ends_in_unwritten_pages_is_healthy(
         for count in range(10, 200, 7):
             store = RealStore(tmp_path / str(count), OPTIONS._replace(slice_bytes=1 << 20))
             store.write({b"drop %d" % n: bytes(1100) for n in range(count)} | {b"keep": b"1"})
-            store.engine.close_clean()
-            store.reopen()
+            for _ in range(count % 4 + 1):
+                store.checkpoint()
             store.drop(b"drop")
             store.engine.close_clean()
             if missing_bytes(store) > 0:

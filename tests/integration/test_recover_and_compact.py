@@ -1,0 +1,182 @@
+"""`dynamo-node verify`, `dynamo-node recover` and `dynamo compact` on in-process clusters."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from cluster_process import until
+
+from dynamo.config import builtin
+from dynamo.storage import OsFiles, opening
+from dynamo.storage.offline import verify_store
+from dynamo_client import Database, connect
+from dynamo_client.compaction import compact
+from dynamo_node import LocalCluster
+from dynamo_node.assembly import running_node
+from dynamo_node.cli import main
+from dynamo_node.directory import require_own
+from dynamo_node.engines import opened_engine
+from dynamo_node.node import Node
+from dynamo_node.recovery import quarantine
+from dynamo_node.recovery.recover import recover_node
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
+
+TIMEOUT_MS = 20_000
+
+
+@pytest.fixture(autouse=True)
+def small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(opening, "FILE_BYTES_MIN", 0)
+    monkeypatch.setattr(opening, "file_size_limit", lambda: 1 << 20)
+
+
+class Cluster:
+    def __init__(self, path: Path, size: int) -> None:
+        self.path = path
+        self.local = LocalCluster(path=path, config=replace(builtin(size), partitions=16))
+        self.nodes: list[Node] = []
+
+    @asynccontextmanager
+    async def running(self, *, serves: bool = True) -> AsyncIterator[Database]:
+        config, is_new = self.local.config, not self.nodes
+        self.nodes = []
+        async with AsyncExitStack() as stack:
+            for name in self.local.names:
+                node = running_node(config, name, bootstrap=is_new)
+                self.nodes.append(await stack.enter_async_context(node))
+                require_own(self.path / name, config.id, name)
+            peers = len(self.nodes) - 1
+            await until(lambda: all(len(n.links()) == peers for n in self.nodes), "all are linked")
+            if serves:
+                await self.wait_until_serving()
+            yield await stack.enter_async_context(connect(self.local.seeds, timeout_ms=TIMEOUT_MS))
+
+    async def wait_until_serving(self) -> None:
+        def is_ready(node: Node) -> bool:
+            is_current = node.brain.epoch == self.nodes[0].brain.epoch
+            return is_current and node.is_serving() and node.brain.council.is_voter
+
+        await until(lambda: all(map(is_ready, self.nodes)), "all serve and vote")
+
+    async def fill(self) -> None:
+        async with self.running() as db:
+            await db.create_table("accounts", conflict_rule="strong", timeout_ms=TIMEOUT_MS)
+            await db.strong("accounts").put("alice", 100)
+            for key in ("old", "both"):
+                await db.table("cart").put(key, f"{key} before", w=len(self.nodes))
+
+    def move_aside(self, *names: str, reason: str = "data.mdb has 8192 bytes of 12288") -> None:
+        for name in names:
+            quarantine.move_aside(self.path / name, reason)
+
+
+def run_command(*arguments: object) -> object:
+    with pytest.raises(SystemExit) as exit:
+        main([str(argument) for argument in arguments])
+    return exit.value.code
+
+
+@pytest.mark.parametrize(("lost", "forced"), [(3, False), (2, False), (3, True)])
+async def test_recover_keeps_old_data_and_later_writes(
+    tmp_path: Path, lost: int, forced: bool
+) -> None:
+    cluster = Cluster(tmp_path, 3)
+    await cluster.fill()
+    cluster.move_aside(*cluster.local.names[:lost])
+    async with cluster.running(serves=False) as db:
+        if forced:
+            await db.change_members("force", "n1", "n2", "n3", timeout_ms=TIMEOUT_MS)
+            await cluster.wait_until_serving()
+        await db.table("cart").put("both", "since")
+        await db.table("cart").put("new", "since")
+    assert run_command("verify", tmp_path) == 0
+    assert run_command("recover", tmp_path) == 0
+    assert len(list(tmp_path.glob("*/recovered-1/table/data.mdb"))) == lost
+    assert recover_node(tmp_path / "n1").sources == []
+    async with cluster.running() as db:
+        cart = db.table("cart")
+        assert (await cart.get("old", r=3)).value == "old before"
+        assert (await cart.get("new", r=3)).value == "since"
+        assert sorted((await cart.get("both", r=3)).values) == ["both before", "since"]
+        assert (await db.strong("accounts").get("alice")).value == 100
+        await db.create_table("needs_votes", timeout_ms=TIMEOUT_MS)
+
+
+async def test_recover_restores_votes_of_later_incarnations(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 3)
+    await cluster.fill()
+    cluster.move_aside("n1")
+    async with cluster.running():
+        incarnation = cluster.nodes[0].hello(None).incarnation
+    cluster.move_aside("n1", "n2", "n3")
+    async with cluster.running(serves=False):
+        pass
+    report = recover_node(tmp_path / "n1")
+    assert report.partitions_missing == 0
+    assert report.sources[0].merged == 0, "damaged-1 had been rebuilt into damaged-2"
+    assert run_command("recover", tmp_path) == 0
+    async with cluster.running() as db:
+        assert cluster.nodes[0].hello(None).incarnation == incarnation
+        assert (await db.table("cart").get("old", r=3)).value == "old before"
+
+
+async def test_recover_salvages_a_single_node(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 1)
+    await cluster.fill()
+    file = tmp_path / "n1" / "table" / "data.mdb"
+    file.write_bytes(file.read_bytes().replace(b"both before", b"xxxx before"))
+    assert run_command("verify", tmp_path) == 1
+    assert run_command("recover", tmp_path) == 1
+    assert run_command("verify", tmp_path) == 0
+    async with cluster.running() as db:
+        assert (await db.table("cart").get("old")).value == "old before"
+        assert (await db.strong("accounts").get("alice")).value == 100
+        assert run_command("verify", tmp_path) == run_command("recover", tmp_path) == 1
+    assert run_command("verify", tmp_path / "n1" / "table") == 2
+
+
+async def test_ended_membership_is_merged_only_on_request(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 1)
+    await cluster.fill()
+    cluster.move_aside("n1", reason="n1 is a member since epoch 7, and was one before")
+    assert recover_node(tmp_path / "n1").sources[0].merged == 0
+    report = recover_node(tmp_path / "n1", merge_all=True)
+    assert (report.sources[0].merged, report.partitions_missing) == (3, 16)
+
+
+async def test_interrupted_quarantine_is_finished_at_the_next_start(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 1)
+    await cluster.fill()
+    root = tmp_path / "n1"
+    (root / "quarantining").mkdir()
+    (root / "table").rename(root / "quarantining" / "table")
+    for _ in range(2):
+        engine, recovery = opened_engine(cluster.local.config.nodes[0])
+        engine.close()
+        assert (recovery.damaged, recovery.fresh) == (True, False)
+    findings = verify_store(str(root / "damaged-1"))
+    assert (findings.records, findings.problems) == (3, [])
+
+
+async def test_compact_shrinks_a_serving_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = Cluster(tmp_path, 1)
+    async with cluster.running() as db:
+        for number in range(10):
+            await db.table("session").put(f"k{number}", bytes(300_000))
+        assert (await compact(db, TIMEOUT_MS)).json["compacted"]
+        await db.drop_table("session", timeout_ms=TIMEOUT_MS)
+        compacting = asyncio.create_task(compact(db, TIMEOUT_MS))
+        await db.table("cart").put("key", "value")
+        result = (await compacting).json["nodes"]["n1"]
+        assert result["bytes_before"] > 3_000_000 > 10 * result["bytes_after"]
+        assert (await db.table("cart").get("key")).value == "value"
+
+        monkeypatch.setattr(OsFiles, "free_bytes", lambda _: 0)
+        cluster.nodes[0].engine.check_disk()
+        assert (await db.status())["nodes"]["n1"]["state"] == "full"
