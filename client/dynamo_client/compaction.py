@@ -3,13 +3,13 @@
 import asyncio
 from typing import Any
 
+from dynamo.errors import Unavailable
 from dynamo.messages import ASK_STATUS, COMPACT_REQUEST, STATUS_IS
 from dynamo.types import NodeId
 from dynamo_client.cli_actions import columns
 from dynamo_client.cli_answer import Answer
 from dynamo_client.cli_output import DONE, NOT_APPLIED
 from dynamo_client.database import Database
-from dynamo_client.errors import Unavailable
 
 POLL_S = 0.2
 REPLY_TIMEOUT_MS = 10_000

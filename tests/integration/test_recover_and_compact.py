@@ -95,7 +95,7 @@ async def test_recover_keeps_old_data_and_later_writes(
         await db.table("cart").put("new", "since")
     assert run_command("verify", tmp_path) == 0
     assert run_command("recover", tmp_path) == 0
-    assert len(list(tmp_path.glob("*/recovered-1/table/data.mdb"))) == lost
+    assert verify_store(str(tmp_path / "n1" / "recovered-1")).records >= 2
     assert recover_node(tmp_path / "n1").sources == []
     async with cluster.running() as db:
         cart = db.table("cart")

@@ -86,7 +86,8 @@ async def test_reported_damage_quarantines_only_if_verified(
         damaged.close()
     opened, recovery = opened_engine(config.nodes[0])
     assert (opened.get_meta(STATE) is None) == is_real
-    opened.close()
+    opened.put_meta("identity", b"as every start writes it")
+    opened.close_clean()
     assert (recovery.damaged, recovery.fresh) == (is_real, False)
     assert (root / "damaged-1" / "table" / "data.mdb").exists() == is_real
     assert (root / "damaged-1" / CONDEMNED).exists() == is_real
