@@ -6,6 +6,7 @@ Its steps run as extra slices at the end of checkpoints, so they never overlap a
 """
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 from dynamo.storage.checkpoint import Slice
@@ -13,7 +14,9 @@ from dynamo.storage.files import Files
 from dynamo.storage.lmdb_table import LmdbTable
 from dynamo.storage.pages import UnknownFormat
 from dynamo.storage.port import EngineOptions
+from dynamo.storage.rescue import apply_shrinking_writes, create_ballast
 from dynamo.storage.rewrite import Rewrite, remove_copy
+from dynamo.storage.segment import Writes
 
 WASTE_BYTES_MIN = 16 << 20
 """Less unused space starts no automatic pass. Lowering it: more passes that gain little."""
@@ -47,7 +50,9 @@ class Compactor:
         self._is_low = False
         self._is_wasteful = False
         self._warning = ""
+        self._has_failed_flush = False
         remove_copy(table)
+        create_ballast(files)
 
     def request(self) -> None:
         """Schedule a full pass that covers every write made so far."""
@@ -88,18 +93,21 @@ class Compactor:
         self._flushed = self._requested
         self._unflushed_checks = 0
 
-    def before_flush(self) -> Iterator[Slice]:
+    def before_flush(self, frozen: Writes) -> Iterator[Slice]:
         """Yield steps that make room on a low disk, where the flush itself may fail."""
-        if not self._is_low:
-            return
         if self._rewrite is not None and self._spare_bytes() < 0:
             self._rewrite.failure = "the disk filled up"
             yield self._rewrite.clean_up
-        if self._is_wasteful and self._pass is None:
+        if self._has_failed_flush:
+            yield from apply_shrinking_writes(self._table, self._files, frozen)
             yield from self._take_steps(self._punch_holes(), lambda: False)
+        yield partial(create_ballast, self._files)
 
     def after_flush(self, trim_log: Slice, is_busy: Callable[[], bool]) -> Iterator[Slice]:
         """Yield the next steps of a pass, stopping early once the memtable needs a flush."""
+        if self._has_failed_flush:
+            self._has_failed_flush = False
+            self._warning = ""
         if self._pass is None and (self._is_wasteful or self._flushed > self._completed):
             self._pass = self._run_pass(self._flushed)
         if self._is_low or self._pass is not None:
@@ -111,6 +119,7 @@ class Compactor:
         """Report that no pass can proceed because a checkpoint found no space."""
         self._warning = "no space to flush the memtable; free some space on this disk"
         self._completed = self._flushed
+        self._has_failed_flush = True
 
     def status(self) -> dict[str, Any]:
         """Return sizes in bytes and the progress of compaction."""

@@ -217,7 +217,10 @@ class LogEngine:
         """Why no client write is accepted now (`memory full`, `disk full`), or None."""
         held = self._active.bytes + self._frozen.bytes
         if held >= self._options.memory_bytes_max:
-            return MEMORY_FULL
+            # On a full disk only deletes can unblock the checkpoint, so they get an eighth more.
+            has_margin = held * 8 < self._options.memory_bytes_max * 9
+            admits_deletes = has_margin and self._disk_low and self._compactor is not None
+            return DISK_FULL if admits_deletes else MEMORY_FULL
         if self._disk_low or self._log.disk_full:
             return DISK_FULL
         return MEMORY_FULL if held >= self._table_room_bytes else None
@@ -310,7 +313,7 @@ class LogEngine:
         self._running = self._make_checkpoint(clean=False)
         if self._compactor is not None:
             steps = chain(
-                self._compactor.before_flush(),
+                self._compactor.before_flush(self._frozen.entries),
                 self._running.slices(),
                 self._compactor.after_flush(self._log.trim_spares, self._is_memory_half_full),
             )

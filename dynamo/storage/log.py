@@ -37,6 +37,9 @@ UNCACHE_BYTES = 2 << 20
 """The log leaves the system's cache in steps of so many bytes. Raising it: longer pauses of its
 thread; lowering it: more system calls."""
 
+SMALL_SEGMENT_BYTES = 1 << 20
+"""Used when a full segment does not fit: a waiting group would also block every checkpoint."""
+
 _PREFIX = "log-"
 
 
@@ -216,7 +219,10 @@ class Log:
     def _make_room_for(self, size: int) -> None:
         while self._spares:  # too small for this group; a later generation must not come first
             self._files.remove(segment_name(self._spares.popleft().generation))
-        wanted = max(self._segment_bytes, aligned(HEADER_BYTES + size))
+        usual = self._segment_bytes
+        if usual > SMALL_SEGMENT_BYTES and usual > self._files.free_bytes():
+            usual = SMALL_SEGMENT_BYTES
+        wanted = max(usual, aligned(HEADER_BYTES + size))
         self._spares.append(self._create_spare(wanted, written=False))  # a group is waiting
         self._files.sync_directory()
 

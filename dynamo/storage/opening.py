@@ -2,6 +2,7 @@
 
 DIR/LOCK                    held while the engine is open
 DIR/log-0000000000000007    segments of the log
+DIR/ballast                 space held back for deletes on a full disk
 DIR/table/data.mdb          the checkpoint table
 """
 

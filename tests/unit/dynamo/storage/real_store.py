@@ -5,7 +5,7 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
-from dynamo.storage import EngineOptions, open_engine
+from dynamo.storage import DiskFull, EngineOptions, open_engine
 from dynamo.storage.offline import read_store
 from dynamo.types import ItemKey
 
@@ -48,7 +48,11 @@ class RealStore:
         assert checkpoint is not None
         for step in checkpoint.slices():
             yield
-            step()
+            try:
+                step()
+            except DiskFull:
+                self.engine.checkpoint_failed(checkpoint)
+                raise
             yield
         self.engine.checkpointed(checkpoint)
 

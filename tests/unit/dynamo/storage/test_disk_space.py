@@ -12,7 +12,7 @@ import pytest
 from real_store import ALL, OPTIONS, RealStore
 
 from dynamo.errors import StorageFailed
-from dynamo.ports import DISK_FULL
+from dynamo.ports import DISK_FULL, MEMORY_FULL
 from dynamo.storage import DiskFull, OsFiles, compaction, opening, rewrite, system
 from dynamo.storage.lmdb_table import LmdbTable
 
@@ -74,6 +74,46 @@ def test_free_pages_count_as_room_without_hole_punching(
     assert store.engine.refusal() is None
     assert store.engine.disk_status()["warning"]
     assert not store.engine.checkpoint_due()
+
+
+def test_deletes_get_through_after_a_flush_found_no_space(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(system, "file_size_limit", lambda: 4 * MIB)
+    store = RealStore(tmp_path)
+    store.write({b"old %03d" % n: bytes(20_000) for n in range(150)})
+    store.checkpoint()
+    store.write({b"new %03d" % n: bytes(20_000) for n in range(100)})
+    store.drop(b"old")
+    with pytest.raises(DiskFull):
+        store.checkpoint()
+    store.idle()
+    assert store.engine.refusal() is None
+    assert store.engine.figures().memory_bytes == 0
+    assert (tmp_path / "ballast").exists()
+    store.check()
+    store.engine.close()
+
+
+def test_log_uses_a_small_segment_when_a_full_one_does_not_fit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(OsFiles, "free_bytes", lambda _: 3 * MIB)
+    store = RealStore(tmp_path, OPTIONS._replace(segment_bytes=64 * MIB))
+    store.write({b"key": b"value"})
+    store.engine.close()
+    store.reopen()
+    assert store.engine.get(b"key") == b"value"
+    store.engine.close()
+
+
+def test_full_memtable_on_a_full_disk_has_a_margin_for_deletes(tmp_path: Path) -> None:
+    store = RealStore(tmp_path, OPTIONS._replace(memory_bytes_max=MIB, disk_reserve_bytes=1 << 60))
+    store.write({b"a": bytes(MIB)})
+    assert store.engine.refusal() == DISK_FULL
+    store.write({b"b": bytes(MIB // 8)})
+    assert store.engine.refusal() == MEMORY_FULL
+    store.engine.close()
 
 
 def test_snapshot_delays_compaction(store: RealStore) -> None:

@@ -9,6 +9,7 @@ from real_store import OPTIONS, RealStore
 
 from dynamo.errors import CorruptData, StorageFailed
 from dynamo.storage import open_engine
+from dynamo.storage.lmdb_table import LmdbTable
 from dynamo.storage.offline import read_store, verify_store
 from dynamo.storage.pages import PageFile
 
@@ -22,17 +23,16 @@ def missing_bytes(store: RealStore) -> int:
 def test_file_that_ends_in_unwritten_pages_is_healthy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    store = RealStore(tmp_path)
+    store.write({b"keep": b"1"})
+    store.engine.close_clean()
+    table = LmdbTable(f"{tmp_path}/table")
     with monkeypatch.context() as unpadded:
         unpadded.setattr(os, "ftruncate", lambda *_: None)
-        for count in range(10, 200, 7):
-            store = RealStore(tmp_path / str(count), OPTIONS._replace(slice_bytes=1 << 20))
-            store.write({b"drop %d" % n: bytes(1100) for n in range(count)} | {b"keep": b"1"})
-            for _ in range(count % 4 + 1):
-                store.checkpoint()
-            store.drop(b"drop")
-            store.engine.close_clean()
-            if missing_bytes(store) > 0:
-                break
+        for size in (1, 1, 1, 1, 500_000):  # the small ones fill the free list
+            table.write([(b"gone", bytes(size)), (b"gone", None)], {})
+            table.refresh()
+    table.close()
     assert missing_bytes(store) > 0
     store.reopen()
     store.engine.close()
