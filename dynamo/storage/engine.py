@@ -71,11 +71,14 @@ class Group:
 class _Steps:
     """A `RunningCheckpoint` made of given slices."""
 
-    def __init__(self, steps: Iterator[Slice]) -> None:
+    def __init__(self, steps: Iterator[Slice], table: CheckpointTable) -> None:
+        self._table = table
         self._steps = steps
 
     def slices(self) -> Iterator[Slice]:
-        return self._steps
+        for step in self._steps:
+            self._table.refresh()  # an idle reader would block the reuse of all freed pages
+            yield step
 
 
 class LogEngine:
@@ -317,7 +320,7 @@ class LogEngine:
                 self._running.slices(),
                 self._compactor.after_flush(self._log.trim_spares, self._is_memory_half_full),
             )
-            self._running = _Steps(steps)
+            self._running = _Steps(steps, self._table)
         return self._running
 
     def checkpointed(self, checkpoint: RunningCheckpoint) -> None:
@@ -454,7 +457,7 @@ class LogEngine:
 
     def _run_checkpoint(self, *, clean: bool) -> None:
         self._running = self._make_checkpoint(clean=clean)
-        for step in self._running.slices():
+        for step in _Steps(self._running.slices(), self._table).slices():
             step()
         self.checkpointed(self._running)
 
