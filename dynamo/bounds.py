@@ -228,6 +228,13 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/repair/test_strays.py::test_a_page_has_a_bound_in_number_and_in_bytes",
     ),
     Bound(
+        "starts in a node's boot history",
+        ("dynamo.repair.lives:BOOT_HISTORY_MAX",),
+        "the oldest is dropped",
+        "",
+        "unit/dynamo/repair/test_boot_history.py::test_a_full_history_fits_in_the_handshake",
+    ),
+    Bound(
         "former lives of a peer's disk",
         ("dynamo.repair.lives:FORMER_MAX",),
         "the oldest is forgotten",
@@ -345,8 +352,8 @@ STORE: tuple[Bound, ...] = (
             f"{_NODE}.memory_table_bytes_max",
             f"{_ENGINE}.memory_bytes_max",
         ),
-        "a checkpoint is due at half; at the bound every write and delete is refused, at the "
-        "coordinator (Overloaded) and at replicas, and a rebuild waits",
+        "a checkpoint is due at half; acknowledgements are delayed from three quarters; at the "
+        "bound writes are rejected and retried until their deadline, and a rebuild waits",
         "dynamo_memory_table_bytes",
         f"{_KERNEL_TEST}::test_a_full_store",
     ),
@@ -400,7 +407,7 @@ CLIENT: tuple[Bound, ...] = (
     ),
     Bound(
         "a line of an import",
-        ("dynamo_client.row_files:LINE_BYTES_MAX",),
+        ("dynamo.inputs.source:RECORD_CHARS_MAX",),
         "the import stops there; no legal record makes so long a line",
         "",
         "unit/dynamo_client/test_cli_export.py::test_a_line_without_end_is_refused",
@@ -468,7 +475,10 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo_node.metrics:EngineState.memory_table_bytes_max": "a figure that is shown",
     "dynamo.storage.port:EngineFigures.memory_bytes_max": "a figure that is shown",
     "dynamo_node.restarts:ATTEMPTS_MAX": "deaths before `up` gives up",
-    "dynamo_node.yaml_tree:_DEPTH_MAX": "nesting of a configuration file",
+    "dynamo.inputs.json_files:DEPTH_MAX": "nesting of a JSON value",
+    "dynamo.inputs.yaml_files:DEPTH_MAX": "nesting of a YAML file",
+    "dynamo.inputs.yaml_files:ALIAS_VALUES_MAX": "alias expansion in a YAML file",
+    "dynamo_client.transfer.reader:TRACKED_KEYS_MAX": "keys of one import checked for repeats",
     **SHOP_OTHER_LIMITS,
 }
 """Names that end in `max` and bound nothing that grows while a node or a client runs."""

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from dynamo.coordination.overload import Backoff, is_transient_overload
 from dynamo.coordination.reading import Read
 from dynamo.errors import (
     ERRORS,
@@ -60,6 +61,10 @@ from dynamo_client.router import Router, first_linked
 FAILED_ROUNDS: Final = 3
 """After so many rounds in which a replica failed, what is left of a batch is read one by one."""
 _NOBODY: Final = Failure(Code.NOT_SERVING, "no owner is linked")
+_LOST_TO_FUTURE: Final = Failure(
+    Code.WRITE_TOO_OLD, "the stored value has a future timestamp; write again", unknown=True
+)
+"""Sends a write on to `put`, which orders it after that value."""
 _DONE: Final = (int, int, bytes, int)
 """The fields of a PutDone."""
 
@@ -134,11 +139,13 @@ class BatchOperations(Operations):
         if not writes:
             return []
         puts = self._puts_of(of, writes, w, deadline_ms)
-        await self._enter(len(writes), deadline_ms)
+        # Large values take several slots each, so at most BATCH_BYTES_MAX is in flight.
+        slots = max(len(writes), sum(puts.sizes) * IN_FLIGHT_ITEMS_MAX // BATCH_BYTES_MAX)
+        await self._enter(slots, deadline_ms)
         try:
             told = await self._ask_to_write(puts)
         finally:
-            self._room.leave(len(writes))
+            self._room.leave(slots)
         late = [place for place, answer in enumerate(told) if type(answer) is not bytes]
         if late:
             again = [self._put_alone(puts, at, told[at], w, writes[at].ttl) for at in late]
@@ -309,13 +316,13 @@ class BatchOperations(Operations):
         """Of each write its context, or a failure; one more coordinator may be asked."""
         every = [*range(len(puts.items))]
         told = await self._coordinate(puts, every)
-        failed = self._take_contexts(puts.places, every, told)
+        failed = self._take_contexts(puts, every, told)
         lost = [at for at in failed if self._has_another(puts.places.at(at), told[at])]
         if lost:
             for at in lost:
                 puts.items[at] = _tried(puts.items[at], told[at])
             later = await self._coordinate(puts, lost)
-            self._take_contexts(puts.places, lost, later)
+            self._take_contexts(puts, lost, later)
             for at in lost:
                 told[at] = _after(told[at], later[at])
         return told
@@ -327,8 +334,9 @@ class BatchOperations(Operations):
         owners, now_ms = self._router.owners(place.partition, place.table.n), self._calls.now_ms()
         return any(peer.link is not None and not peer.refuses(now_ms) for peer in owners)
 
-    def _take_contexts(self, places: Places, todo: list[int], told: list[Any]) -> list[int]:
+    def _take_contexts(self, puts: _Asked, todo: list[int], told: list[Any]) -> list[int]:
         """Put a context or a failure in the place of each answer; where the failures are."""
+        places = puts.places
         id, clock, now_ms = places.table.id, self._clock, self._calls.now_ms()
         failed: list[int] = []
         for at in todo:
@@ -336,6 +344,10 @@ class BatchOperations(Operations):
             if has_types(answer, _DONE, _DONE) and answer[0] == PUT_DONE:
                 clock.wrote((id, places.keys[at], places.sort_keys[at]), answer[3], now_ms)
                 told[at] = answer[2]
+                if clock.has_items_ahead():
+                    _, _, covered, _, operation, _, _ = puts.items[at]
+                    if self._lost_to_future(places.at(at), operation, covered):
+                        told[at] = _LOST_TO_FUTURE
             else:
                 told[at] = _parsed(answer, PUT_DONE)
                 failed.append(at)
@@ -348,16 +360,34 @@ class BatchOperations(Operations):
         place, deadline_ms = puts.places.at(at), puts.deadline_ms
         _, _, covered, payload, operation, _, _ = puts.items[at]
         is_final = not failure.unknown and issubclass(ERRORS[failure.code], InvalidRequest)
-        if failure.code is Code.OVERLOADED:
+        is_overloaded = is_transient_overload(failure)
+        if is_overloaded:
+            is_final = not await self._wait_to_retry(Backoff(at), deadline_ms)
+        elif failure.code is Code.OVERLOADED:
             is_final = not self._calls.retries.spend()
         if is_final or self.left_ms(deadline_ms) <= 0:
             return write_error(failure, place, operation)
         of = Handle(place.table.id, RAW, place.strict, ttl=ttl)
         within, tried = Within(0.0, deadline_ms), (operation, failure.unknown)
         try:
-            return await self.put(of, place.key, place.sort_key, payload, covered, w, within, tried)
+            context = await self.put(
+                of, place.key, place.sort_key, payload, covered, w, within, tried
+            )
         except DynamoError as error:
             return error
+        if is_overloaded:
+            self._calls.retries.record_recovery()
+        return context
+
+    async def _wait_to_retry(self, backoff: Backoff, deadline_ms: float) -> bool:
+        """Back off until the retry budget allows an attempt; return False at the deadline."""
+        while not self._calls.retries.spend_or_probe(self._calls.now_ms()):
+            # Another owner may have room, so one node's retry-after does not bind the item.
+            pause_ms = backoff.next_pause_ms(0, self.left_ms(deadline_ms))
+            if pause_ms is None or self._calls.failure is not None:
+                return False
+            await asyncio.sleep(pause_ms / 1000)
+        return True
 
     # both
 

@@ -47,7 +47,7 @@ FLOORS: dict[int, tuple[str, ...]] = {
     2: ("messages",),
     3: ("coordination", "membership", "repair", "replica", "paxos"),
     4: ("kernel", "answers", "brain", "parts"),
-    5: ("wire", "storage"),
+    5: ("wire", "storage", "inputs", "terminal", "operations"),
     6: ("testing", "doors"),
 }
 SEPARATE_FLOORS = (1, 3)
@@ -166,6 +166,8 @@ def may_import(importer: str, imported: str) -> bool:
 def _outer_may_import(package: str, imported: str) -> bool:
     if imported in ("dynamo_client", "dynamo_client.sync"):
         return True
+    if place(imported) in ((5, "inputs"), (5, "terminal")):
+        return True
     top = imported.partition(".")[0]
     return top == "dynamo_protos" or (package == "dynamo_bench" and top == "dynamo")
 
@@ -232,7 +234,7 @@ def _is_nothing(statement: ast.stmt) -> bool:
 def no_printing(source: Source) -> Iterator[str]:
     """Only commands and the bench speak to stdout; everything else logs or returns."""
     top = source.module.partition(".")[0]
-    if source.is_test or top == "dynamo_bench" or Path(source.path).name.startswith("cli"):
+    if source.is_test or top == "dynamo_bench" or ".cli" in source.module.replace(".client", ""):
         return
     for name, call in _calls(source):
         if name == "print":
