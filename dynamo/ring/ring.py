@@ -78,6 +78,10 @@ class Ring:
         )
         object.__setattr__(self, "_primaries", table)
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # Through the constructor, so that pickling does not depend on how the class is compiled.
+        return Ring, (self.epoch, self.partitions, self.members, self.owners, self.n_max)
+
     @property
     def holders(self) -> int:
         """How many members may hold data: those of positive weight."""
