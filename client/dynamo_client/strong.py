@@ -210,6 +210,7 @@ class StrongTable:
         item_id = self._id, place.key, place.sort_key
         left_ms = self._operations.left_ms(deadline_ms)
         async with self._operations.turns.take(item_id, left_ms) as turn:
+            turn.require_time(self._operations.left_ms(deadline_ms))
             known, pause_ms = turn.known, PAUSE_MS_MIN
             turn.known = None
             item = await self._get(place, deadline_ms) if known is None else self._item(*known)
@@ -218,12 +219,14 @@ class StrongTable:
                 if inspect.isawaitable(value):
                     value = await value
                 payload = encoded(self.codec, value)
+                left_ms = self._operations.left_ms(deadline_ms)
                 try:
                     version = await self._put(place, deadline_ms, payload, item.version, ttl)
                 except Conflict:
                     pass
                 else:
-                    turn.known = payload, version
+                    took_ms = left_ms - self._operations.left_ms(deadline_ms)
+                    turn.record_write(payload, version, took_ms)
                     return StrongItem(value, version)
                 if self._operations.left_ms(deadline_ms) <= pause_ms:
                     raise Failure(Code.DEADLINE_EXCEEDED, OTHERS).error()

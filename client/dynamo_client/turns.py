@@ -10,6 +10,11 @@ from contextvars import ContextVar
 
 from dynamo.errors import Code, Failure
 from dynamo_client.clock import Item
+from dynamo_client.coordinated import MARGIN_MS
+
+_QUEUED_TOO_LONG = Failure(
+    Code.DEADLINE_EXCEEDED, "other updates of this item by this client took all the time"
+)
 
 HELD_TURNS: ContextVar[tuple["Turn", ...]] = ContextVar("held_turns", default=())
 """The locks of the enclosing updates. An update nested in `fn` must not wait for them."""
@@ -18,12 +23,24 @@ HELD_TURNS: ContextVar[tuple["Turn", ...]] = ContextVar("held_turns", default=()
 class Turn:
     """Whose turn it is at one item."""
 
-    __slots__ = ("known", "lock", "users")
+    __slots__ = ("fastest_write_ms", "known", "lock", "users")
 
     def __init__(self) -> None:
         self.lock, self.users = asyncio.Lock(), 0
         self.known: tuple[bytes, int] | None = None
         """The payload and version that the last one has written."""
+        self.fastest_write_ms = 0.0
+
+    def record_write(self, payload: bytes, version: int, took_ms: float) -> None:
+        """Pass a successful write on to the next update in the queue."""
+        self.known = payload, version
+        self.fastest_write_ms = min(self.fastest_write_ms or took_ms, took_ms)
+
+    def require_time(self, left_ms: float) -> None:
+        """Raise DeadlineExceeded rather than start a write that would probably time out: its
+        outcome would be unknown, and the rest of the queue would be just as late."""
+        if self.fastest_write_ms and left_ms < 2 * self.fastest_write_ms + MARGIN_MS:
+            raise _QUEUED_TOO_LONG.error()
 
 
 class Turns:
@@ -46,8 +63,7 @@ class Turns:
                 async with asyncio.timeout(left_ms / 1000):
                     await turn.lock.acquire()
             except TimeoutError:
-                late = "other updates of this item by this client took all the time"
-                raise Failure(Code.DEADLINE_EXCEEDED, late).error() from None
+                raise _QUEUED_TOO_LONG.error() from None
             HELD_TURNS.set((*held, turn))
             try:
                 yield turn

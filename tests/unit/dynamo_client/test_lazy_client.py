@@ -7,10 +7,12 @@ import pytest
 from cluster_thread import cluster_thread
 from fake_cluster import fake_cluster
 
+from dynamo.errors import DeadlineExceeded
 from dynamo.messages import ASK_CLUSTER
 from dynamo.messages_strong import STRONG_PUT
 from dynamo_client import Client, NoNodeAnswered, StrongTable, Table, UnknownTable, sync
 from dynamo_client.lazy.tables import LazyStrongTable, LazyTable
+from dynamo_client.turns import HELD_TURNS
 
 
 @pytest.mark.parametrize(("lazy", "eager"), [(LazyTable, Table), (LazyStrongTable, StrongTable)])
@@ -79,3 +81,16 @@ async def test_updates_through_separate_table_objects_do_not_conflict() -> None:
         updates = [db.strong("ledger").update("hot", lambda n: (n or 0) + 1) for _ in range(20)]
         assert [item.value for item in await asyncio.gather(*updates)] == list(range(1, 21))
         assert len(cluster.requests(STRONG_PUT)) == 20
+
+
+async def test_queued_update_without_time_to_finish_is_not_sent() -> None:
+    async def fail_after_a_slow_write(_: object) -> None:
+        HELD_TURNS.get()[0].record_write(b"\x01", 1, took_ms=60_000)
+        await asyncio.sleep(0)
+        raise KeyError
+
+    async with fake_cluster(1) as cluster, Client(cluster.seeds) as client:
+        updates = [client.strong("ledger").update("k", fn) for fn in (fail_after_a_slow_write, str)]
+        errors = await asyncio.gather(*updates, return_exceptions=True)
+        assert [type(error) for error in errors] == [KeyError, DeadlineExceeded]
+        assert not cluster.requests(STRONG_PUT)
