@@ -37,13 +37,15 @@ from dynamo.types import ItemKey, NodeId, OperationId, PartitionId, TableId
 from dynamo_client.arguments import as_context, as_flag, as_key, as_quorum
 from dynamo_client.codecs import RAW, Codec, decoded, encoded
 from dynamo_client.coordinated import Coordinated
-from dynamo_client.errors import Closed, OutcomeUnknown
+from dynamo_client.errors import OutcomeUnknown
+from dynamo_client.future_stamps import compute_value_stamp, raise_stamp
 from dynamo_client.glance import glance_at_all
 from dynamo_client.item import Context, Item
 from dynamo_client.lives import ttl_ms_of
 from dynamo_client.reading import ReplicaRead
 from dynamo_client.router import Router
 from dynamo_client.single import Single
+from dynamo_client.turns import Turns
 
 Reads = Literal["client", "server"]
 """Who asks the replicas for a get: the client itself, or a coordinating node."""
@@ -132,6 +134,7 @@ class Operations:
     def __init__(self, router: Router, reads: Reads) -> None:
         self._router, self._calls, self._clock = router, router.calls, router.clock
         self._reads = reads
+        self.turns = Turns()
 
     def place(
         self, id: TableId, whose: object, whose_sort: object, *, strict: bool = False
@@ -195,7 +198,10 @@ class Operations:
         self.check(place, payload)
         covered, ahead_ms = as_context(context), 0
         ttl_ms = 0 if of.ttl is None else ttl_ms_of(of.ttl)
+        is_rewrite = False
         while True:
+            if tried is None and self._clock.has_items_ahead():
+                covered = self._order_after_future(place, covered)
             until_ms = deadline_ms
             if of.once:  # the rest is for finding out what became of it
                 until_ms -= self.left_ms(deadline_ms) / 2
@@ -208,7 +214,11 @@ class Operations:
                 self._calls.drop(call)
                 raise
             if type(answer) is not Failure:
-                return self._acknowledged(place, answer, self._calls.now_ms())
+                after = self._acknowledged(place, answer, self._calls.now_ms())
+                if is_rewrite or not self._lost_to_future(place, operation, covered):
+                    return after
+                is_rewrite, tried = True, None
+                continue
             if of.once and answer.unknown:
                 if await self._was_applied(place, operation, answer, deadline_ms):
                     return b""
@@ -279,6 +289,7 @@ class Operations:
         """Which items were written behind a cursor (empty: from now on), from a node that is not
         among `tried`: those that last had nothing to tell, for they may hear of nothing, and that
         did not answer. `waits`: if there are none yet, for some. Raises DynamoError."""
+        self._calls.require_usable()
         peer = self._router.anyone(tried)
         if peer is None:
             tried.clear()
@@ -334,8 +345,7 @@ class Operations:
         if not known or not 0 < timeout_ms <= TIMEOUT_MS_MAX:  # type: ignore[operator]
             most = f"at most {TIMEOUT_MS_MAX:.0f}"
             raise InvalidRequest(f"a timeout is ms above zero, {most}, not {timeout_ms!r}")
-        if self._calls.failure is not None:
-            raise Closed(self._calls.failure.message)
+        self._calls.require_usable()
         return self._calls.now_ms() + float(timeout_ms)  # type: ignore[arg-type]
 
     def left_ms(self, deadline_ms: float) -> float:
@@ -413,6 +423,25 @@ class Operations:
         self._clock.wrote((table.id, key, sort_key), done.stamp, now_ms)
         context: bytes = done.context
         return context
+
+    def _future_stamp(self, place: Place) -> int:
+        item = place.table.id, place.key, place.sort_key
+        return self._clock.future_stamp(item, self._calls.now_ms())
+
+    def _order_after_future(self, place: Place, context: bytes | None) -> bytes | None:
+        """Return the context with which a write follows the item's future stamp, if it has one."""
+        stamp = self._future_stamp(place)
+        if not stamp:
+            return context
+        key = item_key(place.partition, place.table.id, place.key, place.sort_key)
+        return raise_stamp(key, context, stamp)
+
+    def _lost_to_future(self, place: Place, operation: OperationId, context: bytes | None) -> bool:
+        """Whether an acknowledged `lww` write lost to a value with a future stamp."""
+        if not self._clock.has_items_ahead() or place.table.conflict_rule != "lww":
+            return False
+        stamp = self._future_stamp(place)
+        return stamp > 0 and stamp > compute_value_stamp(operation, context)
 
     async def _coordinated(
         self, kind: int, body: tuple[Any, ...], place: Place, needed: int, deadline_ms: float

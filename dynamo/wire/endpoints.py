@@ -33,6 +33,7 @@ class LinkSet:
         self.accepted: dict[Link, None] = {}
         """In the order in which they came (as are the dialed ones)."""
         self.dialed: dict[Link, None] = {}
+        self._is_abandoned = False
         self._callbacks = self._tracked(callbacks)
         self._servers: list[asyncio.Server] = []
         self._timer: asyncio.TimerHandle | None = None
@@ -71,6 +72,8 @@ class LinkSet:
         early goodbye: ConnectionError with its words) or ProtocolViolation (not one of us). In
         these cases too `on_lost` is called if a connection was made.
         """
+        if self._is_abandoned:
+            raise ConnectionError("the connection was abandoned")
         loop = asyncio.get_running_loop()
         opened: asyncio.Future[Link] = loop.create_future()
         callbacks = self._callbacks if callbacks is None else self._tracked(callbacks)
@@ -94,6 +97,18 @@ class LinkSet:
                 limit_ms = self.limits.handshake_timeout_ms
                 raise TimeoutError(f"who listens there says nothing for {limit_ms} ms") from error
             raise
+
+    def abandon(self) -> None:
+        """Release the dialed sockets without a goodbye or the event loop, and stop dialing.
+
+        A forked child shares its parent's sockets and epoll set, so closing the transports would
+        disturb the parent. Each descriptor is pointed at an unconnected socket instead.
+        """
+        self._is_abandoned = True
+        with socket.socket() as unconnected:
+            for link in self.dialed:
+                if (descriptor := link.fileno()) >= 0:
+                    os.dup2(unconnected.fileno(), descriptor, inheritable=False)
 
     async def close(self, reason: str) -> None:
         """Say goodbye on every link, and wait until all are gone (bounded by their timeout)."""
