@@ -87,7 +87,7 @@ def encode_hello(hello: Hello) -> bytes:
 
 def fit_members(members: Iterable[MemberAddress]) -> tuple[MemberAddress, ...]:
     """Return the first of `members` that fit into a Hello beside its other fields."""
-    fitting, room = [], HELLO_BYTES_MAX * 3 // 4
+    fitting, room = [], HELLO_BYTES_MAX // 2
     for member in members:
         room -= len(msgpack.packb(member))
         if room < 0:
@@ -177,7 +177,7 @@ def _decode(body: bytes) -> Hello | Refusal:
         version_max=_number(fields, "version_max"),
         incarnation=_text(fields, "incarnation", TEXT_MAX),
         boot=_number(fields, "boot"),
-        boot_history=_numbers(fields, "boot_history"),
+        boot_history=_optional(fields, "boot_history", tuple[int, ...]),
         durability=cast(Durability, _word(fields, "durability", get_args(Durability))),
         boot_remembered=(
             None if fields.get("boot_remembered") is None else _number(fields, "boot_remembered")
@@ -226,13 +226,6 @@ def _number(fields: dict[Any, Any], name: str) -> int:
     if type(value) is not int or not 0 <= value < 1 << 63:
         raise ProtocolViolation(f"a hello's {name} is not a number")
     return value
-
-
-def _numbers(fields: dict[Any, Any], name: str) -> tuple[int, ...]:
-    values = fields.get(name, [])
-    if type(values) is not list or any(type(value) is not int for value in values):
-        raise ProtocolViolation(f"a hello's {name} is not a list of numbers")
-    return tuple(values)
 
 
 def _fingerprint(fields: dict[Any, Any]) -> bytes:

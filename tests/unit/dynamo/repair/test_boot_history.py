@@ -8,7 +8,7 @@ from dynamo.errors import CorruptData, ProtocolViolation
 from dynamo.repair.boot import BOOT_HISTORY, IDENTITY, Found, boot, read_boot_history
 from dynamo.repair.lives import BOOT_HISTORY_MAX
 from dynamo.storage.memory_engine import MemoryEngine
-from dynamo.wire.handshake import Hello, HelloDecoder, encode_hello
+from dynamo.wire.handshake import TEXT_MAX, Hello, HelloDecoder, encode_hello, fit_members
 from dynamo_node.boots import Boots
 
 CLOCK_MS = count(1_700_000_000_000)
@@ -77,6 +77,10 @@ def test_a_full_history_fits_in_the_handshake() -> None:
         hello = start(disk)
     assert len(hello.boot_history) == BOOT_HISTORY_MAX
     assert peer.remember(hello), "a crash loop is not a rollback"
+    text = "x" * TEXT_MAX
+    members = fit_members((f"n{number}", ("node.example", 7400)) for number in range(1000))
+    largest = hello._replace(name=text, expects=text, address=(text, 7400), members=members)
+    assert HelloDecoder().feed(encode_hello(largest)) == largest
 
 
 def test_a_corrupt_history_is_ignored() -> None:
