@@ -74,7 +74,8 @@ class Table(MemoryTable):
     def image(self, files: SimulatedFiles) -> "Table":
         """A copy, on a copy of the disk."""
         copy = Table(files)
-        copy.write(sorted(self.values.items()), dict(self.meta))
+        # Skip the free-space check: a full disk can be imaged too.
+        super(Table, copy).write(sorted(self.values.items()), dict(self.meta))
         return copy
 
 
