@@ -31,6 +31,7 @@ SAMPLES: list[Any] = [
     m.AskRepair(m.ASK_REPAIR, KEY),  # type: ignore[arg-type]
     m.AskCluster(m.ASK_CLUSTER, 4),
     m.AskStatus(m.ASK_STATUS, 5),
+    m.CompactRequest(m.COMPACT_REQUEST, 5),
     m.ReplicaPut(m.REPLICA_PUT, 6, KEY, b"record", b""),  # type: ignore[arg-type]
     m.ReplicaGet(m.REPLICA_GET, 7, KEY, None),  # type: ignore[arg-type]
     m.ReplicaGet(m.REPLICA_GET, 7, KEY, b"digest"),  # type: ignore[arg-type]
@@ -99,6 +100,7 @@ SAMPLES: list[Any] = [
     q.Query(q.QUERY, 26, 1000, 1, KEY[:6], KEY, True, 10, 0),  # type: ignore[arg-type]
     q.QueryKeys(q.QUERY_KEYS, 26, 1000, 1, KEY[:6], KEY, True, 10),  # type: ignore[arg-type]
     q.QueryDone(q.QUERY_DONE, 26, ((KEY, (b"a", b"b"), b"c"),), KEY, 5),  # type: ignore[arg-type]
+    q.RegisterQuery(q.REGISTER_QUERY, 27, KEY[:6], KEY, False, 10, b"", 1),  # type: ignore[arg-type]
     q.ReplicaQuery(q.REPLICA_QUERY, 27, KEY[:6], KEY, False, 10, b""),  # type: ignore[arg-type]
     q.ReplicaSpan(q.REPLICA_SPAN, 27, ((KEY, b"record"),), True),  # type: ignore[arg-type]
     s.BeginSnapshot(s.BEGIN_SNAPSHOT, 28),
