@@ -1,0 +1,32 @@
+"""Group a command's subcommands by purpose in `--help`."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from typer.core import TyperGroup
+
+
+def group_commands(sections: Mapping[str, Sequence[str]]) -> type[TyperGroup]:
+    """Return a class for `typer.Typer(cls=..., rich_markup_mode=None)`.
+
+    `sections` maps each heading to its command names, in display order. Commands that it omits
+    appear under "Other commands".
+    """
+
+    class SectionedGroup(TyperGroup):
+        # Any: depending on its version, Typer uses Click's types or its own private copy.
+        def format_commands(self, ctx: Any, formatter: Any) -> None:
+            listed = {name for names in sections.values() for name in names}
+            unlisted = [name for name in self.commands if name not in listed]
+            width = max(map(len, self.commands), default=0)
+            for heading, names in (*sections.items(), ("Other commands", unlisted)):
+                rows = [
+                    (name.ljust(width), self.commands[name].get_short_help_str(limit=200))
+                    for name in names
+                    if not self.commands[name].hidden
+                ]
+                if rows:
+                    with formatter.section(heading):
+                        formatter.write_dl(rows)
+
+    return SectionedGroup
