@@ -59,7 +59,7 @@ class Compactor:
         self._requested += 1
 
     def check(self, *, has_deletes: bool, has_writes: bool, is_full: bool) -> None:
-        """Update the schedule, about once a second. The flags describe the memtable."""
+        """Update the schedule, about once a second. `has_*` describe the memtable."""
         usage = self._table.usage()
         self._is_low = is_full or self._spare_bytes() < 0
         if has_deletes or (has_writes and self._is_low):

@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from itertools import islice
-from typing import NamedTuple, NoReturn
+from typing import NoReturn
 
 import lmdb
 
@@ -19,7 +19,7 @@ from dynamo.storage import long_keys, system
 from dynamo.storage.files import NO_ROOM, DiskFull, make_directory, sync_names
 from dynamo.storage.long_keys import DIRECT_BYTES_MAX
 from dynamo.storage.pages import HEADER_PAGES, PageFile
-from dynamo.storage.tables import Items
+from dynamo.storage.tables import Items, TableUsage
 
 MAP_BYTES = 1 << 40
 """Address space, not disk: the file grows as pages are used."""
@@ -35,24 +35,6 @@ SHORT_WRITE_BYTES = 16 << 20
 """LMDB calls a write that was cut short an I/O error. With less free room than this, several
 transactions' worth, that was a full disk: nothing of the transaction is visible, it may be tried
 again. A disk that is really broken fails the next sync of the log as well."""
-
-
-class TableUsage(NamedTuple):
-    """The sizes of a table."""
-
-    used_bytes: int
-    """Pages that hold data."""
-    allocated_bytes: int
-    """Disk blocks of the file."""
-    file_bytes: int
-    """The file's length, including holes."""
-    limit_bytes: int
-    """The length that the file can grow to."""
-
-    @property
-    def unused_bytes(self) -> int:
-        """Disk space taken by free pages."""
-        return max(0, min(self.allocated_bytes, self.file_bytes) - self.used_bytes)
 
 
 class LmdbTable:

@@ -4,12 +4,30 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import islice, takewhile
 from operator import itemgetter
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from dynamo.storage.key_index import KeyIndex
 
 Items = list[tuple[bytes, bytes | None]]
 """What a write sets, in key order; None removes the key."""
+
+
+class TableUsage(NamedTuple):
+    """The sizes of a table."""
+
+    used_bytes: int
+    """Pages that hold data."""
+    allocated_bytes: int
+    """Disk blocks of the file."""
+    file_bytes: int
+    """The file's length, including holes."""
+    limit_bytes: int
+    """The length that the file can grow to."""
+
+    @property
+    def unused_bytes(self) -> int:
+        """Disk space taken by free pages."""
+        return max(0, min(self.allocated_bytes, self.file_bytes) - self.used_bytes)
 
 
 class PinnedTable(Protocol):
