@@ -1,6 +1,7 @@
 """`dynamo-node verify`, `dynamo-node recover` and `dynamo compact` on in-process clusters."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
@@ -10,6 +11,7 @@ import pytest
 from cluster_process import until
 
 from dynamo.config import builtin
+from dynamo.limits import PRESETS
 from dynamo.storage import OsFiles, opening
 from dynamo.storage.offline import verify_store
 from dynamo_client import Database, connect
@@ -26,6 +28,7 @@ from dynamo_node.recovery.recover import recover_node
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 TIMEOUT_MS = 20_000
+SKEW_MS = 500
 
 
 @pytest.fixture(autouse=True)
@@ -37,7 +40,9 @@ def small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
 class Cluster:
     def __init__(self, path: Path, size: int) -> None:
         self.path = path
-        self.local = LocalCluster(path=path, config=replace(builtin(size), partitions=16))
+        timing = replace(PRESETS["test"], skew_ms_max=SKEW_MS)
+        config = replace(builtin(size), partitions=16, timing=timing)
+        self.local = LocalCluster(path=path, config=config)
         self.nodes: list[Node] = []
 
     @asynccontextmanager
@@ -91,6 +96,9 @@ async def test_recover_keeps_old_data_and_later_writes(
         if forced:
             await db.change_members("force", "n1", "n2", "n3", timeout_ms=TIMEOUT_MS)
             await cluster.wait_until_serving()
+        else:  # rebuilding owners refuse writes that could predate their start
+            accepts_at_s = time.time() + 3 * SKEW_MS / 1000
+            await until(lambda: time.time() > accepts_at_s, "the clock skew margin has passed")
         await db.table("cart").put("both", "since")
         await db.table("cart").put("new", "since")
     assert run_command("verify", tmp_path) == 0
