@@ -11,6 +11,7 @@ from dynamo.coordination.documents import (
     Ending,
     Life,
     changed,
+    count_entries,
     life_of,
     may_count_twice,
     operations_of,
@@ -18,6 +19,7 @@ from dynamo.coordination.documents import (
 )
 from dynamo.coordination.recent import Composition
 from dynamo.coordination.scope import Scope
+from dynamo.crdt.changes import increments_counter
 from dynamo.crdt.entries import changes_of
 from dynamo.errors import Code, CorruptData, Failure, InvalidContext, InvalidRequest
 from dynamo.history import Dot
@@ -32,6 +34,7 @@ from dynamo.siblings.codec import (
     encode_context,
     encode_record,
 )
+from dynamo.siblings.idempotency import is_keyed
 from dynamo.siblings.overwrite import sole_of
 from dynamo.siblings.patch import patch_of
 from dynamo.siblings.record import (
@@ -45,6 +48,7 @@ from dynamo.siblings.record import (
     fate,
     forgotten,
     operation_stamp,
+    resolve_operation,
     seen_by_reader,
     seen_by_writer,
     siblings,
@@ -76,7 +80,7 @@ BEHIND: Final = Failure(
 class Composed:
     """What is shipped, and what the client learns once W replicas have it."""
 
-    __slots__ = ("base", "context", "data", "gaps", "patch", "stamp")
+    __slots__ = ("base", "context", "counted", "data", "gaps", "patch", "stamp")
 
     def __init__(self, data: bytes, context: bytes, stamp: Stamp, gaps: int, base: bytes) -> None:
         """`gaps`: the largest number of gaps of one actor; `base`: the digest of the record that
@@ -85,6 +89,8 @@ class Composed:
         self.gaps, self.base = gaps, base
         self.patch = b""
         """What makes this record of that one, if it is much shorter."""
+        self.counted = 0
+        """This node's newest dot counter if the write increments a counter, otherwise 0."""
 
 
 def refusal(scope: Scope, request: Put, wall_ms: int) -> Failure | None:
@@ -176,6 +182,9 @@ def composed(
         return Failure(Code.CORRUPT_DATA, str(error))
     if _is_forged(scope, partition, record, seen):
         return Failure(Code.INVALID_CONTEXT, "the context covers writes that were never made")
+    if request.retried and is_keyed(operation):
+        operation = resolve_operation(record, operation)
+        request = request._replace(operation=operation)
     state = fate(record, operation)
     base = b"" if data is None else data[:DIGEST_BYTES]
     if state is None and not forgotten(record, operation):
@@ -257,11 +266,14 @@ def _written(
     rule, window = table.conflict_rule, scope.window
     ttl_ms = ttl_ms or table.ttl_ms
     after: Record | Failure
+    confirmed, increments = 0, False
     if rule == "crdt" and payload is not None:
         life = life_of(wall_ms, scope.timing.skew_ms_max, ttl_ms)
         new_dot = partial(identity.next_dot, partition)
         rest = new_dot, life, window, unsure
-        after = _document(record, seen, payload, value, *rest, retried=retried)
+        if increments := increments_counter(payload):
+            confirmed = scope.confirmations.confirmed_up_to(key, record, Dot(actor, counter))
+        after = _document(record, seen, payload, value, *rest, retried=retried, confirmed=confirmed)
         if isinstance(after, Failure):
             return after
     else:
@@ -280,7 +292,11 @@ def _written(
             f"the item with all its siblings would have {len(data)} bytes, "
             f"at most {scope.limits.record_bytes_max}",
         )
-    return _composed(scope, table, request, key, after, seen, data, base)
+    result = _composed(scope, table, request, key, after, seen, data, base)
+    if increments:
+        result.counted = after.history.vector[actor]
+        scope.confirmations.track(key, confirmed, result.counted)
+    return result
 
 
 def _document(
@@ -294,14 +310,15 @@ def _document(
     unsure: int,
     *,
     retried: bool,
+    confirmed: int,
 ) -> Record | Failure:
     """A document after the changes in a payload."""
     try:
         changes = changes_of(payload)
-        if may_count_twice(changes, retried):
+        if may_count_twice(changes, retried and not is_keyed(value.operation)):
             return Failure(Code.WRITE_TOO_OLD, COUNTED_ONCE, unknown=True)
         rest = new_dot, life, window, unsure
-        return changed(record, seen, changes, value, *rest, retried=retried)
+        return changed(record, seen, changes, value, *rest, retried=retried, confirmed=confirmed)
     except InvalidRequest as error:
         return Failure(Code.INVALID_REQUEST, str(error))
     except Behind:
@@ -390,8 +407,9 @@ def _excess(scope: Scope, table: TableConfig, after: Record, before: Record) -> 
     if len(after.values) < 2:
         return None
     if table.conflict_rule == "crdt":
-        if len(before.values) < len(after.values) > ENTRIES_MAX:
-            told = f"the document has {len(before.values)} entries, at most {ENTRIES_MAX}"
+        may_be_full = len(before.values) < len(after.values) > ENTRIES_MAX
+        if may_be_full and count_entries(before) < count_entries(after) > ENTRIES_MAX:
+            told = f"the document has {count_entries(before)} entries, at most {ENTRIES_MAX}"
             return Failure(Code.VALUE_TOO_LARGE, told)
         return None
     most = table.siblings_max or scope.limits.siblings_max

@@ -13,6 +13,7 @@ from dynamo.types import ItemKey
 
 PUTS, GETS, OUTCOMES, REPAIRS, HANDOFF, STRAYS, CLOSING, DURABLE_GETS, QUERIES = range(9)
 BATCHES, STRONG, STREAMS, EXPIRY = 9, 10, 11, 12
+KEYED_PUTS: Final = 14
 READS: Final = (GETS, DURABLE_GETS)
 """Gets, and those with blocking repair: these want to be told only what is durable."""
 WANT_MORE: Final = (OUTCOMES, CLOSING, DURABLE_GETS)

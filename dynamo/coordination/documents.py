@@ -4,12 +4,11 @@ A coordinator takes the change apart (dynamo.crdt.changes): the entry that comes
 those that it replaces are gone for all who hear of it. So documents travel, are repaired, handed
 over and removed like any other item.
 
-    n1 {a: n1·5 = 3} ── add 4 ──▶ {a: n1·9 = 7}, seen: n1·5, n1·9     the share takes in what it was
-
 Changes that are one share a record, so whoever hears of one of them hears of all. Each entry among
 them has a dot and an operation id of its own, made of that of the whole: it is replaced or removed
 by itself later. A retry makes the same ids.
 
+Increments are folded into one share per coordinator (dynamo.coordination.counters).
 A counter's share is joined only where this node knows all its later dots of the item. After a crash
 it may have shipped another sum of the same share, which others hold: the gap in the record's
 history says so (dynamo.history), and then the old share stands until the gap is closed.
@@ -20,12 +19,24 @@ from typing import NamedTuple
 
 import mmh3
 
+from dynamo.coordination.counters import is_share, select_foldable, share_id
 from dynamo.crdt.changes import Step, applied, counts
-from dynamo.crdt.entries import Change, Entry, Removal
+from dynamo.crdt.entries import (
+    INTEGER_MAX,
+    Change,
+    Entry,
+    Kind,
+    Removal,
+    address,
+    entry_of,
+    lies_at,
+    packed,
+)
 from dynamo.history import EMPTY, ENDLESS, Dot, History
 from dynamo.hlc import LOGICAL_BITS
 from dynamo.siblings.ends import NEVER
 from dynamo.siblings.expiry import ended, ending_together, extended, judged_at
+from dynamo.siblings.idempotency import is_keyed, keyed_operation, write_identity
 from dynamo.siblings.record import (
     OPERATION_BYTES,
     Record,
@@ -33,13 +44,15 @@ from dynamo.siblings.record import (
     Value,
     Window,
     highest_stamp,
+    operation_stamp,
     written,
 )
 from dynamo.types import Actor, OperationId, Stamp
 
 ENTRIES_MAX = 1000
 """Entries of one item. Raising it: larger documents, each change of which writes all of it; a
-context that covers every one must stay below CONTEXT_BYTES_MAX (22 bytes each)."""
+context that covers every one must stay below CONTEXT_BYTES_MAX (22 bytes each, and twice
+that for a counter: its share and its last increment)."""
 SKEWS_MIN = 4
 """A document lives for so many times `skew_ms_max` at least. Lowering it: one that is changed all
 the time ends all the same."""
@@ -107,10 +120,12 @@ def changed(
     forgotten_up_to: int = 0,
     *,
     retried: bool = False,
+    confirmed: int = 0,
 ) -> Record:
     """The record after changes of its document that are one: first what is to go, then what comes.
     `write` has a new dot, the operation, and its own stamp; `new_dot` gives more, each above a
-    counter. `seen` is what the author of a removal saw.
+    counter. `seen` is what the author of a removal saw. This node's increments are confirmed up
+    to the dot counter `confirmed`.
 
     Raises InvalidRequest if there is something else at that address; Behind; Ending.
     """
@@ -128,14 +143,32 @@ def changed(
     if removals or not is_alone:
         payloads = [value.payload or b"" for value in record.values]
         were_seen = [_is_covered(value, seen) for value in record.values]
-        gone = {i for each in removals for i in applied(each, payloads, were_seen, ()).replaced}
+        gone = {i for each in removals for i in applied(each, payloads, were_seen).replaced}
         record = _after(record, Step(tuple(sorted(gone)), None), write, *rest)
     for entry, operation in zip(entries, operations[-len(entries) :], strict=False):
         if not is_alone:
             write = write._replace(counter=new_dot(write.counter).counter, operation=operation)
-        step = _step(record, entry, write, life, forgotten_up_to)
-        record = _after(record, step, write, *rest)
+        record = _after(record, _step(record, entry, life), write, *rest)
+        if counts(entry):
+            fold = _plan_fold(record, entry, write, life, forgotten_up_to, confirmed)
+            if fold is not None:
+                dot = new_dot(write.counter)
+                write = write._replace(counter=dot.counter, operation=share_id(dot))
+                record = _after(record, fold, write, life, window, forgotten_up_to, False)
+                requests = {
+                    op: state for op, state in record.operations.items() if not is_share(op)
+                }
+                record = record._replace(operations=requests)
     return record
+
+
+def count_entries(record: Record) -> int:
+    """Return the size that `ENTRIES_MAX` limits: the entries, as if all were compacted."""
+    distinct: set[object] = set()
+    for value in record.values:
+        path, kind, content = entry_of(value.payload)
+        distinct.add((value.actor, path, kind, content if kind is Kind.SET else None))
+    return len(distinct)
 
 
 def seen_by_author(record: Record, actor: Actor, operations: Sequence[OperationId]) -> Seen:
@@ -174,16 +207,50 @@ def _after_the_last_life(record: Record, life: Life, stamp: Stamp) -> Stamp:
     return Stamp(max(stamp, max(life.now_ms, over_ms) << LOGICAL_BITS))
 
 
-def _step(record: Record, entry: Entry, write: Value, life: Life, forgotten_up_to: int) -> Step:
+def _step(record: Record, entry: Entry, life: Life) -> Step:
     """What an entry does here."""
-    since = _knows_since(record.history, write.actor, forgotten_up_to)
     over = ended(record, life.after_ms)
-    return applied(
-        entry,
-        [b"" if value.operation in over else value.payload or b"" for value in record.values],
-        (),
-        [value.actor == write.actor and value.counter > since for value in record.values],
-    )
+    held = [b"" if value.operation in over else value.payload or b"" for value in record.values]
+    return applied(entry, held, ())
+
+
+def _plan_fold(
+    record: Record,
+    increment: Entry,
+    write: Value,
+    life: Life,
+    forgotten_up_to: int,
+    confirmed: int,
+) -> Step | None:
+    """Return the step that compacts the counter that `write` has incremented, or None.
+
+    Raises InvalidRequest if `increment` takes this node's total beyond 64 bits.
+    """
+    where, over = address(increment.path, Kind.COUNTER), ended(record, life.after_ms)
+    entries = [
+        value
+        for value in record.values
+        if lies_at(value.payload or b"", where) and value.operation not in over
+    ]
+    since = Dot(write.actor, _knows_since(record.history, write.actor, forgotten_up_to))
+    own = {v: int(entry_of(v.payload).content) for v in select_foldable(entries, since, ENDLESS)}
+    packed(increment._replace(content=sum(own.values())))  # validates the range
+    if len(record.values) > ENTRIES_MAX:
+        confirmed = write.counter - 1  # a full document has no room for pending increments
+    folded = set(select_foldable(entries, since, confirmed))
+    total = sum(own[value] for value in folded)
+    if len(folded) < 2 or abs(total) > INTEGER_MAX:
+        return None
+    places = tuple(place for place, value in enumerate(record.values) if value in folded)
+    return Step(places, packed(increment._replace(content=total)))
+
+
+def _may_replace(write: Value, old: Value) -> bool:
+    """Return whether `write` removes an entry that it supersedes, or leaves it hidden in place.
+
+    Two coordinators may apply two duplicated writes in opposite orders. If each write removed the
+    other, the merge would hold neither, so an entry removes only entries with a lower id."""
+    return write.payload is None or is_share(write.operation) or old.operation < write.operation
 
 
 def _after(
@@ -199,8 +266,10 @@ def _after(
     expires_ms = life.until_ms if life.until_ms < NEVER else 0
     replaced = [record.values[i] for i in step.replaced]
     stamp = Stamp(max([write.stamp, *(value.stamp + 1 for value in replaced)]))
-    gone = Seen(EMPTY, stamp, tuple([value.operation for value in replaced]))
     write = write._replace(stamp=stamp, payload=step.payload)
+    gone = Seen(
+        EMPTY, stamp, tuple([old.operation for old in replaced if _may_replace(write, old)])
+    )
     return written(
         *(record, gone, write, "crdt", window, forgotten_up_to),
         retried=retried,
@@ -210,6 +279,9 @@ def _after(
 
 def _part_of(operation: OperationId, number: int) -> OperationId:
     """The id of an entry that came with others: of the same stamp, and like no other."""
+    if is_keyed(operation):
+        key = write_identity(operation) + bytes((number,))
+        return keyed_operation(operation_stamp(operation), key)
     stamp, digest = operation[:8], mmh3.mmh3_x64_128_digest(operation + bytes((number,)))
     return OperationId((stamp + digest)[:OPERATION_BYTES])
 

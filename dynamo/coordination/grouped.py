@@ -33,6 +33,7 @@ from dynamo.messages import Broadcast, Message, Put, Source, failed
 from dynamo.messages_batches import BYTES_AT_ONCE_TARGET, REPLICA_PUTS, ReplicaPuts
 from dynamo.messages_made import put_done
 from dynamo.ports import BARRIER
+from dynamo.siblings.idempotency import is_keyed
 from dynamo.timers import TimerWheel
 from dynamo.types import Instant, ItemKey, NodeId, PartitionId
 
@@ -270,6 +271,8 @@ class GroupedPuts:
     ) -> Composed | None:
         """The item as it is kept here from now on; None: a single put will say why not."""
         scope = self._scope
+        if is_keyed(put.operation):
+            return None  # needs a lookup first (dynamo.coordination.keyed_puts)
         if not usual.covers(put) and refusal(scope, put, now.wall_ms) is not None:
             return None
         if scope.gate.enter(scope.me) is not None:

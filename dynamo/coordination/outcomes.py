@@ -37,11 +37,25 @@ from dynamo.messages import (
 )
 from dynamo.ports import NO_HINT
 from dynamo.siblings.codec import decode_record, encode_record
-from dynamo.siblings.record import OVERWRITTEN, VOID, Record, fate, forgotten, voided
+from dynamo.siblings.idempotency import is_keyed
+from dynamo.siblings.record import (
+    OVERWRITTEN,
+    VOID,
+    Record,
+    fate,
+    forgotten,
+    resolve_operation,
+    voided,
+)
 from dynamo.timers import TimerWheel
-from dynamo.types import Instant, ItemKey, NodeId, PartitionId
+from dynamo.types import Instant, ItemKey, NodeId, OperationId, PartitionId
 
 APPLIED, NOT_APPLIED, UNKNOWN = "applied", "not applied", "unknown"
+
+
+def _may_be_forgotten(record: Record, operation: OperationId) -> bool:
+    """An idempotency key has no age, so it may be any id that the record has dropped."""
+    return record.floor > 0 if is_keyed(operation) else forgotten(record, operation)
 
 
 class _Inquiry:
@@ -229,15 +243,20 @@ class Outcomes:
             record, _ = read.merged(table.conflict_rule, scope.window)
         except CorruptData:
             return self._close(id, UNKNOWN)
-        state = fate(record, operation)
+        state = fate(record, resolve_operation(record, operation))
         if state == VOID and read.reached:
             return self._ship(id, inquiry, record, NOT_APPLIED, len(inquiry.owners))
         if state not in (VOID, None):
             needed = scope.needed(inquiry.partition, table, table.w)
             return self._ship(id, inquiry, record, APPLIED, needed)
         # While N settles, an owner may not have heard what went with removed tombstones.
-        removed = table.extra or forgotten(scope.nothing(inquiry.key), operation)
-        if removed or forgotten(record, operation) or not read.reached or scope.store.refusal():
+        removed = table.extra or _may_be_forgotten(scope.nothing(inquiry.key), operation)
+        if (
+            removed
+            or _may_be_forgotten(record, operation)
+            or not read.reached
+            or scope.store.refusal()
+        ):
             return self._close(id, UNKNOWN)
         above = record.history.vector.get(scope.identity.actor, 0)
         dot = scope.identity.next_dot(inquiry.partition, above)
@@ -282,14 +301,16 @@ class Outcomes:
             kept = decode_record(record)
         except CorruptData:
             return True
-        return fate(kept, operation) not in (None, VOID) or forgotten(kept, operation)
+        state = fate(kept, resolve_operation(kept, operation))
+        return state not in (None, VOID) or _may_be_forgotten(kept, operation)
 
     def _was_applied(self, inquiry: _Inquiry, record: bytes) -> bool:
         """Whether, against a verdict of `not applied`, an owner had seen it overwritten."""
         try:
-            known = fate(decode_record(record), inquiry.request.operation)
+            held = decode_record(record)
         except CorruptData:
             return True  # who knows what it holds
+        known = fate(held, resolve_operation(held, inquiry.request.operation))
         return inquiry.verdict == NOT_APPLIED and known in (0, OVERWRITTEN)
 
     def _close(self, id: int, state: str) -> list[Decision]:

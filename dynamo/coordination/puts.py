@@ -29,7 +29,7 @@ from dynamo.coordination.decisions import (
 from dynamo.coordination.peers import NOTICED_AFTER_MS, SILENT_AFTER_MS
 from dynamo.coordination.scope import Scope
 from dynamo.coordination.stand_ins import StandIns
-from dynamo.errors import Code, Failure
+from dynamo.errors import Code, CorruptData, Failure
 from dynamo.keys import partition_of_key, table_of_key
 from dynamo.messages import (
     HINT_PUT,
@@ -41,6 +41,8 @@ from dynamo.messages import (
 )
 from dynamo.messages_made import broadcast, put_done, replica_put, send
 from dynamo.ports import OTHER_BASE, UNSURE
+from dynamo.siblings.codec import decode_record
+from dynamo.siblings.record import NOTHING, VOID, Record, fate, resolve_operation
 from dynamo.timers import TimerWheel
 from dynamo.types import Instant, ItemKey, NodeId
 
@@ -122,7 +124,8 @@ class Puts:
                 return []  # it came twice, and the first one's fate is not this one's
             self._scope.meters.put_failed.observe(0.0)
             self._scope.count_refusal(begun)
-            answer = Send(source, failed(request.id, begun))
+            unknown = begun.unknown or self._is_applied_here(request)
+            answer = Send(source, failed(request.id, begun._replace(unknown=unknown)))
             if begun.code is not Code.CORRUPT_DATA and begun is not BEHIND:
                 return [answer]
             return [answer, NeedsRepair(self._scope.place(*request[4:7])[1])]
@@ -146,6 +149,20 @@ class Puts:
         if put.answered:
             return hinted if put.pending else hinted + self._settle(id, put)
         return hinted if put.stand_ins is None else hinted + self._given_up(id, put, now_ms)
+
+    def note_merged(self, id: int, record: bytes) -> None:
+        """Inspect a replica's merged record before its acknowledgement is counted.
+
+        A write that this node lacks may be a duplicate, so the increment stays unconfirmed."""
+        put = self._open.get(id) or self._settling.get(id)
+        if put is None or not put.composed.counted:
+            return
+        try:
+            is_known = self._local_record(put.key).history.descends(decode_record(record).history)
+        except CorruptData:
+            is_known = False
+        if not is_known:
+            put.composed.counted = 0
 
     def refuse(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
         """A replica will not acknowledge; if it is unsure, a sloppy write counts what it has."""
@@ -205,6 +222,23 @@ class Puts:
             assert put.acknowledged < put.needed, "a put at W acknowledgements was not answered"
             assert put.acknowledged + self._possible(put) >= put.needed, "a lost put still waits"
         assert len(self._settling) <= SETTLING_MAX, "too many answered puts are watched"
+
+    def _local_record(self, key: ItemKey) -> Record:
+        data = self._scope.store.get(key)
+        return NOTHING if data is None else decode_record(data)
+
+    def _is_applied_here(self, request: Put) -> bool:
+        """Return whether the local record shows that another attempt of this write was applied."""
+        scope = self._scope
+        if scope.refusal(request.table, request.key, request.sort_key, 0) is not None:
+            return False
+        try:
+            record = self._local_record(
+                scope.place(request.table, request.key, request.sort_key)[1]
+            )
+        except CorruptData:
+            return False
+        return fate(record, resolve_operation(record, request.operation)) not in (None, VOID)
 
     def _is_open(self, source: Source, request_id: int) -> bool:
         """Whether this very request is under way. Of batches each item comes once."""
@@ -415,6 +449,8 @@ class Puts:
     def _settle(self, id: int, put: _Put) -> list[Decision]:
         """Every replica has answered or is lost: repair a difference, close old gaps."""
         self._settling.pop(id, None)
+        if put.composed.counted and put.whole and not put.causes:
+            self._scope.confirmations.confirm(put.key, put.composed.counted)
         if put.differs:
             return [NeedsRepair(put.key)]
         if put.composed.gaps >= GAPS_MAX and put.whole and not put.causes:

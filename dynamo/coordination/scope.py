@@ -5,6 +5,7 @@ from typing import Final, Protocol
 
 from dynamo.config import ClusterConfig, TableConfig
 from dynamo.coordination.away import Denied
+from dynamo.coordination.counters import CounterConfirmations
 from dynamo.coordination.gate import Gate
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.peers import Peers
@@ -39,6 +40,7 @@ class Scope:
     __slots__ = (
         "_removed",
         "config",
+        "confirmations",
         "denied",
         "gate",
         "identity",
@@ -84,6 +86,7 @@ class Scope:
         )
         self.denied: Denied = Denied() if before is None else before.denied
         self.recent = Recent()
+        self.confirmations = CounterConfirmations()
         self.versions = ProtocolVersions()
         self.limits, self.timing = config.limits, config.timing
         self.tables: dict[TableId, TableConfig] = {table.id: table for table in config.tables}

@@ -2,7 +2,7 @@
 
     change            goes                                    comes
     ----------------  --------------------------------------  -----------------------------
-    add to a counter  this writer's own share                 the share and what is added
+    add to a counter  nothing                                 the increment
     add to a set      the same element, if it is there        the element
     put a register    all values                              the value
     raise a flag      all entries                             an entry
@@ -15,16 +15,24 @@ What goes was seen, by the coordinator or by who removes it, so nothing is repla
 observed; what others write meanwhile stands beside it, and reading adds it up
 (`dynamo.crdt.documents`).
 
-A counter's share holds more than its own operation. So it may only be replaced by whoever knows all
-that its writer has made of it since, which `own` tells, and its operation must never be applied
-under a second dot (decision 029). All other entries say what their operation said and no more, so
-two dots of one are the same event.
+An entry holds only what its operation said, so two dots of one operation are the same event.
+`dynamo.coordination.counters` later folds increments into sums.
 """
 
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from dynamo.crdt.entries import Change, Entry, Kind, Removal, address, entry_of, lies_at, packed
+from dynamo.crdt.entries import (
+    Change,
+    Entry,
+    Kind,
+    Removal,
+    address,
+    changes_of,
+    entry_of,
+    lies_at,
+    packed,
+)
 from dynamo.errors import InvalidRequest
 
 
@@ -38,38 +46,41 @@ class Step(NamedTuple):
 
 
 def counts(change: Change) -> bool:
-    """Whether the change must not be applied under two dots."""
+    """Return whether the change increments a counter."""
     return isinstance(change, Entry) and change.kind is Kind.COUNTER
 
 
-def applied(
-    change: Change, held: Sequence[bytes], seen: Sequence[bool], own: Sequence[bool]
-) -> Step:
+def increments_counter(payload: bytes) -> bool:
+    """Return whether a request's payload is valid and increments any counter."""
+    try:
+        return any(map(counts, changes_of(payload)))
+    except InvalidRequest:
+        return False
+
+
+def applied(change: Change, held: Sequence[bytes], seen: Sequence[bool]) -> Step:
     """What a change does where these entries are held.
 
-    `seen`: for each, whether the author of a removal saw it. `own`: whether it is this writer's,
-    which knows of no later one that holds its share. Raises InvalidRequest if something else is at
-    that address.
+    `seen`: for each, whether the author of a removal saw it. Raises InvalidRequest if something
+    else is at that address.
     """
     if isinstance(change, Removal):
         where = change.where()
         there = [i for i, payload in enumerate(held) if lies_at(payload, where)]
         return Step(tuple(i for i in there if seen[i]), None)
-    return _come(change, held, own)
+    return _come(change, held)
 
 
-def _come(entry: Entry, held: Sequence[bytes], own: Sequence[bool]) -> Step:
+def _come(entry: Entry, held: Sequence[bytes]) -> Step:
     """An entry comes."""
-    path, kind, content = entry
+    path, kind, _ = entry
     where = address(path, kind)
     change = packed(entry)
     _refuse_another_kind(entry, where, held)
     there = [i for i, payload in enumerate(held) if payload.startswith(where, 1)]
     match kind:
         case Kind.COUNTER:
-            mine = tuple(i for i in there if own[i])
-            total = int(content) + sum(int(entry_of(held[i]).content) for i in mine)
-            return Step(mine, packed(entry._replace(content=total)))
+            return Step((), change)
         case Kind.SET:
             return Step(tuple(i for i in there if held[i] == change), change)
         case Kind.REGISTER | Kind.FLAG:

@@ -158,6 +158,11 @@ def entry_of(payload: bytes | None) -> Entry:
     return entry
 
 
+def is_counter(payload: bytes | None) -> bool:
+    """Return whether a stored entry belongs to a counter."""
+    return entry_of(payload).kind is Kind.COUNTER
+
+
 def _check(path: Path, kind: Kind, content: Content) -> None:
     """Raise ValueError for an entry that cannot be."""
     _check_path(path)

@@ -1,5 +1,6 @@
 """What clients ask of strong items, from being let in to their one answer."""
 
+from collections.abc import Callable
 from typing import Any, Protocol, TypeAlias
 
 from dynamo.config import Limits, TableConfig
@@ -9,8 +10,11 @@ from dynamo.messages_expiry import wrong_touch, wrong_ttl
 from dynamo.messages_strong import STRONG_DONE, StrongDone, StrongGet, StrongPut, StrongTouch
 from dynamo.messages_versions import StrongVersions
 from dynamo.meters import Histogram, Meters
+from dynamo.paxos.acceptor import Acceptor
 from dynamo.paxos.register import NO_OPERATION, Change, Decided, Verdict
+from dynamo.protocol import PROTOCOL_10
 from dynamo.ring.joint import Rings
+from dynamo.siblings.idempotency import KEYS_NEED_UPGRADE, is_keyed, write_identity
 from dynamo.types import Instant, ItemKey, NodeId, PartitionId, TableId
 
 OPERATION_BYTES = 20
@@ -33,6 +37,10 @@ class Surroundings(Protocol):
     meters: Meters
     peers: Any
     gate: Any
+
+    @property
+    def protocol(self) -> int:
+        """The cluster's active protocol version."""
 
     def place(self, table: TableId, key: bytes, sort_key: bytes) -> tuple[PartitionId, ItemKey]:
         """Where an item lives."""
@@ -68,8 +76,8 @@ class Request:
 class Clients:
     """Lets requests in, and answers each once."""
 
-    def __init__(self, around: Surroundings) -> None:
-        self._around = around
+    def __init__(self, around: Surroundings, held: Callable[[ItemKey], Acceptor]) -> None:
+        self._around, self._held = around, held
         self.in_flight = 0
 
     def enter(self, source: Source, message: Asked, now: Instant) -> Request | list[Any]:
@@ -108,10 +116,17 @@ class Clients:
         change = request.change
         if not self._leaves(request):
             return []
-        unknown = change is not None and (request.tried or change.retried)
+        unknown = change is not None and (
+            request.tried or change.retried or self._is_known_here(request.key, change)
+        )
         _, not_applied, open_ = self._histograms(change)
         (open_ if unknown else not_applied).observe(now_ms - request.started_ms)
         return [Send(request.source, failed(request.id, failure._replace(unknown=unknown)))]
+
+    def _is_known_here(self, key: ItemKey, change: Change) -> bool:
+        """Return whether the local register mentions another attempt of this change."""
+        identity = write_identity(change.operation)
+        return identity != NO_OPERATION and identity in self._held(key).value
 
     def _change(self, message: Asked, wall_ms: int) -> Change | None:
         """What a request does to the register; None if it only reads."""
@@ -164,6 +179,8 @@ class Clients:
             return wrong
         if len(message.operation) != OPERATION_BYTES:
             return Failure(Code.INVALID_REQUEST, f"an operation id has {OPERATION_BYTES} bytes")
+        if is_keyed(message.operation) and around.protocol < PROTOCOL_10:
+            return KEYS_NEED_UPGRADE
         size = len(message.payload or b"")
         most = around.tables[message.table].value_bytes_max or around.limits.value_bytes_max
         if size > most:

@@ -25,7 +25,8 @@ import msgpack
 
 from dynamo.errors import CorruptData
 from dynamo.messages_strong import BallotFields, is_ballot
-from dynamo.siblings.record import Window, operation_stamp
+from dynamo.siblings.idempotency import is_keyed, write_identity
+from dynamo.siblings.record import RETRIED_MAX, RETRIED_MS, Window, operation_stamp
 from dynamo.types import OperationId
 
 ANY_VERSION: Final = -1
@@ -128,10 +129,12 @@ def decide(register: Register, change: Change, window: Window) -> tuple[Register
     if operation == NO_OPERATION:
         return _touched(register, change)
     changes, there, floor, fates, base, steps, _ = register
+    identity = write_identity(operation)
     for known, version in fates:
-        if known == operation:
+        if known.endswith(identity):
             return register, _known(register, version)
-    if operation_stamp(operation) <= floor:
+    # An idempotency key has no age: an outcome lookup cannot rule out that it was dropped.
+    if operation_stamp(operation) <= floor or (expected == NEVER and floor and is_keyed(operation)):
         return register, Decided(Verdict.FORGOTTEN, register.version)
     if expected in (ANY_VERSION, register.version):
         version = changes + 1
@@ -176,15 +179,26 @@ def _noted(register: Register, operation: OperationId, version: int, window: Win
     if len(fates) > 1 and operation < fates[-2][0]:
         fates.sort()
     newest_ms = operation_stamp(fates[-1][0]) >> _LOGICAL_BITS
-    floor, first = register.floor, 0
-    while len(fates) - first > REMEMBERED_MIN:
-        stamp = operation_stamp(fates[first][0])
-        old = newest_ms - (stamp >> _LOGICAL_BITS) > window.retry_window_ms
-        if not old and len(fates) - first <= window.operations_max:
+    plain = [known for known, _ in fates if not is_keyed(known)]
+    dropped = _outdated(plain, newest_ms, window)
+    if len(plain) < len(fates):
+        keyed = [known for known, _ in fates if is_keyed(known)]
+        dropped += _outdated(keyed, newest_ms, Window(RETRIED_MAX, RETRIED_MS))
+    changes, payload, floor, _, base, steps, expires_ms = register
+    floor = max([floor, *map(operation_stamp, dropped)])
+    kept = tuple([fate for fate in fates if fate[0] not in dropped])
+    return Register(changes, payload, floor, kept, base, steps, expires_ms)
+
+
+def _outdated(operations: list[OperationId], newest_ms: int, window: Window) -> list[OperationId]:
+    """Return the ids that fall outside the window; `operations` are sorted by age."""
+    first = 0
+    while len(operations) - first > REMEMBERED_MIN:
+        age_ms = newest_ms - (operation_stamp(operations[first]) >> _LOGICAL_BITS)
+        if age_ms <= window.retry_window_ms and len(operations) - first <= window.operations_max:
             break
-        floor, first = stamp, first + 1
-    changes, payload, _, _, base, steps, expires_ms = register
-    return Register(changes, payload, floor, tuple(fates[first:]), base, steps, expires_ms)
+        first += 1
+    return operations[:first]
 
 
 def encode_register(register: Register) -> bytes:

@@ -80,7 +80,7 @@ class Strong(Part):
         self.tag, self._next_id = tag, next_id
         self._around, self._held, self._hindmost_ms = around, held, hindmost_ms
         self._timers: Timers = TimerWheel(GRAIN_MS)
-        self._clients = Clients(around)
+        self._clients = Clients(around, held)
         self._proposers = Proposers(
             *(around, proposer, held, self._clients, self._timers, next_id, below, window),
             hindmost_ms,

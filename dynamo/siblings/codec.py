@@ -33,6 +33,7 @@ from dynamo.siblings.record import (
     Record,
     Seen,
     Value,
+    siblings,
 )
 from dynamo.tuples import has_types, made
 from dynamo.types import ItemKey, OperationId
@@ -173,7 +174,7 @@ def payloads_of(record: Record, rule: ConflictRule, now_ms: int = 0) -> tuple[by
     their stamps say which value of a register is the latest."""
     if rule == "crdt":
         if not record.expiries:
-            return tuple([_pack(value) for value in record.values])
+            return tuple([_pack(value) for value in siblings(record)])
         record = ending_together(record)
         return tuple([_pack(value) for value in living(record, judged_at(record, now_ms))])
     if len(record.values) == 1 and not record.expiries:

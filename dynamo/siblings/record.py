@@ -25,9 +25,11 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from dynamo.config import ConflictRule
+from dynamo.crdt.entries import is_counter
 from dynamo.history import EMPTY, Dot, History
 from dynamo.hlc import LOGICAL_BITS
 from dynamo.siblings.ends import NO_EXPIRIES, Expiries, ends_of, joined_ends, last_as_long
+from dynamo.siblings.idempotency import is_keyed, write_identity
 from dynamo.tuples import made
 from dynamo.types import Actor, OperationId, Stamp
 
@@ -120,6 +122,8 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: Window) -> Rec
     live = [value for value in survivors if value.operation not in gone]
     if rule == "lww":
         live = _latest(live, gone)
+    elif one.retried or other.retried:
+        live = _drop_replaced_attempts(live, gone, rule)
     values = tuple(sorted(live))
     floor, retried = max(one.floor, other.floor), one.retried
     if other.retried and other.retried != retried:
@@ -197,6 +201,8 @@ def written(
         gone[value.operation] = OVERWRITTEN
     if rule == "lww":
         kept = _latest(kept, gone)
+    elif marked:
+        kept = _drop_replaced_attempts(kept, gone, rule)
     if seen is not UNSEEN and seen_history is not known:
         known = known.union(seen_history)
     history = known.with_dot(value.actor, value.counter, forgotten_up_to)
@@ -228,7 +234,8 @@ def voided(
     own, so that a history tells who knows of the refusal."""
     history = record.history.with_dot(actor, counter, forgotten_up_to)
     gone = {**record.operations, operation: VOID}
-    known = record.values, window, record.retried, record.expiries
+    retried = _with(record.retried, operation) if is_keyed(operation) else record.retried
+    known = record.values, window, retried, record.expiries
     return _bounded(history, record.floor, gone, *known)
 
 
@@ -249,6 +256,24 @@ def fate(record: Record, operation: OperationId) -> int | None:
     return operations.get(operation)
 
 
+def resolve_operation(record: Record, operation: OperationId) -> OperationId:
+    """Return the id under which the record knows this write, or `operation` if it has none.
+
+    An applied attempt takes precedence over a fence."""
+    if not is_keyed(operation):
+        return operation
+    identity, fence = write_identity(operation), operation
+    for value in record.values:
+        if value.operation.endswith(identity):
+            return value.operation
+    for known, state in record.operations.items():
+        if known.endswith(identity):
+            if state != VOID:
+                return known
+            fence = known
+    return fence
+
+
 def forgotten(record: Record, operation: OperationId) -> bool:
     """Whether the operation, if it was ever applied here, may have been forgotten since."""
     return operation_stamp(operation) <= record.floor
@@ -259,7 +284,8 @@ def siblings(record: Record) -> list[Value]:
     values = record.values
     if len(values) < 2:
         return list(values)
-    return list({value.operation: value for value in reversed(values)}.values())[::-1]
+    first = {write_identity(value.operation): value for value in reversed(values)}
+    return list(first.values())[::-1]
 
 
 def seen_by_reader(record: Record) -> Seen:
@@ -349,6 +375,26 @@ def _survivors(one: Record, other: Record) -> list[Value]:
         for value in other.values
         if value not in both and not covered_by_one(value.actor, value.counter)
     ]
+
+
+def _drop_replaced_attempts(
+    values: list[Value], gone: dict[OperationId, int], rule: ConflictRule
+) -> list[Value]:
+    """Move keyed values to `gone` if another attempt of the same write was replaced.
+
+    Not for values that replace each other by stamp (`lww`, CRDT entries other than counters):
+    attempts differ in their stamps, so two writes could each remove the other."""
+    if not any(is_keyed(value.operation) for value in values):
+        return values
+    replaced = {write_identity(each) for each, state in gone.items() if state == OVERWRITTEN}
+    kept: list[Value] = []
+    for value in values:
+        is_replaced = write_identity(value.operation) in replaced
+        if is_replaced and (rule != "crdt" or is_counter(value.payload)):
+            gone[value.operation] = OVERWRITTEN
+        else:
+            kept.append(value)
+    return kept
 
 
 def _latest(values: list[Value], gone: dict[OperationId, int]) -> list[Value]:

@@ -32,10 +32,11 @@ from dynamo.siblings.record import (
     Record,
     fate,
     forgotten,
+    resolve_operation,
     seen_by_reader,
     supersedes,
 )
-from dynamo.testing.history import KeyHistory, Read, found_changes, numbers
+from dynamo.testing.history import KeyHistory, Read, Write, found_changes, numbers
 from dynamo.testing.store import Violation
 from dynamo.types import ItemKey, OperationId
 
@@ -127,7 +128,7 @@ def check_gone(
     """No disk of a member keeps the operation, for itself or another."""
     for records in disks:
         for record in records:
-            if fate(_decoded(record), operation) in (0, OVERWRITTEN):
+            if _fate(_decoded(record), operation) in (0, OVERWRITTEN):
                 raise Violation(f"{where} denies a write of {history.name} that a disk holds")
 
 
@@ -152,7 +153,7 @@ def check_final(history: KeyHistory, found: int, record: Record | None = None) -
         write = history.writes[number]
         forbidden = history.forbidden if write.uncertain < 2 else history.durably_replaced()
         if write.bit & (forbidden | history.replaced_by(found)):
-            if record is None or not _came_late(record, write.operation):
+            if record is None or not _came_late(record, write):
                 raise Violation(f"at the end {write} is back, beside {history.describe(found)}")
             back += 1
     return back
@@ -165,10 +166,11 @@ def check_context(history: KeyHistory, record: Record) -> None:
         raise Violation(f"the context of {history.name} has {len(context)} bytes")
 
 
-def _came_late(record: Record, operation: OperationId) -> bool:
+def _came_late(record: Record, write: Write) -> bool:
     """Whether this is a retry that a partition hid until its operation was forgotten, which was
     replaced where nobody knew of the retry."""
-    return operation in record.retried and forgotten(record, operation)
+    is_repeated = write.duplicated or write.operation in record.retried
+    return is_repeated and forgotten(record, write.operation)
 
 
 def _not_outdone(history: KeyHistory, missing: int, found: int, stamp: int) -> int:
@@ -193,7 +195,11 @@ _decoded = lru_cache(maxsize=256)(decode_record)
 """Replicas hold the same bytes, and are looked at again and again."""
 
 
+def _fate(record: Record, operation: OperationId) -> int | None:
+    return fate(record, resolve_operation(record, operation))
+
+
 def _knows(record: bytes, operation: OperationId) -> bool:
     decoded = _decoded(record)
-    known = fate(decoded, operation)
+    known = _fate(decoded, operation)
     return known in (0, OVERWRITTEN, VOID) or forgotten(decoded, operation)

@@ -5,7 +5,8 @@
                      ─▶ lost    ─▶ the same ─▶ ... ─▶ ask what became of it, or leave it unknown
     read     by a coordinator, or of the replicas by the client itself
 
-Every attempt of a write is byte-identical: the same operation id, payload and first context.
+Every attempt of a write has the same identity, payload and first context. Some writes are also
+duplicated, as by a hedging client or a proxy: the copy is not marked as a retry.
 """
 
 from collections import Counter
@@ -14,6 +15,7 @@ from typing import Any
 
 from dynamo.coordination.outcomes import APPLIED, NOT_APPLIED
 from dynamo.coordination.reading import Read as QuorumRead
+from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code
 from dynamo.hlc import HybridClock
 from dynamo.keys import partition_of_key
@@ -37,6 +39,7 @@ from dynamo.messages_query import QUERY, QUERY_DONE, Query, QueryDone
 from dynamo.messages_streams import WATCH, WATCH_DONE, Watch, WatchDone
 from dynamo.ring.joint import Rings
 from dynamo.siblings.codec import encode_context, payloads_of
+from dynamo.siblings.idempotency import is_keyed, keyed_operation, write_identity
 from dynamo.siblings.record import Window, operation_id, seen_by_reader
 from dynamo.spans import Span
 from dynamo.testing.batches import LOST, UNREACHABLE
@@ -47,12 +50,14 @@ from dynamo.testing.history import Context, KeyHistory, Read, Write
 from dynamo.testing.replica_read import ReplicaRead
 from dynamo.testing.store import Violation
 from dynamo.testing.world import WallClock
-from dynamo.types import ItemKey, NodeId, TableId
+from dynamo.types import ItemKey, NodeId, OperationId, TableId
 
 DEADLINE_MS = 300
 PATIENCE_MS = 350.0
 ATTEMPTS_MAX = 4
 RETRY_MS = 20.0
+DUPLICATE_AFTER_MS = (0.0, 0.0, 2.0, 150.0)
+"""Upper bounds of a duplicate's delay: hedges, and replays after the response."""
 HASTY_MS = (0.1, 4.0)
 OWNERS, TRIED_OWNERS = 0.9, 0.6
 """How often an owner is asked first, and after another node. Others pass it on, or stand in."""
@@ -69,9 +74,16 @@ class Client:
     """One session."""
 
     def __init__(
-        self, cluster: Cluster, number: int, counts: "Counter[str]", hasty: float = 0.0
+        self,
+        cluster: Cluster,
+        number: int,
+        counts: "Counter[str]",
+        hasty: float = 0.0,
+        duplicates: float = 0.0,
     ) -> None:
-        """`hasty`: how often it asks what became of a write that is still on its way."""
+        """`hasty`: how often it asks what became of a write that is still on its way.
+        `duplicates`: the fraction of writes that are sent twice."""
+        self._duplicates = duplicates
         self.name, self.number = f"c{number}", number
         self.world, self._cluster = cluster.world, cluster
         self.rng = cluster.world.rng(f"client {number}")
@@ -108,10 +120,53 @@ class Client:
         stamp = self._hybrid.next(self.clock.wall_ms())
         self._sequence += 1
         operation = operation_id(stamp, self._session, self._sequence)
+        is_duplicated = bool(self._duplicates) and self.rng.random() < self._duplicates
+        # A hint may keep an unmarked increment for longer than a record remembers its id.
+        needs_key = history.sloppy and history.rule == "crdt"
+        if is_duplicated and (needs_key or self.rng.random() < 0.5):
+            operation = keyed_operation(stamp, operation)
         write = history.invoke(operation, payload, context, self.world.now)
         self.world.note(self.name, "begins", write, "in place of", bin(context.seen))
         self._attempt(write, context, then, ask, "")
+        if is_duplicated:
+            write.duplicated = True
+            write.uncertain += 1
+            delay_ms = self.rng.random() * self.rng.choice(DUPLICATE_AFTER_MS)
+            self.world.at(delay_ms, self._send_duplicate, write, context)
         return write
+
+    def _send_duplicate(self, write: Write, context: Context) -> None:
+        def answered(answer: Any) -> None:
+            if answer not in (LOST, UNREACHABLE) and answer.kind == PUT_DONE:
+                self.counts["duplicate acknowledged"] += 1
+                if write.status == "not applied":
+                    raise Violation(f"a duplicate of {write} was acknowledged")
+
+        put = self._build_put(write, context, retried=False)
+        self._calls.call(self._coordinator(write.key, ""), put, answered, PATIENCE_MS)
+
+    def _build_put(self, write: Write, context: Context, *, retried: bool) -> Put:
+        history, operation = write.key, write.operation
+        # The checkers assume one stamp per write wherever stamps decide the order.
+        if is_keyed(operation) and (
+            history.rule == "siblings" or increments_counter(write.payload or b"")
+        ):
+            stamp = self._hybrid.next(self.clock.wall_ms())
+            operation = OperationId(stamp.to_bytes(8, "big") + write_identity(operation))
+        return Put(
+            kind=PUT,
+            id=self._calls.next_id(),
+            deadline_ms=DEADLINE_MS,
+            epoch=self._rings.epoch,
+            table=TableId(history.table),
+            key=history.key,
+            sort_key=history.sort_key,
+            context=context.token,
+            payload=write.payload,
+            operation=operation,
+            w=0,
+            retried=retried,
+        )
 
     def _attempt(
         self,
@@ -124,20 +179,7 @@ class Client:
         """Through a coordinator, another one than the last."""
         history = write.key
         node = self._coordinator(history, last)
-        put = Put(
-            kind=PUT,
-            id=self._calls.next_id(),
-            deadline_ms=DEADLINE_MS,
-            epoch=self._rings.epoch,
-            table=TableId(history.table),
-            key=history.key,
-            sort_key=history.sort_key,
-            context=context.token,
-            payload=write.payload,
-            operation=write.operation,
-            w=0,
-            retried=write.uncertain > 0,
-        )
+        put = self._build_put(write, context, retried=write.uncertain > 0)
         write.attempts += 1
         write.uncertain += 1
 

@@ -37,15 +37,22 @@ class Documents:
     """All clients of a run that work on documents, and what they did."""
 
     def __init__(
-        self, cluster: Cluster, counts: "Counter[str]", clients: int, operations: int
+        self,
+        cluster: Cluster,
+        counts: "Counter[str]",
+        clients: int,
+        operations: int,
+        duplicates: float = 0.0,
     ) -> None:
-        """`operations`: of each client."""
+        """`operations`: of each client; `duplicates`: the fraction of writes sent twice."""
         self.histories = [
             KeyHistory(table.id, "crdt", b"d%d" % i, sloppy=table.sloppy)
             for i in range(ITEMS if clients else 0)
             for table in (TABLES[i % len(TABLES)],)
         ]
-        self.clients = [Client(cluster, FIRST_CLIENT + i, counts) for i in range(clients)]
+        self.clients = [
+            Client(cluster, FIRST_CLIENT + i, counts, duplicates=duplicates) for i in range(clients)
+        ]
         self._left = {client.name: operations for client in self.clients}
         self._counted: Counter[str] = Counter()
 

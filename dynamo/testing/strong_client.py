@@ -22,6 +22,7 @@ from dynamo.messages_strong import (
     StrongTouch,
 )
 from dynamo.paxos.register import ANY_VERSION, NEVER, NO_VALUE, Verdict
+from dynamo.siblings.idempotency import is_keyed, keyed_operation, write_identity
 from dynamo.siblings.record import operation_id
 from dynamo.testing.batches import LOST, UNREACHABLE
 from dynamo.testing.calls import Calls
@@ -75,8 +76,15 @@ class StrongClient:
     """One session."""
 
     def __init__(
-        self, cluster: Cluster, number: int, histories: list[ItemHistory], counts: "Counter[str]"
+        self,
+        cluster: Cluster,
+        number: int,
+        histories: list[ItemHistory],
+        counts: "Counter[str]",
+        duplicates: float = 0.0,
     ) -> None:
+        """`duplicates`: the fraction of changes that are also hedged to a second node."""
+        self._duplicates = duplicates
         self.name, self._number = f"s{number}", number
         self._cluster, self._world = cluster, cluster.world
         self._rng = cluster.world.rng(f"strong client {number}")
@@ -140,6 +148,9 @@ class StrongClient:
         self._sequence += 1
         history.changing += 1
         operation = operation_id(stamp, self._number, self._sequence)
+        is_hedged = bool(self._duplicates) and self._rng.random() < self._duplicates
+        if is_hedged and self._rng.random() < 0.5:
+            operation = keyed_operation(stamp, operation)
         change = _Change(history, asked, operation, self._world.now)
         change.ttl_ms = self._lives.choice(TTL_MS)
         if change.ttl_ms and asked.payload is not None:
@@ -147,6 +158,33 @@ class StrongClient:
             history.endings.append(RegisterCall(self._world.now, inf, ending, None))
         self._world.note(self.name, "begins", change.operation.hex()[-12:], history.key, asked)
         self._attempt(change)
+        if is_hedged:
+            self._hedge(change)
+
+    def _hedge(self, change: _Change) -> None:
+        """Send an unmarked copy and ignore its response."""
+        history, asked, operation = change.history, change.asked, change.operation
+        if is_keyed(operation):
+            stamp = self._hybrid.next(self._clock.wall_ms())
+            operation = OperationId(stamp.to_bytes(8, "big") + write_identity(operation))
+        put = StrongPut(
+            kind=STRONG_PUT,
+            id=self._calls.next_id(),
+            deadline_ms=DEADLINE_MS,
+            epoch=0,
+            table=history.table,
+            key=history.key,
+            sort_key=b"",
+            expected=asked.expected,
+            payload=asked.payload,
+            operation=operation,
+            ttl_ms=change.ttl_ms,
+        )
+        change.attempts += 1
+        change.uncertain += 1
+        self._counts["change hedged"] += 1
+        node = self._rng.choice(self._cluster.topology.members)
+        self._calls.call(node, put, lambda _: None, PATIENCE_MS)
 
     def _attempt(self, change: _Change) -> None:
         """Through any member; marked if an earlier attempt may be applied."""

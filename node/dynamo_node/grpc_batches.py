@@ -29,6 +29,7 @@ from dynamo_node.door import Ask
 from dynamo_node.grpc_documents import response_of
 from dynamo_node.grpc_expiry import ttl_ms_of
 from dynamo_node.grpc_failures import info_of
+from dynamo_node.operation_ids import allow_for_repeats
 from dynamo_protos import kv_pb2
 
 IN_FLIGHT_MAX = 1024 // ITEMS_AT_ONCE_MAX
@@ -96,7 +97,7 @@ class Batches:
         ]
         answers = iter(await self._answers(asked, singles, deadline_ms))
         response, newest = kv_pb2.BatchPutResponse(), 0
-        for name in named:
+        for write, name in zip(request.writes, named, strict=True):
             answer = name if isinstance(name, Failure) else next(answers)
             token = "" if isinstance(name, Failure) else name[0]
             if isinstance(answer, PutDone):
@@ -104,6 +105,8 @@ class Batches:
                 written = kv_pb2.PutResponse(context=answer.context, operation_id=token)
                 response.results.add(written=written)
             else:
+                if not isinstance(name, Failure):
+                    answer = allow_for_repeats(answer, write.operation_id)
                 fate = kv_pb2.OUTCOME_UNKNOWN if answer.unknown else kv_pb2.OUTCOME_NOT_APPLIED
                 response.results.add(failure=info_of(answer, fate, token))
         return response, newest

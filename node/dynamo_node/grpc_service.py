@@ -14,6 +14,7 @@ from typing import Never, TypeAlias, TypeVar
 from grpc.aio import ServicerContext
 
 from dynamo.config import ClusterConfig, TableConfig
+from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, Failure, InvalidRequest, KeyTooLarge
 from dynamo.hlc import HybridClock
 from dynamo.messages import (
@@ -31,7 +32,7 @@ from dynamo.messages_batches import BatchPut
 from dynamo.messages_expiry import TouchDone
 from dynamo.messages_members import AskChange
 from dynamo.messages_strong import StrongPut
-from dynamo.siblings.operation_token import decode_operation, encode_operation
+from dynamo.siblings.operation_token import OperationToken, decode_operation
 from dynamo.siblings.record import operation_id
 from dynamo.spans import Walk
 from dynamo.types import OperationId
@@ -42,6 +43,7 @@ from dynamo_node.grpc_documents import change_of, response_of
 from dynamo_node.grpc_expiry import touch_of, ttl_ms_of
 from dynamo_node.grpc_failures import failure_in, status_of
 from dynamo_node.grpc_pages import Pages, query_walk, scan_walk
+from dynamo_node.operation_ids import allow_for_repeats, identify_write
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 DEADLINE_MS_DEFAULT = 1000
@@ -214,6 +216,8 @@ class KvService(kv_pb2_grpc.KVServicer):
         zero = "w" if request.HasField("w") and not request.w else ""
         table = self._table(request.table, zero, refusal(items, size, twice=False))
         if isinstance(table, Failure):
+            if table.code is Code.UNKNOWN_TABLE:  # other nodes may know a new table already
+                table = table._replace(unknown=any(each.operation_id for each in request.writes))
             await abort(context, table, "")
         if table.conflict_rule == "crdt":
             told = f"{table.name} has documents; a batch writes plain values"
@@ -249,16 +253,28 @@ class KvService(kv_pb2_grpc.KVServicer):
         """What became of a write."""
         deadline_ms = self.entered(context)
         answer: Answer | Failure
-        try:
-            table, key, sort_key, operation = decode_operation(request.operation_id)
-        except InvalidRequest as error:
-            answer = Failure(Code.INVALID_REQUEST, str(error))
+        if isinstance(named := self.outcome_target(request), Failure):
+            answer = named
         else:
-            message = AskOutcome(ASK_OUTCOME, 0, deadline_ms, 0, table, key, sort_key, operation)
+            message = AskOutcome(ASK_OUTCOME, 0, deadline_ms, 0, *named)
             answer = await self.asked(message, deadline_ms)
         if not isinstance(answer, OutcomeDone):
             await abort(context, answer, None)
         return kv_pb2.GetOutcomeResponse(outcome=_OUTCOMES[answer.state])
+
+    def outcome_target(self, request: kv_pb2.GetOutcomeRequest) -> OperationToken | Failure:
+        """Return the item and operation that an outcome lookup refers to."""
+        if not request.table or not request.operation_id:
+            try:
+                return decode_operation(request.operation_id)
+            except InvalidRequest as error:
+                remedy = "to look up an idempotency key, also set table, key and sort_key"
+                return Failure(Code.INVALID_REQUEST, f"{error}; {remedy}")
+        if (table := self.door.table_by_name(request.table)) is None:
+            return unknown_table(request.table)
+        item = (table.id, request.key, request.sort_key)
+        named = identify_write(request.operation_id, item, self.ids.next)
+        return named if isinstance(named, Failure) else OperationToken(*item, named[1])
 
     async def _stream(
         self,
@@ -293,7 +309,8 @@ class KvService(kv_pb2_grpc.KVServicer):
         """(operation id, what the node says)."""
         table = self.door.table_by_name(request.table)
         if table is None:
-            return request.operation_id, unknown_table(request.table)
+            failure = allow_for_repeats(unknown_table(request.table), request.operation_id)
+            return request.operation_id, failure
         if request.HasField("w") and not request.w:
             return request.operation_id, _no_quorum("w", table)
         named = self._named(table, request)
@@ -302,8 +319,9 @@ class KvService(kv_pb2_grpc.KVServicer):
         token, operation = named
         message = _put(table, operation, request, payload, deadline_ms)
         answer = await self.asked(message, deadline_ms)
-        if isinstance(answer, PutDone):
-            self.ids.learn(answer.stamp)
+        if not isinstance(answer, PutDone):
+            return token, allow_for_repeats(failure_in(answer), request.operation_id)
+        self.ids.learn(answer.stamp)
         return token, answer
 
     def _table(self, name: str, zero: str, refused: Failure | None) -> TableConfig | Failure:
@@ -316,16 +334,7 @@ class KvService(kv_pb2_grpc.KVServicer):
     def _named(self, table: TableConfig, request: Write | kv_pb2.BatchWrite) -> Named:
         """The write's operation, made here if its client gave none."""
         item = (table.id, request.key, request.sort_key)
-        try:
-            token = request.operation_id or encode_operation(*item, self.ids.next())
-            named = decode_operation(token)
-        except KeyTooLarge as error:
-            return Failure(Code.KEY_TOO_LARGE, str(error))
-        except InvalidRequest as error:
-            return Failure(Code.INVALID_REQUEST, str(error))
-        if named[:3] != item:
-            return Failure(Code.INVALID_REQUEST, "the operation id names another item")
-        return token, named[3]
+        return identify_write(request.operation_id, item, self.ids.next)
 
     async def asked(self, message: Request, deadline_ms: int) -> Answer | Failure:
         """The node's answer; expired work is dropped before it is done."""
@@ -377,8 +386,8 @@ def _put(
 ) -> Put:
     seen, w, strict = request.context or None, request.w, request.strict
     known = bool(request.operation_id)  # who names an operation may be trying it again
-    if isinstance(request, kv_pb2.ChangeRequest):
-        known = request.retried  # and a count must not be begun then
+    if isinstance(request, kv_pb2.ChangeRequest) and increments_counter(payload or b""):
+        known = request.retried  # a coordinator refuses a marked increment that it does not hold
     ttl_ms = 0 if isinstance(request, kv_pb2.DeleteRequest) else ttl_ms_of(request)
     item = (table.id, request.key, request.sort_key)
     written = (*item, seen, payload, operation, w, strict, known, ttl_ms)

@@ -6,7 +6,7 @@ Calls are counted, bounded and refused by `KvService`, as all calls of the API.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 
-from dynamo.errors import Code, Failure, InvalidRequest, KeyTooLarge
+from dynamo.errors import Code, Failure
 from dynamo.messages import Failed
 from dynamo.messages_batches import BATCH_BYTES_MAX
 from dynamo.messages_strong import (
@@ -19,7 +19,7 @@ from dynamo.messages_strong import (
     StrongTouch,
 )
 from dynamo.paxos.register import ANY_VERSION, NEVER, Verdict
-from dynamo.siblings.operation_token import OperationToken, decode_operation, encode_operation
+from dynamo.siblings.operation_token import OperationToken
 from dynamo_node.door import Answer
 from dynamo_node.grpc_batches import TOO_MUCH, refusal
 from dynamo_node.grpc_expiry import ttl_ms_of
@@ -32,6 +32,7 @@ from dynamo_node.grpc_service import (
     abort,
     unknown_table,
 )
+from dynamo_node.operation_ids import allow_for_repeats, identify_write
 from dynamo_protos import kv_pb2, strong_pb2, strong_pb2_grpc
 
 AT_ONCE = 128
@@ -145,10 +146,8 @@ class StrongService(strong_pb2_grpc.StrongKVServicer):
         """What became of a change, settled by asking."""
         deadline_ms = self._service.entered(context)
         answer: Answer | Failure
-        try:
-            named = decode_operation(request.operation_id)
-        except InvalidRequest as error:
-            answer = Failure(Code.INVALID_REQUEST, str(error))
+        if isinstance(named := self._service.outcome_target(request), Failure):
+            answer = named
         else:
             message = _put(named, NEVER, None, deadline_ms, retried=True)
             answer = await self._service.asked(message, deadline_ms)
@@ -190,22 +189,22 @@ class StrongService(strong_pb2_grpc.StrongKVServicer):
         """(operation id, what the node says)."""
         table = self._service.door.table_by_name(request.table)
         if table is None:
-            return request.operation_id, unknown_table(request.table)
+            failure = allow_for_repeats(unknown_table(request.table), request.operation_id)
+            return request.operation_id, failure
         item = (table.id, request.key, request.sort_key)
-        try:
-            token = request.operation_id or encode_operation(*item, self._service.ids.next())
-            named = decode_operation(token)
-        except KeyTooLarge as error:
-            return request.operation_id, Failure(Code.KEY_TOO_LARGE, str(error))
-        except InvalidRequest as error:
-            return request.operation_id, Failure(Code.INVALID_REQUEST, str(error))
-        if named[:3] != item:
-            return token, Failure(Code.INVALID_REQUEST, "the operation id names another item")
+        identified = identify_write(request.operation_id, item, self._service.ids.next)
+        if isinstance(identified, Failure):
+            return request.operation_id, identified
+        token, operation = identified
+        named = OperationToken(*item, operation)
         payload = request.value if request.HasField("value") else None
         retried = bool(request.operation_id)  # who names an operation may be trying it again
         message = _put(named, _expected(request), payload, deadline_ms, retried=retried)
         message = message._replace(ttl_ms=ttl_ms_of(request))
-        return token, await self._service.asked(message, deadline_ms)
+        answer = await self._service.asked(message, deadline_ms)
+        if not isinstance(answer, StrongDone):
+            return token, allow_for_repeats(failure_in(answer), request.operation_id)
+        return token, answer
 
 
 def _response(token: str, answer: StrongDone) -> strong_pb2.StrongPutResponse:

@@ -371,8 +371,8 @@ class ChangeRequest(_message.Message):
     strict: _builtins.bool
     """As in PutRequest."""
     retried: _builtins.bool
-    """Whether a request with this operation id was sent before. A node that does not know a count of
-    which that is said refuses it, with an unknown outcome: another may have counted it.
+    """Optional; repeats are safe without it. If set with a packed id, a node that does not hold the
+    count refuses it with an unknown outcome: call GetOutcome. Ignored with an idempotency key.
     """
     ttl_ms: _builtins.int
     """For how many milliseconds from now the whole item lives on at least, as in PutRequest."""
@@ -524,8 +524,10 @@ class PutRequest(_message.Message):
     the table's W.
     """
     operation_id: _builtins.str
-    """Names this write, so that a repetition is not applied twice. A repetition has the same
-    fields, also the same context. Empty: the node makes one. A client makes one as the unpadded
+    """An idempotency key: any string of up to 1,024 bytes, such as a UUID. Requests for one item with
+    the same key are one write, at whichever nodes they arrive; give them the same fields. An item
+    remembers its last 256 keys for an hour (docs/retries.md). Empty: the node makes an id, and a
+    repeat is a new write. A packed id, which also names its item and time, is the unpadded
     url-safe base64 of, with big-endian numbers: byte 1 · table id (4 bytes) · length of key (2)
     · key · length of sort key (2) · sort key · milliseconds since 1970 (6) · counter (2)
     · random number of the client (8) · sequence number (4).
@@ -1277,16 +1279,28 @@ class GetOutcomeRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     OPERATION_ID_FIELD_NUMBER: _builtins.int
+    TABLE_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    SORT_KEY_FIELD_NUMBER: _builtins.int
     operation_id: _builtins.str
-    """The id of a Put, Delete or Change; it names table and item itself."""
+    """The `operation_id` of a Put, Delete or Change."""
+    table: _builtins.str
+    """The write's table. Required with an idempotency key; a packed id names its own item."""
+    key: _builtins.bytes
+    """The write's partition key; set it together with `table`."""
+    sort_key: _builtins.bytes
+    """The write's sort key; may be empty."""
     def __init__(
         self,
         *,
         operation_id: _builtins.str = ...,
+        table: _builtins.str = ...,
+        key: _builtins.bytes = ...,
+        sort_key: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["operation_id", b"operation_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "operation_id", b"operation_id", "sort_key", b"sort_key", "table", b"table"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1338,7 +1352,9 @@ class FailureInfo(_message.Message):
     asked: _builtins.int
     """How many were asked."""
     outcome: Global___Outcome.ValueType
-    """What became of the write; unspecified for reads."""
+    """What became of the write; unspecified for reads. If the caller set `operation_id`, this is
+    NOT_APPLIED only for a malformed request, because another attempt may have succeeded.
+    """
     operation_id: _builtins.str
     """Names the write, for GetOutcome or a repetition; empty for reads. Also empty if it would have
     over 4,096 characters; only keys beyond the default limits make such ids.

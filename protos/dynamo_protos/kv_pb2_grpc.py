@@ -138,7 +138,7 @@ class KVServicer(object):
 
     def Change(self, request, context):
         """Changes an item that merges by itself: a counter, a set, a map … (tables of the rule `crdt`).
-        Of a count whose outcome is unknown ask GetOutcome, and count anew if it was not applied.
+        With an `operation_id` it may be retried or hedged like any other write.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -61,7 +61,7 @@ class KVStub:
     """
     Change: _grpc.UnaryUnaryMultiCallable[_kv_pb2.ChangeRequest, _kv_pb2.PutResponse]
     """Changes an item that merges by itself: a counter, a set, a map … (tables of the rule `crdt`).
-    Of a count whose outcome is unknown ask GetOutcome, and count anew if it was not applied.
+    With an `operation_id` it may be retried or hedged like any other write.
     """
     Watch: _grpc.UnaryStreamMultiCallable[_kv_pb2.WatchRequest, _kv_pb2.ChangesPage]
     """Follows the changes of a table: every acknowledged write, or one that replaced it, at least once,
@@ -112,7 +112,7 @@ class KVAsyncStub(KVStub):
     """
     Change: _aio.UnaryUnaryMultiCallable[_kv_pb2.ChangeRequest, _kv_pb2.PutResponse]  # type: ignore[assignment]
     """Changes an item that merges by itself: a counter, a set, a map … (tables of the rule `crdt`).
-    Of a count whose outcome is unknown ask GetOutcome, and count anew if it was not applied.
+    With an `operation_id` it may be retried or hedged like any other write.
     """
     Watch: _aio.UnaryStreamMultiCallable[_kv_pb2.WatchRequest, _kv_pb2.ChangesPage]  # type: ignore[assignment]
     """Follows the changes of a table: every acknowledged write, or one that replaced it, at least once,
@@ -196,7 +196,7 @@ class KVServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_kv_pb2.PutResponse, _abc.Awaitable[_kv_pb2.PutResponse]]:
         """Changes an item that merges by itself: a counter, a set, a map … (tables of the rule `crdt`).
-        Of a count whose outcome is unknown ask GetOutcome, and count anew if it was not applied.
+        With an `operation_id` it may be retried or hedged like any other write.
         """
 
     @_abc_1.abstractmethod

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from dynamo.coordination.documents import changed, life_of
 from dynamo.crdt.documents import plain, read
-from dynamo.crdt.entries import Change, Entry, Kind, Removal
+from dynamo.crdt.entries import Change, Entry, Kind, Removal, entry_of
 from dynamo.history import Dot
 from dynamo.siblings.codec import decode_record, encode_record
 from dynamo.siblings.record import (
@@ -126,7 +126,10 @@ class Model:
         operation = operation_id(stamp, 1, self.operations)
         value = Value(Actor(f"n{at}/x"), self._dot(at).counter, stamp, operation, None)
         rest = partial(self._dot, at), life_of(0, 0, 0), WINDOW, self.unclean[at]
-        self.records[at] = changed(self.records[at], seen, changes, value, *rest)
+        confirmed = value.counter - 1  # the model sends no duplicates
+        self.records[at] = changed(
+            self.records[at], seen, changes, value, *rest, confirmed=confirmed
+        )
         self.heard[at] |= {
             Done(number, change if isinstance(change, Entry) else None, gone)
             for number, (change, gone) in enumerate(zip(changes, removes, strict=True), first)
@@ -222,14 +225,18 @@ def test_joining_is_commutative_associative_idempotent_and_monotone(moves: list[
 
 @given(steps)
 def test_nothing_is_left_of_what_was_replaced_or_removed(moves: list[Any]) -> None:
-    """At most an entry for each writer, and for each element that is there."""
+    """At most an entry for each writer, and for each element that is there, and beside
+    them what the writer's last change has not compacted yet."""
     model = played(moves)
+    for at in range(REPLICAS):
+        for entry in dict.fromkeys(entry_of(value.payload) for value in model.records[at].values):
+            model.change(at, *entry)
     for at in range(REPLICAS):
         for target in range(REPLICAS):
             model.ship(target, at)
         shown = model.shown(at)
         most = sum(len(value) if name == "tags" else 1 for name, value in shown.items())
-        assert len(model.records[at].values) <= REPLICAS * most
+        assert len(model.records[at].values) <= REPLICAS * (most + ("likes" in shown))
 
 
 @given(st.lists(st.tuples(replicas, st.integers(0, 20), st.binary(max_size=2)), min_size=1))

@@ -55,12 +55,12 @@ def tried_again(
     return cluster.answers[id]
 
 
-def test_counts_through_all_nodes_add_up_in_one_entry_each() -> None:
+def test_counts_through_all_nodes_add_up_in_one_share_each() -> None:
     cluster = documents()
     for number in range(30):
         count(cluster, f"n{1 + number % 3}", number)
     assert counted(cluster) == sum(range(30))
-    assert len(cluster.record("n2", KEY).values) == 3
+    assert len(cluster.record("n2", KEY).values) == 3 * 2  # a share and the last increment
 
 
 def test_a_retry_through_the_same_node_is_counted_once() -> None:
@@ -135,7 +135,7 @@ def test_many_crashes_leave_a_few_shares() -> None:
     for _ in range(12):
         count(cluster, "n1")
         count(cluster, "n1")
-        assert len(cluster.record("n2", KEY).values) <= 1 + GAPS_MAX
+        assert len(cluster.record("n2", KEY).values) <= 2 * (1 + GAPS_MAX)
         cluster.crash("n1")
         cluster.start("n1")
         cluster.pass_ms(500)

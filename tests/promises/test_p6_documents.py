@@ -96,7 +96,7 @@ def test_what_comes_after_the_end_begins_anew(cluster: KernelCluster) -> None:
     for _ in range(3):
         cluster.pass_ms(3 * MINUTE_MS)
         add(cluster, "n1", "apples")
-    assert len(cluster.record("n3", KEY).values) == 1
+    assert len(cluster.record("n3", KEY).values) == 2  # the share and the last increment
     assert cart(cluster, "n3") == {"apples": 4}
 
 

@@ -261,7 +261,11 @@ WRONG: list[tuple[str, Any, Code]] = [
     ("Get", kv_pb2.GetRequest(table="cart", key=b"k", r=0), Code.INVALID_QUORUM),
     ("Put", kv_pb2.PutRequest(table="nope", key=b"k"), Code.UNKNOWN_TABLE),
     ("Put", kv_pb2.PutRequest(table="cart", key=b"k", w=0), Code.INVALID_QUORUM),
-    ("Put", kv_pb2.PutRequest(table="cart", key=b"k", operation_id="%"), Code.INVALID_REQUEST),
+    (
+        "Put",
+        kv_pb2.PutRequest(table="cart", key=b"k", operation_id="%" * 1025),
+        Code.INVALID_REQUEST,
+    ),
     ("Put", kv_pb2.PutRequest(table="cart", key=b"x", operation_id=MINE), Code.INVALID_REQUEST),
     (
         *("Put", kv_pb2.PutRequest(table="cart", key=b"k", operation_id=OTHER_TABLE)),
