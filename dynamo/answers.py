@@ -81,6 +81,8 @@ class Answers:
         """A durable copy, counted by whoever waits for it."""
         tag = id & TAG_MASK
         if tag == PUTS:
+            if record is not None:
+                self._puts.note_merged(id, record)
             return self._puts.acknowledge(node, id, now.monotonic_ms, record is None, whole)
         if tag == OUTCOMES:
             return self._outcomes.acknowledge(node, id, record, now.monotonic_ms)

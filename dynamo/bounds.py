@@ -303,6 +303,27 @@ ITEMS: tuple[Bound, ...] = (
         "unit/dynamo/siblings/test_retried.py::test_no_more_are_kept_than_the_bound",
     ),
     Bound(
+        "unconfirmed increments of one counter at one coordinator",
+        ("dynamo.coordination.counters:PENDING_MAX",),
+        "the oldest are summed; a duplicate of one that is still undetected may count twice",
+        "",
+        "promises/test_repeated_writes.py::test_pending_increments_are_bounded",
+    ),
+    Bound(
+        "items with unconfirmed increments that a node tracks",
+        ("dynamo.coordination.counters:TRACKED_MAX",),
+        "the oldest is evicted; its partition's counters are compacted one write later",
+        "",
+        "promises/test_repeated_writes.py::test_an_evicted_item_stays_unconfirmed",
+    ),
+    Bound(
+        "bytes of an idempotency key",
+        ("dynamo_node.operation_ids:IDEMPOTENCY_KEY_BYTES_MAX",),
+        "the request is refused",
+        "",
+        "unit/dynamo_node/test_grpc_edge.py::test_what_cannot_be_is_refused_before_the_node",
+    ),
+    Bound(
         "gaps of one writer in a record",
         ("dynamo.coordination.puts:GAPS_MAX",),
         "they are closed as soon as all owners agree on the record and no other member keeps more",

@@ -35,6 +35,7 @@ from dynamo.coordination.forwards import Forwards
 from dynamo.coordination.gets import Gets
 from dynamo.coordination.hottest import Hottest
 from dynamo.coordination.identity import Identity
+from dynamo.coordination.keyed_puts import KeyedPuts
 from dynamo.coordination.outcomes import Outcomes
 from dynamo.coordination.puts import Puts
 from dynamo.coordination.repairs import Repairs
@@ -206,7 +207,8 @@ class Kernel:
         )
         self._rebuild, self._closing = parts.rebuild, parts.closing
         self._snapshots = parts.snapshots
-        machines = (self._puts, self._gets, self._outcomes, self._forwards)
+        keyed_puts = KeyedPuts(scope, self._puts, self._replica, lambda: self._now)
+        machines = (self._puts, self._gets, self._outcomes, self._forwards, keyed_puts)
         self._requests = Requests(scope, self._counting, parts.rebuild, *machines)
         self.lookout: Lookout = parts.lookout
         self.in_sync_since = parts.exchange.in_sync_since
@@ -218,7 +220,7 @@ class Kernel:
         batches = BatchPart(
             self._batches, self._replica.put_many, lambda: bool(self._counting.unconfirmed)
         )
-        serving = (acceptors, self._strong, *others, batches, dropped)
+        serving = (acceptors, self._strong, *others, batches, keyed_puts, dropped)
         membership = () if council is None else (council, council.upgrades)
         every = [part for part in (*membership, *parts, *serving, transfers) if part is not None]
         self._background = governed(scope, every, self.in_flight)

@@ -10,12 +10,15 @@ from typing import Any, Final
 from dynamo.coordination.decisions import Decision
 from dynamo.coordination.forwards import Forwards
 from dynamo.coordination.gets import Gets
+from dynamo.coordination.keyed_puts import KeyedPuts
 from dynamo.coordination.outcomes import Outcomes
 from dynamo.coordination.puts import Puts
 from dynamo.coordination.scope import Scope
 from dynamo.errors import Code, Failure
 from dynamo.messages import AskOutcome, Get, Put, Send, Source, failed
+from dynamo.protocol import PROTOCOL_10
 from dynamo.repair.rebuild import Rebuild
+from dynamo.siblings.idempotency import KEYS_NEED_UPGRADE, is_keyed
 from dynamo.types import Instant, PartitionId
 
 NO_PARTITION: Final[frozenset[PartitionId]] = frozenset()
@@ -51,10 +54,11 @@ class Requests:
         gets: Gets,
         outcomes: Outcomes,
         forwards: Forwards,
+        keyed_puts: KeyedPuts,
     ) -> None:
         self._scope, self._counting, self._rebuild = scope, counting, rebuild
         self._puts, self._gets, self._outcomes = puts, gets, outcomes
-        self._forwards = forwards
+        self._forwards, self._keyed_puts = forwards, keyed_puts
         self._owning_all = frozenset(
             table.id for table in scope.tables.values() if scope.rings.owns_all(scope.me, table.n)
         )
@@ -70,6 +74,8 @@ class Requests:
             # An old copy would issue its dots again.
             early = Failure(Code.NOT_SERVING, "no peer has spoken to this start yet")
             return [Send(source, failed(message.id, early))]
+        if is_keyed(message.operation):
+            return self._keyed_puts.begin(source, message, now)
         return self._puts.begin(source, message, now)
 
     def _get(self, source: Source, message: Get, now: Instant) -> list[Decision]:
@@ -96,6 +102,12 @@ class Requests:
         scope = self._scope
         if (missed := scope.misses(message.deadline_ms, message.epoch)) is not None:
             return [Send(source, failed(message.id, missed))]
+        if (
+            not isinstance(message, Get)
+            and is_keyed(message.operation)
+            and scope.protocol < PROTOCOL_10
+        ):
+            return [Send(source, failed(message.id, KEYS_NEED_UPGRADE))]
         table = scope.tables.get(message.table)
         if table is None or table.id in self._owning_all:
             return None

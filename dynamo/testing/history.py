@@ -41,6 +41,7 @@ class Write:
 
     __slots__ = (
         "attempts",
+        "duplicated",
         "heard",
         "invoked_ms",
         "key",
@@ -73,6 +74,8 @@ class Write:
         self.returned_ms: float | None = None
         self.status: Status = "open"
         self.attempts = 0
+        self.duplicated = False
+        """Whether a copy was sent that is not marked as a retry."""
         self.heard = False
         """Whether its author got a context for it."""
         self.uncertain = 0

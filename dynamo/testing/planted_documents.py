@@ -1,6 +1,10 @@
 """Planted bugs of items that merge by themselves; `dynamo.testing.planted` says what they are."""
 
-from dynamo.coordination import composing, documents
+from collections.abc import Sequence
+
+from dynamo.coordination import documents
+from dynamo.history import Dot
+from dynamo.siblings.record import Value
 from dynamo.testing.bugs import Bug
 from dynamo.testing.scenario import Shape
 
@@ -9,6 +13,12 @@ _CRASHES = _SMALL._replace(
     tracks=4, kinds=("crash", "crash", "loss", "delay", "slow disk", "pause")
 )
 _CUT_OFF = _SMALL._replace(tracks=6, kinds=("partition", "one-way", "pause", "flapping", "delay"))
+_DUPLICATES = _CUT_OFF._replace(duplicates=0.3)
+
+
+def _fold_at_once(entries: Sequence[Value], since: Dot, confirmed: int) -> list[Value]:
+    return [v for v in entries if v.actor == since.actor and v.counter > since.counter]
+
 
 BUGS = {
     "count joined with a share that may be in another": Bug(
@@ -17,10 +27,10 @@ BUGS = {
         _CRASHES,
         seed=1,
     ),
-    "count tried again as a new one": Bug(
-        "The first attempt sits with a node that is cut off, and is counted when that is back.",
-        ((composing, "may_count_twice", lambda *_: False),),
-        _CUT_OFF,
+    "increment folded before duplicates are ruled out": Bug(
+        "Two coordinators each add a hedged increment to their sum, and the total is wrong.",
+        ((documents, "select_foldable", _fold_at_once),),
+        _DUPLICATES,
     ),
     "removal of what its author never saw": Bug(
         "An element that was added meanwhile goes with the others.",

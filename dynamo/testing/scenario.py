@@ -17,6 +17,7 @@ from dynamo.config import ClusterConfig, Limits, NodeConfig, NodeLimits, TableCo
 from dynamo.coordination.scope import Scope
 from dynamo.keys import partition_of_key
 from dynamo.messages import AskOutcome, Put
+from dynamo.siblings.idempotency import write_identity
 from dynamo.storage.port import EngineOptions
 from dynamo.testing import documents
 from dynamo.testing.browsing import SHELF_ITEMS, Browser
@@ -110,6 +111,8 @@ class Shape(NamedTuple):
     """Clients who follow the changes of the first table (dynamo.testing.watching)."""
     table_orders: int = 0
     """Orders of an operator who alters, creates and drops tables (dynamo.testing.table_orders)."""
+    duplicates: float = 0.0
+    """The fraction of writes that clients send twice, without marking the copy as a retry."""
     limit_ms: float = LIMIT_MS
     """Virtual time after which a cluster that has not healed never will."""
 
@@ -155,13 +158,14 @@ class Scenario:
             for table in (shape.tables[i % len(shape.tables)],)
         ]
         self.shelf = _shelf(shape.tables[0]) if shape.browsers else []
-        documents = shape.documents, shape.document_operations
+        documents = shape.documents, shape.document_operations, shape.duplicates
         self.documents = Documents(self.cluster, self.counts, *documents)
         everything = (*self.histories, *self.shelf, *self.documents.histories)
         self._by_key = {(each.table, each.key, each.sort_key): each for each in everything}
         self.lives = Lives(self.cluster, _keepers(self.cluster, shape, self.counts))
         self.clients = [
-            Client(self.cluster, i + 1, self.counts, shape.hasty) for i in range(shape.clients)
+            Client(self.cluster, i + 1, self.counts, shape.hasty, shape.duplicates)
+            for i in range(shape.clients)
         ]
         script = shape.script
         self.workload = Workload(
@@ -217,7 +221,8 @@ class Scenario:
         history = self._by_key.get((asked.table, asked.key, asked.sort_key))
         if history is None:
             return  # a life, or the operator's, in a table that no client uses
-        write = next(w for w in reversed(history.writes) if w.operation == asked.operation)
+        identity = write_identity(asked.operation)
+        write = next(w for w in reversed(history.writes) if w.operation.endswith(identity))
         key, machines = self.item(history), self.cluster.machines
         node, table, partition = scope.me, scope.tables[asked.table], partition_of_key(key)
         for ring in scope.rings.both:

@@ -64,7 +64,7 @@ class StrongScenario:
         self.histories = [ItemHistory(LEDGER, b"k%d" % number) for number in range(shape.keys)]
         self._counts: Counter[str] = Counter()
         self._clients = [
-            StrongClient(self._cluster, number, self.histories, self._counts)
+            StrongClient(self._cluster, number, self.histories, self._counts, shape.duplicates)
             for number in range(CLIENTS)
         ]
         self._watchers = [

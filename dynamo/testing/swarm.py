@@ -50,6 +50,7 @@ def drawn(seed: int, base: Shape = DEFAULT) -> Shape:
         browsers=Random(f"{seed} browsers").choice((0, 0, 2, 4)),
         documents=Random(f"{seed} documents").choice((0, 0, 4)),
         watchers=Random(f"{seed} watchers").choice((0, 0, 1, 2)),
+        duplicates=Random(f"{seed} duplicates").choice((0.0, 0.0, 0.0, 0.2)),
         table_orders=Random(f"{seed} table orders").choice((0, 0, 6, 20)),
     )
     fresh = fresh._replace(deaths=_deaths(seed, fresh.tables))
