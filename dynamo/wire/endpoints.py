@@ -5,7 +5,7 @@ opens a socket for frames. Until then the network must be trusted; the default h
 """
 
 import asyncio
-import errno
+import ipaddress
 import os
 import socket
 from contextlib import suppress
@@ -33,8 +33,7 @@ class LinkSet:
         self.accepted: dict[Link, None] = {}
         """In the order in which they came (as are the dialed ones)."""
         self.dialed: dict[Link, None] = {}
-        self._callbacks = callbacks._replace(on_lost=self._lost)
-        self._on_lost = callbacks.on_lost
+        self._callbacks = self._tracked(callbacks)
         self._servers: list[asyncio.Server] = []
         self._timer: asyncio.TimerHandle | None = None
         self._emptied = asyncio.Event()
@@ -62,8 +61,11 @@ class LinkSet:
         bound: int = server.sockets[0].getsockname()[1]
         return bound
 
-    async def dial(self, host: str, port: int, hello: Hello | None = None) -> Link:
+    async def dial(
+        self, host: str, port: int, hello: Hello | None = None, callbacks: Callbacks | None = None
+    ) -> Link:
         """An open link, its `on_open` already called; `hello` is ours if it is for this peer only.
+        `callbacks` replace those of the set for this link.
 
         Raises OSError (nobody there: TimeoutError, ConnectionRefusedError, ...; a refusal or an
         early goodbye: ConnectionError with its words) or ProtocolViolation (not one of us). In
@@ -71,10 +73,13 @@ class LinkSet:
         """
         loop = asyncio.get_running_loop()
         opened: asyncio.Future[Link] = loop.create_future()
-        link = Link(self._dialing(opened, hello), self.limits, dialing=True, among=self.dialed)
+        callbacks = self._callbacks if callbacks is None else self._tracked(callbacks)
+        link = Link(
+            self._dialing(callbacks, opened, hello), self.limits, dialing=True, among=self.dialed
+        )
         try:
             async with asyncio.timeout(self.limits.handshake_timeout_ms / 1000):
-                await loop.create_connection(lambda: link, host, port)
+                await self._connect(link, host, port)
                 return await opened
         except BaseException as error:
             opened.cancel()
@@ -109,12 +114,31 @@ class LinkSet:
             await server.wait_closed()
         self._servers.clear()
 
+    async def _connect(self, link: Link, host: str, port: int) -> None:
+        """Resolve `host` anew and try its addresses in turn. Each gets a share of the timeout, so
+        one that drops packets does not hide the others."""
+        loop = asyncio.get_running_loop()
+        addresses = await _resolve(host, port)
+        share_s = self.limits.handshake_timeout_ms / 1000 / len(addresses)
+        failures: list[OSError] = []
+        for address in addresses:
+            try:
+                async with asyncio.timeout(share_s):
+                    await loop.create_connection(lambda: link, address, port)
+                return
+            except OSError as error:
+                if link.address:  # it connected as the time ran out, and cannot be used twice
+                    raise
+                failures.append(error)
+        refusals = [error for error in failures if isinstance(error, ConnectionRefusedError)]
+        raise (refusals or failures)[0]  # a refusal says more than an unroutable IPv6 address
+
     def _accepting(self) -> Link:
         return Link(self._callbacks, self.limits, dialing=False, among=self.accepted)
 
-    def _dialing(self, opened: "asyncio.Future[Link]", hello: Hello | None) -> Callbacks:
-        callbacks = self._callbacks
-
+    def _dialing(
+        self, callbacks: Callbacks, opened: "asyncio.Future[Link]", hello: Hello | None
+    ) -> Callbacks:
         def on_open(link: Link, theirs: Hello) -> None:
             callbacks.on_open(link, theirs)
             if not opened.done():
@@ -129,10 +153,15 @@ class LinkSet:
         ours = callbacks.hello if hello is None else lambda _: hello
         return callbacks._replace(hello=ours, on_open=on_open, on_lost=on_lost)
 
-    def _lost(self, link: Link, reason: str | None) -> None:
-        self._on_lost(link, reason)
-        if not self.accepted and not self.dialed:
-            self._emptied.set()
+    def _tracked(self, callbacks: Callbacks) -> Callbacks:
+        """Return callbacks that also tell `close` when the last link is gone."""
+
+        def on_lost(link: Link, reason: str | None) -> None:
+            callbacks.on_lost(link, reason)
+            if not self.accepted and not self.dialed:
+                self._emptied.set()
+
+        return callbacks._replace(on_lost=on_lost)
 
     def _beat(self) -> None:
         """One timer for all links, so that an idle process with many of them stays idle."""
@@ -158,15 +187,23 @@ class LinkSet:
             excess -= held[link]
 
 
+async def _resolve(host: str, port: int) -> list[str]:
+    """Return the IP addresses of `host`, at least one. Raises OSError."""
+    with suppress(ValueError):
+        return [str(ipaddress.ip_address(host))]
+    try:
+        found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    except RuntimeError as error:  # the resolver needs a thread, and the process may have none left
+        raise OSError(f"cannot resolve {host}: {error}") from error
+    return list(dict.fromkeys(str(address[0]) for *_, address in found))
+
+
 def reason_of(error: BaseException) -> str:
     """Why dialing failed, in a few words for people."""
     if isinstance(error, socket.gaierror):
         return f"the name is not known ({error.strerror})"
-    if isinstance(error, OSError):
-        if error.errno:
-            return os.strerror(error.errno).lower()
-        if f"[Errno {errno.ECONNREFUSED}]" in str(error):  # of several addresses of one name
-            return os.strerror(errno.ECONNREFUSED).lower()
+    if isinstance(error, OSError) and error.errno:
+        return os.strerror(error.errno).lower()
     if isinstance(error, TimeoutError):
         return str(error) or "no answer in time"
     return str(error) or type(error).__name__
