@@ -37,25 +37,19 @@ from dynamo.messages import (
 )
 from dynamo.ports import NO_HINT
 from dynamo.siblings.codec import decode_record, encode_record
-from dynamo.siblings.idempotency import is_keyed
 from dynamo.siblings.record import (
     OVERWRITTEN,
     VOID,
     Record,
     fate,
-    forgotten,
+    may_be_forgotten,
     resolve_operation,
     voided,
 )
 from dynamo.timers import TimerWheel
-from dynamo.types import Instant, ItemKey, NodeId, OperationId, PartitionId
+from dynamo.types import Instant, ItemKey, NodeId, PartitionId
 
 APPLIED, NOT_APPLIED, UNKNOWN = "applied", "not applied", "unknown"
-
-
-def _may_be_forgotten(record: Record, operation: OperationId) -> bool:
-    """An idempotency key has no age, so it may be any id that the record has dropped."""
-    return record.floor > 0 if is_keyed(operation) else forgotten(record, operation)
 
 
 class _Inquiry:
@@ -250,10 +244,10 @@ class Outcomes:
             needed = scope.needed(inquiry.partition, table, table.w)
             return self._ship(id, inquiry, record, APPLIED, needed)
         # While N settles, an owner may not have heard what went with removed tombstones.
-        removed = table.extra or _may_be_forgotten(scope.nothing(inquiry.key), operation)
+        removed = table.extra or may_be_forgotten(scope.nothing(inquiry.key), operation)
         if (
             removed
-            or _may_be_forgotten(record, operation)
+            or may_be_forgotten(record, operation)
             or not read.reached
             or scope.store.refusal()
         ):
@@ -302,7 +296,7 @@ class Outcomes:
         except CorruptData:
             return True
         state = fate(kept, resolve_operation(kept, operation))
-        return state not in (None, VOID) or _may_be_forgotten(kept, operation)
+        return state not in (None, VOID) or may_be_forgotten(kept, operation)
 
     def _was_applied(self, inquiry: _Inquiry, record: bytes) -> bool:
         """Whether, against a verdict of `not applied`, an owner had seen it overwritten."""

@@ -279,6 +279,11 @@ def forgotten(record: Record, operation: OperationId) -> bool:
     return operation_stamp(operation) <= record.floor
 
 
+def may_be_forgotten(record: Record, operation: OperationId) -> bool:
+    """Like `forgotten`, for any attempt: an idempotency key may be any id that was dropped."""
+    return record.floor > 0 if is_keyed(operation) else forgotten(record, operation)
+
+
 def siblings(record: Record) -> list[Value]:
     """The live values as readers are shown them: one for each operation."""
     values = record.values

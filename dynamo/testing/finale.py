@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 
 from dynamo.siblings.codec import decode_record
-from dynamo.siblings.record import NOTHING, Record, forgotten
+from dynamo.siblings.record import NOTHING, Record, may_be_forgotten
 from dynamo.testing.checkers import alike, check_context, check_final, check_record
 from dynamo.testing.client import Client
 from dynamo.testing.cluster import Cluster
@@ -163,7 +163,7 @@ class Finale:
 
     def _check_forgotten(self, write: Write, records: list[Record]) -> None:
         """Only a write that the records may have forgotten stays without an answer."""
-        if not any(forgotten(record, write.operation) for record in records):
+        if not any(may_be_forgotten(record, write.operation) for record in records):
             raise Violation(f"nobody tells what became of {write}")
 
 

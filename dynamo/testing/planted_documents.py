@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from dynamo.coordination import documents
+from dynamo.coordination import counters, documents
 from dynamo.history import Dot
 from dynamo.siblings.record import Value
 from dynamo.testing.bugs import Bug
@@ -23,9 +23,10 @@ def _fold_at_once(entries: Sequence[Value], since: Dot, confirmed: int) -> list[
 BUGS = {
     "count joined with a share that may be in another": Bug(
         "A restarted node adds to what it remembers; the sum that it forgot holds that as well.",
-        ((documents, "_knows_since", lambda *_: 0),),
+        # Only an unconfirmed fold depends on this guard; the lower bound makes those frequent.
+        ((documents, "_knows_since", lambda *_: 0), (counters, "PENDING_MAX", 1)),
         _CRASHES,
-        seed=1,
+        seed=5,
     ),
     "increment folded before duplicates are ruled out": Bug(
         "Two coordinators each add a hedged increment to their sum, and the total is wrong.",
@@ -36,7 +37,6 @@ BUGS = {
         "An element that was added meanwhile goes with the others.",
         ((documents, "_is_covered", lambda *_: True),),
         _CUT_OFF,
-        seed=5,
     ),
     "entries that came together under one id": Bug(
         "With the first of them that is replaced or removed all others go.",

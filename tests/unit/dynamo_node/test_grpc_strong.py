@@ -13,6 +13,7 @@ from dynamo.errors import Code, Failure
 from dynamo.messages import failed
 from dynamo.messages_strong import STRONG_DONE, StrongDone, StrongPut, StrongTouch
 from dynamo.paxos.register import ANY_VERSION, NEVER, NO_VALUE, Verdict
+from dynamo.siblings.operation_token import encode_operation
 from dynamo.types import TableId
 from dynamo_node.door import Answer, Request
 from dynamo_node.grpc_edge import start_grpc
@@ -110,7 +111,7 @@ async def test_what_cannot_be_is_refused_with_a_status(stub: Any) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as unknown:
         await stub.Get(strong_pb2.StrongGetRequest(table="cart", key=b"k"))
     assert unknown.value.code() is grpc.StatusCode.NOT_FOUND
-    for token in ("no id", "AQ"):
+    for token in ("x" * 1025, encode_operation(LEDGER.id, b"other", b"", bytes(20))):
         request = strong_pb2.StrongPutRequest(table="ledger", key=b"k", operation_id=token)
         with pytest.raises(grpc.aio.AioRpcError) as refused:
             await stub.Put(request)
