@@ -36,7 +36,7 @@ from dynamo.history import EMPTY, ENDLESS, Dot, History
 from dynamo.hlc import LOGICAL_BITS
 from dynamo.siblings.ends import NEVER
 from dynamo.siblings.expiry import ended, ending_together, extended, judged_at
-from dynamo.siblings.idempotency import is_keyed, keyed_operation, write_identity
+from dynamo.siblings.idempotency import flag_increment, is_keyed, keyed_operation, write_identity
 from dynamo.siblings.record import (
     OPERATION_BYTES,
     Record,
@@ -105,8 +105,11 @@ def operations_of(operation: OperationId, changes: Sequence[Change]) -> tuple[Op
     entry that comes alone has the operation's own."""
     if len(changes) == 1:
         return (operation,)
-    entries = sum(isinstance(change, Entry) for change in changes)
-    return (operation, *[_part_of(operation, number) for number in range(entries)])
+    operations = [operation]
+    for number, entry in enumerate([each for each in changes if isinstance(each, Entry)]):
+        part = _part_of(operation, number)
+        operations.append(flag_increment(part) if counts(entry) else part)
+    return tuple(operations)
 
 
 def changed(

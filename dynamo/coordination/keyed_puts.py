@@ -15,6 +15,7 @@ from dynamo.coordination.decisions import KEYED_PUTS, TIMER_GRAIN_MS, Decision, 
 from dynamo.coordination.puts import UNREACHABLE, Puts
 from dynamo.coordination.reading import Read
 from dynamo.coordination.scope import Scope
+from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages import (
     REPLICA_GET,
@@ -30,6 +31,7 @@ from dynamo.messages import (
     failed,
 )
 from dynamo.siblings.codec import encode_record
+from dynamo.siblings.idempotency import flag_increment
 from dynamo.siblings.record import fate, resolve_operation
 from dynamo.timers import TimerWheel
 from dynamo.types import Instant, ItemKey, NodeId
@@ -85,6 +87,8 @@ class KeyedPuts(Part):
             failure = Failure(Code.NOT_SERVING, "no owner is reachable to look up the key; retry")
         if (failure := failure or scope.gate.enter(source)) is not None:
             return self._fail(source, request, failure)
+        if table.conflict_rule == "crdt" and increments_counter(request.payload or b""):
+            request = request._replace(operation=flag_increment(request.operation))
         w = request.w or table.w
         read = Read(scope.needed(partition, table, table.n - table.extra - w + 1))
         for node in owners:

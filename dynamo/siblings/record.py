@@ -25,11 +25,10 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from dynamo.config import ConflictRule
-from dynamo.crdt.entries import is_counter
 from dynamo.history import EMPTY, Dot, History
 from dynamo.hlc import LOGICAL_BITS
 from dynamo.siblings.ends import NO_EXPIRIES, Expiries, ends_of, joined_ends, last_as_long
-from dynamo.siblings.idempotency import is_keyed, write_identity
+from dynamo.siblings.idempotency import is_increment, is_keyed, write_identity
 from dynamo.tuples import made
 from dynamo.types import Actor, OperationId, Stamp
 
@@ -395,7 +394,7 @@ def _drop_replaced_attempts(
     kept: list[Value] = []
     for value in values:
         is_replaced = write_identity(value.operation) in replaced
-        if is_replaced and (rule != "crdt" or is_counter(value.payload)):
+        if is_replaced and (rule != "crdt" or is_increment(value.operation)):
             gone[value.operation] = OVERWRITTEN
         else:
             kept.append(value)

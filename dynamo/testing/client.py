@@ -39,7 +39,7 @@ from dynamo.messages_query import QUERY, QUERY_DONE, Query, QueryDone
 from dynamo.messages_streams import WATCH, WATCH_DONE, Watch, WatchDone
 from dynamo.ring.joint import Rings
 from dynamo.siblings.codec import encode_context, payloads_of
-from dynamo.siblings.idempotency import is_keyed, keyed_operation, write_identity
+from dynamo.siblings.idempotency import is_keyed, keyed_operation
 from dynamo.siblings.record import Window, operation_id, seen_by_reader
 from dynamo.spans import Span
 from dynamo.testing.batches import LOST, UNREACHABLE
@@ -152,7 +152,7 @@ class Client:
             history.rule == "siblings" or increments_counter(write.payload or b"")
         ):
             stamp = self._hybrid.next(self.clock.wall_ms())
-            operation = OperationId(stamp.to_bytes(8, "big") + write_identity(operation))
+            operation = OperationId(stamp.to_bytes(8, "big") + operation[8:])
         return Put(
             kind=PUT,
             id=self._calls.next_id(),

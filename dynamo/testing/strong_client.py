@@ -22,7 +22,7 @@ from dynamo.messages_strong import (
     StrongTouch,
 )
 from dynamo.paxos.register import ANY_VERSION, NEVER, NO_VALUE, Verdict
-from dynamo.siblings.idempotency import is_keyed, keyed_operation, write_identity
+from dynamo.siblings.idempotency import is_keyed, keyed_operation
 from dynamo.siblings.record import operation_id
 from dynamo.testing.batches import LOST, UNREACHABLE
 from dynamo.testing.calls import Calls
@@ -166,7 +166,7 @@ class StrongClient:
         history, asked, operation = change.history, change.asked, change.operation
         if is_keyed(operation):
             stamp = self._hybrid.next(self._clock.wall_ms())
-            operation = OperationId(stamp.to_bytes(8, "big") + write_identity(operation))
+            operation = OperationId(stamp.to_bytes(8, "big") + operation[8:])
         put = StrongPut(
             kind=STRONG_PUT,
             id=self._calls.next_id(),
