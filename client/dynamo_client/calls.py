@@ -11,6 +11,7 @@ finds nobody.
 """
 
 import asyncio
+import os
 from collections.abc import Callable
 from math import inf
 from typing import Any, Final, Protocol
@@ -20,6 +21,7 @@ from dynamo.messages_members import NEW_EPOCH
 from dynamo.timers import TimerWheel
 from dynamo.wire import Message
 from dynamo_client.budget import Budget
+from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 from dynamo_client.hedging import Hedging
 from dynamo_client.peer import Peer
 
@@ -69,6 +71,7 @@ class Calls:
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
+        self._pid = os.getpid()
         self._open: dict[int, Call] = {}
         self._waiting: dict[int, Call] = {}
         self._draining = False
@@ -77,6 +80,8 @@ class Calls:
         self._armed_ms = inf
         self._timer: asyncio.TimerHandle | None = None
         self.retries = Budget(RETRY_SHARE, RETRY_BURST)
+        self.large_write_bytes = 0
+        """The size of the large values that single writes have in flight."""
         self.hedging = Hedging()
         self._mean_ms = 0.0
         self.heard_of_epoch: Callable[[int], object] = lambda _: None
@@ -87,6 +92,15 @@ class Calls:
     def now_ms(self) -> float:
         """The loop's monotonic clock."""
         return self._loop.time() * 1000
+
+    def require_usable(self) -> None:
+        """Raise Closed unless the client is open, in this process and on the running loop."""
+        if self.failure is not None:
+            raise Closed(self.failure.message)
+        if self._pid != os.getpid():  # a fork made from C skips Python's fork hooks
+            raise Closed(FORKED.message)
+        if asyncio._get_running_loop() is not self._loop:
+            raise Closed(OTHER_LOOP)
 
     def future(self) -> "asyncio.Future[Any]":
         """An answer to come."""
@@ -114,6 +128,8 @@ class Calls:
         self.retries.earn()
         if not ahead and (self._waiting or len(self._open) > OPEN_MAX):
             self.park(call)
+            if self.large_write_bytes:
+                self.changed()  # Other calls need not wait behind large writes.
         else:
             call.advance(now_ms)
             if call.future.done():

@@ -164,6 +164,10 @@ class Links:
         """Wait for the end of the first attempt to link this peer."""
         await self.wait_until(lambda: peer.link is not None or peer.node not in self._undecided)
 
+    def abandon(self) -> None:
+        """Release all sockets without using them; see `LinkSet.abandon`."""
+        self._set.abandon()
+
     def is_kept(self, node: NodeId) -> bool:
         """Whether `keep` was called for the node."""
         return node in self._keepers

@@ -147,6 +147,12 @@ class Link(Sender):
         """Frames received."""
         return self._decoder.frames
 
+    def fileno(self) -> int:
+        """Return the socket's file descriptor, or -1 once it is closing."""
+        if self._transport.is_closing():
+            return -1
+        return int(self._transport.get_extra_info("socket").fileno())
+
     def receive_with(self, on_messages: Callable[["Link", list[Message]], None]) -> None:
         """Deliver all further messages to `on_messages` instead of the owner's callback."""
         self._callbacks = self._callbacks._replace(on_messages=on_messages)

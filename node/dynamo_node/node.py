@@ -19,6 +19,7 @@ import structlog
 
 from dynamo.brain import Brain, JoinsAnew
 from dynamo.config import ClusterConfig, TableConfig
+from dynamo.coordination.write_window import WriteWindow
 from dynamo.errors import CorruptData, DynamoError, StorageFailed
 from dynamo.kernel import Kernel
 from dynamo.messages import (
@@ -96,6 +97,8 @@ class Node:
         self._numbers = count(1)
         self._calls: dict[int, asyncio.Future[Answer]] = {}
         self._call_numbers = count(1)
+        # The rest of a link's send buffer is for small writes, reads and repair.
+        self._window = WriteWindow(config.node(me).limits.link_bytes_max // 3)
         self._ticking = False
         self._alarm: asyncio.TimerHandle | None = None
         self._epoch = brain.epoch
@@ -131,10 +134,9 @@ class Node:
             version_min=PROTOCOL_MIN if is_client else self.kernel.scope.protocol,
             incarnation=self._boot.incarnation,
             boot=self._boot.number,
+            boot_history=self._boot.history if theirs is None or theirs.role == "node" else (),
             durability=self.config.node(self.me).durability,
-            boot_remembered=None
-            if theirs is None
-            else self._boots.above(theirs.name, theirs.incarnation, theirs.boot),
+            boot_remembered=None if theirs is None else self._boots.above(theirs),
             epoch=self.brain.topology.epoch,
             learns=theirs is not None and (self._learns_from(theirs) or self._teaches(theirs)),
         )
@@ -210,13 +212,12 @@ class Node:
             return
         now = made(Instant, (time.monotonic() * 1000, time.time_ns() // 1_000_000))
         try:
-            effects = self.brain.handle(event, now)
+            self._handle(event, now)
         except (CorruptData, StorageFailed, JoinsAnew) as error:
             # Damage not of a record, which the kernel bears, but of a whole table, or no answer at
             # all from the disk: a node that went on would fail every link that asks for anything.
             self.fail(error)
             return
-        self._perform(effects)
         if self.brain.epoch != self._epoch:
             self._epoch = self.brain.epoch
             log.info("ring changed", epoch=self._epoch, change=self.brain.topology.change)
@@ -282,6 +283,25 @@ class Node:
         """All that are in force."""
         return self.brain.config.tables
 
+    def _handle(self, event: Event, now: Instant) -> None:
+        """Process an event, then the queued writes for which it made space."""
+        window = self._window
+        if isinstance(event, Received):
+            event, rejections = window.admit(event, now.monotonic_ms)
+            if rejections:
+                self.meters.overloaded += len(rejections)
+                self._perform(rejections)
+        elif isinstance(event, ClientGone):
+            window.disconnect(event.source)
+        elif isinstance(event, PeerDown):
+            window.disconnect(event.node)
+        pending: Event | None = event
+        while pending is not None:
+            effects = self.brain.handle(pending, now)
+            self._perform(effects)
+            window.complete(effects)
+            pending = window.release(now.monotonic_ms)
+
     def _perform(self, effects: list[Effect]) -> None:
         links = self._links
         for effect in effects:
@@ -343,8 +363,8 @@ class Node:
             self.engine.put_meta(ROLLED_BACK, b"1", None)
             self.fail(RolledBack(f"{node} remembers a later start of {self.me} than this disk"))
             return
-        if not self._boots.remember(node, hello.incarnation, hello.boot):
-            above = self._boots.above(node, hello.incarnation, hello.boot)
+        if not self._boots.remember(hello):
+            above = self._boots.above(hello)
             assert above is not None, "an old copy is below some start"
             self._old_copies[node] = above
             link.close(f"this disk of {node} is older than one that {self.me} has met")
