@@ -7,7 +7,7 @@ ReplicaRefused ───────────────▶ refused ──�
 
 from typing import Any
 
-from dynamo.background import Background
+from dynamo.background import ComponentSet
 from dynamo.coordination.decisions import (
     DURABLE_GETS,
     OUTCOMES,
@@ -17,11 +17,11 @@ from dynamo.coordination.decisions import (
     TAG_MASK,
     Decision,
 )
-from dynamo.coordination.gets import Gets
-from dynamo.coordination.outcomes import Outcomes
-from dynamo.coordination.puts import Puts
-from dynamo.coordination.repairs import Repairs
-from dynamo.membership.council import Council
+from dynamo.coordination.gets import GetCoordinator
+from dynamo.coordination.outcomes import OutcomeCoordinator
+from dynamo.coordination.puts import PutCoordinator
+from dynamo.coordination.repairs import ReadRepair
+from dynamo.membership.council import ReconfigurationManager
 from dynamo.messages import (
     ReplicaMerged,
     ReplicaRecord,
@@ -33,20 +33,24 @@ from dynamo.ports import BEHIND
 from dynamo.types import Instant, NodeId
 
 
-class Answers:
+class ResponseRouter:
     """Whom an answer is for."""
 
     def __init__(
         self,
-        puts: Puts,
-        gets: Gets,
-        outcomes: Outcomes,
-        repairs: Repairs,
-        background: Background,
-        council: Council | None,
+        puts: PutCoordinator,
+        gets: GetCoordinator,
+        outcomes: OutcomeCoordinator,
+        repairs: ReadRepair,
+        background: ComponentSet,
+        reconfiguration: ReconfigurationManager | None,
     ) -> None:
         self._puts, self._gets, self._outcomes = puts, gets, outcomes
-        self._repairs, self._background, self._council = repairs, background, council
+        self._repairs, self._background, self._reconfiguration = (
+            repairs,
+            background,
+            reconfiguration,
+        )
 
     def handlers(self) -> dict[type[Any], Any]:
         """Who takes which message: (source, message, now) -> decisions."""
@@ -108,7 +112,11 @@ class Answers:
     def _refused(self, source: NodeId, message: ReplicaRefused, now: Instant) -> list[Decision]:
         """A replica does not count."""
         id, tag = message.id, message.id & TAG_MASK
-        if message.cause == BEHIND and self._council is not None and self._council.adopted:
+        if (
+            message.cause == BEHIND
+            and self._reconfiguration is not None
+            and self._reconfiguration.adopted
+        ):
             return []  # by the newer ring, which came with the refusal, all will be asked again
         if tag == PUTS:
             return self._puts.refuse(source, id, message.cause, now.monotonic_ms)

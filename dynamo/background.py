@@ -19,12 +19,12 @@ LOOK_MS = 20.0
 Raising it: less is spent on asking all parts for their deadlines while operations run; lowering it:
 such work begins sooner."""
 
-SomePart = TypeVar("SomePart", bound="Part")
+SomePart = TypeVar("SomePart", bound="Component")
 Handler = Callable[[Any, Any, Instant], list[Any]]
 """(source, message, now) -> decisions."""
 
 
-class Durable:
+class OnDurable:
     """A store's token that asks to be told: `then(now_ms)`, whose decisions are performed, once
     what was written under it is durable."""
 
@@ -37,7 +37,7 @@ class Durable:
         return "Durable"  # without an address, so that a run's trace is the same each time
 
 
-class Part:
+class Component:
     """One kind of background work; what a part does not need it leaves as it is here."""
 
     tag: int | None = None
@@ -107,16 +107,16 @@ class Part:
         return {}
 
 
-class Background:
+class ComponentSet:
     """All background parts of one node, in a fixed order."""
 
-    def __init__(self, parts: Sequence[Part]) -> None:
+    def __init__(self, parts: Sequence[Component]) -> None:
         self._parts = tuple(parts)
-        self._timed = [part for part in parts if type(part).deadline is not Part.deadline]
-        self._admitting = [part for part in parts if type(part).admitted is not Part.admitted]
+        self._timed = [part for part in parts if type(part).deadline is not Component.deadline]
+        self._admitting = [part for part in parts if type(part).admitted is not Component.admitted]
         """Those that are worth asking."""
         self._by_tag = {part.tag: part for part in self._parts if part.tag is not None}
-        self._due: dict[Part, float | None] = {}
+        self._due: dict[Component, float | None] = {}
         """The deadlines as they were last seen."""
         self._told = dict.fromkeys(self._timed)
         """Parts that were told something since: theirs may be another one."""
@@ -151,14 +151,14 @@ class Background:
         """Clients' operations under way in all parts."""
         return sum([part.admitted() for part in self._admitting])
 
-    def _telling(self, part: Part, handler: Handler) -> Handler:
+    def _telling(self, part: Component, handler: Handler) -> Handler:
         def handle(source: Any, message: Any, now: Instant) -> list[Any]:
             self.telling(part)
             return handler(source, message, now)
 
         return handle
 
-    def answering(self, tag: int) -> Part | None:
+    def answering(self, tag: int) -> Component | None:
         """The part whose requests have this tag, to be told an answer."""
         part = self._by_tag.get(tag)
         return None if part is None else self.telling(part)

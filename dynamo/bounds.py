@@ -297,7 +297,7 @@ ITEMS: tuple[Bound, ...] = (
     ),
     Bound(
         "operation ids that a record remembers",
-        (f"{_LIMITS}.operations_max", "dynamo.siblings.record:Window.operations_max"),
+        (f"{_LIMITS}.operations_max", "dynamo.siblings.record:RetryWindow.operations_max"),
         "the oldest go and raise the floor; a retry below it is answered `unknown`",
         "",
         f"{_KERNEL_TEST}::test_operations_of_a_record",

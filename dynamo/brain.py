@@ -12,7 +12,7 @@ Law:      a partition that this node owns counts here after an epoch was adopted
           before, or was copied while its change was under way, or is its own by a larger N alone;
           any other is rebuilt first.
           Where tables are strong, a life after a lost disk copies all when an epoch names it.
-          Who was no member for a time joins as somebody new, with an empty store (`JoinsAnew`):
+          Who was no member for a time joins as somebody new, with an empty store (`RejoinRequired`):
           nobody asked it for what it held when writes were denied and tombstones removed, and all
           its dots were taken to be known.
 
@@ -25,12 +25,12 @@ from typing import Any, NamedTuple
 
 from dynamo.brain_unsure import declined, unsure
 from dynamo.config import ClusterConfig
-from dynamo.coordination.decisions import Ids
+from dynamo.coordination.decisions import RequestIds
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.lateness import OLD_MS, in_time
 from dynamo.errors import DynamoError
-from dynamo.kernel import Kernel, Tenure
-from dynamo.membership.council import Council
+from dynamo.kernel import EpochContext, Kernel
+from dynamo.membership.council import ReconfigurationManager
 from dynamo.membership.epochs import STATE, State, stored_state
 from dynamo.membership.paxos import Acceptor, Voter
 from dynamo.membership.topology import Topology, founding
@@ -45,7 +45,7 @@ from dynamo.messages import (
     ReplicaRefused,
     Send,
 )
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.ports import BEHIND, RecordStore
 from dynamo.repair.rebuild import MISSING, encode_partitions
 from dynamo.repair.transfers import COPIED, Transfers, decode_copied
@@ -58,43 +58,45 @@ WAS_MEMBER = "was a member"
 """Set in a store whose node has been one."""
 
 
-class JoinsAnew(DynamoError):
+class RejoinRequired(DynamoError):
     """This node was a member, then none, and has joined again. To be started on an empty store, as
     another incarnation; nothing of the epoch that says so is kept."""
 
     kind = "joins anew"
 
 
-class Recalled(NamedTuple):
+class StoredMembership(NamedTuple):
     """What a node knows of ring changes when it starts."""
 
     state: State
     copied: frozenset[PartitionId]
     """Gained partitions that were copied before a restart in the midst of a change."""
 
-    def in_another_life(self) -> "Recalled":
+    def in_another_life(self) -> "StoredMembership":
         """After a damaged or set-back disk: what was promised may be forgotten, so this life has
         no vote in the epoch; and what was copied may be lost."""
         state = self.state._replace(founder=False, acceptor=Acceptor())
-        return Recalled(state, frozenset())
+        return StoredMembership(state, frozenset())
 
 
-def founders(ring: Ring, config: ClusterConfig) -> Topology:
+def build_initial_topology(ring: Ring, config: ClusterConfig) -> Topology:
     """The first epoch of a cluster, as its cluster.yml has it."""
     addresses = tuple((name, *at) for name, at in sorted(config.addresses().items()))
     return founding(ring)._replace(addresses=addresses, schema=founding_schema(config.tables))
 
 
-def recalled(meta: Callable[[str], bytes | None], first: Topology, founder: bool) -> Recalled:
+def load_membership(
+    meta: Callable[[str], bytes | None], first: Topology, founder: bool
+) -> StoredMembership:
     """From what the store has kept. `first`: what to begin with if it has kept nothing; `founder`:
     whether this node lives its first life."""
     state = stored_state(meta(STATE), first, founder)
     if not state.topology.schema.version:  # kept before tables were agreed on
         state = state._replace(topology=state.topology._replace(schema=first.schema))
-    return Recalled(state, decode_copied(meta(COPIED), state.topology.epoch))
+    return StoredMembership(state, decode_copied(meta(COPIED), state.topology.epoch))
 
 
-class Brain:
+class NodeCore:
     """The door of a node: `handle(event, now) -> effects`, as a kernel has it."""
 
     def __init__(
@@ -102,42 +104,42 @@ class Brain:
         config: ClusterConfig,
         identity: Identity,
         store: RecordStore,
-        meters: Meters,
-        recalled: Recalled,
+        metrics: Metrics,
+        load_membership: StoredMembership,
         missing: frozenset[PartitionId] = frozenset(),
     ) -> None:
         """`missing`: partitions that a lost disk took along; they are rebuilt before they count."""
-        self._identity, self._store, self._meters = identity, store, meters
+        self._identity, self._store, self._metrics = identity, store, metrics
         upgrades = UpgradeManager(identity.node, store, lambda: self.topology.members)
-        self.council = Council(
+        self.reconfiguration = ReconfigurationManager(
             Voter(identity.node, identity.incarnation),
-            recalled.state,
+            load_membership.state,
             store,
             config.limits,
             config.addresses(),
             upgrades,
         )
-        if recalled.state.founder and not store.get_meta(WAS_MEMBER):
+        if load_membership.state.founder and not store.get_meta(WAS_MEMBER):
             upgrades.bootstrap()
-        self._waits_for_vote = self.council.waits_for_vote
+        self._waits_for_vote = self.reconfiguration.waits_for_vote
         self.config = config.with_tables(self.topology.schema.in_force())
         """With the tables that are in force."""
-        if recalled.state.founder or self.topology.since(identity.node):
+        if load_membership.state.founder or self.topology.since(identity.node):
             self._note_membership()
         self._transfers: Transfers | None = None
         self.epoch = self.topology.epoch
         """That of the ring in force."""
-        self.kernel = self._kernel_for(missing, recalled.copied, None)
+        self.kernel = self._kernel_for(missing, load_membership.copied, None)
         self._draining = False
 
     @property
     def topology(self) -> Topology:
         """The members and rings in force."""
-        return self.council.topology
+        return self.reconfiguration.topology
 
     def members(self) -> dict[NodeId, tuple[str, int]]:
         """All members and where they are, as far as that is known."""
-        addresses = self.council.addresses()
+        addresses = self.reconfiguration.addresses()
         return {node: addresses[node] for node in self.topology.members if node in addresses}
 
     def admits(self, node: NodeId, epoch: int) -> bool:
@@ -147,20 +149,20 @@ class Brain:
         return node in self.topology.members or epoch > self.topology.epoch
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
-        """Take in what happened; answer what is to be done about it, in order. Raises JoinsAnew."""
+        """Take in what happened; answer what is to be done about it, in order. Raises RejoinRequired."""
         refused: list[Effect] = []
         if isinstance(event, Received):
             if event.age_ms >= OLD_MS:
                 event, refused = in_time(event, self.kernel.scope)
-            if self.council.is_barred(event.source):
+            if self.reconfiguration.is_barred(event.source):
                 event, barred = self._barred(event)
                 refused = refused + barred
         elif isinstance(event, ClientGone):
-            self.council.forget(event.source)
+            self.reconfiguration.forget(event.source)
         effects = self.kernel.handle(event, now)
-        if not self.council.is_sure:
+        if not self.reconfiguration.is_sure:
             effects = unsure(effects)
-        while self.council.adopted is not None:
+        while self.reconfiguration.adopted is not None:
             effects = effects + self._adopt(now)
         return refused + effects if refused else effects
 
@@ -173,7 +175,7 @@ class Brain:
         """Who asks by an older ring is told the newer one, and asks again. Of a node that may not
         know the newest one itself, little may be asked."""
         source = event.source
-        is_behind = self.council.asks_by_older(source)
+        is_behind = self.reconfiguration.asks_by_older(source)
         sloppy = frozenset(table.id for table in self.config.tables if table.sloppy)
         taken: list[tuple[Any, ...]] = []
         refused: list[Effect] = []
@@ -181,37 +183,37 @@ class Brain:
             if is_behind and raw and raw[0] in BARRED and len(raw) > 1 and type(raw[1]) is int:
                 refusal = ReplicaRefused(REPLICA_REFUSED, raw[1], BEHIND)
                 refused.append(Send(source, refusal))
-            elif not self.council.is_sure and (answer := declined(raw, sloppy)) is not None:
+            elif not self.reconfiguration.is_sure and (answer := declined(raw, sloppy)) is not None:
                 refused.append(Send(source, answer))
             else:
                 taken.append(raw)
         if is_behind and refused and not isinstance(source, int):
-            refused.insert(0, Send(source, self.council.told_of_epoch()))
+            refused.insert(0, Send(source, self.reconfiguration.told_of_epoch()))
         return Received(source, taken), refused
 
     def _adopt(self, now: Instant) -> list[Effect]:
         """Another epoch is in force: begin anew with a kernel that serves it."""
-        keep, self.council.adopted = self.council.adopted, None
+        keep, self.reconfiguration.adopted = self.reconfiguration.adopted, None
         assert keep is not None, "there is an epoch to adopt"
         before, ring, me = self.kernel, self.topology.ring, self._identity.node
         since, was_member = self.topology.since(me), me in before.scope.rings.members
         if since > before.scope.ring.epoch and self._store.get_meta(WAS_MEMBER):
-            raise JoinsAnew(f"{me} is a member since epoch {since}, and was one before")
+            raise RejoinRequired(f"{me} is a member since epoch {since}, and was one before")
         if was_member or since:
             self._note_membership()
         effects = before.give_up(now)
         mine = frozenset(ring.primaries_of(me, ring.n_max))
         missing = mine - self._counting(before, ring)
         has_strong = any(table.is_strong for table in before.scope.tables.values())
-        if self._waits_for_vote and not self.council.waits_for_vote and has_strong:
+        if self._waits_for_vote and not self.reconfiguration.waits_for_vote and has_strong:
             # Until now others may have counted votes of the life before that nobody remembers.
             missing = mine
-        self._waits_for_vote = self.council.waits_for_vote
+        self._waits_for_vote = self.reconfiguration.waits_for_vote
         # Before the epoch, in the same log: who finds the epoch finds what counts in it.
         self._store.put_meta(MISSING, encode_partitions(tuple(sorted(missing))))
         tables = self.topology.schema.in_force()
         before.regroup({table.id: table.n for table in tables}, ring.partitions)
-        told = self.council.keep(keep)
+        told = self.reconfiguration.keep(keep)
         assert not told, "an epoch is told when it is durable"
         self._identity.renew()
         self.config, self.epoch = self.config.with_tables(tables), self.topology.epoch
@@ -253,28 +255,32 @@ class Brain:
         topology = self.topology
         self._transfers = self._transfers_for(topology, copied)
         rings = Rings(topology.ring, topology.target, topology.moved, topology.given_up)
-        tenure = Tenure(self.council, rings, self._transfers, topology.schema, before)
+        tenure = EpochContext(self.reconfiguration, rings, self._transfers, topology.schema, before)
         kernel = Kernel(
-            *(self.config, topology.ring, self._identity, self._store, self._meters),
+            *(self.config, topology.ring, self._identity, self._store, self._metrics),
             *(missing, tenure),
         )
-        self.council.hints = kernel.hints.owed
-        self.council.in_sync_since = kernel.in_sync_since
+        self.reconfiguration.hints = kernel.hints.owed
+        self.reconfiguration.in_sync_since = kernel.in_sync_since
         return kernel
 
     def _transfers_for(
         self, topology: Topology, copied: frozenset[PartitionId]
     ) -> Transfers | None:
         """What this node gains while a change is under way."""
-        self.council.lacking = dict
+        self.reconfiguration.lacking = dict
         if topology.target is None:
             return None
         identity = self._identity
         transfers = Transfers(
             *(identity.node, topology.ring, topology.target, self.config.tables, copied),
-            *(self.council.holds, Ids(0, identity.first_request() + _APART).next, self._store),
+            *(
+                self.reconfiguration.holds,
+                RequestIds(0, identity.first_request() + _APART).next,
+                self._store,
+            ),
         )
-        self.council.lacking = transfers.lacking
+        self.reconfiguration.lacking = transfers.lacking
         return transfers
 
 

@@ -20,10 +20,10 @@ from dynamo.coordination.decisions import DURABLE_GETS, EXPIRY, OUTCOMES, PUTS, 
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages import (
     REPLICA_REFUSED,
-    AskOutcome,
     Effect,
     Failed,
     Get,
+    OutcomeRequest,
     Put,
     ReplicaGet,
     ReplicaMerged,
@@ -55,7 +55,7 @@ def declined(raw: tuple[Any, ...], sloppy: frozenset[TableId]) -> Failed | Repli
     if isinstance(message, Put | Get | BatchPut | BatchGet):
         if message.table in sloppy and not _wants_owners(message):
             return None
-    elif not isinstance(message, AskOutcome | Query | Touch):
+    elif not isinstance(message, OutcomeRequest | Query | Touch):
         return None
     return failed(message.id, Failure(Code.NOT_SERVING, f"after a lost disk this node is {UNSURE}"))
 

@@ -74,7 +74,7 @@ class Owning(NamedTuple):
         return self.fewest(nodes) >= self.needed
 
 
-class Told(NamedTuple):
+class MemberChanges(NamedTuple):
     """How far a member has told its changes."""
 
     actor: Actor
@@ -93,7 +93,7 @@ class Missing(Enum):
 
 
 def advanced(
-    cursor: Cursor, told: Mapping[NodeId, Told], members: Iterable[NodeId], owning: Owning
+    cursor: Cursor, told: Mapping[NodeId, MemberChanges], members: Iterable[NodeId], owning: Owning
 ) -> Cursor | Missing:
     """The cursor behind what was told. Who told nothing keeps its number."""
     numbers, epoch = cursor.numbers, owning.epoch

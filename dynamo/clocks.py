@@ -11,7 +11,7 @@ from collections.abc import Collection
 from dynamo.types import NodeId
 
 
-class Clocks:
+class ClockSkew:
     """What was learned last of each member."""
 
     __slots__ = ("ahead_ms",)

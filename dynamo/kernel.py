@@ -14,11 +14,11 @@ protocol is disconnected and nothing else happens.
 
 from typing import Any, NamedTuple
 
-from dynamo.answers import Answers
-from dynamo.background import Durable
+from dynamo.answers import ResponseRouter
+from dynamo.background import OnDurable
 from dynamo.config import ClusterConfig
 from dynamo.coordination.batch_part import BatchPart
-from dynamo.coordination.batches import Batches
+from dynamo.coordination.batches import BatchCoordinator
 from dynamo.coordination.decisions import (
     DURABLE_GETS,
     HANDOFF,
@@ -31,18 +31,18 @@ from dynamo.coordination.decisions import (
     Decision,
     NeedsRepair,
 )
-from dynamo.coordination.forwards import Forwards
-from dynamo.coordination.gets import Gets
-from dynamo.coordination.hottest import Hottest
+from dynamo.coordination.forwards import Forwarder
+from dynamo.coordination.gets import GetCoordinator
+from dynamo.coordination.hottest import HotKeys
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.keyed_puts import KeyedPuts
-from dynamo.coordination.outcomes import Outcomes
-from dynamo.coordination.puts import Puts
-from dynamo.coordination.repairs import Repairs
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.outcomes import OutcomeCoordinator
+from dynamo.coordination.puts import PutCoordinator
+from dynamo.coordination.repairs import ReadRepair
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.errors import ProtocolViolation
-from dynamo.kernel_pages import Pages
-from dynamo.kernel_requests import Counting, Requests
+from dynamo.kernel_pages import PageRouter
+from dynamo.kernel_requests import ReadablePartitions, RequestRouter
 from dynamo.keys import (
     is_register_key,
     item_key_bytes_max,
@@ -50,34 +50,33 @@ from dynamo.keys import (
     partition_of_key,
     table_of_key,
 )
-from dynamo.membership.council import Council
-from dynamo.membership.lookout import Lookout
+from dynamo.membership.council import ReconfigurationManager
+from dynamo.membership.lookout import SwimService
 from dynamo.messages import (
     REPLICA_REFUSED,
-    STATUS_IS,
+    STATUS_RESPONSE,
     Ack,
-    AskCluster,
-    AskOutcome,
-    AskRepair,
-    AskStatus,
     Broadcast,
     ClientGone,
-    ClusterIs,
+    ClusterRequest,
+    ClusterResponse,
     CompactRequest,
     Disconnect,
     Effect,
     Event,
     Failed,
     Get,
-    GetDone,
+    GetResponse,
     Message,
-    OutcomeDone,
+    OutcomeRequest,
+    OutcomeResponse,
     PeerDown,
     PeerUp,
     Persisted,
     Put,
-    PutDone,
+    PutResponse,
     Received,
+    RepairRequest,
     ReplicaDigest,
     ReplicaGet,
     ReplicaPage,
@@ -86,27 +85,28 @@ from dynamo.messages import (
     ReplicaScan,
     Send,
     Source,
-    StatusIs,
+    StatusRequest,
+    StatusResponse,
     Tick,
     parse,
 )
 from dynamo.messages_batches import BATCHES
-from dynamo.messages_exchange import AskExchange
+from dynamo.messages_exchange import AntiEntropyRequest
 from dynamo.messages_expiry import EXPIRY
 from dynamo.messages_made import send
-from dynamo.messages_members import MEMBERS, AskChange, AskTopology, ClientEpoch
-from dynamo.messages_query import QueryDone
+from dynamo.messages_members import MEMBERS, AdminRequest, ClientEpoch, TopologyRequest
+from dynamo.messages_query import QueryResponse
 from dynamo.messages_snapshot import SNAPSHOTS
 from dynamo.messages_streams import STREAMS
 from dynamo.messages_strong import STRONG
 from dynamo.messages_versions import VERSIONS
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.parts import governed, hints_of, parts_of, strong_of, vouching
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_MIN
 from dynamo.repair.collection import Damaged
-from dynamo.repair.dropped import Dropped
-from dynamo.repair.knowledge import Knowledge, knowledge
+from dynamo.repair.dropped import DroppedTableCleanup
+from dynamo.repair.knowledge import RepairState, knowledge
 from dynamo.repair.rebuild import MISSING, Rebuilt, encode_partitions
 from dynamo.repair.snapshots import BEGINNING
 from dynamo.repair.transfers import Transfers
@@ -119,15 +119,24 @@ from dynamo.types import Instant, ItemKey, NodeId, PartitionId
 
 _ANSWERS: Any = (*BATCHES, *MEMBERS, *EXPIRY, *SNAPSHOTS, *STREAMS, *STRONG, *VERSIONS)
 """Messages of parts: nobody may send those of them that no part takes."""
-_ASKED = (Put, Get, AskOutcome, AskRepair, AskCluster, AskStatus, AskExchange, ReplicaGet)
-CLIENT_MESSAGES = frozenset((*_ASKED, ClientEpoch, CompactRequest, AskChange, AskTopology))
+_ASKED = (
+    Put,
+    Get,
+    OutcomeRequest,
+    RepairRequest,
+    ClusterRequest,
+    StatusRequest,
+    AntiEntropyRequest,
+    ReplicaGet,
+)
+CLIENT_MESSAGES = frozenset((*_ASKED, ClientEpoch, CompactRequest, AdminRequest, TopologyRequest))
 """What a client may send; all else is for members."""
 
 
-class Tenure(NamedTuple):
+class EpochContext(NamedTuple):
     """What outlives the kernels of a node's epochs (`dynamo.brain`), and what a change adds."""
 
-    council: Council
+    reconfiguration: ReconfigurationManager
     rings: Rings
     """In force, and what a change under way leads to."""
     transfers: Transfers | None
@@ -147,9 +156,9 @@ class Kernel:
         ring: Ring,
         identity: Identity,
         store: RecordStore,
-        meters: Meters,
+        metrics: Metrics,
         missing: frozenset[PartitionId] = frozenset(),
-        tenure: Tenure | None = None,
+        tenure: EpochContext | None = None,
     ) -> None:
         """`missing`: partitions that a lost disk took along; they are rebuilt before they count.
         Without `tenure` the ring never changes."""
@@ -158,27 +167,31 @@ class Kernel:
         rings = tenure.rings if tenure else Rings(ring)
         former = None if before is None else before._known.settled
         known = knowledge(store, ring, identity, config.tables, missing, former)
-        self._known: Knowledge = known
+        self._known: RepairState = known
         self.regroup = known.settled.regroup
-        self._scope = scope = Scope(
-            *(config, rings, identity, known.trees, meters, known.settled),
+        self._scope = scope = CoordinatorState(
+            *(config, rings, identity, known.trees, metrics, known.settled),
             None if before is None else before.scope,
         )
         if tenure is not None:
-            scope.versions = tenure.council.upgrades.versions
+            scope.versions = tenure.reconfiguration.upgrades.versions
         self._me = identity.node
         self._mine = rings.of(identity.node, ring.n_max)
         waits = identity.epoch > 1 and before is None and len(ring.members) > 1
-        self._counting = Counting(self._mine - missing, waits)
+        self._counting = ReadablePartitions(self._mine - missing, waits)
         self._narrow = frozenset(table.id for table in config.tables if table.n < ring.n_max)
         """Tables of which this node owns fewer partitions than it holds."""
-        self._repairs, self._forwards = Repairs(scope), Forwards(scope)
-        self._hottest = Hottest(scope)
+        self._repairs, self._forwards = ReadRepair(scope), Forwarder(scope)
+        self._hottest = HotKeys(scope)
         self._replica = Replica(
-            *(known.trees, scope.tables, scope.window, self._counting.ready, meters),
-            *(identity.forgetting, known.settled, vouching(scope, tenure and tenure.council)),
+            *(known.trees, scope.tables, scope.window, self._counting.ready, metrics),
+            *(
+                identity.forgetting,
+                known.settled,
+                vouching(scope, tenure and tenure.reconfiguration),
+            ),
         )
-        self._plug_in(store, missing, None if before is None else before.lookout)
+        self._plug_in(store, missing, None if before is None else before.swim)
         self._effects: list[Effect] = []
         self._now = Instant(0.0, 0)
         self._handlers = self._table_of_handlers()
@@ -190,46 +203,49 @@ class Kernel:
         self._item_key_bytes_max = item_key_bytes_max(config.limits)
 
     def _plug_in(
-        self, store: RecordStore, missing: frozenset[PartitionId], lookout: Lookout | None
+        self, store: RecordStore, missing: frozenset[PartitionId], swim: SwimService | None
     ) -> None:
         """Hints and who must know of them, background work, and who takes replicas' answers."""
         scope, known, tenure = self._scope, self._known, self._tenure
         self.hints = hints_of(scope, store)
-        self._puts, self._gets = Puts(scope, self.hints), Gets(scope, self.hints)
-        holds = tenure.council.holds if tenure else scope.rings.members.__contains__
-        self._outcomes = Outcomes(scope, self.hints.everything, holds)
-        council = tenure.council if tenure else None
+        self._puts, self._gets = (
+            PutCoordinator(scope, self.hints),
+            GetCoordinator(scope, self.hints),
+        )
+        holds = tenure.reconfiguration.holds if tenure else scope.rings.members.__contains__
+        self._outcomes = OutcomeCoordinator(scope, self.hints.everything, holds)
+        reconfiguration = tenure.reconfiguration if tenure else None
         acceptors, self._strong, others = strong_of(
             *(scope, store, self._counting.ready, lambda: self._now.wall_ms),
-            *(council is None or council.is_voter, self._replica.damaged),
+            *(reconfiguration is None or reconfiguration.is_voter, self._replica.damaged),
         )
         parts = parts_of(
             *(scope, known, self.hints, self._replica, self._counting.ready, missing),
-            *(lambda: self._now.wall_ms, lookout, holds, acceptors),
+            *(lambda: self._now.wall_ms, swim, holds, acceptors),
         )
         self._rebuild, self._closing = parts.rebuild, parts.closing
         self._snapshots = parts.snapshots
         keyed_puts = KeyedPuts(scope, self._puts, self._replica, lambda: self._now)
         machines = (self._puts, self._gets, self._outcomes, self._forwards, keyed_puts)
-        self._requests = Requests(scope, self._counting, parts.rebuild, *machines)
-        self.lookout: Lookout = parts.lookout
+        self._requests = RequestRouter(scope, self._counting, parts.rebuild, *machines)
+        self.swim: SwimService = parts.swim
         self.in_sync_since = parts.exchange.in_sync_since
         transfers = tenure.transfers if tenure else None
         schema = tenure.schema if tenure else NO_SCHEMA
-        dropped = Dropped(known.trees, self.hints, schema, scope.ring.partitions)
+        dropped = DroppedTableCleanup(known.trees, self.hints, schema, scope.ring.partitions)
         # The council first: by which epoch a node asks is its first word on a link.
-        self._batches = Batches(scope, self._copy, self._replica.get_many)
+        self._batches = BatchCoordinator(scope, self._copy, self._replica.get_many)
         batches = BatchPart(self._batches, self._replica.put_many, self._requests.is_recovering)
         serving = (acceptors, self._strong, *others, batches, keyed_puts, dropped)
-        membership = () if council is None else (council, council.upgrades)
+        membership = () if reconfiguration is None else (reconfiguration, reconfiguration.upgrades)
         every = [part for part in (*membership, *parts, *serving, transfers) if part is not None]
         self._background = governed(scope, every, self.in_flight)
-        self._pages = Pages(
+        self._pages = PageRouter(
             *(scope, known.settled, self._replica, acceptors, self._background),
             *(parts.exchange, parts.rebuild, transfers, dropped),
         )
         answered = (self._puts, self._gets, self._outcomes, self._repairs)
-        self._answers = Answers(*answered, self._background, council)
+        self._answers = ResponseRouter(*answered, self._background, reconfiguration)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Take in what happened; answer what is to be done about it, in order."""
@@ -306,7 +322,7 @@ class Kernel:
     def drain(self) -> None:
         """Begin no client operation any more, and say so to the peers; those in flight go on."""
         self._scope.gate.shut()
-        self._background.telling(self.lookout).leave()
+        self._background.telling(self.swim).leave()
 
     def in_flight(self) -> int:
         """Client operations not yet answered (for draining)."""
@@ -321,7 +337,7 @@ class Kernel:
         return self._rebuild.missing_partitions()
 
     @property
-    def scope(self) -> Scope:
+    def scope(self) -> CoordinatorState:
         """What the next epoch's kernel takes over."""
         return self._scope
 
@@ -372,16 +388,20 @@ class Kernel:
         links = self._scope.versions.links
         return {
             **self._requests.handlers(),
-            AskRepair: self._ask_repair,
-            AskCluster: self._ask_cluster,
-            AskStatus: lambda s, m, _: [Send(s, StatusIs(STATUS_IS, m.id, self.status()))],
+            RepairRequest: self._ask_repair,
+            ClusterRequest: self._ask_cluster,
+            StatusRequest: lambda s, m, _: [
+                Send(s, StatusResponse(STATUS_RESPONSE, m.id, self.status()))
+            ],
             CompactRequest: self._compact,
             ReplicaPut: self._replica_put,
             ReplicaGet: self._replica_get,
             ReplicaScan: lambda s, m, _: [self._replica.scan(s, m, links.get(s, PROTOCOL_MIN))],
             ReplicaPage: self._pages.take,
-            **dict.fromkeys((PutDone, GetDone, OutcomeDone, Failed), self._forwarded),
-            **dict.fromkeys((ReplicaDigest, ClusterIs, StatusIs, QueryDone), self._unasked),
+            **dict.fromkeys((PutResponse, GetResponse, OutcomeResponse, Failed), self._forwarded),
+            **dict.fromkeys(
+                (ReplicaDigest, ClusterResponse, StatusResponse, QueryResponse), self._unasked
+            ),
             **{kind: self._unasked for _, kind, *_ in _ANSWERS},
             **self._answers.handlers(),
             ClientEpoch: lambda s, m, _: [],
@@ -410,7 +430,7 @@ class Kernel:
             elif kind is AllAgree:
                 self._perform(self._closing.begin(decision.key, decision.record), now)
             elif kind is Rebuilt:
-                self._scope.meters.rebuilt_partitions += 1
+                self._scope.metrics.rebuilt_partitions += 1
                 self._counting.ready.add(decision.partition)
                 missing = self._rebuild.missing_partitions()
                 self._scope.store.put_meta(MISSING, encode_partitions(missing))
@@ -430,7 +450,7 @@ class Kernel:
         else:
             self._repairs.request(key, now_ms)
 
-    def _ask_repair(self, source: Source, message: AskRepair, now: Instant) -> list[Decision]:
+    def _ask_repair(self, source: Source, message: RepairRequest, now: Instant) -> list[Decision]:
         if len(message.key) > self._item_key_bytes_max:
             return [Disconnect(source, f"no item key has {len(message.key)} bytes")]
         known = table_of_key(message.key) in self._scope.tables
@@ -440,11 +460,11 @@ class Kernel:
 
     def _compact(self, source: Source, message: CompactRequest, now: Instant) -> list[Decision]:
         self._scope.store.compact()
-        return [Send(source, StatusIs(STATUS_IS, message.id, self.status()))]
+        return [Send(source, StatusResponse(STATUS_RESPONSE, message.id, self.status()))]
 
-    def _ask_cluster(self, source: Source, message: AskCluster, now: Instant) -> list[Decision]:
+    def _ask_cluster(self, source: Source, message: ClusterRequest, now: Instant) -> list[Decision]:
         tenure = self._tenure
-        addresses = tenure.council.addresses() if tenure else self._scope.config.addresses()
+        addresses = tenure.reconfiguration.addresses() if tenure else self._scope.config.addresses()
         return [Send(source, self._scope.cluster(message.id, addresses, now.wall_ms))]
 
     def _replica_put(self, source: Source, message: ReplicaPut, now: Instant) -> list[Effect]:
@@ -490,7 +510,7 @@ class Kernel:
         for token in tokens:
             if type(token) is int:
                 self._perform(self._puts.acknowledge(self._me, token, now.monotonic_ms), now)
-            elif type(token) is Durable:
+            elif type(token) is OnDurable:
                 self._perform(token.then(now.monotonic_ms), now)
             elif token is not None:
                 acks.append(token)

@@ -8,35 +8,35 @@ Its floors (dynamo.repair.settled) are in the log before the partition can count
 
 from typing import Any
 
-from dynamo.background import Background
-from dynamo.coordination.scope import Scope
+from dynamo.background import ComponentSet
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.errors import CorruptData
 from dynamo.keys import is_register_key, item_of_register, table_of_key
 from dynamo.messages import Disconnect, ReplicaPage
 from dynamo.paxos.acceptors import Acceptors
-from dynamo.repair.dropped import Dropped
-from dynamo.repair.exchange import Exchange
+from dynamo.repair.dropped import DroppedTableCleanup
+from dynamo.repair.exchange import AntiEntropy
 from dynamo.repair.rebuild import Rebuild
-from dynamo.repair.settled import Settled
+from dynamo.repair.settled import StableVectors
 from dynamo.repair.transfers import Transfers
 from dynamo.replica.replica import Replica
 from dynamo.types import Instant, ItemKey, NodeId
 
 
-class Pages:
+class PageRouter:
     """Takes them in."""
 
     def __init__(
         self,
-        scope: Scope,
-        settled: Settled,
+        scope: CoordinatorState,
+        settled: StableVectors,
         replica: Replica,
         acceptors: Acceptors,
-        background: Background,
-        exchange: Exchange,
+        background: ComponentSet,
+        exchange: AntiEntropy,
         rebuild: Rebuild,
         transfers: Transfers | None,
-        dropped: Dropped,
+        dropped: DroppedTableCleanup,
     ) -> None:
         self._scope, self._settled = scope, settled
         self._replica, self._acceptors = replica, acceptors
@@ -56,7 +56,7 @@ class Pages:
             try:
                 for key, record in message.items:
                     if not self._dropped.covers(key):
-                        self._scope.meters.rebuilt_records += self._copied(key, record)
+                        self._scope.metrics.rebuilt_records += self._copied(key, record)
             except CorruptData as error:
                 return [Disconnect(source, str(error))]
         now_ms, up = now.monotonic_ms, self._scope.peers.up

@@ -1,6 +1,6 @@
 """What clients ask of a node: refused at once, begun here, or passed on to an owner.
 
-Put · Get · AskOutcome ─▶ in time, by this ring? ─┬─ an owner is asked ─▶ puts · gets · outcomes
+Put · Get · OutcomeRequest ─▶ in time, by this ring? ─┬─ an owner is asked ─▶ puts · gets · outcomes
                                                   ├─ others own it ─────▶ forwards
                                                   └─ none is reached ───▶ puts · gets, as away
 """
@@ -9,14 +9,14 @@ from typing import Any, Final
 
 from dynamo.coordination.decisions import Decision
 from dynamo.coordination.fence_guard import find_fence_holders
-from dynamo.coordination.forwards import Forwards
-from dynamo.coordination.gets import Gets
+from dynamo.coordination.forwards import Forwarder
+from dynamo.coordination.gets import GetCoordinator
 from dynamo.coordination.keyed_puts import KeyedPuts
-from dynamo.coordination.outcomes import Outcomes
-from dynamo.coordination.puts import Puts
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.outcomes import OutcomeCoordinator
+from dynamo.coordination.puts import PutCoordinator
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.errors import Code, Failure
-from dynamo.messages import AskOutcome, Get, Put, Send, Source, failed
+from dynamo.messages import Get, OutcomeRequest, Put, Send, Source, failed
 from dynamo.protocol import PROTOCOL_10
 from dynamo.repair.rebuild import Rebuild
 from dynamo.siblings.idempotency import KEYS_NEED_UPGRADE, is_keyed
@@ -25,7 +25,7 @@ from dynamo.types import Instant, PartitionId
 NO_PARTITION: Final[frozenset[PartitionId]] = frozenset()
 
 
-class Counting:
+class ReadablePartitions:
     """The partitions whose copies here count for reads."""
 
     __slots__ = ("ready", "unconfirmed")
@@ -43,18 +43,18 @@ class Counting:
         self.unconfirmed = NO_PARTITION
 
 
-class Requests:
+class RequestRouter:
     """Who works on what a client asks for."""
 
     def __init__(
         self,
-        scope: Scope,
-        counting: Counting,
+        scope: CoordinatorState,
+        counting: ReadablePartitions,
         rebuild: Rebuild,
-        puts: Puts,
-        gets: Gets,
-        outcomes: Outcomes,
-        forwards: Forwards,
+        puts: PutCoordinator,
+        gets: GetCoordinator,
+        outcomes: OutcomeCoordinator,
+        forwards: Forwarder,
         keyed_puts: KeyedPuts,
     ) -> None:
         self._scope, self._counting, self._rebuild = scope, counting, rebuild
@@ -69,7 +69,7 @@ class Requests:
 
     def handlers(self) -> dict[type[Any], Any]:
         """Who takes which message: (source, message, now) -> decisions."""
-        return {Put: self._put, Get: self._get, AskOutcome: self._ask_outcome}
+        return {Put: self._put, Get: self._get, OutcomeRequest: self._ask_outcome}
 
     def is_recovering(self) -> bool:
         """Return whether some local partitions do not count yet, after a restart or disk loss."""
@@ -99,12 +99,12 @@ class Requests:
             return elsewhere
         return self._gets.begin(source, message, now, self._counts(message))
 
-    def _ask_outcome(self, source: Source, message: AskOutcome, now: Instant) -> list[Decision]:
+    def _ask_outcome(self, source: Source, message: OutcomeRequest, now: Instant) -> list[Decision]:
         if (elsewhere := self._elsewhere(source, message, now)) is not None:
             return elsewhere
         return self._outcomes.begin(source, message, now, self._counts(message))
 
-    def _counts(self, message: Get | AskOutcome) -> bool:
+    def _counts(self, message: Get | OutcomeRequest) -> bool:
         """Whether this node's own copy of the item counts."""
         all_do = not self._rebuild.missing() and not self._counting.unconfirmed
         if all_do or message.table not in self._scope.tables:
@@ -112,7 +112,7 @@ class Requests:
         return self._scope.place(message.table, message.key, b"")[0] in self._counting.ready
 
     def _elsewhere(
-        self, source: Source, message: Put | Get | AskOutcome, now: Instant
+        self, source: Source, message: Put | Get | OutcomeRequest, now: Instant
     ) -> list[Decision] | None:
         """Answer or forward what this node does not coordinate; None if it does."""
         scope = self._scope

@@ -4,12 +4,12 @@ A message is a tuple whose first element is its kind, packed as one msgpack arra
 belong to the link. `parse` checks the arity and the type of every field, so that no machine ever
 meets a shape that it does not expect. Adding a field or a kind is a new protocol version.
 
-    client -> node   Put, Get, AskOutcome, AskRepair, AskCluster, AskStatus, ReplicaGet,
-                     AskExchange
+    client -> node   Put, Get, OutcomeRequest, RepairRequest, ClusterRequest, StatusRequest, ReplicaGet,
+                     AntiEntropyRequest
     node -> node     the same (a node that owns no replica forwards), ReplicaPut, ReplicaScan,
                      HintPut, and what two owners say while they compare (dynamo.messages_exchange)
      elsewhere        dynamo.messages_batches, _detection, _expiry, _members, _query, _snapshot, …
-    answers          PutDone, GetDone, OutcomeDone, Failed, ClusterIs, StatusIs,
+    answers          PutResponse, GetResponse, OutcomeResponse, Failed, ClusterResponse, StatusResponse,
                      ReplicaStored, ReplicaMerged, ReplicaRecord, ReplicaSame, ReplicaDigest,
                      ReplicaRefused, ReplicaPage
     elsewhere        those of dynamo.messages_batches and its neighbours (_detection, _expiry, …)
@@ -45,10 +45,12 @@ from dynamo.types import ItemKey, NodeId, OperationId, PartitionId, Stamp, Table
 Source: TypeAlias = NodeId | int
 """Where a message comes from or goes: a peer by name, a client connection by number."""
 
-PUT, GET, ASK_OUTCOME, ASK_REPAIR, ASK_CLUSTER, ASK_STATUS = range(10, 16)
+PUT, GET, OUTCOME_REQUEST, REPAIR_REQUEST, CLUSTER_REQUEST, STATUS_REQUEST = range(10, 16)
 COMPACT_REQUEST = 140
 REPLICA_PUT, REPLICA_GET, REPLICA_SCAN = range(20, 23)
-PUT_DONE, GET_DONE, FAILED, OUTCOME_DONE, CLUSTER_IS, STATUS_IS = range(30, 36)
+PUT_RESPONSE, GET_RESPONSE, FAILED, OUTCOME_RESPONSE, CLUSTER_RESPONSE, STATUS_RESPONSE = range(
+    30, 36
+)
 REPLICA_STORED, REPLICA_MERGED, REPLICA_SAME, REPLICA_RECORD = range(40, 44)
 REPLICA_REFUSED, REPLICA_PAGE, REPLICA_DIGEST = range(44, 47)
 REPLICA_PARTIAL_PAGE = 155
@@ -101,7 +103,7 @@ class Get(NamedTuple):
     """What is found is durable at W owners before it is told."""
 
 
-class AskOutcome(NamedTuple):
+class OutcomeRequest(NamedTuple):
     """What became of an operation on this item? Settles it if every owner answers."""
 
     kind: int
@@ -114,14 +116,14 @@ class AskOutcome(NamedTuple):
     operation: OperationId
 
 
-class AskRepair(NamedTuple):
+class RepairRequest(NamedTuple):
     """A reader saw the owners differ on this item. Not answered."""
 
     kind: int
     key: ItemKey
 
 
-class AskCluster(NamedTuple):
+class ClusterRequest(NamedTuple):
     """Which ring, tables and limits hold?"""
 
     kind: int
@@ -129,13 +131,13 @@ class AskCluster(NamedTuple):
 
 
 class CompactRequest(NamedTuple):
-    """Start compaction; answered by `StatusIs`. Send only to nodes whose status has `disk`."""
+    """Start compaction; answered by `StatusResponse`. Send only to nodes whose status has `disk`."""
 
     kind: int
     id: int
 
 
-class AskStatus(NamedTuple):
+class StatusRequest(NamedTuple):
     """How is this node?"""
 
     kind: int
@@ -184,7 +186,7 @@ class HintPut(NamedTuple):
     owner: NodeId
 
 
-class PutDone(NamedTuple):
+class PutResponse(NamedTuple):
     """The write is durable at W replicas."""
 
     kind: int
@@ -193,7 +195,7 @@ class PutDone(NamedTuple):
     stamp: Stamp
 
 
-class GetDone(NamedTuple):
+class GetResponse(NamedTuple):
     """The live values (none: not found) and the context that covers them."""
 
     kind: int
@@ -218,7 +220,7 @@ class Failed(NamedTuple):
     retry_after_ms: int
 
 
-class OutcomeDone(NamedTuple):
+class OutcomeResponse(NamedTuple):
     """`state` is one of `applied`, `not applied`, `unknown`."""
 
     kind: int
@@ -226,7 +228,7 @@ class OutcomeDone(NamedTuple):
     state: str
 
 
-class ClusterIs(NamedTuple):
+class ClusterResponse(NamedTuple):
     """Ring, tables and limits as values (dynamo.ring, dynamo.config), and the node's wall clock."""
 
     kind: int
@@ -240,7 +242,7 @@ class ClusterIs(NamedTuple):
     """The ring that a change under way leads to; empty if there is none."""
 
 
-class StatusIs(NamedTuple):
+class StatusResponse(NamedTuple):
     """Plain words and numbers for `dynamo status`."""
 
     kind: int
@@ -311,21 +313,21 @@ class ReplicaPage(NamedTuple):
 Message: TypeAlias = (
     Put
     | Get
-    | AskOutcome
-    | AskRepair
-    | AskCluster
-    | AskStatus
+    | OutcomeRequest
+    | RepairRequest
+    | ClusterRequest
+    | StatusRequest
     | CompactRequest
     | ReplicaPut
     | ReplicaGet
     | ReplicaScan
     | HintPut
-    | PutDone
-    | GetDone
+    | PutResponse
+    | GetResponse
     | Failed
-    | OutcomeDone
-    | ClusterIs
-    | StatusIs
+    | OutcomeResponse
+    | ClusterResponse
+    | StatusResponse
     | ReplicaStored
     | ReplicaMerged
     | ReplicaSame
@@ -396,21 +398,23 @@ _ELSEWHERE: Any = (*BATCHES, *EXCHANGE, *DETECTION, *MEMBERS, *EXPIRY, *_PAGES, 
 _KINDS: Final[dict[int, _Kind]] = {
     PUT: _kind(Put, *_PUT),
     GET: _kind(Get, int, int, int, int, bytes, bytes, int, bool, bool),
-    ASK_OUTCOME: _kind(AskOutcome, int, int, int, int, bytes, bytes, bytes),
-    ASK_REPAIR: _kind(AskRepair, bytes, check=lambda raw: len(raw[1]) >= ITEM_KEY_BYTES_MIN),
-    ASK_CLUSTER: _kind(AskCluster, int),
-    ASK_STATUS: _kind(AskStatus, int),
+    OUTCOME_REQUEST: _kind(OutcomeRequest, int, int, int, int, bytes, bytes, bytes),
+    REPAIR_REQUEST: _kind(
+        RepairRequest, bytes, check=lambda raw: len(raw[1]) >= ITEM_KEY_BYTES_MIN
+    ),
+    CLUSTER_REQUEST: _kind(ClusterRequest, int),
+    STATUS_REQUEST: _kind(StatusRequest, int),
     COMPACT_REQUEST: _kind(CompactRequest, int),
     REPLICA_PUT: _kind(ReplicaPut, int, bytes, bytes, bytes, check=holds_key),
     REPLICA_GET: _kind(ReplicaGet, int, bytes, _OPTIONAL, check=holds_key),
     REPLICA_SCAN: _kind(ReplicaScan, int, int, bytes, check=lambda raw: 0 <= raw[2] < 1 << 16),
     HINT_PUT: _kind(HintPut, int, bytes, bytes, bytes, str, check=holds_hint),
-    PUT_DONE: _kind(PutDone, int, bytes, int),
-    GET_DONE: _kind(GetDone, int, tuple, bytes, int, check=holds_payloads),
+    PUT_RESPONSE: _kind(PutResponse, int, bytes, int),
+    GET_RESPONSE: _kind(GetResponse, int, tuple, bytes, int, check=holds_payloads),
     FAILED: _kind(Failed, int, int, str, int, int, int, tuple, bool, int, check=holds_causes),
-    OUTCOME_DONE: _kind(OutcomeDone, int, str),
-    CLUSTER_IS: _kind(ClusterIs, int, tuple, tuple, tuple, dict, int, tuple),
-    STATUS_IS: _kind(StatusIs, int, dict),
+    OUTCOME_RESPONSE: _kind(OutcomeResponse, int, str),
+    CLUSTER_RESPONSE: _kind(ClusterResponse, int, tuple, tuple, tuple, dict, int, tuple),
+    STATUS_RESPONSE: _kind(StatusResponse, int, dict),
     REPLICA_STORED: _kind(ReplicaStored, tuple, bool, check=holds_ids),
     REPLICA_MERGED: _kind(ReplicaMerged, int, bytes),
     REPLICA_SAME: _kind(ReplicaSame, int),

@@ -1,6 +1,6 @@
 """What is said of many items at once (dynamo.coordination.batches).
 
-BatchPut, BatchGet ─▶ BatchDone         to a coordinator: what each single request would be told
+BatchPut, BatchGet ─▶ BatchResponse         to a coordinator: what each single request would be told
 ReplicaGets ────────▶ ReplicaRecords    to a replica, from a client that coordinates its own reads
 ReplicaPuts ────────▶ ReplicaPutsStored     from a coordinator, items with the same owners
 """
@@ -12,7 +12,7 @@ from dynamo.keys import ITEM_KEY_BYTES_MIN
 from dynamo.tuples import has_types
 from dynamo.types import ItemKey, OperationId, TableId
 
-BATCH_PUT, BATCH_GET, BATCH_DONE, REPLICA_GETS, REPLICA_RECORDS = range(80, 85)
+BATCH_PUT, BATCH_GET, BATCH_RESPONSE, REPLICA_GETS, REPLICA_RECORDS = range(80, 85)
 REPLICA_PUTS, REPLICA_PUTS_STORED = 85, 86
 
 BATCH_ITEMS_MAX: Final = 1000
@@ -61,8 +61,8 @@ class BatchGet(NamedTuple):
     blocking_repair: bool = False
 
 
-class BatchDone(NamedTuple):
-    """For each item, in order, the whole message (PutDone, GetDone or Failed) that a single request
+class BatchResponse(NamedTuple):
+    """For each item, in order, the whole message (PutResponse, GetResponse or Failed) that a single request
     would have been answered with."""
 
     kind: int
@@ -125,7 +125,13 @@ class ReplicaPutsStored(NamedTuple):
 
 
 BatchMessage: TypeAlias = (
-    BatchPut | BatchGet | BatchDone | ReplicaGets | ReplicaRecords | ReplicaPuts | ReplicaPutsStored
+    BatchPut
+    | BatchGet
+    | BatchResponse
+    | ReplicaGets
+    | ReplicaRecords
+    | ReplicaPuts
+    | ReplicaPutsStored
 )
 
 _WRITE: Final = (bytes, bytes, bytes, bytes, bytes, bool, int)
@@ -180,7 +186,7 @@ BATCHES: tuple[
 ] = (
     (BATCH_PUT, BatchPut, (int, int, int, int, tuple, int, bool), _holds_writes),
     (BATCH_GET, BatchGet, (int, int, int, int, tuple, int, bool, bool), _holds_items),
-    (BATCH_DONE, BatchDone, (int, tuple), _holds_answers),
+    (BATCH_RESPONSE, BatchResponse, (int, tuple), _holds_answers),
     (REPLICA_GETS, ReplicaGets, (int, int, tuple), _holds_keys),
     (REPLICA_RECORDS, ReplicaRecords, (int, tuple, tuple), _holds_found),
     (REPLICA_PUTS, ReplicaPuts, (int, tuple), _holds_records),

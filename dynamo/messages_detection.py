@@ -1,7 +1,7 @@
 """What nodes say to each other about who is there (dynamo.membership).
 
     node -> node     Probe, ProbeFor, GossipPush
-    answers          ProbeDone, ProbedFor, GossipPull
+    answers          ProbeResponse, ProbedFor, GossipPull
 
 `dynamo.messages` parses them like all others.
 """
@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, TypeAlias
 from dynamo.types import NodeId
 
 PROBE, PROBE_FOR, GOSSIP_PUSH = range(26, 29)
-PROBE_DONE, PROBED_FOR, GOSSIP_PULL = range(50, 53)
+PROBE_RESPONSE, PROBED_FOR, GOSSIP_PULL = range(50, 53)
 
 INCARNATION_LIMIT = 1 << 62
 STATUS_LIMIT = 4
@@ -47,7 +47,7 @@ class GossipPush(NamedTuple):
     news: tuple[Rumour, ...]
 
 
-class ProbeDone(NamedTuple):
+class ProbeResponse(NamedTuple):
     """I am there, in this incarnation."""
 
     kind: int
@@ -75,7 +75,7 @@ class GossipPull(NamedTuple):
     wall_ms: int
 
 
-DetectionMessage: TypeAlias = Probe | ProbeFor | GossipPush | ProbeDone | ProbedFor | GossipPull
+DetectionMessage: TypeAlias = Probe | ProbeFor | GossipPush | ProbeResponse | ProbedFor | GossipPull
 
 
 def _is_claim(incarnation: Any, status: Any) -> bool:
@@ -98,7 +98,7 @@ DETECTION: tuple[
     (PROBE, Probe, (int, int, int), lambda raw: _is_claim(raw[2], raw[3])),
     (PROBE_FOR, ProbeFor, (int, str), None),
     (GOSSIP_PUSH, GossipPush, (int, int, tuple), _holds_rumours),
-    (PROBE_DONE, ProbeDone, (int, int), lambda raw: _is_claim(raw[2], 0)),
+    (PROBE_RESPONSE, ProbeResponse, (int, int), lambda raw: _is_claim(raw[2], 0)),
     (PROBED_FOR, ProbedFor, (int, str, int), lambda raw: _is_claim(raw[3], 0)),
     (GOSSIP_PULL, GossipPull, (int, int, tuple, int), _holds_rumours),
 )

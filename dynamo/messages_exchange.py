@@ -1,11 +1,11 @@
 """What owners of a partition say while they compare it (dynamo.repair.exchange).
 
 CompareNodes ─▶ NodesDiffer     from the roots of their trees down to the leaves that differ
-ListItems ────▶ ItemsAre        what lies below these leaves
+ListItems ────▶ ListItemsResponse        what lies below these leaves
 ReadItems ────▶ ReplicaPage     the records of those items that differ
-AskTaken ─────▶ TakenIs         what both have taken in for good (dynamo.repair.settled)
-AskLeft ──────▶ LeftIs          what is left where no owner looks (dynamo.repair.bystanders)
-AskExchange ──▶ StatusIs        a client asks for all this at once
+StableVectorRequest ─────▶ StableVectorResponse         what both have taken in for good (dynamo.repair.settled)
+GcSafetyRequest ──────▶ GcSafetyResponse          what is left where no owner looks (dynamo.repair.bystanders)
+AntiEntropyRequest ──▶ StatusResponse        a client asks for all this at once
 """
 
 from collections.abc import Callable
@@ -16,8 +16,8 @@ from dynamo.merkle.tree import CHILDREN_BYTES, LEAVES, NODES
 from dynamo.types import Actor, ItemKey, PartitionId
 
 COMPARE_NODES, LIST_ITEMS, READ_ITEMS = range(23, 26)
-NODES_DIFFER, ITEMS_ARE, ASK_EXCHANGE = range(47, 50)
-ASK_TAKEN, TAKEN_IS, ASK_LEFT, LEFT_IS = range(61, 65)
+NODES_DIFFER, LIST_ITEMS_RESPONSE, ANTI_ENTROPY_REQUEST = range(47, 50)
+STABLE_VECTOR_REQUEST, STABLE_VECTOR_RESPONSE, GC_SAFETY_REQUEST, GC_SAFETY_RESPONSE = range(61, 65)
 
 NODES_AT_ONCE_MAX = 256
 """Nodes of trees in one message. Raising it: fewer messages between equal replicas, longer pauses
@@ -81,7 +81,7 @@ class ListItems(NamedTuple):
     upto: ItemKey
 
 
-class ItemsAre(NamedTuple):
+class ListItemsResponse(NamedTuple):
     """Keys in order with the hashes of their items, complete up to and with `upto`; `taken`: what
     was taken in here for good, so that a tombstone which is missing was removed."""
 
@@ -100,7 +100,7 @@ class ReadItems(NamedTuple):
     keys: tuple[ItemKey, ...]
 
 
-class AskTaken(NamedTuple):
+class StableVectorRequest(NamedTuple):
     """My roots, and what I have taken in; a writer that I want to hear of with 0."""
 
     kind: int
@@ -108,7 +108,7 @@ class AskTaken(NamedTuple):
     claims: tuple[Claim, ...]
 
 
-class TakenIs(NamedTuple):
+class StableVectorResponse(NamedTuple):
     """What I have taken in; with your root where mine is the same."""
 
     kind: int
@@ -116,7 +116,7 @@ class TakenIs(NamedTuple):
     claims: tuple[Claim, ...]
 
 
-class AskLeft(NamedTuple):
+class GcSafetyRequest(NamedTuple):
     """By the ring of this epoch: what of these is left with you where no owner looks?"""
 
     kind: int
@@ -125,7 +125,7 @@ class AskLeft(NamedTuple):
     places: tuple[AskedPlace, ...]
 
 
-class LeftIs(NamedTuple):
+class GcSafetyResponse(NamedTuple):
     """Nothing, of these."""
 
     kind: int
@@ -133,7 +133,7 @@ class LeftIs(NamedTuple):
     places: tuple[LeftPlace, ...]
 
 
-class AskExchange(NamedTuple):
+class AntiEntropyRequest(NamedTuple):
     """Compare yourself with all co-owners now. The answer tells how far that got, whenever one
     asks for the status."""
 
@@ -145,13 +145,13 @@ ExchangeMessage: TypeAlias = (
     CompareNodes
     | NodesDiffer
     | ListItems
-    | ItemsAre
+    | ListItemsResponse
     | ReadItems
-    | AskExchange
-    | AskTaken
-    | TakenIs
-    | AskLeft
-    | LeftIs
+    | AntiEntropyRequest
+    | StableVectorRequest
+    | StableVectorResponse
+    | GcSafetyRequest
+    | GcSafetyResponse
 )
 
 
@@ -257,11 +257,11 @@ EXCHANGE: tuple[
     (LIST_ITEMS, ListItems, (int, int, int, bytes, bytes, bytes), _holds_leaves),
     (READ_ITEMS, ReadItems, (int, tuple), _holds_keys),
     (NODES_DIFFER, NodesDiffer, (int, bool, tuple, tuple), _holds_children),
-    (ITEMS_ARE, ItemsAre, (int, tuple, bytes, dict), _holds_hashes),
-    (ASK_EXCHANGE, AskExchange, (int,), None),
-    (ASK_TAKEN, AskTaken, (int, tuple), _holds_claims),
-    (TAKEN_IS, TakenIs, (int, tuple), _holds_claims),
-    (ASK_LEFT, AskLeft, (int, int, tuple), _asks_places),
-    (LEFT_IS, LeftIs, (int, tuple), _holds_places),
+    (LIST_ITEMS_RESPONSE, ListItemsResponse, (int, tuple, bytes, dict), _holds_hashes),
+    (ANTI_ENTROPY_REQUEST, AntiEntropyRequest, (int,), None),
+    (STABLE_VECTOR_REQUEST, StableVectorRequest, (int, tuple), _holds_claims),
+    (STABLE_VECTOR_RESPONSE, StableVectorResponse, (int, tuple), _holds_claims),
+    (GC_SAFETY_REQUEST, GcSafetyRequest, (int, int, tuple), _asks_places),
+    (GC_SAFETY_RESPONSE, GcSafetyResponse, (int, tuple), _holds_places),
 )
 """(kind, class, types of its fields after the kind, what types alone do not say)."""

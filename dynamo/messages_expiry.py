@@ -1,7 +1,7 @@
 """What is said about the life of values (decision 028).
 
 client -> node   Touch
-answers          TouchDone
+answers          TouchResponse
 """
 
 from collections.abc import Callable
@@ -11,7 +11,7 @@ from dynamo.durations import TTL_MS_MAX, TTL_MS_MIN
 from dynamo.errors import Code, Failure
 from dynamo.types import TableId
 
-TOUCH, TOUCH_DONE = range(120, 122)
+TOUCH, TOUCH_RESPONSE = range(120, 122)
 
 FOREVER_MS = -1
 """As a time to live: none, also where the table has one."""
@@ -32,7 +32,7 @@ class Touch(NamedTuple):
     w: int
 
 
-class TouchDone(NamedTuple):
+class TouchResponse(NamedTuple):
     """W owners know it durably; or, not `found`, no value is there, or none that lives for longer
     than clocks may differ by."""
 
@@ -41,14 +41,14 @@ class TouchDone(NamedTuple):
     found: bool
 
 
-ExpiryMessage: TypeAlias = Touch | TouchDone
+ExpiryMessage: TypeAlias = Touch | TouchResponse
 
 EXPIRY: tuple[
     tuple[int, type[ExpiryMessage], tuple[type, ...], Callable[[tuple[Any, ...]], bool] | None],
     ...,
 ] = (
     (TOUCH, Touch, (int, int, int, int, bytes, bytes, int, int), None),
-    (TOUCH_DONE, TouchDone, (int, bool), None),
+    (TOUCH_RESPONSE, TouchResponse, (int, bool), None),
 )
 """(kind, class, types of its fields after the kind, what types alone do not say)."""
 

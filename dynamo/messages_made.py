@@ -2,7 +2,7 @@
 
 from dynamo.messages import (
     PUT,
-    PUT_DONE,
+    PUT_RESPONSE,
     REPLICA_DIGEST,
     REPLICA_PUT,
     REPLICA_RECORD,
@@ -10,7 +10,7 @@ from dynamo.messages import (
     Broadcast,
     Message,
     Put,
-    PutDone,
+    PutResponse,
     ReplicaDigest,
     ReplicaPut,
     ReplicaRecord,
@@ -48,9 +48,9 @@ def put_of(batch: BatchPut, id: int, write: WriteOfBatch) -> Put:
     return made(Put, fields)
 
 
-def put_done(id: int, context: bytes, stamp: Stamp) -> PutDone:
+def put_done(id: int, context: bytes, stamp: Stamp) -> PutResponse:
     """The answer to a Put."""
-    return made(PutDone, (PUT_DONE, id, context, stamp))
+    return made(PutResponse, (PUT_RESPONSE, id, context, stamp))
 
 
 def replica_put(id: int, key: ItemKey, record: bytes, base: bytes) -> ReplicaPut:

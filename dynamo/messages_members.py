@@ -1,16 +1,16 @@
 """What is said about the members of a cluster (dynamo.membership).
 
-node -> node     EpochWord, EpochReport, ProtocolState
-client -> node   ClientEpoch (not answered), AskChange, AskTopology
-answers          ChangeIs, TopologyIs
+node -> node     EpochMessage, EpochReport, ProtocolState
+client -> node   ClientEpoch (not answered), AdminRequest, TopologyRequest
+answers          AdminResponse, TopologyResponse
 node -> client   NewEpoch, without being asked
 """
 
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeAlias
 
-EPOCH_WORD, EPOCH_REPORT, CLIENT_EPOCH, ASK_CHANGE, CHANGE_IS = range(53, 58)
-ASK_TOPOLOGY, TOPOLOGY_IS = range(58, 60)
+EPOCH_MESSAGE, EPOCH_REPORT, CLIENT_EPOCH, ADMIN_REQUEST, ADMIN_RESPONSE = range(53, 58)
+TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE = range(58, 60)
 NEW_EPOCH = 110
 PROTOCOL_STATE = 111
 
@@ -19,7 +19,7 @@ FINALIZE_UPGRADE = "finalize upgrade"
 EPOCH_LIMIT = 1 << 62
 
 
-class EpochWord(NamedTuple):
+class EpochMessage(NamedTuple):
     """A word of deciding an epoch: its number and fields (dynamo.membership.words)."""
 
     kind: int
@@ -47,7 +47,7 @@ class ClientEpoch(NamedTuple):
     epoch: int
 
 
-class AskChange(NamedTuple):
+class AdminRequest(NamedTuple):
     """Carry this out on the ring of that epoch; of tables, on whichever is in force. The fields
     depend on the action:
 
@@ -72,7 +72,7 @@ class AskChange(NamedTuple):
     fields: tuple[Any, ...]
 
 
-class ChangeIs(NamedTuple):
+class AdminResponse(NamedTuple):
     """What became of it: `won`, `lost`, `open`, `busy` or `refused`; the epoch in force and a
     sentence."""
 
@@ -83,14 +83,14 @@ class ChangeIs(NamedTuple):
     text: str
 
 
-class AskTopology(NamedTuple):
+class TopologyRequest(NamedTuple):
     """Which members and rings are in force?"""
 
     kind: int
     id: int
 
 
-class TopologyIs(NamedTuple):
+class TopologyResponse(NamedTuple):
     """The present epoch (dynamo.membership.topology)."""
 
     kind: int
@@ -116,13 +116,13 @@ class ProtocolState(NamedTuple):
 
 
 MembersMessage: TypeAlias = (
-    EpochWord
+    EpochMessage
     | EpochReport
     | ClientEpoch
-    | AskChange
-    | ChangeIs
-    | AskTopology
-    | TopologyIs
+    | AdminRequest
+    | AdminResponse
+    | TopologyRequest
+    | TopologyResponse
     | NewEpoch
     | ProtocolState
 )
@@ -145,13 +145,13 @@ MEMBERS: tuple[
     tuple[int, type[MembersMessage], tuple[type, ...], Callable[[tuple[Any, ...]], bool] | None],
     ...,
 ] = (
-    (EPOCH_WORD, EpochWord, (int, tuple), None),
+    (EPOCH_MESSAGE, EpochMessage, (int, tuple), None),
     (EPOCH_REPORT, EpochReport, (int, str, tuple, int, bool), _holds_reasons),
     (CLIENT_EPOCH, ClientEpoch, (int,), _is_epoch),
-    (ASK_CHANGE, AskChange, (int, str, int, tuple), None),
-    (CHANGE_IS, ChangeIs, (int, str, int, str), None),
-    (ASK_TOPOLOGY, AskTopology, (int,), None),
-    (TOPOLOGY_IS, TopologyIs, (int, bytes), None),
+    (ADMIN_REQUEST, AdminRequest, (int, str, int, tuple), None),
+    (ADMIN_RESPONSE, AdminResponse, (int, str, int, str), None),
+    (TOPOLOGY_REQUEST, TopologyRequest, (int,), None),
+    (TOPOLOGY_RESPONSE, TopologyResponse, (int, bytes), None),
     (NEW_EPOCH, NewEpoch, (int, int), None),
     (PROTOCOL_STATE, ProtocolState, (int, int), None),
 )

@@ -1,7 +1,7 @@
 """What is said when items are read in the order of their keys (dynamo.coordination.queries).
 
 client ── Query ────────▶ coordinator ── ReplicaQuery ──▶ R replicas
-       ◀─ QueryDone ──── one page ◀───── ReplicaSpan, or ReplicaSame, or ReplicaRefused
+       ◀─ QueryResponse ──── one page ◀───── ReplicaRange, or ReplicaSame, or ReplicaRefused
 client ── QueryKeys ────▶ the same for a strong table, with RegisterQuery to the replicas
 """
 
@@ -15,11 +15,11 @@ from dynamo.messages_strong import version_context
 from dynamo.siblings.codec import DIGEST_BYTES
 from dynamo.types import ItemKey, Stamp
 
-QUERY, QUERY_DONE, REPLICA_QUERY, REPLICA_SPAN, QUERY_KEYS = range(70, 75)
+QUERY, QUERY_RESPONSE, REPLICA_QUERY, REPLICA_RANGE, QUERY_KEYS = range(70, 75)
 REGISTER_QUERY = 160
 
 NO_VOTE: Final = b""
-"""In a ReplicaSpan of a strong table: the replica has the key but cannot vouch for its value."""
+"""In a ReplicaRange of a strong table: the replica has the key but cannot vouch for its value."""
 
 PageItem: TypeAlias = tuple[ItemKey, tuple[bytes, ...], bytes]
 """Key, values and context. In a strong table the context is the version."""
@@ -54,7 +54,7 @@ class QueryKeys(NamedTuple):
     limit: int
 
 
-class QueryDone(NamedTuple):
+class QueryResponse(NamedTuple):
     """Key, siblings and context of each item. The page ends at `upto`, with items or without;
     empty: with the span."""
 
@@ -106,7 +106,7 @@ def strong_item(key: ItemKey, version: int, payload: bytes | None) -> PageItem:
     return key, () if payload is None else (payload,), version_context(version)
 
 
-class ReplicaSpan(NamedTuple):
+class ReplicaRange(NamedTuple):
     """Keys and records in the span's order; `more`: there may be others behind the last one."""
 
     kind: int
@@ -122,7 +122,9 @@ def digest_of(items: Sequence[tuple[ItemKey, bytes]], more: bool) -> bytes:
     return digest
 
 
-QueryMessage: TypeAlias = Query | QueryKeys | QueryDone | ReplicaQuery | RegisterQuery | ReplicaSpan
+QueryMessage: TypeAlias = (
+    Query | QueryKeys | QueryResponse | ReplicaQuery | RegisterQuery | ReplicaRange
+)
 
 
 def _is_span(after: bytes, until: bytes) -> bool:
@@ -169,9 +171,9 @@ QUERIES: tuple[
 ] = (
     (QUERY, Query, (int, int, int, bytes, bytes, bool, int, int), _asks),
     (QUERY_KEYS, QueryKeys, (int, int, int, bytes, bytes, bool, int), _asks_keys),
-    (QUERY_DONE, QueryDone, (int, tuple, bytes, int), _holds_values),
+    (QUERY_RESPONSE, QueryResponse, (int, tuple, bytes, int), _holds_values),
     (REPLICA_QUERY, ReplicaQuery, (int, bytes, bytes, bool, int, bytes), _asks_replica),
     (REGISTER_QUERY, RegisterQuery, (int, bytes, bytes, bool, int, bytes, int), _asks_replica),
-    (REPLICA_SPAN, ReplicaSpan, (int, tuple, bool), _holds_records),
+    (REPLICA_RANGE, ReplicaRange, (int, tuple, bool), _holds_records),
 )
 """(kind, class, types of its fields after the kind, what types alone do not say)."""

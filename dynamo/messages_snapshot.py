@@ -5,7 +5,7 @@ ReadSnapshot ──▶ SnapshotPage      page by page
 BeginRestore ──▶ Restored          you are new: take records from me
 PutRestored ───▶ Restored          these, durably
 EndRestore ────▶ Restored          that was all
-AskDigests ────▶ DigestsAre        what do you hold of each partition?
+DigestsRequest ────▶ DigestsResponse        what do you hold of each partition?
 """
 
 from collections.abc import Callable
@@ -16,7 +16,7 @@ from dynamo.types import Actor, ItemKey, NodeId
 
 BEGIN_SNAPSHOT, READ_SNAPSHOT, SNAPSHOT_BEGUN, SNAPSHOT_PAGE = range(130, 134)
 BEGIN_RESTORE, PUT_RESTORED, END_RESTORE, RESTORED = range(134, 138)
-ASK_DIGESTS, DIGESTS_ARE = range(138, 140)
+DIGESTS_REQUEST, DIGESTS_RESPONSE = range(138, 140)
 
 
 class BeginSnapshot(NamedTuple):
@@ -92,14 +92,14 @@ class Restored(NamedTuple):
     whole: bool
 
 
-class AskDigests(NamedTuple):
+class DigestsRequest(NamedTuple):
     """What do you hold?"""
 
     kind: int
     id: int
 
 
-class DigestsAre(NamedTuple):
+class DigestsResponse(NamedTuple):
     """(partition, N, the root of the hash tree over its items) of all that this node owns;
     `growing`: how many partitions are still to be looked through, and are left out."""
 
@@ -118,8 +118,8 @@ SnapshotMessage: TypeAlias = (
     | PutRestored
     | EndRestore
     | Restored
-    | AskDigests
-    | DigestsAre
+    | DigestsRequest
+    | DigestsResponse
 )
 
 
@@ -155,7 +155,7 @@ SNAPSHOTS: tuple[
     (PUT_RESTORED, PutRestored, (int, int, tuple), lambda raw: _are_records(raw[3])),
     (END_RESTORE, EndRestore, (int,), None),
     (RESTORED, Restored, (int, bool), None),
-    (ASK_DIGESTS, AskDigests, (int,), None),
-    (DIGESTS_ARE, DigestsAre, (int, tuple, int), _are_digests),
+    (DIGESTS_REQUEST, DigestsRequest, (int,), None),
+    (DIGESTS_RESPONSE, DigestsResponse, (int, tuple, int), _are_digests),
 )
 """(kind, class, types of its fields after the kind, what types alone do not say)."""

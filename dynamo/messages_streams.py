@@ -1,7 +1,7 @@
 """What is said when somebody follows the changes of a table (dynamo.coordination.watches).
 
-client ── Watch ─────▶ coordinator ── AskChanges ──▶ every member
-       ◀─ WatchDone ── one page    ◀─ ChangesAre ───
+client ── Watch ─────▶ coordinator ── ChangesRequest ──▶ every member
+       ◀─ WatchResponse ── one page    ◀─ ChangesResponse ───
 """
 
 from collections.abc import Callable
@@ -11,7 +11,7 @@ from dynamo.keys import ITEM_KEY_BYTES_MIN
 from dynamo.messages_strong import BallotFields, is_ballot
 from dynamo.types import Actor, ItemKey, TableId
 
-WATCH, WATCH_DONE, ASK_CHANGES, CHANGES_ARE = range(100, 104)
+WATCH, WATCH_RESPONSE, CHANGES_REQUEST, CHANGES_RESPONSE = range(100, 104)
 
 
 class Watch(NamedTuple):
@@ -25,7 +25,7 @@ class Watch(NamedTuple):
     cursor: bytes
 
 
-class WatchDone(NamedTuple):
+class WatchResponse(NamedTuple):
     """Items that were written, each once, in the order of their keys, and the cursor behind that;
     `left`: how many more writes one of the members has to tell. `marks`: of each strong item the
     highest ballot under which a member has accepted it."""
@@ -38,7 +38,7 @@ class WatchDone(NamedTuple):
     marks: tuple[BallotFields, ...] = ()
 
 
-class AskChanges(NamedTuple):
+class ChangesRequest(NamedTuple):
     """What of a table did you make durable behind `position`, in the life of `actor`? Wait for it
     if there is nothing yet. Said again with `wait_ms` 0: answer now."""
 
@@ -50,8 +50,8 @@ class AskChanges(NamedTuple):
     wait_ms: int
 
 
-class ChangesAre(NamedTuple):
-    """These, as far as `upto` (dynamo.changes.Told); `marks` as of `WatchDone`."""
+class ChangesResponse(NamedTuple):
+    """These, as far as `upto` (dynamo.changes.MemberChanges); `marks` as of `WatchResponse`."""
 
     kind: int
     id: int
@@ -63,7 +63,7 @@ class ChangesAre(NamedTuple):
     marks: tuple[BallotFields, ...] = ()
 
 
-StreamMessage: TypeAlias = Watch | WatchDone | AskChanges | ChangesAre
+StreamMessage: TypeAlias = Watch | WatchResponse | ChangesRequest | ChangesResponse
 
 
 def _holds_keys(raw: tuple[Any, ...]) -> bool:
@@ -76,8 +76,8 @@ STREAMS: tuple[
     tuple[int, type[StreamMessage], tuple[type, ...], Callable[[tuple[Any, ...]], bool] | None], ...
 ] = (
     (WATCH, Watch, (int, int, int, bytes), None),
-    (WATCH_DONE, WatchDone, (int, tuple, bytes, int, tuple), _holds_keys),
-    (ASK_CHANGES, AskChanges, (int, int, str, int, int), lambda raw: raw[4] >= 0),
-    (CHANGES_ARE, ChangesAre, (int, tuple, str, int, int, bool, tuple), _holds_keys),
+    (WATCH_RESPONSE, WatchResponse, (int, tuple, bytes, int, tuple), _holds_keys),
+    (CHANGES_REQUEST, ChangesRequest, (int, int, str, int, int), lambda raw: raw[4] >= 0),
+    (CHANGES_RESPONSE, ChangesResponse, (int, tuple, str, int, int, bool, tuple), _holds_keys),
 )
 """(kind, class, types of its fields after the kind, what types alone do not say)."""

@@ -1,9 +1,9 @@
 """What is said about items of strong tables (dynamo.paxos).
 
-client -> node   StrongPut, StrongGet, StrongTouch ─▶ StrongDone, Failed
-node -> node     AskPromise ─▶ Holding      promise me this ballot; what did you accept last?
-                 AskAccept ──▶ Accepted     take this value, and promise me the next ballot
-                 AskHolding ─▶ Holding      what did you accept last?
+client -> node   StrongPut, StrongGet, StrongTouch ─▶ StrongResponse, Failed
+node -> node     PrepareRequest ─▶ Holding      promise me this ballot; what did you accept last?
+                 AcceptRequest ──▶ Accepted     take this value, and promise me the next ballot
+                 AcceptorStateRequest ─▶ Holding      what did you accept last?
                  any of them ▶ Outbid, ReplicaRefused
 
 A ballot travels as (epoch of the ring, counter, proposer).
@@ -15,8 +15,15 @@ from typing import Any, NamedTuple, TypeAlias
 from dynamo.keys import ITEM_KEY_BYTES_MIN
 from dynamo.types import ItemKey, OperationId, TableId
 
-STRONG_PUT, STRONG_GET, STRONG_DONE = range(90, 93)
-ASK_PROMISE, ASK_ACCEPT, ASK_HOLDING, HOLDING, ACCEPTED, OUTBID = range(93, 99)
+STRONG_PUT, STRONG_GET, STRONG_RESPONSE = range(90, 93)
+(
+    PREPARE_REQUEST,
+    ACCEPT_REQUEST,
+    ACCEPTOR_STATE_REQUEST,
+    ACCEPTOR_STATE_RESPONSE,
+    ACCEPTED,
+    BALLOT_REJECTED,
+) = range(93, 99)
 STRONG_TOUCH = 99
 
 BallotFields: TypeAlias = tuple[int, int, str]
@@ -71,7 +78,7 @@ class StrongTouch(NamedTuple):
     ttl_ms: int
 
 
-class StrongDone(NamedTuple):
+class StrongResponse(NamedTuple):
     """What became of it (`dynamo.paxos.register.Verdict`); of a get and in a conflict, what is
     there."""
 
@@ -84,7 +91,7 @@ class StrongDone(NamedTuple):
     """Whether no other attempt of the operation can come to another verdict."""
 
 
-class AskPromise(NamedTuple):
+class PrepareRequest(NamedTuple):
     """Accept nothing below this ballot any more."""
 
     kind: int
@@ -93,7 +100,7 @@ class AskPromise(NamedTuple):
     ballot: BallotFields
 
 
-class AskAccept(NamedTuple):
+class AcceptRequest(NamedTuple):
     """Keep this value unless you promised a higher ballot, and promise me the one of
     `next_counter`."""
 
@@ -105,7 +112,7 @@ class AskAccept(NamedTuple):
     next_counter: int
 
 
-class AskHolding(NamedTuple):
+class AcceptorStateRequest(NamedTuple):
     """What did you accept last? I have what was accepted under `known`."""
 
     kind: int
@@ -115,7 +122,7 @@ class AskHolding(NamedTuple):
     known: BallotFields
 
 
-class Holding(NamedTuple):
+class AcceptorStateResponse(NamedTuple):
     """The ballot under which I accepted last, and its value unless you know it. If I have not
     `voted` for it, I have copied it."""
 
@@ -133,7 +140,7 @@ class Accepted(NamedTuple):
     id: int
 
 
-class Outbid(NamedTuple):
+class BallotRejected(NamedTuple):
     """I promised a higher ballot, of this counter."""
 
     kind: int
@@ -145,18 +152,18 @@ StrongMessage: TypeAlias = (
     StrongPut
     | StrongGet
     | StrongTouch
-    | StrongDone
-    | AskPromise
-    | AskAccept
-    | AskHolding
-    | Holding
+    | StrongResponse
+    | PrepareRequest
+    | AcceptRequest
+    | AcceptorStateRequest
+    | AcceptorStateResponse
     | Accepted
-    | Outbid
+    | BallotRejected
 )
 
 
 def version_context(version: int) -> bytes:
-    """A version where items of other tables have their context (`QueryDone`), big-endian."""
+    """A version where items of other tables have their context (`QueryResponse`), big-endian."""
     return version.to_bytes(8, "big")
 
 
@@ -194,12 +201,12 @@ STRONG: tuple[
     (STRONG_PUT, StrongPut, (*(int,) * 4, bytes, bytes, int, _OPTIONAL, bytes, bool, int), None),
     (STRONG_GET, StrongGet, (*(int,) * 4, bytes, bytes), None),
     (STRONG_TOUCH, StrongTouch, (*(int,) * 4, bytes, bytes, int, int), None),
-    (STRONG_DONE, StrongDone, (int, int, int, _OPTIONAL, bool), None),
-    (ASK_PROMISE, AskPromise, (int, bytes, tuple), _asks),
-    (ASK_ACCEPT, AskAccept, (int, bytes, tuple, bytes, int), _asks_to_accept),
-    (ASK_HOLDING, AskHolding, (int, bytes, int, tuple), _asks_what_is_held),
-    (HOLDING, Holding, (int, tuple, _OPTIONAL, bool), _holds),
+    (STRONG_RESPONSE, StrongResponse, (int, int, int, _OPTIONAL, bool), None),
+    (PREPARE_REQUEST, PrepareRequest, (int, bytes, tuple), _asks),
+    (ACCEPT_REQUEST, AcceptRequest, (int, bytes, tuple, bytes, int), _asks_to_accept),
+    (ACCEPTOR_STATE_REQUEST, AcceptorStateRequest, (int, bytes, int, tuple), _asks_what_is_held),
+    (ACCEPTOR_STATE_RESPONSE, AcceptorStateResponse, (int, tuple, _OPTIONAL, bool), _holds),
     (ACCEPTED, Accepted, (int,), None),
-    (OUTBID, Outbid, (int, int), lambda raw: 0 <= raw[2] < COUNTER_LIMIT),
+    (BALLOT_REJECTED, BallotRejected, (int, int), lambda raw: 0 <= raw[2] < COUNTER_LIMIT),
 )
 """(kind, class, types of its fields after the kind, what types alone do not say)."""

@@ -1,7 +1,7 @@
 """What is said to find all versions that a strong item has had (dynamo.paxos.chain).
 
-client ── StrongVersions ─▶ coordinator ── AskVersions ──▶ owners
-       ◀── VersionsDone ───             ◀── VersionsAre ──
+client ── StrongVersions ─▶ coordinator ── ReplicaVersionsRequest ──▶ owners
+       ◀── VersionsResponse ───             ◀── ReplicaVersionsResponse ──
 """
 
 from collections.abc import Callable
@@ -11,7 +11,9 @@ from dynamo.keys import ITEM_KEY_BYTES_MIN
 from dynamo.messages_strong import BallotFields, is_ballot
 from dynamo.types import Actor, ItemKey, TableId
 
-STRONG_VERSIONS, VERSIONS_DONE, ASK_VERSIONS, VERSIONS_ARE = range(104, 108)
+STRONG_VERSIONS, VERSIONS_RESPONSE, REPLICA_VERSIONS_REQUEST, REPLICA_VERSIONS_RESPONSE = range(
+    104, 108
+)
 
 LinkFields: TypeAlias = tuple[
     BallotFields, int, bytes | None, tuple[bytes | None, ...] | None, BallotFields
@@ -36,7 +38,7 @@ class StrongVersions(NamedTuple):
     mark: BallotFields
 
 
-class VersionsDone(NamedTuple):
+class VersionsResponse(NamedTuple):
     """These, by their numbers, oldest first; None is a deletion. The last was decided under `upto`;
     `left`: there are more."""
 
@@ -47,7 +49,7 @@ class VersionsDone(NamedTuple):
     left: bool
 
 
-class AskVersions(NamedTuple):
+class ReplicaVersionsRequest(NamedTuple):
     """What did you accept for this item above the ballot `known` and behind `position`, in the life
     of `actor`? Without one: since you have begun."""
 
@@ -60,7 +62,7 @@ class AskVersions(NamedTuple):
     known: BallotFields
 
 
-class VersionsAre(NamedTuple):
+class ReplicaVersionsResponse(NamedTuple):
     """This, in its order. I have voted last for `held`, and accept nothing below `promised`."""
 
     kind: int
@@ -74,7 +76,9 @@ class VersionsAre(NamedTuple):
     """Whether there are more."""
 
 
-VersionsMessage: TypeAlias = StrongVersions | VersionsDone | AskVersions | VersionsAre
+VersionsMessage: TypeAlias = (
+    StrongVersions | VersionsResponse | ReplicaVersionsRequest | ReplicaVersionsResponse
+)
 
 
 def _is_payload(payload: Any) -> bool:
@@ -106,12 +110,16 @@ VERSIONS: tuple[
         lambda raw: is_ballot(raw[8]) and is_ballot(raw[9]),
     ),
     (
-        *(VERSIONS_DONE, VersionsDone, (int, tuple, tuple, bool)),
+        *(VERSIONS_RESPONSE, VersionsResponse, (int, tuple, tuple, bool)),
         lambda raw: all(map(_is_version, raw[2])) and is_ballot(raw[3]),
     ),
-    (ASK_VERSIONS, AskVersions, (int, bytes, int, str, int, tuple), _asks),
+    (REPLICA_VERSIONS_REQUEST, ReplicaVersionsRequest, (int, bytes, int, str, int, tuple), _asks),
     (
-        *(VERSIONS_ARE, VersionsAre, (int, tuple, tuple, tuple, bool, bool)),
+        *(
+            REPLICA_VERSIONS_RESPONSE,
+            ReplicaVersionsResponse,
+            (int, tuple, tuple, tuple, bool, bool),
+        ),
         lambda raw: is_ballot(raw[2]) and is_ballot(raw[3]) and all(map(_is_link, raw[4])),
     ),
 )

@@ -82,10 +82,10 @@ OPERATIONS: Final[tuple[tuple[str, str], ...]] = (
     *(("replica_get", "ok"), ("replica_get", "failed")),
 )
 """(operation, outcome) as they occur: only what may have changed something can be `unknown`, and
-`failed` means that nothing was changed. Each has its histogram, `Meters.put_ok` and so on."""
+`failed` means that nothing was changed. Each has its histogram, `Metrics.put_ok` and so on."""
 
 
-class Meters:
+class Metrics:
     """Everything one node's machines count, from its start; numbers only rise."""
 
     __slots__ = (

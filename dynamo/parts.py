@@ -9,132 +9,136 @@ from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
-from dynamo.background import Background, Part
-from dynamo.coordination.decisions import CLOSING, HANDOFF, STRAYS, STRONG, Ids
-from dynamo.coordination.queries import Queries
-from dynamo.coordination.scope import Scope
-from dynamo.coordination.touches import Touches
-from dynamo.coordination.watches import Watches
+from dynamo.background import Component, ComponentSet
+from dynamo.coordination.decisions import CLOSING, HANDOFF, STRAYS, STRONG, RequestIds
+from dynamo.coordination.queries import QueryCoordinator
+from dynamo.coordination.scope import CoordinatorState
+from dynamo.coordination.touches import TouchCoordinator
+from dynamo.coordination.watches import WatchCoordinator
 from dynamo.keys import table_of_key
-from dynamo.membership.council import Council
-from dynamo.membership.dice import Dice
-from dynamo.membership.lookout import Lookout
+from dynamo.membership.council import ReconfigurationManager
+from dynamo.membership.dice import SeededRng
+from dynamo.membership.lookout import SwimService
 from dynamo.membership.watch import Signs
 from dynamo.messages import Source
 from dynamo.paxos.acceptors import Acceptors
-from dynamo.paxos.endings import Endings
-from dynamo.paxos.leftovers import Leftovers
+from dynamo.paxos.endings import StrongTtlReaper
+from dynamo.paxos.leftovers import RegisterCleanup
 from dynamo.paxos.page_votes import PageVotes
-from dynamo.paxos.strong import Strong
+from dynamo.paxos.strong import StrongCoordinator
 from dynamo.ports import RecordStore
-from dynamo.repair.burials import Burials
-from dynamo.repair.bystanders import Bystanders
-from dynamo.repair.closing import Closing
-from dynamo.repair.collection import Collection
-from dynamo.repair.exchange import Exchange
-from dynamo.repair.governor import Governor
+from dynamo.repair.burials import TtlReaper
+from dynamo.repair.bystanders import GcSafetyCheck
+from dynamo.repair.closing import GapCompaction
+from dynamo.repair.collection import TombstoneGc
+from dynamo.repair.exchange import AntiEntropy
+from dynamo.repair.governor import BackgroundThrottle
 from dynamo.repair.handoff import Handoff
 from dynamo.repair.hints import Hints
-from dynamo.repair.knowledge import Knowledge
+from dynamo.repair.knowledge import RepairState
 from dynamo.repair.rebuild import Rebuild
-from dynamo.repair.restoring import Restoring
+from dynamo.repair.restoring import RestoreService
 from dynamo.repair.snapshots import Snapshots
-from dynamo.repair.strays import Strays
+from dynamo.repair.strays import FormerOwnerHandoff
 from dynamo.replica.change_reader import ChangeReader
 from dynamo.replica.replica import Replica
-from dynamo.replica.span_reader import SpanReader
-from dynamo.siblings.record import Window
+from dynamo.replica.span_reader import RangeReader
+from dynamo.siblings.record import RetryWindow
 from dynamo.types import ItemKey, NodeId, PartitionId
 
 
-class Parts(NamedTuple):
+class Components(NamedTuple):
     """All of them."""
 
     rebuild: Rebuild
     handoff: Handoff
-    exchange: Exchange
-    collection: Collection
-    strays: Strays
-    closing: Closing
-    lookout: Lookout
-    spans: SpanReader
-    queries: Queries
+    exchange: AntiEntropy
+    collection: TombstoneGc
+    strays: FormerOwnerHandoff
+    closing: GapCompaction
+    swim: SwimService
+    spans: RangeReader
+    queries: QueryCoordinator
     snapshots: Snapshots
-    restoring: Restoring
+    restoring: RestoreService
     changes: ChangeReader
-    watches: Watches
-    touches: Touches
+    watches: WatchCoordinator
+    touches: TouchCoordinator
 
 
-def hints_of(scope: Scope, store: RecordStore) -> Hints:
+def hints_of(scope: CoordinatorState, store: RecordStore) -> Hints:
     """What this node keeps for others; past the hash trees, straight in its store."""
     bound = scope.config.node(scope.me).limits.hints_bytes_max
     return Hints(
         *(scope.me, scope.rings, store, scope.tables),
-        *(scope.window, bound, scope.meters, scope.identity.hint_dropped),
+        *(scope.window, bound, scope.metrics, scope.identity.hint_dropped),
     )
 
 
 def parts_of(
-    scope: Scope,
-    known: Knowledge,
+    scope: CoordinatorState,
+    known: RepairState,
     hints: Hints,
     replica: Replica,
     ready: AbstractSet[PartitionId],
     missing: frozenset[PartitionId],
     wall_ms: Callable[[], int],
-    lookout: Lookout | None,
+    swim: SwimService | None,
     holds: Callable[[NodeId], bool],
     acceptors: Acceptors,
-) -> Parts:
-    """`ready`: the partitions that count, at any moment; `missing`: those to be rebuilt; `lookout`:
+) -> Components:
+    """`ready`: the partitions that count, at any moment; `missing`: those to be rebuilt; `swim`:
     that of the ring before, if there is one; `holds`: whether a node is known to hold this epoch;
     `acceptors`: this node as an owner of strong items."""
     config, identity, peers, trees = scope.config, scope.identity, scope.peers, known.trees
     first = identity.first_request()
-    next_id = Ids(0, first).next
+    next_id = RequestIds(0, first).next
     rebuild = Rebuild(
         *(scope.me, scope.ring, config.tables, missing, next_id),
         *(lambda: trees.refusal() is None, scope.rings.given_up, holds),
     )
-    handoff = Handoff(hints, HANDOFF, Ids(HANDOFF, first).next, peers.up, replica.absorb)
+    handoff = Handoff(hints, HANDOFF, RequestIds(HANDOFF, first).next, peers.up, replica.absorb)
     repair = (known, config.timing, ready)
-    exchange = Exchange(*repair, replica.absorb, next_id, scope.meters)
+    exchange = AntiEntropy(*repair, replica.absorb, next_id, scope.metrics)
     votes = PageVotes(trees, lambda: peers.clocks.earliest_ms(wall_ms()))
     serving = _serving(scope, known, hints, replica, ready, acceptors, votes)
     removes = config.node(scope.me).durability == "fsync" and scope.rings.target is None
-    bystanders = Bystanders(known.writer, scope.rings, trees, hints, scope.tables)
+    bystanders = GcSafetyCheck(known.writer, scope.rings, trees, hints, scope.tables)
     may_remove = serving.restoring.is_over if removes else _never
     burials = _burials_of(scope, known, wall_ms, serving.restoring)
-    collection = Collection(*repair, wall_ms, scope.meters, may_remove, first, bystanders, burials)
+    collection = TombstoneGc(
+        *repair, wall_ms, scope.metrics, may_remove, first, bystanders, burials
+    )
 
     def forget(partition: PartitionId) -> None:
         identity.forget(partition)
         scope.denied.renew(wall_ms())
 
-    strays = Strays(
-        *(scope.me, scope.rings, trees, STRAYS, Ids(STRAYS, first).next),
-        *(float(config.timing.exchange_interval_ms), scope.meters, forget),
+    strays = FormerOwnerHandoff(
+        *(scope.me, scope.rings, trees, STRAYS, RequestIds(STRAYS, first).next),
+        *(float(config.timing.exchange_interval_ms), scope.metrics, forget),
     )
-    closing = Closing(
-        *(scope.me, scope.rings, scope.tables, CLOSING, Ids(CLOSING, first).next),
+    closing = GapCompaction(
+        *(scope.me, scope.rings, scope.tables, CLOSING, RequestIds(CLOSING, first).next),
         *(peers.up, hints.everything, replica.make_whole),
     )
     ring, start = ([*scope.rings.members], scope.ring.epoch), identity.epoch
     signs = Signs(peers.words, peers.silent, peers.held)
-    new = (scope.me, *ring, start, first, signs, config.timing, scope.meters, peers.clocks)
-    lookout = lookout or Lookout(*new)
-    lookout.ring_changed(*ring)
-    return Parts(*(rebuild, handoff, exchange, collection, strays, closing, lookout, *serving))
+    new = (scope.me, *ring, start, first, signs, config.timing, scope.metrics, peers.clocks)
+    swim = swim or SwimService(*new)
+    swim.ring_changed(*ring)
+    return Components(*(rebuild, handoff, exchange, collection, strays, closing, swim, *serving))
 
 
-def governed(scope: Scope, parts: Sequence[Part], in_flight: Callable[[], int]) -> Background:
+def governed(
+    scope: CoordinatorState, parts: Sequence[Component], in_flight: Callable[[], int]
+) -> ComponentSet:
     """All parts of a node, and over those that can go slower its governor."""
     paced = {part.kind: part for part in parts if part.kind}
-    latencies = scope.meters.put_ok, scope.meters.get_ok
+    latencies = scope.metrics.put_ok, scope.metrics.get_ok
     share_min = scope.config.node(scope.me).limits.background_share_min
     least = {kind: part.share_min for kind, part in paced.items()}
-    return Background([*parts, Governor(latencies, in_flight, paced, share_min, least)])
+    return ComponentSet([*parts, BackgroundThrottle(latencies, in_flight, paced, share_min, least)])
 
 
 def _never() -> bool:
@@ -144,18 +148,18 @@ def _never() -> bool:
 class _Serving(NamedTuple):
     """What serves clients beside puts and gets."""
 
-    spans: SpanReader
-    queries: Queries
+    spans: RangeReader
+    queries: QueryCoordinator
     snapshots: Snapshots
-    restoring: Restoring
+    restoring: RestoreService
     changes: ChangeReader
-    watches: Watches
-    touches: Touches
+    watches: WatchCoordinator
+    touches: TouchCoordinator
 
 
 def _serving(
-    scope: Scope,
-    known: Knowledge,
+    scope: CoordinatorState,
+    known: RepairState,
     hints: Hints,
     replica: Replica,
     ready: AbstractSet[PartitionId],
@@ -170,37 +174,42 @@ def _serving(
         return into(key, record)
 
     return _Serving(
-        SpanReader(
+        RangeReader(
             trees, ready, scope.owns, replica.damaged, strong, acceptors.abstains, votes, epoch
         ),
-        Queries(scope, votes),
+        QueryCoordinator(scope, votes),
         Snapshots(trees, epoch, known.writer.actor, ready, hints.kept),
-        Restoring(
+        RestoreService(
             *(trees, known.writer.actor, epoch, changing, scope.is_mine, restore),
             known.settled.begins_at,
         ),
         ChangeReader(
-            *(trees, known.writer.actor, scope.meters, strong),
+            *(trees, known.writer.actor, scope.metrics, strong),
             lambda key: acceptors.held(key).accepted[:],
         ),
-        Watches(scope),
-        Touches(scope, ready),
+        WatchCoordinator(scope),
+        TouchCoordinator(scope, ready),
     )
 
 
 def _burials_of(
-    scope: Scope, known: Knowledge, wall_ms: Callable[[], int], restoring: Restoring
-) -> Burials:
+    scope: CoordinatorState,
+    known: RepairState,
+    wall_ms: Callable[[], int],
+    restoring: RestoreService,
+) -> TtlReaper:
     """What is over by the hindmost clock that was heard of, less the skew, is over by all."""
     clocks = scope.peers.clocks
-    return Burials(
+    return TtlReaper(
         *(known.trees, known.in_sync, scope.identity, scope.tables, scope.window),
         lambda: clocks.earliest_ms(wall_ms()) - scope.timing.skew_ms_max,
-        *(scope.meters, restoring.is_over if scope.rings.target is None else _never),
+        *(scope.metrics, restoring.is_over if scope.rings.target is None else _never),
     )
 
 
-def vouching(scope: Scope, council: Council | None) -> Callable[[Source, PartitionId], bool]:
+def vouching(
+    scope: CoordinatorState, reconfiguration: ReconfigurationManager | None
+) -> Callable[[Source, PartitionId], bool]:
     """Whether who copies a partition from here may count that as one of N-W+1 sources.
 
     Where items are strong, a life that no epoch has named yet may lack what was decided with a late
@@ -208,7 +217,7 @@ def vouching(scope: Scope, council: Council | None) -> Callable[[Source, Partiti
     tables = [table for table in scope.config.tables if table.is_strong]
 
     def vouches(source: Source, partition: PartitionId) -> bool:
-        if council is None or council.is_voter:
+        if reconfiguration is None or reconfiguration.is_voter:
             return True
         return all(
             len({*scope.ring.preference_list(partition, table.n)} - {source})
@@ -220,13 +229,13 @@ def vouching(scope: Scope, council: Council | None) -> Callable[[Source, Partiti
 
 
 def strong_of(
-    scope: Scope,
+    scope: CoordinatorState,
     store: RecordStore,
     ready: AbstractSet[PartitionId],
     wall_ms: Callable[[], int],
     is_voter: bool,
     damaged: list[ItemKey],
-) -> tuple[Acceptors, Strong, tuple[Leftovers, Endings]]:
+) -> tuple[Acceptors, StrongCoordinator, tuple[RegisterCleanup, StrongTtlReaper]]:
     """This node as an owner, a proposer and a former owner of strong items, and who sees to values
     that end.
 
@@ -247,12 +256,12 @@ def strong_of(
 
     acceptors = Acceptors(scope.ring.epoch, identity.actor, store, abstains, damaged)
     first = identity.first_request()
-    strong = Strong(
+    strong = StrongCoordinator(
         *(scope, f"{identity.actor} {identity.epoch}", acceptors.held),
-        *(STRONG, Ids(STRONG, first).next, Dice(first).below),
-        *(Window(limits.operations_max, limits.retry_window_ms), hindmost_ms),
+        *(STRONG, RequestIds(STRONG, first).next, SeededRng(first).below),
+        *(RetryWindow(limits.operations_max, limits.retry_window_ms), hindmost_ms),
     )
     held = scope.me, scope.rings, scope.config.tables, store
     interval_ms = float(scope.timing.exchange_interval_ms)
-    endings = Endings(*held, interval_ms, hindmost_ms, strong.mend)
-    return acceptors, strong, (Leftovers(*held), endings)
+    endings = StrongTtlReaper(*held, interval_ms, hindmost_ms, strong.mend)
+    return acceptors, strong, (RegisterCleanup(*held), endings)

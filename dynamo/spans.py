@@ -21,14 +21,14 @@ CURSOR_FORMAT = b"\x01"
 _CHECK_BYTES = 4
 
 
-class Span(NamedTuple):
+class KeyRange(NamedTuple):
     """All item keys with after < key < until, from the last one down if `reverse`."""
 
     after: ItemKey
     until: ItemKey
     reverse: bool = False
 
-    def behind(self, key: ItemKey) -> "Span":
+    def behind(self, key: ItemKey) -> "KeyRange":
         """What is left when everything as far as `key` was seen."""
         return self._replace(until=key) if self.reverse else self._replace(after=key)
 
@@ -48,29 +48,29 @@ class Span(NamedTuple):
         return not keys or all(one < next_ for one, next_ in pairwise(places))
 
 
-class Walk(NamedTuple):
+class RangeScan(NamedTuple):
     """What is still to be read: this span, and then the partitions up to `partitions`."""
 
-    span: Span
+    span: KeyRange
     partitions: int = 0
     """Of a scan: Q. Zero for a query, which has one span only."""
 
-    def behind(self, upto: ItemKey) -> "Walk | None":
+    def behind(self, upto: ItemKey) -> "RangeScan | None":
         """What is left after a page that ended at `upto`, or (empty) with its span, if anything."""
         if upto:
             return self._replace(span=self.span.behind(upto))
         partition = PartitionId(partition_of_key(self.span.after) + 1)
         if partition >= self.partitions:
             return None
-        return self._replace(span=Span(*table_bounds(partition, table_of_key(self.span.after))))
+        return self._replace(span=KeyRange(*table_bounds(partition, table_of_key(self.span.after))))
 
-    def resumed(self, cursor: bytes) -> "Walk":
+    def resumed(self, cursor: bytes) -> "RangeScan":
         """Going on where an earlier one of the same kind was left. Raises InvalidRequest."""
         place = decode_cursor(cursor)
         span = self.span
         if self.partitions:
             partition = partition_of_key(place)
-            span = Span(*table_bounds(partition, table_of_key(span.after)))
+            span = KeyRange(*table_bounds(partition, table_of_key(span.after)))
             if partition >= self.partitions:
                 raise InvalidRequest("the cursor was made by another cluster")
         if not span.after <= place <= span.until:
@@ -88,7 +88,7 @@ def query_of(
     *,
     reverse: bool = False,
     sort_key_bytes_max: int,
-) -> Walk:
+) -> RangeScan:
     """The items of one partition key with start <= sort key < stop that begin with `prefix`."""
     every = item_key(partition, table, key, b"")
     first = max(start, prefix)
@@ -97,12 +97,12 @@ def query_of(
     until = _above(every + prefix)
     if stop is not None:
         until = min(until, every + stop)
-    return Walk(Span(ItemKey(after), ItemKey(until), reverse))
+    return RangeScan(KeyRange(ItemKey(after), ItemKey(until), reverse))
 
 
-def scan_of(table: TableId, partitions: int) -> Walk:
+def scan_of(table: TableId, partitions: int) -> RangeScan:
     """All items of a table."""
-    return Walk(Span(*table_bounds(PartitionId(0), table)), partitions)
+    return RangeScan(KeyRange(*table_bounds(PartitionId(0), table)), partitions)
 
 
 def encode_cursor(place: ItemKey) -> bytes:

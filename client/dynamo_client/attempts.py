@@ -27,7 +27,7 @@ from dynamo.errors import Code, Failure
 from dynamo.types import NodeId
 
 
-class Step(IntEnum):
+class RetryStep(IntEnum):
     """What to do now."""
 
     ELSEWHERE = 1
@@ -74,7 +74,7 @@ class Attempts:
             self.pending.append(node)
         self.tried.append(node)
 
-    def refused(self, node: NodeId, failure: Failure, others: list[NodeId]) -> Step:
+    def refused(self, node: NodeId, failure: Failure, others: list[NodeId]) -> RetryStep:
         """The node answered with a failure; `others` are linked and were not tried."""
         if node in self.pending:
             self.pending.remove(node)
@@ -83,23 +83,23 @@ class Attempts:
         code = failure.code
         if code == Code.QUORUM_NOT_REACHED:
             if is_transient_overload(failure):
-                return Step.LATER
+                return RetryStep.LATER
             unreachable = {name for name, _ in failure.causes}
             return self._elsewhere_or_end(any(other in unreachable for other in others))
         if code in _ROUNDS and not others:
-            return Step.LATER
+            return RetryStep.LATER
         return self._elsewhere_or_end(code in _ELSEWHERE and bool(others))
 
-    def lost(self, node: NodeId, reason: str) -> Step:
+    def lost(self, node: NodeId, reason: str) -> RetryStep:
         """The link to the node is gone; what it was asked will not be answered."""
         if node not in self.pending:
-            return Step.WAIT
+            return RetryStep.WAIT
         self.pending.remove(node)
         if node in self.tried:  # else it was asked in an earlier round
             self.tried.remove(node)
         self.causes.append((node, reason))
         self._open = True
-        return Step.ELSEWHERE
+        return RetryStep.ELSEWHERE
 
     def verdict(self, failure: Failure | None) -> Failure:
         """The failure to tell, true about a write's fate. None: the newest answer."""
@@ -110,10 +110,10 @@ class Attempts:
         causes = (*failure.causes, *(cause for cause in self.causes if cause[0] not in told))
         return failure._replace(causes=causes, unknown=self.is_write and self.is_open)
 
-    def _elsewhere_or_end(self, elsewhere: bool) -> Step:
+    def _elsewhere_or_end(self, elsewhere: bool) -> RetryStep:
         if elsewhere:
-            return Step.ELSEWHERE
-        return Step.WAIT if self.pending else Step.END
+            return RetryStep.ELSEWHERE
+        return RetryStep.WAIT if self.pending else RetryStep.END
 
 
 def late_after(late: Failure, before: Failure | None) -> Failure:

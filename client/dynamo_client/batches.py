@@ -1,7 +1,7 @@
 """Many items at once: each node is asked once for all that it has to do with.
 
     get ─▶ by replica: records of some, digests of others ─▶ equal ─▶ Item
-    put ─▶ by owners, to one of them who coordinates ──────▶ PutDone ─▶ context
+    put ─▶ by owners, to one of them who coordinates ──────▶ PutResponse ─▶ context
               └─ whatever meets trouble goes on alone, as a single get or put of the same operation
 
 Law: what a caller learns of an item is what a single operation would have told (decision 027).
@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from dynamo.coordination.overload import Backoff, is_transient_overload
-from dynamo.coordination.reading import Read
+from dynamo.coordination.reading import QuorumRead
 from dynamo.errors import (
     ERRORS,
     Code,
@@ -22,13 +22,13 @@ from dynamo.errors import (
     ProtocolViolation,
     ValueTooLarge,
 )
-from dynamo.messages import GET_DONE, PUT_DONE, Failed, failure_of, parse
+from dynamo.messages import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of, parse
 from dynamo.messages_batches import (
     BATCH_BYTES_MAX,
-    BATCH_DONE,
     BATCH_GET,
     BATCH_ITEMS_MAX,
     BATCH_PUT,
+    BATCH_RESPONSE,
     ITEMS_AT_ONCE_MAX,
     REPLICA_GETS,
     REPLICA_RECORDS,
@@ -55,7 +55,7 @@ from dynamo_client.operations import (
     write_error,
 )
 from dynamo_client.peer import SUSPECT_AFTER_MS, Peer
-from dynamo_client.portions import IN_FLIGHT_ITEMS_MAX, Asker, Portion, Room
+from dynamo_client.portions import IN_FLIGHT_ITEMS_MAX, Asker, InFlightLimit, SubBatch
 from dynamo_client.router import Router, first_linked
 
 FAILED_ROUNDS: Final = 3
@@ -66,7 +66,7 @@ _LOST_TO_FUTURE: Final = Failure(
 )
 """Sends a write on to `put`, which orders it after that value."""
 _DONE: Final = (int, int, bytes, int)
-"""The fields of a PutDone."""
+"""The fields of a PutResponse."""
 
 Written: TypeAlias = bytes | DynamoError
 """What a batch says of an item that was written: its context, or why there is none."""
@@ -101,7 +101,7 @@ class BatchOperations(Operations):
 
     def __init__(self, router: Router, reads: Reads) -> None:
         super().__init__(router, reads)
-        self._room, self._asker = Room(IN_FLIGHT_ITEMS_MAX), Asker(self._calls)
+        self._room, self._asker = InFlightLimit(IN_FLIGHT_ITEMS_MAX), Asker(self._calls)
 
     async def get_batch(
         self, of: Handle, keys: Sequence[tuple[object, object]], r: object, within: Within
@@ -162,7 +162,7 @@ class BatchOperations(Operations):
         answers = await self._asker.answers_to(portions)
         return self._taken(batch, todo, [*zip(portions, answers, strict=True)])
 
-    def _to_replicas(self, batch: Findings, todo: list[int]) -> list[Portion]:
+    def _to_replicas(self, batch: Findings, todo: list[int]) -> list[SubBatch]:
         """Whom to ask for what. Items with the same owners are asked of the same ones."""
         whole: dict[Peer, list[int]] = {}
         brief: dict[Peer, list[int]] = {}
@@ -182,13 +182,13 @@ class BatchOperations(Operations):
                 (brief if place else whole).setdefault(peer, []).extend(alike)
             for at in alike:
                 missing[at] = needed
-        portions: list[Portion] = []
+        portions: list[SubBatch] = []
         for peer in {**whole, **brief}:
             portions += self._to_replica(batch, peer, brief.get(peer, []), whole.get(peer, []))
         return portions
 
     def _taken(
-        self, batch: Findings, todo: list[int], told: list[tuple[Portion, Any]]
+        self, batch: Findings, todo: list[int], told: list[tuple[SubBatch, Any]]
     ) -> list[int]:
         """Take in what the replicas say, each to its portion; the items to be asked for again."""
         again: set[int] = set()
@@ -224,17 +224,17 @@ class BatchOperations(Operations):
 
     def _to_replica(
         self, batch: Findings, peer: Peer, brief: list[int], whole: list[int]
-    ) -> list[Portion]:
+    ) -> list[SubBatch]:
         """What one replica is asked: first for digests, which always fit in an answer."""
         places = brief + whole
-        portions: list[Portion] = []
+        portions: list[SubBatch] = []
         for first in range(0, len(places), ITEMS_AT_ONCE_MAX):
             asked = places[first : first + ITEMS_AT_ONCE_MAX]
             keys = tuple([batch.keys[place] for place in asked])
             body = (min(max(len(brief) - first, 0), len(asked)), keys)
             kinds = (REPLICA_GETS, REPLICA_RECORDS)
             until = (batch.deadline_ms, SUSPECT_AFTER_MS)
-            portions.append(Portion(self._calls, peer, kinds, body, asked, *until))
+            portions.append(SubBatch(self._calls, peer, kinds, body, asked, *until))
         return portions
 
     def _show(self, batch: Findings, place: int, wall_ms: int) -> None:
@@ -250,7 +250,7 @@ class BatchOperations(Operations):
                 payload = None if end <= wall_ms else payload
                 found = item_of_one(batch.codec, key, data, payload)
             else:
-                read = Read(1)
+                read = QuorumRead(1)
                 read.answers.append((NodeId(""), data))
                 found = self._found(batch.places.at(place), batch.codec, key, read)
         except DynamoError as error:
@@ -269,7 +269,7 @@ class BatchOperations(Operations):
         finally:
             self._room.leave(len(items))
         for place, raw in enumerate(told):
-            answer = _parsed(raw, GET_DONE)
+            answer = _parsed(raw, GET_RESPONSE)
             if isinstance(answer, Failure):
                 if answer.code is Code.VALUE_TOO_LARGE:  # else it is read alone
                     batch.take(place, answer.error(), 0)
@@ -341,7 +341,7 @@ class BatchOperations(Operations):
         failed: list[int] = []
         for at in todo:
             answer: tuple[Any, ...] = told[at]
-            if has_types(answer, _DONE, _DONE) and answer[0] == PUT_DONE:
+            if has_types(answer, _DONE, _DONE) and answer[0] == PUT_RESPONSE:
                 clock.wrote((id, places.keys[at], places.sort_keys[at]), answer[3], now_ms)
                 told[at] = answer[2]
                 if clock.has_items_ahead():
@@ -349,7 +349,7 @@ class BatchOperations(Operations):
                     if self._lost_to_future(places.at(at), operation, covered):
                         told[at] = _LOST_TO_FUTURE
             else:
-                told[at] = _parsed(answer, PUT_DONE)
+                told[at] = _parsed(answer, PUT_RESPONSE)
                 failed.append(at)
         return failed
 
@@ -413,7 +413,7 @@ class BatchOperations(Operations):
         answers = await self._asker.answers_to(portions)
         return _by_item([_NOBODY] * len(asked.items), [*zip(portions, answers, strict=True)])
 
-    def _to_coordinators(self, what: _Asked, todo: list[int]) -> list[Portion]:
+    def _to_coordinators(self, what: _Asked, todo: list[int]) -> list[SubBatch]:
         """Whom to ask for what. Writes with the same owners go to the least busy of them."""
         kind, places, items, sizes, how, deadline_ms = what
         calls, router, now_ms = self._calls, self._router, self._calls.now_ms()
@@ -430,13 +430,13 @@ class BatchOperations(Operations):
                 by_peer.setdefault(peer, []).extend(alike)
         left_ms = max(1, int(deadline_ms - now_ms - MARGIN_MS))
         head = (left_ms, router.view.ring.epoch, table.id)
-        portions: list[Portion] = []
+        portions: list[SubBatch] = []
         for peer, mine in by_peer.items():
             for first, end in runs_of([sizes[number] for number in mine]):
                 asked = mine[first:end]
                 body = (*head, tuple([items[number] for number in asked]), *how)
                 until = (deadline_ms, calls.patience_ms)
-                portions.append(Portion(calls, peer, (kind, BATCH_DONE), body, asked, *until))
+                portions.append(SubBatch(calls, peer, (kind, BATCH_RESPONSE), body, asked, *until))
         return portions
 
     def _by_owners(
@@ -477,7 +477,7 @@ def _check_count(items: int) -> None:
         raise InvalidRequest(f"the batch has {items} items, at most {BATCH_ITEMS_MAX}")
 
 
-def _by_item(told: list[Any], answers: list[tuple[Portion, Any]]) -> list[Any]:
+def _by_item(told: list[Any], answers: list[tuple[SubBatch, Any]]) -> list[Any]:
     """What coordinators have told, each item's in its place."""
     for portion, answer in answers:
         if isinstance(answer, Failure):

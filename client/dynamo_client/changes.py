@@ -26,9 +26,9 @@ import msgpack
 
 from dynamo.errors import InvalidContext, Unavailable
 from dynamo.keys import parse_item_key
-from dynamo.messages_streams import WatchDone
+from dynamo.messages_streams import WatchResponse
 from dynamo.siblings.codec import opened_context
-from dynamo.spans import Walk
+from dynamo.spans import RangeScan
 from dynamo.types import ItemKey, NodeId
 from dynamo_client.entries import Decode, ReadPage
 from dynamo_client.item import Entry, Item
@@ -72,7 +72,7 @@ class Written(NamedTuple):
 class Asking(NamedTuple):
     """Of whom changes are asked; all raise DynamoError."""
 
-    changed: Callable[[bytes, list[NodeId], bool], Coroutine[Any, Any, WatchDone]]
+    changed: Callable[[bytes, list[NodeId], bool], Coroutine[Any, Any, WatchResponse]]
     """Which items were written behind a cursor (empty: from now on), from a node that was not asked
     in vain; whether it waits for some."""
     written: Callable[[ItemKey, bytes], Coroutine[Any, Any, Written]]
@@ -101,7 +101,7 @@ class Changes:
         asking: Asking,
         decode: Decode,
         cursor: bytes | None,
-        existing: Walk | None,
+        existing: RangeScan | None,
         patience_ms: float,
     ) -> None:
         """`existing`: the items to be shown first; `patience_ms`: what fails is tried again for so

@@ -7,7 +7,7 @@ from dynamo.errors import InvalidRequest
 from dynamo.inputs.json_files import parse_json
 from dynamo.ring import Ring
 from dynamo_client import cli_strong as strong
-from dynamo_client.cli_answer import Answer, Target, touched
+from dynamo_client.cli_answer import CommandResult, Target, touched
 from dynamo_client.cli_output import (
     DONE,
     NOT_APPLIED,
@@ -21,7 +21,7 @@ from dynamo_client.database import Database
 from dynamo_client.item import Item
 
 
-async def get(db: Database, target: Target, r: int | None, blocking_repair: bool) -> Answer:
+async def get(db: Database, target: Target, r: int | None, blocking_repair: bool) -> CommandResult:
     """All live values of an item."""
     if db.is_strong(target.table):
         return await strong.get(db, target)
@@ -36,11 +36,11 @@ async def get(db: Database, target: Target, r: int | None, blocking_repair: bool
         "context": context_text(item.context),
     }
     if not item.found:
-        return Answer(NOT_FOUND, told, [], (f"{target.key!r} is not in {target.table}",))
+        return CommandResult(NOT_FOUND, told, [], (f"{target.key!r} is not in {target.table}",))
     if len(item.values) == 1:
-        return Answer(DONE, told, [shown(item.value)])
+        return CommandResult(DONE, told, [shown(item.value)])
     merge = "a put with this --context takes the place of all of them"
-    return Answer(DONE, told, _siblings(item), (merge,))
+    return CommandResult(DONE, told, _siblings(item), (merge,))
 
 
 STORED_AS_TEXT = "stored as a text; --json-value stores the list or object that it says"
@@ -55,7 +55,7 @@ async def put(
     w: int | None,
     if_version: int | None = None,
     ttl: str | None = None,
-) -> Answer:
+) -> CommandResult:
     """Write in place of what `context` covers, of what is there now, or of nothing."""
     notes = (STORED_AS_TEXT,) if _reads_like_json(value) else ()
     if db.is_strong(target.table):
@@ -82,7 +82,7 @@ def _reads_like_json(value: Any) -> bool:
 
 async def touch(
     db: Database, target: Target, ttl: str | None, w: int | None, if_version: int | None
-) -> Answer:
+) -> CommandResult:
     """Let what is there live on."""
     if db.is_strong(target.table):
         return await strong.touch(db, target, ttl, if_version)
@@ -98,7 +98,7 @@ async def delete(
     blind: bool,
     w: int | None,
     if_version: int | None = None,
-) -> Answer:
+) -> CommandResult:
     """Remove what `context` covers, or all that is there now."""
     if db.is_strong(target.table):
         return await strong.delete(db, target, if_version)
@@ -109,19 +109,19 @@ async def delete(
         context = item.context
         if not item.found:
             told = {**target.as_json(), "outcome": "not found", "context": context_text(context)}
-            return Answer(NOT_FOUND, told, [], (f"{target.key!r} is not in {target.table}",))
+            return CommandResult(NOT_FOUND, told, [], (f"{target.key!r} is not in {target.table}",))
     after = await table.delete(target.key, context or b"", sort_key=target.sort_key, w=w)
     return _applied(target, after)
 
 
-async def outcome(db: Database, operation_id: str) -> Answer:
+async def outcome(db: Database, operation_id: str) -> CommandResult:
     """What became of a write."""
     state = await db.outcome(operation_id)
     status = {"applied": DONE, "not applied": NOT_APPLIED}.get(state, UNKNOWN)
-    return Answer(status, {"operation_id": operation_id, "outcome": state}, [state])
+    return CommandResult(status, {"operation_id": operation_id, "outcome": state}, [state])
 
 
-async def status(db: Database) -> Answer:
+async def status(db: Database) -> CommandResult:
     """How each node is."""
     told = await db.status()
     rows = [("node", "address", "state", "peers", "to them", "in flight", "to rebuild")]
@@ -147,7 +147,7 @@ async def status(db: Database) -> Answer:
     ]
     head = f"cluster {told['cluster']}, ring epoch {told['ring_epoch']}"
     remarks = [*skew(told["nodes"]), *hottest(told["nodes"])]
-    return Answer(DONE, told, [head, "", *columns(rows), "", *tables, *remarks])
+    return CommandResult(DONE, told, [head, "", *columns(rows), "", *tables, *remarks])
 
 
 SKEW_TOLD_MS = 100
@@ -200,7 +200,7 @@ def seen(name: str, nodes: dict[str, Any]) -> str:
     )
 
 
-async def hints(db: Database) -> Answer:
+async def hints(db: Database) -> CommandResult:
     """Which node keeps how many hints for whom."""
     nodes = (await db.status())["nodes"]
     kept = {name: node["hints"] for name, node in nodes.items() if node.get("hints")}
@@ -212,10 +212,10 @@ async def hints(db: Database) -> Answer:
         "silent": [name for name, node in nodes.items() if "hints" not in node],
     }
     notes = tuple(f"{name} does not answer" for name in told["silent"])
-    return Answer(DONE, told, columns(rows) if kept else ["no hints"], notes)
+    return CommandResult(DONE, told, columns(rows) if kept else ["no hints"], notes)
 
 
-async def ring(db: Database) -> Answer:
+async def ring(db: Database) -> CommandResult:
     """Who holds what."""
     held = db.ring()
     n = held.n_max
@@ -245,7 +245,7 @@ async def ring(db: Database) -> Answer:
         "preference_lists": _lists(held),
     }
     head = f"ring epoch {held.epoch}, {held.partitions} partitions"
-    return Answer(DONE, told, [head, "", *columns(rows)])
+    return CommandResult(DONE, told, [head, "", *columns(rows)])
 
 
 def columns(rows: Sequence[tuple[str, ...]]) -> list[str]:
@@ -266,9 +266,9 @@ def _reach(sloppy: bool) -> str:
     return "sloppy" if sloppy else "strict"
 
 
-def _applied(target: Target, context: bytes) -> Answer:
+def _applied(target: Target, context: bytes) -> CommandResult:
     told = {**target.as_json(), "outcome": "applied", "context": context_text(context)}
-    return Answer(DONE, told, ["applied"])
+    return CommandResult(DONE, told, ["applied"])
 
 
 def _siblings(item: Item) -> list[str]:

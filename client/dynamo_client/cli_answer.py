@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 from dynamo_client.cli_output import DONE, NOT_FOUND
 
 
-class Answer(NamedTuple):
+class CommandResult(NamedTuple):
     """A command's result: its exit status, its JSON object, its lines for people."""
 
     status: int
@@ -28,9 +28,9 @@ class Target(NamedTuple):
         return {"table": self.table, "key": self.key, "sort_key": self.sort_key}
 
 
-def touched(target: Target, found: bool) -> Answer:
+def touched(target: Target, found: bool) -> CommandResult:
     """Whether something was there, which lives on."""
     told = {**target.as_json(), "found": found}
     if found:
-        return Answer(DONE, told, ["touched"])
-    return Answer(NOT_FOUND, told, [], (f"{target.key!r} is not in {target.table}",))
+        return CommandResult(DONE, told, ["touched"])
+    return CommandResult(NOT_FOUND, told, [], (f"{target.key!r} is not in {target.table}",))

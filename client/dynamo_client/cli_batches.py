@@ -16,7 +16,7 @@ from dynamo.inputs.records import Record, read_records, respell_fields
 from dynamo.inputs.source import open_source
 from dynamo.messages_batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 from dynamo_client.batches import Write
-from dynamo_client.cli_answer import Answer
+from dynamo_client.cli_answer import CommandResult
 from dynamo_client.cli_output import (
     DONE,
     NOT_FOUND,
@@ -37,7 +37,7 @@ from dynamo_client.table import Table
 NAMES = ("key", "value", "sort_key", "context", "if_version", "ttl")
 
 
-async def get(db: Database, table: str, keys: list[str], strict: bool) -> Answer:
+async def get(db: Database, table: str, keys: list[str], strict: bool) -> CommandResult:
     """Each key's values; not found if one is missing, else as bad as the worst item."""
     status, results, lines, notes = DONE, list[dict[str, Any]](), list[str](), list[str]()
     over = _opened(db, table, strict)
@@ -57,12 +57,12 @@ async def get(db: Database, table: str, keys: list[str], strict: bool) -> Answer
                 notes.append(f"{key}: {item}")
                 status = max(status, status_of(item))
             results.append(told)
-    return Answer(status, {"table": table, "results": results}, lines, tuple(notes))
+    return CommandResult(status, {"table": table, "results": results}, lines, tuple(notes))
 
 
 async def put(
     db: Database, table: str, batches: list[list[Write]], blind: bool, strict: bool
-) -> Answer:
+) -> CommandResult:
     """Write all; each in place of what its context covers, or of what is there now."""
     results, notes, status = list[dict[str, Any]](), list[str](), DONE
     over = _opened(db, table, strict)
@@ -88,7 +88,7 @@ async def put(
             results.append(told)
     fates = Counter(str(told.get("outcome", "not applied")) for told in results)
     summary = [f"{count} {fate}" for fate, count in sorted(fates.items())]
-    return Answer(status, {"table": table, "results": results}, summary, tuple(notes))
+    return CommandResult(status, {"table": table, "results": results}, summary, tuple(notes))
 
 
 def _opened(db: Database, table: str, strict: bool) -> Table | StrongTable:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from dynamo.errors import Code, Failure
-from dynamo_client.cli_answer import Answer
+from dynamo_client.cli_answer import CommandResult
 from dynamo_client.cli_output import DONE, NOT_APPLIED, tell
 from dynamo_client.database import Database
 
@@ -20,48 +20,50 @@ MOVING = {"join", "leave", "replace", "weight"}
 
 async def commit(
     db: Database, action: str, fields: Sequence[object], epoch: int | None, wait: bool
-) -> Answer:
+) -> CommandResult:
     """Have it decided; with `wait`, see it through."""
     answer = await db.change_members(action, *fields, epoch=epoch)
     told = {"verdict": answer.verdict, "epoch": answer.epoch, "text": answer.text}
     if answer.verdict != "won":
-        return Answer(NOT_APPLIED, told, [], (f"{answer.verdict}: {answer.text}",))
+        return CommandResult(NOT_APPLIED, told, [], (f"{answer.verdict}: {answer.text}",))
     if wait:
         await _moved(db)
         told["epoch"] = db.ring().epoch
-        return Answer(DONE, told, [answer.text])
+        return CommandResult(DONE, told, [answer.text])
     notes = _away(await _nodes(db))
     if action in MOVING:
         notes.append("data moves now: `dynamo transfers --wait` returns when it has")
-    return Answer(DONE, told, [answer.text], tuple(notes))
+    return CommandResult(DONE, told, [answer.text], tuple(notes))
 
 
-async def force(db: Database, lost: Sequence[str], yes: bool) -> Answer:
+async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
     """Say what it may lose, or do it; nobody is lost who is there and serves."""
     nodes, lost = await _nodes(db), [*dict.fromkeys(lost)]
     found = _change(nodes)
     here = [node for node in lost if nodes.get(node, {}).get("state") in ("serving", "full")]
     if here:
         refused = f"not lost, but here and serving: {', '.join(here)}"
-        return Answer(NOT_APPLIED, {"change": found, "not_lost": here}, [], (refused,))
+        return CommandResult(NOT_APPLIED, {"change": found, "not_lost": here}, [], (refused,))
     if found is None and not lost:
         nothing = "no change is under way; name the members whose votes are lost"
-        return Answer(NOT_APPLIED, {"change": None}, [], (nothing,))
+        return CommandResult(NOT_APPLIED, {"change": None}, [], (nothing,))
     if yes:
         return await commit(db, "force", lost, None, False)
     if unknown := [node for node in lost if node not in nodes]:
         refused = (
             f"no member is called {', '.join(map(repr, unknown))}; there are {', '.join(nodes)}"
         )
-        return Answer(NOT_APPLIED, {"change": found, "unknown": unknown}, [], (refused,))
+        return CommandResult(NOT_APPLIED, {"change": found, "unknown": unknown}, [], (refused,))
     waiting = {} if found is None else found["waiting"]
     losses = [f"{count} partitions: {why}" for why, count in waiting.items()]
     losses += [f"{node} loses its vote; what only its disk held is given up" for node in lost]
     lines = ["until all members hold the forced epoch, two may act on different rings", *losses]
-    return Answer(NOT_APPLIED, {"change": found, "losses": losses}, lines, ("add --yes to do it",))
+    return CommandResult(
+        NOT_APPLIED, {"change": found, "losses": losses}, lines, ("add --yes to do it",)
+    )
 
 
-async def transfers(db: Database, wait: bool) -> Answer:
+async def transfers(db: Database, wait: bool) -> CommandResult:
     """How far it is."""
     if wait:
         await _moved(db)
@@ -70,7 +72,7 @@ async def transfers(db: Database, wait: bool) -> Answer:
     copying = {name: node["transfers"] for name, node in nodes.items() if "transfers" in node}
     told = {"change": found, "nodes": copying}
     if found is None:
-        return Answer(DONE, told, ["no change is under way"])
+        return CommandResult(DONE, told, ["no change is under way"])
     lines = [
         *_lines(found),
         *_away(nodes),
@@ -80,7 +82,7 @@ async def transfers(db: Database, wait: bool) -> Answer:
             if node["of"]
         ),
     ]
-    return Answer(DONE, told, lines)
+    return CommandResult(DONE, told, lines)
 
 
 async def _moved(db: Database) -> None:

@@ -15,7 +15,7 @@ from dynamo_client import cli_batches as many
 from dynamo_client import cli_output as output
 from dynamo_client import cli_repair as compare
 from dynamo_client import compaction
-from dynamo_client.cli_answer import Answer, Target
+from dynamo_client.cli_answer import CommandResult, Target
 from dynamo_client.cli_input import standard_input, value_of
 from dynamo_client.cli_session import keep, token_in
 from dynamo_client.cli_usage import Commands, TakesNumbers
@@ -168,7 +168,9 @@ def get(
     strict: Strict = False,
     blocking_repair: Annotated[
         bool,
-        typer.Option("--blocking-repair", help="Answer once W owners hold durably what was found."),
+        typer.Option(
+            "--blocking-repair", help="CommandResult once W owners hold durably what was found."
+        ),
     ] = False,
 ) -> None:
     """Print the value, or all siblings and their context."""
@@ -295,13 +297,13 @@ def ring(context: typer.Context) -> None:
 
 def run(
     context: typer.Context,
-    act: Callable[[Database], Awaitable[Answer]],
+    act: Callable[[Database], Awaitable[CommandResult]],
     is_write: bool = False,
 ) -> None:
     """Do it, say it, exit with its status."""
     wanted: Wanted = context.obj
 
-    async def connected() -> Answer:
+    async def connected() -> CommandResult:
         timeout_ms = wanted.timeout_ms
         patience_ms = max(int(timeout_ms), CONNECT_MS)
         session = wanted.session is not None and token_in(wanted.session)

@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from dynamo.errors import Unavailable
-from dynamo_client.cli_answer import Answer, Target
+from dynamo_client.cli_answer import CommandResult, Target
 from dynamo_client.cli_commands import KeyText, SortKey, TableName, run
 from dynamo_client.cli_members import app
 from dynamo_client.cli_output import DONE, lenient
@@ -49,7 +49,7 @@ def count(
     """Add to a counter, then read it: what others count meanwhile is in it as well."""
     told = {**Target(table, key, sort_key).as_json(), "outcome": "applied"}
 
-    async def counted(db: Database) -> Answer:
+    async def counted(db: Database) -> CommandResult:
         # In a session, or a small R might show what was before.
         session = db if context.obj.session else db.session()
         counter = _counter(session, table, key, sort_key, field or [])
@@ -58,8 +58,8 @@ def count(
             value = await counter.get()
         except Unavailable as error:
             unread = f"what it is now could not be read: {error}"
-            return Answer(DONE, {**told, "value": None}, ["applied"], (unread,))
-        return Answer(DONE, {**told, "value": value}, [f"applied: {value} now"])
+            return CommandResult(DONE, {**told, "value": None}, ["applied"], (unread,))
+        return CommandResult(DONE, {**told, "value": value}, [f"applied: {value} now"])
 
     run(context, counted, is_write=True)
 
@@ -173,9 +173,9 @@ def _change_map(
 def _change(
     context: typer.Context, target: Target, act: Callable[[Database], Awaitable[None]]
 ) -> None:
-    async def done(db: Database) -> Answer:
+    async def done(db: Database) -> CommandResult:
         await act(db)
-        return Answer(DONE, {**target.as_json(), "outcome": "applied"}, ["applied"])
+        return CommandResult(DONE, {**target.as_json(), "outcome": "applied"}, ["applied"])
 
     run(context, done, is_write=True)
 

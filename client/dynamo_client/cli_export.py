@@ -7,7 +7,7 @@ import typer
 
 from dynamo.errors import InvalidRequest
 from dynamo_client.carrying import Progress
-from dynamo_client.cli_answer import Answer
+from dynamo_client.cli_answer import CommandResult
 from dynamo_client.cli_commands import TableName, app, run, told_errors
 from dynamo_client.cli_input import standard_input
 from dynamo_client.cli_output import DONE, tell
@@ -44,7 +44,7 @@ def export_(
 ) -> None:
     """Write all items of a table to a file; writes go on meanwhile."""
 
-    async def act(db: Database) -> Answer:
+    async def act(db: Database) -> CommandResult:
         if context.obj.json and file == STANDARD:
             raise InvalidRequest("with --json stdout holds one object; name a file")
         db.view().table(table)
@@ -86,7 +86,7 @@ def import_(
         with told_errors(context):
             standard_input("lines of JSON")
 
-    async def act(db: Database) -> Answer:
+    async def act(db: Database) -> CommandResult:
         db.view().table(table)
         said = Progress(sayer(context), "items")
         try:
@@ -100,10 +100,10 @@ def import_(
     run(context, act)
 
 
-def _told(told: dict[str, object], quiet: bool) -> Answer:
+def _told(told: dict[str, object], quiet: bool) -> CommandResult:
     """`quiet`: stdout is full of items."""
     line = f"{told['items']:,} items"
-    return Answer(DONE, told, [] if quiet else [line], (line,) if quiet else ())
+    return CommandResult(DONE, told, [] if quiet else [line], (line,) if quiet else ())
 
 
 def sayer(context: typer.Context) -> Callable[[str], None]:

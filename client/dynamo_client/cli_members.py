@@ -16,7 +16,7 @@ from dynamo.membership.plan import Change, ChangePlan, Join, Leave, Replace, Wei
 from dynamo.ring import Member
 from dynamo.types import NodeId
 from dynamo_client import cli_change as change
-from dynamo_client.cli_answer import Answer
+from dynamo_client.cli_answer import CommandResult
 from dynamo_client.cli_commands import app, run
 from dynamo_client.cli_output import DONE
 from dynamo_client.cli_usage import Changes
@@ -191,9 +191,9 @@ def _place(address: str) -> tuple[str, int]:
 
 
 def _show(context: typer.Context, wish: Change) -> None:
-    async def planned(db: Database) -> Answer:
+    async def planned(db: Database) -> CommandResult:
         made = plan_of(wish, db.ring(), db.target())
-        return Answer(DONE, _as_json(made), made.show())
+        return CommandResult(DONE, _as_json(made), made.show())
 
     run(context, planned)
 

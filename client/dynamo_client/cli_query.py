@@ -5,7 +5,7 @@ from typing import Annotated, Any
 import typer
 
 from dynamo.errors import InvalidRequest
-from dynamo_client.cli_answer import Answer
+from dynamo_client.cli_answer import CommandResult
 from dynamo_client.cli_commands import KeyText, TableName, app, run
 from dynamo_client.cli_output import DONE, context_from, context_text, lenient, shown
 from dynamo_client.cli_usage import TakesNumbers
@@ -38,7 +38,7 @@ def query(
 ) -> None:
     """Print the items of one key in the order of their sort keys."""
 
-    async def ask(db: Database) -> Answer:
+    async def ask(db: Database) -> CommandResult:
         wanted: dict[str, Any] = {"start": start, "stop": stop, "prefix": prefix}
         wanted |= {"reverse": reverse, "limit": limit, "after": _cursor(after)}
         if db.is_strong(table):
@@ -60,7 +60,7 @@ def scan(
 ) -> None:
     """Print the items of a table, those of one key together."""
 
-    async def ask(db: Database) -> Answer:
+    async def ask(db: Database) -> CommandResult:
         wanted: dict[str, Any] = {"limit": limit, "after": _cursor(after)}
         if db.is_strong(table):
             entries: Entries = db.strong(table, lenient()).scan(**wanted)
@@ -71,7 +71,7 @@ def scan(
     run(context, ask)
 
 
-async def _told(entries: Entries, of: dict[str, Any], *, with_key: bool) -> Answer:
+async def _told(entries: Entries, of: dict[str, Any], *, with_key: bool) -> CommandResult:
     items: list[dict[str, Any]] = []
     lines: list[str] = []
     async for entry in entries:
@@ -82,7 +82,7 @@ async def _told(entries: Entries, of: dict[str, Any], *, with_key: bool) -> Answ
         lines += ["\t".join((*names, shown(value))) for value in entry.values]
     cursor = None if entries.cursor is None else context_text(entries.cursor)
     notes = () if cursor is None else (f"go on with: --after {cursor}",)
-    return Answer(DONE, {**of, "items": items, "cursor": cursor}, lines, notes)
+    return CommandResult(DONE, {**of, "items": items, "cursor": cursor}, lines, notes)
 
 
 def _state(entry: Entry) -> dict[str, Any]:

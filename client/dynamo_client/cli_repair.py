@@ -5,7 +5,7 @@ from collections.abc import Callable, Container, Iterable
 from typing import Any
 
 from dynamo_client.cli_actions import columns
-from dynamo_client.cli_answer import Answer
+from dynamo_client.cli_answer import CommandResult
 from dynamo_client.cli_output import DONE, NOT_APPLIED
 from dynamo_client.database import Database
 
@@ -16,7 +16,7 @@ AWAY_S = 5.0
 one is dead; lowering it: one that just restarts is left out."""
 
 
-async def repair(db: Database, wait_ms: float, say: Callable[[str], None]) -> Answer:
+async def repair(db: Database, wait_ms: float, say: Callable[[str], None]) -> CommandResult:
     """Ask, wait until every node found all its trees equal with every co-owner's, and tell. Who
     does not answer is named at once, and not waited for."""
     loop = asyncio.get_running_loop()
@@ -35,10 +35,12 @@ async def repair(db: Database, wait_ms: float, say: Callable[[str], None]) -> An
         equal, trees = _counts(nodes, silent)
         agreed = equal == trees and all("in_sync" in nodes[name] for name in nodes.keys() - silent)
         if agreed and not silent:
-            return Answer(DONE, _told(nodes, True), _lines(nodes))
+            return CommandResult(DONE, _told(nodes, True), _lines(nodes))
         is_enough = agreed and loop.time() >= max(silent_since.values()) + AWAY_S
         if is_enough or loop.time() >= until:
-            return Answer(NOT_APPLIED, _told(nodes, False), _lines(nodes), _why(silent, agreed))
+            return CommandResult(
+                NOT_APPLIED, _told(nodes, False), _lines(nodes), _why(silent, agreed)
+            )
         if (equal, trees) != said:
             say(f"compared and equal: {equal:,} of {trees:,}")
             said = equal, trees

@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from dynamo_client.carrying import Progress
-from dynamo_client.cli_answer import Answer
+from dynamo_client.cli_answer import CommandResult
 from dynamo_client.cli_commands import app, run
 from dynamo_client.cli_export import sayer
 from dynamo_client.cli_output import DONE, NOT_APPLIED
@@ -20,12 +20,12 @@ Directory = Annotated[str, typer.Argument(metavar="DIR", help="Where it is.")]
 def snapshot_(context: typer.Context, directory: Directory) -> None:
     """Keep all that the cluster holds now in a new directory, while it serves."""
 
-    async def act(db: Database) -> Answer:
+    async def act(db: Database) -> CommandResult:
         made = await take(db, directory, Progress(sayer(context), "items"))
         told = {"directory": directory, "items": made.items, "bytes": made.bytes}
         notes = [f"without all of {node}: {why}" for node, why in made.lacking.items()]
         lines = [f"{made.items:,} items, {made.bytes:,} bytes"]
-        return Answer(DONE, {**told, "lacking": made.lacking}, lines, tuple(notes))
+        return CommandResult(DONE, {**told, "lacking": made.lacking}, lines, tuple(notes))
 
     run(context, act)
 
@@ -34,14 +34,14 @@ def snapshot_(context: typer.Context, directory: Directory) -> None:
 def restore_(context: typer.Context, directory: Directory) -> None:
     """Put a snapshot into a new cluster, of whatever size. Done again it goes on."""
 
-    async def act(db: Database) -> Answer:
+    async def act(db: Database) -> CommandResult:
         made = await restore(db, directory, Progress(sayer(context), "items"))
         items, differing = made.manifest.items, made.differing
         told = {"directory": directory, "items": items, "differing": differing}
         lines = [f"{items:,} items, as of {made.manifest.taken}"]
         if not differing:
-            return Answer(DONE, told, lines)
+            return CommandResult(DONE, told, lines)
         note = f"{len(differing)} partitions hold something else too: somebody writes already"
-        return Answer(NOT_APPLIED, told, lines, (note,))
+        return CommandResult(NOT_APPLIED, told, lines, (note,))
 
     run(context, act)

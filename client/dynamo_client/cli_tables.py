@@ -11,7 +11,7 @@ import typer
 
 from dynamo.errors import InvalidRequest
 from dynamo_client.cli_actions import columns
-from dynamo_client.cli_answer import Answer
+from dynamo_client.cli_answer import CommandResult
 from dynamo_client.cli_commands import TableName, app, run
 from dynamo_client.cli_output import DONE, NOT_APPLIED
 from dynamo_client.database import Database
@@ -33,7 +33,7 @@ Fields = Annotated[
 def create(context: typer.Context, name: TableName, fields: Fields = None) -> None:
     """Have one more table, for everybody at once."""
 
-    async def act(db: Database) -> Answer:
+    async def act(db: Database) -> CommandResult:
         await db.create_table(name, **_fields(fields))
         return await _described(db, name)
 
@@ -52,7 +52,7 @@ def alter(
     Until its owners are in sync the stricter N, R, W and sloppy of before and after hold.
     """
 
-    async def act(db: Database) -> Answer:
+    async def act(db: Database) -> CommandResult:
         await db.alter_table(name, **_fields(fields))
         while wait and (await db.tables()).get(name, {}).get("settling"):
             await asyncio.sleep(LOOK_S)
@@ -69,13 +69,13 @@ def drop(
 ) -> None:
     """Remove a table and all it holds."""
 
-    async def act(db: Database) -> Answer:
+    async def act(db: Database) -> CommandResult:
         if not yes:
             await _described(db, name)
             losses = (f"all that {name} holds would be gone for ever; add --yes to do it",)
-            return Answer(NOT_APPLIED, {"table": name, "dropped": False}, [], losses)
+            return CommandResult(NOT_APPLIED, {"table": name, "dropped": False}, [], losses)
         await db.drop_table(name)
-        return Answer(DONE, {"table": name, "dropped": True}, [f"{name} is gone"])
+        return CommandResult(DONE, {"table": name, "dropped": True}, [f"{name} is gone"])
 
     run(context, act)
 
@@ -84,11 +84,11 @@ def drop(
 def list_(context: typer.Context) -> None:
     """Every table in a line."""
 
-    async def act(db: Database) -> Answer:
+    async def act(db: Database) -> CommandResult:
         tables = await db.tables()
         rows: list[tuple[str, ...]] = [("table", *SHOWN)]
         rows += [(name, *(str(each[key]) for key in SHOWN)) for name, each in tables.items()]
-        return Answer(DONE, {"tables": tables}, columns(rows))
+        return CommandResult(DONE, {"tables": tables}, columns(rows))
 
     run(context, act)
 
@@ -99,14 +99,14 @@ def describe(context: typer.Context, name: TableName) -> None:
     run(context, lambda db: _described(db, name))
 
 
-async def _described(db: Database, name: str) -> Answer:
+async def _described(db: Database, name: str) -> CommandResult:
     tables = await db.tables()
     if name not in tables:
         raise InvalidRequest(f"no table is called {name!r}; there are {', '.join(tables)}")
     told = tables[name]
     lines = columns([(key, str(value)) for key, value in told.items()])
     waits = await _waits(db) if told["settling"] else []
-    return Answer(DONE, {"table": name, **told, "waits_for": waits}, lines, tuple(waits))
+    return CommandResult(DONE, {"table": name, **told, "waits_for": waits}, lines, tuple(waits))
 
 
 async def _waits(db: Database) -> list[str]:

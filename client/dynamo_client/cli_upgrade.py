@@ -7,7 +7,7 @@ import typer
 from dynamo.messages_members import FINALIZE_UPGRADE
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
 from dynamo_client.cli_actions import columns
-from dynamo_client.cli_answer import Answer
+from dynamo_client.cli_answer import CommandResult
 from dynamo_client.cli_commands import app, run
 from dynamo_client.cli_output import DONE, NOT_APPLIED
 from dynamo_client.database import Database
@@ -37,7 +37,7 @@ async def _fetch_versions(db: Database) -> dict[str, Any]:
     }
 
 
-async def _report_status(db: Database) -> Answer:
+async def _report_status(db: Database) -> CommandResult:
     nodes = await _fetch_versions(db)
     rows: list[tuple[str, ...]] = [("node", "active", "supported")]
     for name, node in nodes.items():
@@ -54,10 +54,10 @@ async def _report_status(db: Database) -> Answer:
         advice = f"Upgrade or start {', '.join(pending)}, then run `dynamo upgrade finalize`."
     else:
         advice = "All nodes are upgraded; run `dynamo upgrade finalize`."
-    return Answer(DONE, {"finalized": finalized, "nodes": nodes}, [*columns(rows), advice])
+    return CommandResult(DONE, {"finalized": finalized, "nodes": nodes}, [*columns(rows), advice])
 
 
-async def _finalize(db: Database) -> Answer:
+async def _finalize(db: Database) -> CommandResult:
     nodes = await _fetch_versions(db)
     # A protocol 9 node does not know the command, so it cannot explain its refusal.
     if old := [name for name, node in nodes.items() if node and node["supported"] < PROTOCOL_10]:
@@ -65,6 +65,6 @@ async def _finalize(db: Database) -> Answer:
     else:
         result = await db.change_members(FINALIZE_UPGRADE)
         if result.verdict == "won":
-            return Answer(DONE, {"finalized": True}, [result.text])
+            return CommandResult(DONE, {"finalized": True}, [result.text])
         reason = result.text
-    return Answer(NOT_APPLIED, {"finalized": False, "reason": reason}, [], (reason,))
+    return CommandResult(NOT_APPLIED, {"finalized": False, "reason": reason}, [], (reason,))

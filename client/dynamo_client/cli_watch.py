@@ -10,7 +10,7 @@ import typer
 from dynamo.errors import InvalidRequest
 from dynamo_client.changes import Change, Changes
 from dynamo_client.cli_actions import columns
-from dynamo_client.cli_answer import Answer
+from dynamo_client.cli_answer import CommandResult
 from dynamo_client.cli_commands import TableName, app, run
 from dynamo_client.cli_output import (
     DONE,
@@ -56,7 +56,7 @@ def watch(
     """Print what is written in a table, until interrupted. With --json one object for each change,
     each on one line."""
 
-    async def ask(db: Database) -> Answer:
+    async def ask(db: Database) -> CommandResult:
         opened = db.strong(table, lenient()) if db.is_strong(table) else db.table(table, lenient())
         if group is not None:
             if cursor is not None:
@@ -80,7 +80,7 @@ def watch(
 def groups(context: typer.Context, table: TableName, leases: Leases = "ledger") -> None:
     """The groups that follow a table, and how many writes each was behind when it last said so."""
 
-    async def ask(db: Database) -> Answer:
+    async def ask(db: Database) -> CommandResult:
         db.view().table(table)
         told = {}
         async for entry in db.strong(leases).query(groups_key(table)):
@@ -88,7 +88,9 @@ def groups(context: typer.Context, table: TableName, leases: Leases = "ledger") 
             figures = len(members), len(slices), max(each.left for each in slices)
             told[shown(entry.sort_key)] = dict(zip(FIGURES, figures, strict=True))
         rows = [(name, *map(str, each.values())) for name, each in told.items()]
-        return Answer(DONE, {"table": table, "groups": told}, columns([("group", *FIGURES), *rows]))
+        return CommandResult(
+            DONE, {"table": table, "groups": told}, columns([("group", *FIGURES), *rows])
+        )
 
     run(context, ask)
 

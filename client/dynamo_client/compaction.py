@@ -4,10 +4,10 @@ import asyncio
 from typing import Any
 
 from dynamo.errors import Unavailable
-from dynamo.messages import ASK_STATUS, COMPACT_REQUEST, STATUS_IS
+from dynamo.messages import COMPACT_REQUEST, STATUS_REQUEST, STATUS_RESPONSE
 from dynamo.types import NodeId
 from dynamo_client.cli_actions import columns
-from dynamo_client.cli_answer import Answer
+from dynamo_client.cli_answer import CommandResult
 from dynamo_client.cli_output import DONE, NOT_APPLIED
 from dynamo_client.database import Database
 
@@ -15,7 +15,7 @@ POLL_S = 0.2
 REPLY_TIMEOUT_MS = 10_000
 
 
-async def compact(db: Database, wait_ms: float) -> Answer:
+async def compact(db: Database, wait_ms: float) -> CommandResult:
     """Compact all nodes in parallel. Succeeds only if every node finishes within `wait_ms`."""
     deadline_s = asyncio.get_running_loop().time() + wait_ms / 1000
     names = db.view().rings.members
@@ -27,25 +27,25 @@ async def compact(db: Database, wait_ms: float) -> Answer:
         rows.append((name, node["result"], _format_size(before), _format_size(after)))
     notes = tuple(f"{name}: {node['reason']}" for name, node in nodes.items() if "reason" in node)
     report = {"compacted": not notes, "nodes": nodes}
-    return Answer(NOT_APPLIED if notes else DONE, report, columns(rows), notes)
+    return CommandResult(NOT_APPLIED if notes else DONE, report, columns(rows), notes)
 
 
 async def _compact_node(db: Database, name: NodeId, deadline_s: float) -> dict[str, Any]:
     async def request(kind: int) -> Any:
-        return (await db.ask(name, kind, STATUS_IS, timeout_ms=REPLY_TIMEOUT_MS)).status
+        return (await db.ask(name, kind, STATUS_RESPONSE, timeout_ms=REPLY_TIMEOUT_MS)).status
 
     loop = asyncio.get_running_loop()
     try:
-        before = status = await request(ASK_STATUS)
+        before = status = await request(STATUS_REQUEST)
         if "disk" not in before:  # an older node would close the connection on the request
             return {"result": "unsupported", "reason": "its release cannot compact; upgrade it"}
         while _is_dropping(db, status) and loop.time() < deadline_s:
             await asyncio.sleep(POLL_S)
-            status = await request(ASK_STATUS)
+            status = await request(STATUS_REQUEST)
         status = await request(COMPACT_REQUEST)
         while status["disk"].get("compacting") and loop.time() < deadline_s:
             await asyncio.sleep(POLL_S)
-            status = await request(ASK_STATUS)
+            status = await request(STATUS_REQUEST)
     except Unavailable as error:
         return {"result": "unreachable", "reason": error.failure.message}
     return {

@@ -16,10 +16,10 @@ from dynamo.coordination.write_window import LARGE_WRITE_BYTES
 from dynamo.errors import Code, Failure
 from dynamo.hlc import STAMP_AHEAD
 from dynamo.messages import FAILED, Failed, failure_of, parse
-from dynamo.messages_strong import STRONG_DONE
+from dynamo.messages_strong import STRONG_RESPONSE
 from dynamo.types import NodeId, PartitionId
 from dynamo.wire import Message
-from dynamo_client.attempts import Attempts, Step, late_after
+from dynamo_client.attempts import Attempts, RetryStep, late_after
 from dynamo_client.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client.router import Router, first_linked, unreachable
 
@@ -126,7 +126,11 @@ class Coordinated:
     def answered(self, peer: Peer, message: Message, now_ms: float) -> None:
         """A coordinator's answer."""
         parsed = parse(message)
-        if message[0] == STRONG_DONE and not message[5] and not self._attempts.is_only(peer.node):
+        if (
+            message[0] == STRONG_RESPONSE
+            and not message[5]
+            and not self._attempts.is_only(peer.node)
+        ):
             # A conflict, but another attempt may still be applied: ask again, marked as a retry.
             self.lost(peer, "not certain yet", now_ms)
             return
@@ -156,9 +160,9 @@ class Coordinated:
             self._await_ring(now_ms)
         elif self._goes_on(peer, step, failure, now_ms):
             self.advance(now_ms)
-        elif step is Step.LATER or self._is_overloaded():
+        elif step is RetryStep.LATER or self._is_overloaded():
             self._later(failure.retry_after_ms or PAUSE_MS, now_ms)
-        elif step is not Step.WAIT and not self._attempts.pending:
+        elif step is not RetryStep.WAIT and not self._attempts.pending:
             self._calls.finish(self, self._attempts.verdict(failure))
 
     def lost(self, peer: Peer, reason: str, now_ms: float) -> None:
@@ -166,7 +170,7 @@ class Coordinated:
         if peer in self._asked:
             del self._asked[peer]
             peer.released()
-            if self._attempts.lost(peer.node, reason) is Step.ELSEWHERE:
+            if self._attempts.lost(peer.node, reason) is RetryStep.ELSEWHERE:
                 self.advance(now_ms)
 
     def due(self, now_ms: float) -> None:
@@ -256,11 +260,11 @@ class Coordinated:
     def _others(self) -> list[NodeId]:
         return [peer.node for peer in self._untried()]
 
-    def _goes_on(self, peer: Peer, step: Step, failure: Failure, now_ms: float) -> bool:
+    def _goes_on(self, peer: Peer, step: RetryStep, failure: Failure, now_ms: float) -> bool:
         """Whether another node is asked at once. Who passes on for owners refuses for itself."""
         if peer not in self._owners and not failure.unknown:
             return failure.code in PASSED_ON
-        return step is Step.ELSEWHERE and self._may_retry(failure, now_ms)
+        return step is RetryStep.ELSEWHERE and self._may_retry(failure, now_ms)
 
     def _may_retry(self, failure: Failure, now_ms: float) -> bool:
         """A full node is passed over even if the budget is spent; an overload of all is not fed."""

@@ -12,9 +12,9 @@ from typing import Any
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
-from dynamo.messages import ASK_STATUS, STATUS_IS
-from dynamo.messages_exchange import ASK_EXCHANGE
-from dynamo.messages_members import ChangeIs
+from dynamo.messages import STATUS_REQUEST, STATUS_RESPONSE
+from dynamo.messages_exchange import ANTI_ENTROPY_REQUEST
+from dynamo.messages_members import AdminResponse
 from dynamo.ring import Ring
 from dynamo.siblings.operation_token import decode_operation
 from dynamo.types import NodeId
@@ -204,7 +204,7 @@ class Database:
         "nodes": {name: {"address": …, "state": "serving" | "full" | "rebuilding" | "unreachable",
         …}}}
         """
-        nodes = await self._ask_all(ASK_STATUS, timeout_ms)
+        nodes = await self._ask_all(STATUS_REQUEST, timeout_ms)
         view = self.view()
         return {
             "cluster": self.fingerprint(),
@@ -220,12 +220,12 @@ class Database:
         {name: {"in_sync": {co-owner: {"trees": …, "in_sync": …}}, …}}: the same as in `status`,
         which tells later how far that is; an unreachable node has `state` and `reason`.
         """
-        return await self._ask_all(ASK_EXCHANGE, timeout_ms)
+        return await self._ask_all(ANTI_ENTROPY_REQUEST, timeout_ms)
 
     async def change_members(
         self, action: str, *fields: object, epoch: int | None = None, timeout_ms: float = 5000
-    ) -> ChangeIs:
-        """Have a change of members carried out (dynamo.messages_members.AskChange): the verdict
+    ) -> AdminResponse:
+        """Have a change of members carried out (dynamo.messages_members.AdminRequest): the verdict
         `won`, `lost`, `open`, `busy` or `refused`, the epoch in force, and a sentence.
 
         `epoch`: of the ring on which it was planned; by default the one last learned. `won` is the
@@ -351,7 +351,7 @@ class Database:
         self, node: NodeId, kind: int, timeout_ms: float | None
     ) -> dict[str, Any]:
         try:
-            answer = await self.ask(node, kind, STATUS_IS, timeout_ms=timeout_ms)
+            answer = await self.ask(node, kind, STATUS_RESPONSE, timeout_ms=timeout_ms)
         except Unavailable as error:
             return {"state": "unreachable", "reason": error.failure.message}
         status: dict[str, Any] = answer.status

@@ -13,8 +13,8 @@ from typing import Any
 
 from dynamo.errors import InvalidRequest
 from dynamo.keys import parse_item_key
-from dynamo.messages_query import QueryDone
-from dynamo.spans import Span, Walk, encode_cursor
+from dynamo.messages_query import QueryResponse
+from dynamo.spans import KeyRange, RangeScan, encode_cursor
 from dynamo.types import ItemKey
 from dynamo_client.item import Entry
 
@@ -23,19 +23,19 @@ ANY_NUMBER = 1 << 30
 
 Decode = Callable[[tuple[bytes, ...]], list[Any]]
 """From what the store has of an item to its values. Raises CannotDecode."""
-ReadPage = Callable[[Span, int], Coroutine[Any, Any, QueryDone]]
+ReadPage = Callable[[KeyRange, int], Coroutine[Any, Any, QueryResponse]]
 """A span and how many items at most -> its first page. Raises DynamoError."""
 
 
 class Entries:
     """An asynchronous iterator, for one reader. After an error it goes on where it was."""
 
-    def __init__(self, read: ReadPage, decode: Decode, walk: Walk, limit: object) -> None:
+    def __init__(self, read: ReadPage, decode: Decode, walk: RangeScan, limit: object) -> None:
         """`limit`: so many items at most; None: all. Raises InvalidRequest."""
         if limit is not None and (type(limit) is not int or limit < 1):
             raise InvalidRequest(f"a limit is a whole number above zero, not {limit!r}")
         self._read, self._decode = read, decode
-        self._left: Walk | None = walk
+        self._left: RangeScan | None = walk
         self._wanted = limit or ANY_NUMBER
         self._is_limited = limit is not None
         self._waiting: deque[tuple[ItemKey, tuple[bytes, ...], bytes]] = deque()

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 from msgspec import Raw
 from msgspec.msgpack import Decoder
 
-from dynamo.coordination.reading import Read
+from dynamo.coordination.reading import QuorumRead
 from dynamo.siblings.codec import DIGEST_BYTES, EXPIRING_FORMAT, RECORD_FORMAT, RETRIED_FORMAT
 from dynamo.siblings.ends import NEVER
 
@@ -40,7 +40,7 @@ def glance(data: bytes) -> Seen | None:
     return payload, stamp, parts[-2].get(operation, NEVER) if form == EXPIRING_FORMAT else NEVER
 
 
-def glance_at_all(read: Read) -> tuple[bytes, Seen] | None:
+def glance_at_all(read: QuorumRead) -> tuple[bytes, Seen] | None:
     """The record that all answers are, and what is seen of it; None: merge them."""
     first = read.answers[0][1]
     for _, data in read.answers:

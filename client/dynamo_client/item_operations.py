@@ -3,9 +3,9 @@
 from collections.abc import Coroutine, Sequence
 from typing import Any, Protocol
 
-from dynamo.messages_query import QueryDone
-from dynamo.messages_streams import WatchDone
-from dynamo.spans import Span, Walk
+from dynamo.messages_query import QueryResponse
+from dynamo.messages_streams import WatchResponse
+from dynamo.spans import KeyRange, RangeScan
 from dynamo.types import ItemKey, NodeId
 from dynamo_client.batch_items import Found
 from dynamo_client.batches import Write, Written
@@ -54,17 +54,17 @@ class ItemOperations(Protocol):
     ) -> Coroutine[Any, Any, bool]:
         """Whether there was a value, which lives on."""
 
-    def walk(self, of: Handle, wanted: Wanted) -> Walk:
+    def walk(self, of: Handle, wanted: Wanted) -> RangeScan:
         """Where a query or a scan begins."""
 
     def page(
-        self, of: Handle, span: Span, limit: int, r: Any, within: Within
-    ) -> Coroutine[Any, Any, QueryDone]:
+        self, of: Handle, span: KeyRange, limit: int, r: Any, within: Within
+    ) -> Coroutine[Any, Any, QueryResponse]:
         """The first items of a span."""
 
     def changed(
         self, of: Handle, cursor: bytes, tried: list[NodeId], waits: bool
-    ) -> Coroutine[Any, Any, WatchDone]:
+    ) -> Coroutine[Any, Any, WatchResponse]:
         """Which items were written behind a cursor."""
 
     def current(self, of: Handle, key: ItemKey, within: Within) -> Coroutine[Any, Any, Item]:

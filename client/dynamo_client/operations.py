@@ -13,7 +13,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias, get_args
 
 from dynamo.config import TableConfig
 from dynamo.coordination.overload import is_transient_overload
-from dynamo.coordination.reading import Read
+from dynamo.coordination.reading import QuorumRead
 from dynamo.errors import (
     Code,
     DynamoError,
@@ -24,15 +24,15 @@ from dynamo.errors import (
     ValueTooLarge,
 )
 from dynamo.keys import item_key, parse_item_key, partition_of_key
-from dynamo.messages import ASK_OUTCOME, ASK_REPAIR, GET, PUT
+from dynamo.messages import GET, OUTCOME_REQUEST, PUT, REPAIR_REQUEST
 from dynamo.messages_expiry import TOUCH
-from dynamo.messages_query import QUERY, QUERY_KEYS, QueryDone
-from dynamo.messages_streams import WATCH, WATCH_DONE, WatchDone
+from dynamo.messages_query import QUERY, QUERY_KEYS, QueryResponse
+from dynamo.messages_streams import WATCH, WATCH_RESPONSE, WatchResponse
 from dynamo.ring import partition_of, token_of
 from dynamo.siblings.codec import decode_record, encode_context, payloads_of
 from dynamo.siblings.operation_token import encode_operation
 from dynamo.siblings.record import Record, highest_stamp, seen_by_reader
-from dynamo.spans import Span, Walk, query_of, scan_of
+from dynamo.spans import KeyRange, RangeScan, query_of, scan_of
 from dynamo.tuples import made
 from dynamo.types import ItemKey, NodeId, OperationId, PartitionId, TableId
 from dynamo_client.arguments import as_context, as_flag, as_key, as_quorum
@@ -46,7 +46,7 @@ from dynamo_client.lives import ttl_ms_of
 from dynamo_client.reading import ReplicaRead
 from dynamo_client.router import Router
 from dynamo_client.single import Single
-from dynamo_client.turns import Turns
+from dynamo_client.turns import KeyLocks
 
 Reads = Literal["client", "server"]
 """Who asks the replicas for a get: the client itself, or a coordinating node."""
@@ -135,7 +135,7 @@ class Operations:
     def __init__(self, router: Router, reads: Reads) -> None:
         self._router, self._calls, self._clock = router, router.calls, router.clock
         self._reads = reads
-        self.turns = Turns()
+        self.turns = KeyLocks()
 
     def place(
         self, id: TableId, whose: object, whose_sort: object, *, strict: bool = False
@@ -170,7 +170,7 @@ class Operations:
         except asyncio.CancelledError:
             self._calls.drop(read)
             raise
-        if type(answer) is Read:
+        if type(answer) is QuorumRead:
             return self._found(place, of.codec, read.key, answer)
         if answer.code is Code.WRONG_RING:
             # It changed meanwhile, and is asked about by the new one.
@@ -236,7 +236,7 @@ class Operations:
             # stamp, nothing was done, and a newer stamp is a new chance.
             ahead_ms, tried = 2 * ahead_ms or 1, None
 
-    def walk(self, of: Handle, wanted: Wanted) -> Walk:
+    def walk(self, of: Handle, wanted: Wanted) -> RangeScan:
         """Where a query or a scan begins. Raises InvalidRequest."""
         view = self._router.view
         if type(wanted.reverse) is not bool:
@@ -258,23 +258,27 @@ class Operations:
             raise InvalidRequest(f"a cursor is bytes, not {type(wanted.after).__name__}")
         return walk.resumed(wanted.after)
 
-    async def page(self, of: Handle, span: Span, limit: int, r: Any, within: Within) -> QueryDone:
+    async def page(
+        self, of: Handle, span: KeyRange, limit: int, r: Any, within: Within
+    ) -> QueryResponse:
         """The first items of a span, from a coordinator. Raises DynamoError."""
         table, partition = self._router.view.table_by_id(of.table), partition_of_key(span.after)
         deadline_ms = within.deadline_ms or self.deadline_ms(within.timeout_ms)
         quorum = as_quorum("R", r, table)
         place = Place(table, b"", b"", partition)
-        done: QueryDone = await self._coordinated(
+        done: QueryResponse = await self._coordinated(
             QUERY, (*span, limit, 0 if r is None else quorum), place, quorum, deadline_ms
         )
         self._clock.observe(done.stamp, self._calls.now_ms())
         return done
 
-    async def keys(self, id: TableId, span: Span, limit: int, deadline_ms: float) -> QueryDone:
+    async def keys(
+        self, id: TableId, span: KeyRange, limit: int, deadline_ms: float
+    ) -> QueryResponse:
         """Return a page of a strong table; some items may be unresolved. Raises DynamoError."""
         place = Place(self._router.view.table_by_id(id), b"", b"", partition_of_key(span.after))
         body, needed = (*span, limit), place.table.r
-        done: QueryDone = await self._coordinated(QUERY_KEYS, body, place, needed, deadline_ms)
+        done: QueryResponse = await self._coordinated(QUERY_KEYS, body, place, needed, deadline_ms)
         return done
 
     async def _was_applied(
@@ -292,7 +296,7 @@ class Operations:
 
     async def changed(
         self, of: Handle, cursor: bytes, tried: list[NodeId], waits: bool
-    ) -> WatchDone:
+    ) -> WatchResponse:
         """Which items were written behind a cursor (empty: from now on), from a node that is not
         among `tried`: those that last had nothing to tell, for they may hear of nothing, and that
         did not answer. `waits`: if there are none yet, for some. Raises DynamoError."""
@@ -306,11 +310,11 @@ class Operations:
         tried.append(peer.node)
         now_ms, wait_ms = self._calls.now_ms(), WATCH_MS if waits else HEAR_MS
         body, deadline_ms = (wait_ms, of.table, cursor), now_ms + wait_ms + LATE_MS
-        call = Single(self._calls, peer, WATCH, WATCH_DONE, deadline_ms, body, waits=True)
+        call = Single(self._calls, peer, WATCH, WATCH_RESPONSE, deadline_ms, body, waits=True)
         answer = await self._calls.run(call, now_ms)
         if type(answer) is Failure:
             raise answer.error()
-        told: WatchDone = answer
+        told: WatchResponse = answer
         if told.keys:
             tried.remove(peer.node)
         return told
@@ -342,7 +346,7 @@ class Operations:
     async def outcome(self, place: Place, operation: OperationId, deadline_ms: float) -> str:
         """`applied`, `not applied` or `unknown`. Raises DynamoError."""
         body = (place.table.id, place.key, place.sort_key, operation)
-        answer = await self._coordinated(ASK_OUTCOME, body, place, 1, deadline_ms)
+        answer = await self._coordinated(OUTCOME_REQUEST, body, place, 1, deadline_ms)
         state: str = answer.state
         return state
 
@@ -369,7 +373,7 @@ class Operations:
         calls.begin(read, calls.now_ms())
         return read
 
-    def _found(self, place: Place, codec: Codec, key: ItemKey, read: Read) -> Item:
+    def _found(self, place: Place, codec: Codec, key: ItemKey, read: QuorumRead) -> Item:
         """What R replicas say: mostly the same, and mostly one value."""
         now_ms = self._calls.now_ms()
         wall_ms, rule = self._clock.wall_ms(now_ms), place.table.conflict_rule
@@ -463,7 +467,7 @@ class Operations:
     def _ask_repair(self, place: Place, key: ItemKey) -> None:
         for peer in self._router.owners(place.partition, place.table.n):
             if peer.link is not None:
-                peer.link.send((ASK_REPAIR, key))
+                peer.link.send((REPAIR_REQUEST, key))
                 return
 
     async def asked(

@@ -12,7 +12,7 @@ from typing import Any
 
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages import Failed, ReplicaRefused, failure_of, parse
-from dynamo.messages_batches import BATCH_DONE, BATCH_PUT, REPLICA_RECORDS
+from dynamo.messages_batches import BATCH_PUT, BATCH_RESPONSE, REPLICA_RECORDS
 from dynamo.wire import Message
 from dynamo_client.calls import Calls
 from dynamo_client.coordinated import REFUSALS
@@ -22,7 +22,7 @@ IN_FLIGHT_ITEMS_MAX = 1024
 """Items of this client's batches that coordinators work on; more wait. A node refuses more."""
 
 
-class Portion:
+class SubBatch:
     """(kind, id, …) to one node for many items; its answer is of kind `wanted`, or a failure."""
 
     __slots__ = (
@@ -72,7 +72,7 @@ class Portion:
             raise ProtocolViolation(f"an answer of kind {message[0]} was not asked for")
         if self._kind == BATCH_PUT:
             self._note_refusal(
-                parse(message[2][-1]) if message[0] == BATCH_DONE else parsed, now_ms
+                parse(message[2][-1]) if message[0] == BATCH_RESPONSE else parsed, now_ms
             )
 
     def _note_refusal(self, answer: object, now_ms: float) -> None:
@@ -125,7 +125,7 @@ class Asker:
         self._is_taken = False
         """Whether a batch has had this pass."""
 
-    async def answers_to(self, portions: list[Portion]) -> list[Any]:
+    async def answers_to(self, portions: list[SubBatch]) -> list[Any]:
         """Ask for all of them at once, and wait for all answers; a failure is one."""
         calls, now_ms = self._calls, self._calls.now_ms()
         for portion in portions:
@@ -156,7 +156,7 @@ class Asker:
         self._is_taken = False
 
 
-class Room:
+class InFlightLimit:
     """Places for so many items at a time; who finds too few waits, first come first served."""
 
     __slots__ = ("_left", "_waiting")

@@ -13,7 +13,7 @@ from math import inf
 from operator import attrgetter
 from typing import Any, Final
 
-from dynamo.coordination.reading import Read
+from dynamo.coordination.reading import QuorumRead
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages import (
     DIGEST_ONLY,
@@ -36,7 +36,7 @@ _score = attrgetter("score")
 
 
 class ReplicaRead:
-    """One such read; its answer is the completed `Read`, or a `Failure`."""
+    """One such read; its answer is the completed `QuorumRead`, or a `Failure`."""
 
     __slots__ = (
         "_asked",
@@ -68,7 +68,7 @@ class ReplicaRead:
         self._router, self._calls = router, router.calls
         self.future: asyncio.Future[Any] = self._calls.future()
         self.key, self._partition, self._n, self.deadline_ms = key, partition, n, deadline_ms
-        self._read = Read(r + router.extra(partition, n))
+        self._read = QuorumRead(r + router.extra(partition, n))
         self._epoch = router.view.ring.epoch
         self._asked: dict[Peer, float] = {}
         self._briefly: list[Peer] = []

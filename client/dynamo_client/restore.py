@@ -13,13 +13,13 @@ from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.keys import item_key, parse_item_key
 from dynamo.messages_snapshot import (
-    ASK_DIGESTS,
     BEGIN_RESTORE,
-    DIGESTS_ARE,
+    DIGESTS_REQUEST,
+    DIGESTS_RESPONSE,
     END_RESTORE,
     PUT_RESTORED,
     RESTORED,
-    DigestsAre,
+    DigestsResponse,
 )
 from dynamo.ring import partition_of, token_of
 from dynamo.siblings.fingerprint import fingerprint
@@ -81,7 +81,7 @@ async def digests(db: Database, node: NodeId) -> Digests:
     """What a node holds, when it has looked through all of it. Raises Unavailable."""
     until_s = asyncio.get_running_loop().time() + PATIENCE_MS / 1000
     while True:
-        told: DigestsAre = await _ask(db, node, ASK_DIGESTS, DIGESTS_ARE)
+        told: DigestsResponse = await _ask(db, node, DIGESTS_REQUEST, DIGESTS_RESPONSE)
         if not told.growing:
             return {(partition, n): digest for partition, n, digest in told.digests}
         if asyncio.get_running_loop().time() >= until_s:

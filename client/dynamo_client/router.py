@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from dynamo.errors import DynamoError, Failure
-from dynamo.messages import ASK_CLUSTER, CLUSTER_IS, ClusterIs
+from dynamo.messages import CLUSTER_REQUEST, CLUSTER_RESPONSE, ClusterResponse
 from dynamo.ring.hashing import PARTITIONS_MAX
 from dynamo.types import NodeId, PartitionId
 from dynamo_client.calls import Calls
@@ -144,9 +144,13 @@ class Router:
         told: list[tuple[NodeId, int, float, float]] = []
 
         async def ask(peer: Peer) -> None:
-            question = Single(calls, peer, ASK_CLUSTER, CLUSTER_IS, sent_ms + REFRESH_TIMEOUT_MS)
+            question = Single(
+                calls, peer, CLUSTER_REQUEST, CLUSTER_RESPONSE, sent_ms + REFRESH_TIMEOUT_MS
+            )
             with suppress(DynamoError):
-                if isinstance(answer := await calls.run(question, sent_ms, ahead=True), ClusterIs):
+                if isinstance(
+                    answer := await calls.run(question, sent_ms, ahead=True), ClusterResponse
+                ):
                     told.append((peer.node, answer.wall_ms, sent_ms, calls.now_ms()))
 
         linked = [peer for peer in self.links.peers.values() if peer.link is not None]
@@ -200,11 +204,11 @@ class Router:
 async def ask_cluster(calls: Calls, clock: ClusterClock, peer: Peer, timeout_ms: float) -> View:
     """The cluster as a node sees it; its clock is learned by the way. Raises DynamoError."""
     sent_ms = calls.now_ms()
-    question = Single(calls, peer, ASK_CLUSTER, CLUSTER_IS, sent_ms + timeout_ms)
+    question = Single(calls, peer, CLUSTER_REQUEST, CLUSTER_RESPONSE, sent_ms + timeout_ms)
     answer = await calls.run(question, sent_ms, ahead=True)
     if isinstance(answer, Failure):
         raise answer.error()
-    assert isinstance(answer, ClusterIs), "asked for the cluster"
+    assert isinstance(answer, ClusterResponse), "asked for the cluster"
     clock.learn(peer.node, answer.wall_ms, sent_ms, calls.now_ms())
     return view_from(answer)
 

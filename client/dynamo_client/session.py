@@ -25,18 +25,18 @@ from dynamo.errors import (
     InvalidRequest,
     QuorumNotReached,
 )
-from dynamo.messages_query import QueryDone
-from dynamo.messages_streams import WatchDone
+from dynamo.messages_query import QueryResponse
+from dynamo.messages_streams import WatchResponse
 from dynamo.siblings.sessions import (
     BEHIND,
     PAUSE_MS_MAX,
     PAUSE_MS_MIN,
-    Look,
-    Memory,
+    SessionReadCheck,
+    SessionState,
     first_r,
     whole_r,
 )
-from dynamo.spans import Span, Walk
+from dynamo.spans import KeyRange, RangeScan
 from dynamo.types import ItemKey, NodeId
 from dynamo_client.batch_items import Found
 from dynamo_client.batches import BatchOperations, Write, Written
@@ -55,7 +55,7 @@ class Session:
     one user, not for several tasks that must not wait for each other's writes."""
 
     def __init__(self, operations: BatchOperations, make_table: MakeTable, token: bytes) -> None:
-        self._memory, self._make_table = Memory(time.time, token), make_table
+        self._memory, self._make_table = SessionState(time.time, token), make_table
         self.operations = SessionOperations(operations, self._memory)
 
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> Table:
@@ -76,7 +76,7 @@ class Session:
 class SessionOperations:
     """The operations of a session, for its tables: those of the client, and what was seen."""
 
-    def __init__(self, operations: BatchOperations, memory: Memory) -> None:
+    def __init__(self, operations: BatchOperations, memory: SessionState) -> None:
         self._operations, self._memory = operations, memory
 
     def is_connected_as(self, other: ItemOperations) -> bool:
@@ -102,7 +102,9 @@ class SessionOperations:
         operations, pause_ms = self._operations, PAUSE_MS_MIN
         deadline_ms = within.deadline_ms or operations.deadline_ms(within.timeout_ms)
         place = operations.place(of.table, whose, whose_sort, strict=of.strict)
-        look = Look(self._memory, (int(of.table), place.key, place.sort_key), place.table, r)
+        look = SessionReadCheck(
+            self._memory, (int(of.table), place.key, place.sort_key), place.table, r
+        )
         while True:
             try:
                 item = await operations.get(of, whose, whose_sort, look.r, Within(0.0, deadline_ms))
@@ -117,18 +119,20 @@ class SessionOperations:
             await asyncio.sleep(JITTER.uniform(0.5, 1.0) * pause_ms / 1000)
             pause_ms = min(2 * pause_ms, PAUSE_MS_MAX)
 
-    def walk(self, of: Handle, wanted: Wanted) -> Walk:
+    def walk(self, of: Handle, wanted: Wanted) -> RangeScan:
         """Where a query or a scan begins. Raises InvalidRequest."""
         return self._operations.walk(of, wanted)
 
-    async def page(self, of: Handle, span: Span, limit: int, r: Any, within: Within) -> QueryDone:
+    async def page(
+        self, of: Handle, span: KeyRange, limit: int, r: Any, within: Within
+    ) -> QueryResponse:
         """As of the client, from as many as hold every write that W owners acknowledged."""
         table = self._operations.place(of.table, b"-", b"").table
         return await self._operations.page(of, span, limit, whole_r(table, r), within)
 
     def changed(
         self, of: Handle, cursor: bytes, tried: list[NodeId], waits: bool
-    ) -> Coroutine[Any, Any, WatchDone]:
+    ) -> Coroutine[Any, Any, WatchResponse]:
         """As of the client; what is shown of changes is not remembered."""
         return self._operations.changed(of, cursor, tried, waits)
 
@@ -162,7 +166,10 @@ class SessionOperations:
         deadline_ms = within.deadline_ms or operations.deadline_ms(within.timeout_ms)
         until = Within(0.0, deadline_ms)
         places = [operations.place(of.table, *pair, strict=of.strict) for pair in keys]
-        looks = [Look(memory, (int(of.table), at.key, at.sort_key), at.table, r) for at in places]
+        looks = [
+            SessionReadCheck(memory, (int(of.table), at.key, at.sort_key), at.table, r)
+            for at in places
+        ]
         r = first_r(looks, r)
         found = await operations.get_batch(of, keys, r, until)
         for number, (item, look) in enumerate(zip(found, looks, strict=True)):

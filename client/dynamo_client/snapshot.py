@@ -34,7 +34,7 @@ from dynamo.messages_snapshot import (
 from dynamo.paxos.acceptor import as_first
 from dynamo.repair.hints import PREFIX, hint_key
 from dynamo.siblings.codec import decode_record, encode_record, verified
-from dynamo.siblings.record import Window, merge
+from dynamo.siblings.record import RetryWindow, merge
 from dynamo.types import ItemKey, NodeId
 from dynamo_client.carrying import Progress
 from dynamo_client.database import Database
@@ -173,7 +173,7 @@ async def _items(runs: Sequence[Run]) -> AsyncIterator[tuple[ItemKey, list[bytes
             yield key, [*dict.fromkeys(record for _, record in copies)]
 
 
-def joined(copies: Sequence[bytes], table: TableConfig, window: Window) -> bytes:
+def joined(copies: Sequence[bytes], table: TableConfig, window: RetryWindow) -> bytes:
     """What all copies of an item know together. Raises CorruptData."""
     if table.is_strong:
         return as_first(copies)

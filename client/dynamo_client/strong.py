@@ -14,10 +14,10 @@ from typing import Any, NamedTuple, Unpack
 
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.keys import parse_item_key
-from dynamo.messages_query import QueryDone
+from dynamo.messages_query import QueryResponse
 from dynamo.messages_strong import STRONG_GET, STRONG_PUT, STRONG_TOUCH
 from dynamo.operations.strong_pages import resolve_page
-from dynamo.spans import Span
+from dynamo.spans import KeyRange
 from dynamo.types import ItemKey, TableId
 from dynamo_client.changes import Asking, Changes
 from dynamo_client.codecs import Codec, all_decoded, decoded, encoded
@@ -336,7 +336,7 @@ class StrongTable:
         operations = self._operations
         timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
 
-        async def read(span: Span, most: int) -> QueryDone:
+        async def read(span: KeyRange, most: int) -> QueryResponse:
             deadline_ms = operations.deadline_ms(timeout_ms)
             page = await operations.keys(self._id, span, most, deadline_ms)
             return await resolve_page(page, most, lambda key: self._found(key, deadline_ms))

@@ -15,12 +15,12 @@ import msgpack
 
 from dynamo.errors import Failure
 from dynamo.keys import parse_item_key
-from dynamo.messages_query import QueryDone
-from dynamo.messages_streams import WatchDone
+from dynamo.messages_query import QueryResponse
+from dynamo.messages_streams import WatchResponse
 from dynamo.messages_strong import BallotFields, version_context
 from dynamo.messages_versions import STRONG_VERSIONS
-from dynamo.paxos.following import UNKNOWN, Shown
-from dynamo.spans import Span
+from dynamo.paxos.following import UNKNOWN, WatchPosition
+from dynamo.spans import KeyRange
 from dynamo.types import ItemKey, NodeId
 from dynamo_client.changes import Changes, Written
 from dynamo_client.item import Item
@@ -64,13 +64,13 @@ class Versions:
         self._existing: set[ItemKey] = set()
         """Those of the last page of what was there before."""
 
-    async def changed(self, cursor: bytes, tried: list[NodeId], waits: bool) -> WatchDone:
+    async def changed(self, cursor: bytes, tried: list[NodeId], waits: bool) -> WatchResponse:
         """`Asking.changed`."""
         told = await self._operations.changed(self._handle, cursor, tried, waits)
         self._behind, self._marks = cursor, dict(zip(told.keys, told.marks, strict=True))
         return told
 
-    async def page(self, span: Span, most: int) -> QueryDone:
+    async def page(self, span: KeyRange, most: int) -> QueryResponse:
         """`Asking.page`."""
         deadline_ms = self._operations.deadline_ms(self._timeout_ms)
         page = await self._operations.keys(self._handle.table, span, most, deadline_ms)
@@ -85,7 +85,7 @@ class Versions:
             self._existing.discard(key)  # from now on each version is told
             found = [] if payload is None else [_item(version, payload)]
             return Written(found, _remembered(version, UNKNOWN))
-        last = Shown(*msgpack.unpackb(shown, use_list=False)) if shown else Shown()
+        last = WatchPosition(*msgpack.unpackb(shown, use_list=False)) if shown else WatchPosition()
         mark = self._marks.get(key, UNKNOWN)
         if last.covers(mark):
             return Written([], shown)  # another member tells the same

@@ -8,7 +8,7 @@ from queue import Queue
 from typing import Any, Protocol, TypeVar
 
 from dynamo_client.errors import Closed
-from dynamo_client.turns import HELD_TURNS, Turn
+from dynamo_client.turns import HELD_TURNS, KeyLock
 
 T = TypeVar("T")
 
@@ -30,7 +30,7 @@ def with_fn(
 ) -> T:
     """Run an update whose function is called in this thread."""
     # Not a SimpleQueue: imported before monkey-patching, that would block every greenlet.
-    questions: Queue[tuple[Any, asyncio.Future[Any], tuple[Turn, ...]] | None] = Queue()
+    questions: Queue[tuple[Any, asyncio.Future[Any], tuple[KeyLock, ...]] | None] = Queue()
     held_before = HELD_TURNS.get()
 
     async def ask(seen: Any) -> Any:

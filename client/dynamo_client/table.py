@@ -7,8 +7,8 @@ from functools import partial
 from typing import Any, Unpack
 
 from dynamo.errors import DeadlineExceeded, DynamoError, Failure, InvalidRequest, Unavailable
-from dynamo.messages_query import QueryDone
-from dynamo.spans import Span
+from dynamo.messages_query import QueryResponse
+from dynamo.spans import KeyRange
 from dynamo.tuples import made
 from dynamo.types import TableId
 from dynamo_client.attempts import late_after
@@ -276,7 +276,7 @@ class Table:
     ) -> Entries:
         operations, handle, within = self._operations, self._handle, self._within(timeout_ms)
 
-        def read(span: Span, most: int) -> Coroutine[Any, Any, QueryDone]:
+        def read(span: KeyRange, most: int) -> Coroutine[Any, Any, QueryResponse]:
             return operations.page(handle, span, most, r, within)
 
         return Entries(read, self._decode, operations.walk(handle, wanted), limit)

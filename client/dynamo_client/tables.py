@@ -1,6 +1,6 @@
 """Orders to the cluster, and the tables that come of them: created, altered, dropped, told.
 
-An order is decided by a majority of the members (dynamo.messages_members.AskChange). Who returns
+An order is decided by a majority of the members (dynamo.messages_members.AdminRequest). Who returns
 from one knows the epoch that it made; other clients are told of it by the nodes.
 """
 
@@ -8,7 +8,7 @@ import asyncio
 from typing import Any
 
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
-from dynamo.messages_members import ASK_CHANGE, CHANGE_IS, ChangeIs
+from dynamo.messages_members import ADMIN_REQUEST, ADMIN_RESPONSE, AdminResponse
 from dynamo.schema import table_as_value
 from dynamo.wire.frames import pack_message
 from dynamo_client.router import Router
@@ -20,7 +20,7 @@ AGAIN_S = 0.05
 
 async def order(
     router: Router, action: str, fields: tuple[object, ...], epoch: int, timeout_ms: float
-) -> ChangeIs:
+) -> AdminResponse:
     """Have it carried out; the verdict. Raises Unavailable, InvalidRequest."""
     try:
         pack_message(fields)
@@ -30,11 +30,11 @@ async def order(
     if peer is None:
         raise Failure(Code.NOT_SERVING, "no node is linked").error()
     body = (action, epoch, fields)
-    question = Single(router.calls, peer, ASK_CHANGE, CHANGE_IS, now_ms + timeout_ms, body)
+    question = Single(router.calls, peer, ADMIN_REQUEST, ADMIN_RESPONSE, now_ms + timeout_ms, body)
     answer = await router.calls.run(question, now_ms, ahead=True)
     if isinstance(answer, Failure):
         raise answer.error()
-    assert isinstance(answer, ChangeIs), "asked for a change"
+    assert isinstance(answer, AdminResponse), "asked for a change"
     await router.learn(answer.epoch)
     return answer
 

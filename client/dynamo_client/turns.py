@@ -16,11 +16,11 @@ _QUEUED_TOO_LONG = Failure(
     Code.DEADLINE_EXCEEDED, "other updates of this item by this client took all the time"
 )
 
-HELD_TURNS: ContextVar[tuple["Turn", ...]] = ContextVar("held_turns", default=())
+HELD_TURNS: ContextVar[tuple["KeyLock", ...]] = ContextVar("held_turns", default=())
 """The locks of the enclosing updates. An update nested in `fn` must not wait for them."""
 
 
-class Turn:
+class KeyLock:
     """Whose turn it is at one item."""
 
     __slots__ = ("fastest_write_ms", "known", "lock", "users")
@@ -43,19 +43,19 @@ class Turn:
             raise _QUEUED_TOO_LONG.error()
 
 
-class Turns:
+class KeyLocks:
     """All items that are being updated."""
 
     def __init__(self) -> None:
-        self._items: dict[Item, Turn] = {}
+        self._items: dict[Item, KeyLock] = {}
 
     @asynccontextmanager
-    async def take(self, key: Item, left_ms: float) -> AsyncIterator[Turn]:
+    async def take(self, key: Item, left_ms: float) -> AsyncIterator[KeyLock]:
         """Wait for the turn at an item. Raises DeadlineExceeded."""
-        turn = self._items.setdefault(key, Turn())
+        turn = self._items.setdefault(key, KeyLock())
         held = HELD_TURNS.get()
         if turn in held:
-            yield Turn()
+            yield KeyLock()
             return
         turn.users += 1
         try:

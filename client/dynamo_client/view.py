@@ -1,14 +1,14 @@
-"""The cluster as a client knows it: ring, tables and limits, from a node's `ClusterIs`."""
+"""The cluster as a client knows it: ring, tables and limits, from a node's `ClusterResponse`."""
 
 from typing import NamedTuple
 
 from dynamo.config import ConfigError, Limits, TableConfig
 from dynamo.errors import InvalidRequest, ProtocolViolation, UnknownTable
-from dynamo.messages import ClusterIs
+from dynamo.messages import ClusterResponse
 from dynamo.ring import Ring
 from dynamo.ring.joint import Rings
 from dynamo.schema import table_from
-from dynamo.siblings.record import Window
+from dynamo.siblings.record import RetryWindow
 from dynamo.types import NodeId, TableId
 
 _LIMIT_FIELDS = 8
@@ -22,7 +22,7 @@ class View(NamedTuple):
     tables: dict[TableId, TableConfig]
     by_name: dict[str, TableConfig]
     limits: Limits
-    window: Window
+    window: RetryWindow
     addresses: dict[NodeId, tuple[str, int]]
     rings: Rings
     """The ring, and the one that a change under way leads to."""
@@ -43,7 +43,7 @@ class View(NamedTuple):
         return table
 
 
-def view_from(message: ClusterIs) -> View:
+def view_from(message: ClusterResponse) -> View:
     """What the node said. Raises ProtocolViolation if it makes no sense."""
     try:
         ring = Ring.from_value(message.ring)
@@ -60,7 +60,7 @@ def view_from(message: ClusterIs) -> View:
         {table.id: table for table in tables},
         {table.name: table for table in tables},
         limits,
-        Window(limits.operations_max, limits.retry_window_ms),
+        RetryWindow(limits.operations_max, limits.retry_window_ms),
         addresses,
         rings,
     )

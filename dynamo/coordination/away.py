@@ -20,7 +20,7 @@ from collections import OrderedDict
 from collections.abc import Hashable
 from typing import Protocol
 
-from dynamo.coordination.stand_ins import StandIns
+from dynamo.coordination.stand_ins import Fallbacks
 from dynamo.hlc import stamp_ms
 from dynamo.siblings.record import operation_stamp
 from dynamo.types import ItemKey, NodeId, OperationId
@@ -31,7 +31,7 @@ to have been of all items. Raising it: more memory, some 200 bytes each; lowerin
 are away a question about one operation holds up writes of other items."""
 
 
-class Keeper(Protocol):
+class HintKeeper(Protocol):
     """What this node keeps for owners."""
 
     def held(self, key: ItemKey, owners: tuple[NodeId, ...]) -> bytes | None:
@@ -49,7 +49,7 @@ class Keeper(Protocol):
         """Keep what this node has composed itself; the token tells when that is durable."""
 
 
-class Denied:
+class FencedKeys:
     """Up to when operations may have been denied on this node's word; bounded in number."""
 
     __slots__ = ("_by_key", "_since_ms")
@@ -87,9 +87,9 @@ def is_old(operation: OperationId, before_ms: int) -> bool:
     return stamp_ms(operation_stamp(operation)) <= before_ms
 
 
-def alone(me: NodeId, owners: tuple[NodeId, ...], order: tuple[NodeId, ...]) -> StandIns:
+def alone(me: NodeId, owners: tuple[NodeId, ...], order: tuple[NodeId, ...]) -> Fallbacks:
     """The slots of a write none of whose owners is reached: this node's own is the first one."""
-    stand_ins = StandIns(order)
+    stand_ins = Fallbacks(order)
     first, *absent = owners
     stand_ins.owner_of[me], stand_ins.absent = first, absent
     return stand_ins

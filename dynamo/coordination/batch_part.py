@@ -1,10 +1,10 @@
-"""The face of `Batches` to the kernel: which messages it takes, and what it is told of peers."""
+"""The face of `BatchCoordinator` to the kernel: which messages it takes, and what it is told of peers."""
 
 from collections.abc import Callable
 from typing import Any
 
-from dynamo.background import Handler, Part
-from dynamo.coordination.batches import Batches
+from dynamo.background import Component, Handler
+from dynamo.coordination.batches import BatchCoordinator
 from dynamo.coordination.decisions import BATCHES
 from dynamo.messages import Source
 from dynamo.messages_batches import BatchGet, BatchPut, ReplicaGets, ReplicaPuts, ReplicaPutsStored
@@ -14,13 +14,15 @@ Replicate = Callable[[Source, ReplicaPuts, float], list[Any]]
 """(source, message, now_ms) -> effects."""
 
 
-class BatchPart(Part):
+class BatchPart(Component):
     """Batches at a coordinator, and at replicas."""
 
     tag = BATCHES
     serves = frozenset((BatchPut, BatchGet, ReplicaGets))
 
-    def __init__(self, batches: Batches, replicate: Replicate, is_new: Callable[[], bool]) -> None:
+    def __init__(
+        self, batches: BatchCoordinator, replicate: Replicate, is_new: Callable[[], bool]
+    ) -> None:
         """`replicate`: has this node take in a coordinator's group; `is_new`: whether this node is
         recovering from a restart or disk loss: then each put is for itself."""
         self._batches, self._replicate, self._is_new = batches, replicate, is_new

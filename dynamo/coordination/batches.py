@@ -3,7 +3,7 @@
     BatchPut ─┬▶ items with the same owners, composed and counted together (`grouped`)
               └▶ others: Put, Put … ─▶ this node itself ─▶ puts · forwards
     BatchGet ──▶ Get, Get, Get …    ─▶ this node itself ─▶ gets · forwards
-    BatchDone ◀─ PutDone, Failed, PutDone …, when all are there
+    BatchResponse ◀─ PutResponse, Failed, PutResponse …, when all are there
 
 Law: a batch is its single operations. Whatever is amiss with an item is dealt with by the machines
 that serve single ones: then this node is the client, and the answers come back here. What a batch
@@ -13,9 +13,9 @@ shares is what a single operation spends most on (decision 027).
 from collections.abc import Callable
 from typing import Any, Final, Protocol, TypeAlias
 
-from dynamo.coordination.decisions import BATCHES, Ids
+from dynamo.coordination.decisions import BATCHES, RequestIds
 from dynamo.coordination.grouped import Alone, Batch, GroupedPuts, Outcome
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.errors import Code, Failure
 from dynamo.keys import table_of_key
 from dynamo.messages import (
@@ -24,7 +24,7 @@ from dynamo.messages import (
     REPLICA_GET,
     Failed,
     Get,
-    GetDone,
+    GetResponse,
     Message,
     ReplicaDigest,
     ReplicaGet,
@@ -35,12 +35,12 @@ from dynamo.messages import (
 )
 from dynamo.messages_batches import (
     ANSWERS_BYTES_MAX,
-    BATCH_DONE,
+    BATCH_RESPONSE,
     BYTES_AT_ONCE_TARGET,
     REPLICA_RECORDS,
-    BatchDone,
     BatchGet,
     BatchPut,
+    BatchResponse,
     ReplicaGets,
     ReplicaPutsStored,
     ReplicaRecords,
@@ -62,15 +62,15 @@ Owned: TypeAlias = Callable[[ReplicaGets], list[bytes | None] | None]
 """What it says of many items that it owns; None if it has to be asked for each."""
 
 
-class Batches:
+class BatchCoordinator:
     """All batches that this node works on."""
 
-    def __init__(self, scope: Scope, copies: Copies, owned: Owned) -> None:
+    def __init__(self, scope: CoordinatorState, copies: Copies, owned: Owned) -> None:
         self._scope, self._copies, self._owned = scope, copies, owned
         self._narrow = {id for id, table in scope.tables.items() if table.n < scope.ring.n_max}
         """Tables of which this node may be no owner in a partition that it holds."""
         self._groups = GroupedPuts(scope, self._decided)
-        self._ids = Ids(BATCHES, scope.identity.first_request())
+        self._ids = RequestIds(BATCHES, scope.identity.first_request())
         self._open: dict[tuple[Source, int], Batch] = {}
         self._items: dict[int, tuple[Batch, int]] = {}
         """By the id of an item that goes alone: its batch, and where in that it stands."""
@@ -90,7 +90,7 @@ class Batches:
             self._doubtful.discard(id)
             if type(answer) is Failed:
                 answer = answer._replace(unknown=True)
-        if type(answer) is GetDone:
+        if type(answer) is GetResponse:
             size = sum(map(len, answer.payloads))
             if batch.bytes + size > ANSWERS_BYTES_MAX:
                 answer = failed(id, _TOO_MUCH)
@@ -226,7 +226,7 @@ class Batches:
             return Send(source, failed(id, full))
         batch = Batch(source, id, items)
         if not items:
-            return Send(source, BatchDone(BATCH_DONE, id, ()))
+            return Send(source, BatchResponse(BATCH_RESPONSE, id, ()))
         self._open[source, id] = batch
         self._of[source] = held + items
         return batch
@@ -244,7 +244,7 @@ class Batches:
         self._of[source] -= len(batch.answers)
         if not self._of[source]:
             del self._of[source]
-        return Send(source, BatchDone(BATCH_DONE, batch.id, tuple(batch.answers)))  # type: ignore[arg-type]
+        return Send(source, BatchResponse(BATCH_RESPONSE, batch.id, tuple(batch.answers)))  # type: ignore[arg-type]
 
 
 _TOO_MUCH: Final = Failure(

@@ -17,8 +17,8 @@ from dynamo.coordination.documents import (
     operations_of,
     seen_by_author,
 )
-from dynamo.coordination.recent import Composition
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.recent import CachedRecord
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.crdt.changes import increments_counter
 from dynamo.crdt.entries import changes_of
 from dynamo.errors import Code, CorruptData, Failure, InvalidContext, InvalidRequest
@@ -41,10 +41,10 @@ from dynamo.siblings.record import (
     OPERATION_BYTES,
     UNSEEN,
     VOID,
+    CausalContext,
     Record,
-    Seen,
+    RetryWindow,
     Value,
-    Window,
     fate,
     forgotten,
     operation_stamp,
@@ -77,7 +77,7 @@ BEHIND: Final = Failure(
 """It is to be repaired: what an entry had replaced can be told from other entries only then."""
 
 
-class Composed:
+class BuiltRecord:
     """What is shipped, and what the client learns once W replicas have it."""
 
     __slots__ = ("base", "context", "counted", "data", "gaps", "patch", "stamp")
@@ -93,7 +93,7 @@ class Composed:
         """This node's newest dot counter if the write increments a counter, otherwise 0."""
 
 
-def refusal(scope: Scope, request: Put, wall_ms: int) -> Failure | None:
+def refusal(scope: CoordinatorState, request: Put, wall_ms: int) -> Failure | None:
     """Why this request can change nothing, before looking at the item."""
     failure = scope.refusal(request.table, request.key, request.sort_key, request.w)
     if failure is not None:
@@ -119,7 +119,7 @@ class Usual:
 
     __slots__ = ("_key_bytes", "_sort_key_bytes", "_stamp", "_value_bytes")
 
-    def __init__(self, scope: Scope, table: TableConfig, wall_ms: int) -> None:
+    def __init__(self, scope: CoordinatorState, table: TableConfig, wall_ms: int) -> None:
         limits, latest_ms = scope.limits, wall_ms + scope.timing.skew_ms_max
         self._key_bytes, self._sort_key_bytes = limits.key_bytes_max, limits.sort_key_bytes_max
         self._value_bytes = table.value_bytes_max or limits.value_bytes_max
@@ -138,7 +138,9 @@ class Usual:
         )
 
 
-def wrong_operation(scope: Scope, operation: OperationId, wall_ms: int) -> Failure | None:
+def wrong_operation(
+    scope: CoordinatorState, operation: OperationId, wall_ms: int
+) -> Failure | None:
     """Why these bytes name no operation, or None. Records remember ids, so none may be longer,
     and one from the future would make them forget all others. It is refused and not set back: all
     attempts have one stamp, whoever coordinates them (decision 005). Only garbage is blamed on
@@ -158,13 +160,13 @@ def wrong_operation(scope: Scope, operation: OperationId, wall_ms: int) -> Failu
 
 
 def composed(
-    scope: Scope,
+    scope: CoordinatorState,
     request: Put,
     partition: PartitionId,
     key: ItemKey,
     wall_ms: int,
     held: Callable[[ItemKey], bytes | None] | None = None,
-) -> Composed | Failure:
+) -> BuiltRecord | Failure:
     """The item under a new dot, or as it is if the operation is already in it (a retry). `wall_ms`:
     now, from when on a value lives that ends; `held`: all that this node has of the item, where it
     is no owner."""
@@ -191,7 +193,7 @@ def composed(
         where = partition, key
         after = _written(scope, table, request, where, record, base, seen, wall_ms, away=away)
         is_document = table.conflict_rule == "crdt"
-        if is_document and data is not None and isinstance(after, Composed):
+        if is_document and data is not None and isinstance(after, BuiltRecord):
             after.patch = patch_of(data, after.data)
         return after
     if data is None or state is None or state == VOID:
@@ -204,13 +206,13 @@ def composed(
 
 
 def _overwritten(
-    scope: Scope,
+    scope: CoordinatorState,
     table: TableConfig,
     request: Put,
     partition: PartitionId,
     key: ItemKey,
     data: bytes | None,
-) -> Composed | None:
+) -> BuiltRecord | None:
     """The first attempt to replace an item's only value, by one who saw it; None for any other
     write, and for one that might meet a limit."""
     context, payload, operation = request.context, request.payload, request.operation
@@ -228,12 +230,12 @@ def _overwritten(
         return None
     counter, stamp = identity.next_counter(partition, highest), _stamp(operation, sole.stamp)
     after = sole.overwrite((identity.actor, counter, stamp, operation, payload), scope.window)
-    return Composed(after, sole.context(key), stamp, 0, data[:DIGEST_BYTES])
+    return BuiltRecord(after, sole.context(key), stamp, 0, data[:DIGEST_BYTES])
 
 
 def _decoded(
-    scope: Scope, key: ItemKey, data: bytes | None, context: bytes | None
-) -> tuple[Record, Seen]:
+    scope: CoordinatorState, key: ItemKey, data: bytes | None, context: bytes | None
+) -> tuple[Record, CausalContext]:
     """What is here, and what the writer saw of it. Raises InvalidContext, CorruptData."""
     known = scope.recent.find(key, data)
     if known is None:
@@ -246,17 +248,17 @@ def _decoded(
 
 
 def _written(
-    scope: Scope,
+    scope: CoordinatorState,
     table: TableConfig,
     request: Put,
     where: tuple[PartitionId, ItemKey],
     record: Record,
     base: bytes,
-    seen: Seen,
+    seen: CausalContext,
     wall_ms: int,
     *,
     away: bool,
-) -> Composed | Failure:
+) -> BuiltRecord | Failure:
     """The record after the write, within the limits."""
     (partition, key), identity = where, scope.identity
     _, _, _, _, _, _, _, _, payload, operation, _, _, retried, ttl_ms = request
@@ -301,12 +303,12 @@ def _written(
 
 def _document(
     record: Record,
-    seen: Seen,
+    seen: CausalContext,
     payload: bytes,
     value: Value,
     new_dot: Callable[[int], Dot],
     life: Life,
-    window: Window,
+    window: RetryWindow,
     unsure: int,
     *,
     retried: bool,
@@ -329,25 +331,25 @@ def _document(
 
 
 def _composed(
-    scope: Scope,
+    scope: CoordinatorState,
     table: TableConfig,
     request: Put,
     key: ItemKey,
     record: Record,
-    seen: Seen,
+    seen: CausalContext,
     data: bytes,
     base: bytes,
-) -> Composed:
+) -> BuiltRecord:
     """The record with the context that its writer will be given."""
     if table.conflict_rule == "crdt":
         after = seen_by_author(record, scope.identity.actor, _operations(table, request))
     else:
         after = seen_by_writer(record, seen, request.operation)
     context = encode_context(key, after)
-    scope.recent.remember(key, Composition(data, record, after, context))
+    scope.recent.remember(key, CachedRecord(data, record, after, context))
     gaps = record.history.gaps
     most = max(map(len, gaps.values())) if gaps else 0
-    return Composed(data, context, Stamp(after.stamp), most, base)
+    return BuiltRecord(data, context, Stamp(after.stamp), most, base)
 
 
 def _operations(table: TableConfig, request: Put) -> tuple[OperationId, ...]:
@@ -368,7 +370,9 @@ def _adds(table: TableConfig, request: Put, after: Record) -> bool:
     )
 
 
-def _is_forged(scope: Scope, partition: PartitionId, record: Record, seen: Seen) -> bool:
+def _is_forged(
+    scope: CoordinatorState, partition: PartitionId, record: Record, seen: CausalContext
+) -> bool:
     """Whether a context covers what nobody can have written: dots of this node that it has not
     issued, or counters that no node reaches. Of others' recent dots only they could tell."""
     if seen.history is record.history:
@@ -385,7 +389,7 @@ def _is_forged(scope: Scope, partition: PartitionId, record: Record, seen: Seen)
     )
 
 
-def _seen(key: ItemKey, context: bytes | None, record: Record) -> Seen:
+def _seen(key: ItemKey, context: bytes | None, record: Record) -> CausalContext:
     """What the writer has seen. Most writers have seen exactly this record: then its own history
     serves, which costs no decoding and makes unions of it free."""
     if not context:
@@ -402,7 +406,9 @@ def _stamp(operation: OperationId, seen_stamp: int) -> Stamp:
     return Stamp(max(operation_stamp(operation), seen_stamp + 1))
 
 
-def _excess(scope: Scope, table: TableConfig, after: Record, before: Record) -> Failure | None:
+def _excess(
+    scope: CoordinatorState, table: TableConfig, after: Record, before: Record
+) -> Failure | None:
     """A limit on siblings refuses the write that adds one, never a merge or a delete."""
     if len(after.values) < 2:
         return None

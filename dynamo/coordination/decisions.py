@@ -48,7 +48,7 @@ def short_of_quorum(causes: Iterable[tuple[str, str]]) -> Code:
     return Code.WRONG_RING if behind else Code.QUORUM_NOT_REACHED
 
 
-class Ids:
+class RequestIds:
     """Request ids of one machine, from those of its node's start on (`Identity.first_request`)."""
 
     __slots__ = ("last",)

@@ -39,10 +39,10 @@ from dynamo.siblings.expiry import ended, ending_together, extended, judged_at
 from dynamo.siblings.idempotency import flag_increment, is_keyed, keyed_operation, write_identity
 from dynamo.siblings.record import (
     OPERATION_BYTES,
+    CausalContext,
     Record,
-    Seen,
+    RetryWindow,
     Value,
-    Window,
     highest_stamp,
     operation_stamp,
     written,
@@ -114,12 +114,12 @@ def operations_of(operation: OperationId, changes: Sequence[Change]) -> tuple[Op
 
 def changed(
     record: Record,
-    seen: Seen,
+    seen: CausalContext,
     changes: Sequence[Change],
     write: Value,
     new_dot: Callable[[int], Dot],
     life: Life,
-    window: Window,
+    window: RetryWindow,
     forgotten_up_to: int = 0,
     *,
     retried: bool = False,
@@ -174,7 +174,9 @@ def count_entries(record: Record) -> int:
     return len(distinct)
 
 
-def seen_by_author(record: Record, actor: Actor, operations: Sequence[OperationId]) -> Seen:
+def seen_by_author(
+    record: Record, actor: Actor, operations: Sequence[OperationId]
+) -> CausalContext:
     """What a document's writer is told of: its own entries, and nothing that it never saw. Where
     those were replaced already, the coordinator's newest dot stands for them."""
     own = [value for value in record.values if value.operation in operations]
@@ -183,7 +185,7 @@ def seen_by_author(record: Record, actor: Actor, operations: Sequence[OperationI
     alone = EMPTY
     for dot in dots or ([(actor, newest)] if newest else []):
         alone = alone.with_lone_dot(*dot)
-    return Seen(alone, highest_stamp(record), tuple(operations))
+    return CausalContext(alone, highest_stamp(record), tuple(operations))
 
 
 def _judged(record: Record, life: Life) -> Life:
@@ -261,7 +263,7 @@ def _after(
     step: Step,
     write: Value,
     life: Life,
-    window: Window,
+    window: RetryWindow,
     forgotten_up_to: int,
     retried: bool,
 ) -> Record:
@@ -270,7 +272,7 @@ def _after(
     replaced = [record.values[i] for i in step.replaced]
     stamp = Stamp(max([write.stamp, *(value.stamp + 1 for value in replaced)]))
     write = write._replace(stamp=stamp, payload=step.payload)
-    gone = Seen(
+    gone = CausalContext(
         EMPTY, stamp, tuple([old.operation for old in replaced if _may_replace(write, old)])
     )
     return written(
@@ -289,7 +291,7 @@ def _part_of(operation: OperationId, number: int) -> OperationId:
     return OperationId((stamp + digest)[:OPERATION_BYTES])
 
 
-def _is_covered(value: Value, seen: Seen) -> bool:
+def _is_covered(value: Value, seen: CausalContext) -> bool:
     return seen.history.covers(value.actor, value.counter) or value.operation in seen.operations
 
 

@@ -8,14 +8,14 @@ is then older than this process or its membership, or this process took part in 
 from collections.abc import Set as AbstractSet
 
 from dynamo.coordination.away import is_old
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.messages import Put
 from dynamo.siblings.record import OPERATION_BYTES
 from dynamo.types import NodeId, PartitionId
 
 
 def find_fence_holders(
-    scope: Scope, ready: AbstractSet[PartitionId], request: Put
+    scope: CoordinatorState, ready: AbstractSet[PartitionId], request: Put
 ) -> tuple[NodeId, ...]:
     """Return the owners that must coordinate `request` instead of this node, or () if it may.
 

@@ -8,17 +8,17 @@ from typing import NamedTuple
 
 from dynamo.config import TableConfig
 from dynamo.coordination.decisions import TIMER_GRAIN_MS
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.errors import Code, Failure
 from dynamo.messages import (
-    AskOutcome,
     Effect,
     Failed,
     Get,
-    GetDone,
-    OutcomeDone,
+    GetResponse,
+    OutcomeRequest,
+    OutcomeResponse,
     Put,
-    PutDone,
+    PutResponse,
     Send,
     Source,
     failed,
@@ -26,7 +26,7 @@ from dynamo.messages import (
 from dynamo.timers import TimerWheel
 from dynamo.types import NodeId
 
-Answer = PutDone | GetDone | OutcomeDone | Failed
+Answer = PutResponse | GetResponse | OutcomeResponse | Failed
 
 GRACE_MS = 100
 """An owner's own verdict is awaited a little beyond the request's deadline."""
@@ -39,10 +39,10 @@ class _Forward(NamedTuple):
     write: bool
 
 
-class Forwards:
+class Forwarder:
     """Requests that an owner works on for this node."""
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: CoordinatorState) -> None:
         self._scope = scope
         self._last = scope.identity.first_request()
         self._open: dict[int, _Forward] = {}
@@ -53,7 +53,7 @@ class Forwards:
     def none_reached(
         self,
         source: Source,
-        request: Put | Get | AskOutcome,
+        request: Put | Get | OutcomeRequest,
         owners: tuple[NodeId, ...],
         table: TableConfig,
     ) -> bool:
@@ -64,12 +64,12 @@ class Forwards:
             return False
         if not self._asks_here(source) or not self._scope.peers.up.isdisjoint(owners):
             return False
-        return not isinstance(request, AskOutcome) and table.sloppy and not request.strict
+        return not isinstance(request, OutcomeRequest) and table.sloppy and not request.strict
 
     def begin(
         self,
         source: Source,
-        request: Put | Get | AskOutcome,
+        request: Put | Get | OutcomeRequest,
         owners: tuple[NodeId, ...],
         now_ms: float,
         *,
@@ -94,7 +94,7 @@ class Forwards:
         self._requests.add((source, request.id))
         timeout_ms = scope.timeout_ms(request.deadline_ms)
         self._timers.add(now_ms + timeout_ms + GRACE_MS, id)
-        scope.meters.forwards += 1
+        scope.metrics.forwards += 1
         return [Send(linked[0], request._replace(id=id))]
 
     def answer(self, node: NodeId, answer: Answer) -> list[Effect]:

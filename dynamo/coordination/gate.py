@@ -8,7 +8,7 @@ from dynamo.messages import Source
 RETRY_AFTER_MS: Final = 50
 
 
-class Gate:
+class AdmissionControl:
     """Counts operations in; at a bound the answer is `Overloaded`, at once. A shut gate lets
     nobody in any more: the node is stopping, another may be asked."""
 

@@ -16,27 +16,27 @@ With blocking repair (Attiya, Bar-Noy and Dolev, "Sharing memory robustly", 1995
 
 from typing import NamedTuple
 
-from dynamo.coordination.away import Keeper
+from dynamo.coordination.away import HintKeeper
 from dynamo.coordination.decisions import (
     DURABLE_GETS,
     GETS,
     TIMER_GRAIN_MS,
     Decision,
-    Ids,
     NeedsRepair,
+    RequestIds,
     short_of_quorum,
 )
-from dynamo.coordination.reading import Read
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.reading import QuorumRead
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.keys import partition_of_key
 from dynamo.messages import (
-    GET_DONE,
+    GET_RESPONSE,
     REPLICA_GET,
     REPLICA_PUT,
     Broadcast,
     Get,
-    GetDone,
+    GetResponse,
     ReplicaGet,
     ReplicaPut,
     Send,
@@ -83,7 +83,7 @@ class _Get:
         self,
         source: Source,
         request: Get,
-        read: Read,
+        read: QuorumRead,
         key: ItemKey,
         now: Instant,
         sloppy: bool,
@@ -102,14 +102,14 @@ class _Get:
         """None without blocking repair, and when it is under way."""
 
 
-class Gets:
+class GetCoordinator:
     """All reads this node coordinates."""
 
-    def __init__(self, scope: Scope, keeper: Keeper) -> None:
+    def __init__(self, scope: CoordinatorState, keeper: HintKeeper) -> None:
         """`keeper`: what this node keeps for owners, where it is none and they are missing."""
         self._scope, self._keeper = scope, keeper
-        self._ids = Ids(GETS, scope.identity.first_request())
-        self._durable_ids = Ids(DURABLE_GETS, scope.identity.first_request())
+        self._ids = RequestIds(GETS, scope.identity.first_request())
+        self._durable_ids = RequestIds(DURABLE_GETS, scope.identity.first_request())
         self._open: dict[int, _Get] = {}
         self._deadlines: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._hedges: TimerWheel[int] = TimerWheel(1.0)
@@ -120,7 +120,7 @@ class Gets:
         failure = scope.refusal(request.table, request.key, request.sort_key, request.r)
         failure = failure or scope.gate.enter(source)
         if failure is not None:
-            scope.meters.get_failed.observe(0.0)
+            scope.metrics.get_failed.observe(0.0)
             scope.count_refusal(failure)
             return [Send(source, failed(request.id, failure))]
         scope.peers.earn()
@@ -212,7 +212,9 @@ class Gets:
         partition, key = scope.place(request.table, request.key, request.sort_key)
         owners = scope.owners(partition, table)
         needed = scope.needed(partition, table, request.r or table.r)
-        get = _Get(source, request, Read(needed), key, now, table.sloppy and not request.strict)
+        get = _Get(
+            source, request, QuorumRead(needed), key, now, table.sloppy and not request.strict
+        )
         others = [node for node in owners if node != scope.me]
         get.candidates = scope.peers.by_preference(others, now.monotonic_ms)
         get.read.causes = [(node, "unreachable") for node in others if node not in scope.peers.up]
@@ -221,7 +223,7 @@ class Gets:
             self._read_here(get, ready)
         return get
 
-    def _want_holders(self, get: _Get, request: Get, now_ms: float) -> Ids:
+    def _want_holders(self, get: _Get, request: Get, now_ms: float) -> RequestIds:
         """Blocking repair: as many owners answer as a write waits for, and no stand-in for them.
         Whose ids ask them to tell only what is durable."""
         scope = self._scope
@@ -239,7 +241,7 @@ class Gets:
         try:
             get.own = scope.store.get(get.key)
         except CorruptData:
-            scope.meters.corrupt_records += 1
+            scope.metrics.corrupt_records += 1
             get.read.refuse(scope.me, CORRUPT)
             get.damaged = True
             return
@@ -306,7 +308,7 @@ class Gets:
         ):
             return []
         get.hedged = True
-        self._scope.meters.hedges += 1
+        self._scope.metrics.hedges += 1
         return [self._ask(id, get, get.candidates.pop(0), now_ms)]
 
     def _answer(self, id: int, get: _Get, now_ms: float) -> list[Decision]:
@@ -322,12 +324,12 @@ class Gets:
                 return self._write_back(id, get, get.wanted, record, holders, now_ms)
         del self._open[id]
         scope.gate.leave(get.source)
-        scope.meters.get_ok.observe(now_ms - get.started_ms)
+        scope.metrics.get_ok.observe(now_ms - get.started_ms)
         payloads = payloads_of(record, table.conflict_rule, get.wall_ms)
-        scope.meters.siblings.observe(len(payloads))
+        scope.metrics.siblings.observe(len(payloads))
         seen = seen_by_reader(record)
         context = encode_context(get.key, seen)
-        done = GetDone(GET_DONE, get.request_id, payloads, context, Stamp(seen.stamp))
+        done = GetResponse(GET_RESPONSE, get.request_id, payloads, context, Stamp(seen.stamp))
         if (behind or get.damaged) and not (get.stand_ins_asked and self._is_away(get)):
             return [Send(get.source, done), NeedsRepair(get.key)]
         return [Send(get.source, done)]
@@ -357,7 +359,7 @@ class Gets:
         self._open[id] = get
         self._deadlines.add(wanted.until_ms, id)
         get.own, get.wanted, get.candidates = encode_record(record), None, []
-        get.read = read = Read(wanted.holders)
+        get.read = read = QuorumRead(wanted.holders)
         for node in scope.owners(partition_of_key(get.key), scope.tables[get.table]):
             read.ask(node)
             if node in holders:
@@ -366,7 +368,7 @@ class Gets:
                 read.refuse(node, "unreachable")
         if read.short_by > 0:
             return self._fail(id, get, short_of_quorum(read.causes), now_ms)
-        scope.meters.read_repairs += 1
+        scope.metrics.read_repairs += 1
         put = ReplicaPut(REPLICA_PUT, id, get.key, get.own, b"")
         return [Broadcast(tuple(read.pending), put)]
 
@@ -380,7 +382,7 @@ class Gets:
     ) -> list[Decision]:
         del self._open[id]
         self._scope.gate.leave(get.source)
-        self._scope.meters.get_failed.observe(now_ms - get.started_ms)
+        self._scope.metrics.get_failed.observe(now_ms - get.started_ms)
         read = get.read
         causes = (*read.causes, *((node, "no answer in time") for node in read.pending))
         failure = Failure(code, message, read.needed, len(read.answers), len(read.asked), causes)

@@ -14,19 +14,19 @@ one is absent for whom others can stand in.
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeAlias
 
-from dynamo.background import Durable
-from dynamo.coordination.composing import Composed, Usual, composed, refusal
+from dynamo.background import OnDurable
+from dynamo.coordination.composing import BuiltRecord, Usual, composed, refusal
 from dynamo.coordination.decisions import (
     BATCHES,
     TIMER_GRAIN_MS,
     AllAgree,
     Decision,
-    Ids,
     NeedsRepair,
+    RequestIds,
 )
 from dynamo.coordination.peers import SILENT_AFTER_MS
 from dynamo.coordination.puts import GAPS_MAX
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.errors import Code, Failure
 from dynamo.keys import partition_of_key
 from dynamo.messages import Broadcast, Message, Put, Source, failed
@@ -75,7 +75,7 @@ class _Item:
 
     __slots__ = ("composed", "key", "put")
 
-    def __init__(self, put: Put, key: ItemKey, composed: Composed) -> None:
+    def __init__(self, put: Put, key: ItemKey, composed: BuiltRecord) -> None:
         self.put, self.key, self.composed = put, key, composed
 
 
@@ -112,10 +112,12 @@ class _Group:
 class GroupedPuts:
     """All such groups of one node."""
 
-    def __init__(self, scope: Scope, decided: Callable[[list["Outcome"]], list[Any]]) -> None:
+    def __init__(
+        self, scope: CoordinatorState, decided: Callable[[list["Outcome"]], list[Any]]
+    ) -> None:
         """`decided`: what is to be done about outcomes that no message of the kernel's brings."""
         self._scope, self._decided = scope, decided
-        self._ids = Ids(BATCHES, scope.identity.first_request())
+        self._ids = RequestIds(BATCHES, scope.identity.first_request())
         self._open: dict[int, _Group] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._in_flight = 0
@@ -268,7 +270,7 @@ class GroupedPuts:
 
     def _composed(
         self, put: Put, partition: PartitionId, key: ItemKey, now: Instant, usual: Usual
-    ) -> Composed | None:
+    ) -> BuiltRecord | None:
         """The item as it is kept here from now on; None: a single put will say why not."""
         scope = self._scope
         if is_keyed(put.operation):
@@ -291,7 +293,7 @@ class GroupedPuts:
         self._in_flight += len(group.items)
         self._timers.add(group.started_ms + SILENT_AFTER_MS, id)
         self._timers.add(group.until_ms, id)
-        scope.store.put_meta(BARRIER, b"", Durable(lambda now_ms: self._kept(id, now_ms)))
+        scope.store.put_meta(BARRIER, b"", OnDurable(lambda now_ms: self._kept(id, now_ms)))
         others = tuple([node for node in group.owners if node != scope.me])
         if others:
             items = tuple(
@@ -316,7 +318,7 @@ class GroupedPuts:
                 outcomes.append(group.batch)
         if items:
             scope.gate.leave(scope.me, len(items))
-        scope.meters.put_ok.observe(now_ms - group.started_ms, len(items))
+        scope.metrics.put_ok.observe(now_ms - group.started_ms, len(items))
         self._in_flight -= len(items)
 
     def _settle(self, id: int, group: _Group, outcomes: list[Outcome]) -> None:
@@ -361,7 +363,7 @@ class GroupedPuts:
                 if group.batch.take(item.put.id, failed(item.put.id, failure)):
                     outcomes.append(group.batch)
                 outcomes.append(NeedsRepair(item.key))
-                self._scope.meters.put_unknown.observe(now_ms - group.started_ms)
+                self._scope.metrics.put_unknown.observe(now_ms - group.started_ms)
                 self._scope.gate.leave(self._scope.me)
                 self._in_flight -= 1
 

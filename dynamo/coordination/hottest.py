@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from math import log
 from typing import Any, Final, NamedTuple
 
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.keys import item_key_bytes_max, parse_item_key
 from dynamo.messages import Get, Put, ReplicaGet, ReplicaPut, parse
 from dynamo.types import ItemKey
@@ -80,10 +80,10 @@ class HeavyHitters:
         return sorted(sure, reverse=True)
 
 
-class Hottest:
+class HotKeys:
     """What one node is asked for most."""
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: CoordinatorState) -> None:
         self._scope = scope
         self._key_bytes_max = item_key_bytes_max(scope.limits)
         self._hitters = HeavyHitters()

@@ -9,12 +9,18 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from dynamo.background import Part
+from dynamo.background import Component
 from dynamo.coordination.composing import refusal
-from dynamo.coordination.decisions import KEYED_PUTS, TIMER_GRAIN_MS, Decision, Ids, short_of_quorum
-from dynamo.coordination.puts import UNREACHABLE, Puts
-from dynamo.coordination.reading import Read
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.decisions import (
+    KEYED_PUTS,
+    TIMER_GRAIN_MS,
+    Decision,
+    RequestIds,
+    short_of_quorum,
+)
+from dynamo.coordination.puts import UNREACHABLE, PutCoordinator
+from dynamo.coordination.reading import QuorumRead
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages import (
@@ -52,26 +58,26 @@ class _Lookup:
     source: Source
     request: Put
     key: ItemKey
-    read: Read
+    read: QuorumRead
     answers_min: int
     """Answers that suffice when the other owners are unavailable."""
     deadline_ms: float
 
 
-class KeyedPuts(Part):
-    """Looks for an earlier attempt of each keyed put, then hands the put to `Puts`."""
+class KeyedPuts(Component):
+    """Looks for an earlier attempt of each keyed put, then hands the put to `PutCoordinator`."""
 
     tag = KEYED_PUTS
 
     def __init__(
         self,
-        scope: Scope,
-        puts: Puts,
+        scope: CoordinatorState,
+        puts: PutCoordinator,
         replica: LocalReplica,
         now: Callable[[], Instant],
     ) -> None:
         self._scope, self._puts, self._replica, self._now = scope, puts, replica, now
-        self._ids = Ids(KEYED_PUTS, scope.identity.first_request())
+        self._ids = RequestIds(KEYED_PUTS, scope.identity.first_request())
         self._open: dict[int, _Lookup] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
 
@@ -90,7 +96,7 @@ class KeyedPuts(Part):
         if table.conflict_rule == "crdt" and increments_counter(request.payload or b""):
             request = request._replace(operation=flag_increment(request.operation))
         w = request.w or table.w
-        read = Read(scope.needed(partition, table, table.n - table.extra - w + 1))
+        read = QuorumRead(scope.needed(partition, table, table.n - table.extra - w + 1))
         for node in owners:
             if node == scope.me or node in scope.peers.up:
                 read.ask(node)
@@ -181,6 +187,6 @@ class KeyedPuts(Part):
         return lookup
 
     def _fail(self, source: Source, request: Put, failure: Failure) -> list[Decision]:
-        self._scope.meters.put_failed.observe(0.0)
+        self._scope.metrics.put_failed.observe(0.0)
         self._scope.count_refusal(failure)
         return [Send(source, failed(request.id, failure))]

@@ -11,9 +11,9 @@ And a node that is behind does not fall further behind by work that nobody waits
 
 from typing import Any
 
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.errors import Code, Failure
-from dynamo.messages import ASK_OUTCOME, GET, PUT, Effect, Received, Send, failed
+from dynamo.messages import GET, OUTCOME_REQUEST, PUT, Effect, Received, Send, failed
 from dynamo.messages_batches import BATCH_GET, BATCH_PUT
 from dynamo.messages_expiry import TOUCH
 from dynamo.messages_query import QUERY, QUERY_KEYS
@@ -25,14 +25,14 @@ OLD_MS = 50.0
 
 _REQUESTS = frozenset(
     (
-        *(PUT, GET, ASK_OUTCOME, BATCH_PUT, BATCH_GET, TOUCH),
+        *(PUT, GET, OUTCOME_REQUEST, BATCH_PUT, BATCH_GET, TOUCH),
         *(QUERY, QUERY_KEYS, WATCH, STRONG_PUT, STRONG_GET, STRONG_TOUCH),
     )
 )
 _LATE = Failure(Code.DEADLINE_EXCEEDED, "the request arrived after its deadline")
 
 
-def in_time(event: Received, scope: Scope) -> tuple[Received, list[Effect]]:
+def in_time(event: Received, scope: CoordinatorState) -> tuple[Received, list[Effect]]:
     """What of a frame is still to be done, with the time that is left; refusals of the rest."""
     taken: list[tuple[Any, ...]] = []
     refused: list[Effect] = []
@@ -41,7 +41,7 @@ def in_time(event: Received, scope: Scope) -> tuple[Received, list[Effect]]:
         if raw and raw[0] in _REQUESTS and len(raw) > 2 and type(raw[1]) is type(raw[2]) is int:
             left_ms = scope.timeout_ms(raw[2]) - int(event.age_ms)
             if left_ms <= 0:
-                scope.meters.too_late += 1
+                scope.metrics.too_late += 1
                 refused.append(Send(event.source, failed(raw[1], _LATE)))
                 continue
             raw = (*raw[:2], left_ms, *raw[3:])

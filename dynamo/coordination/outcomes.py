@@ -18,17 +18,17 @@ who is no member any more, and whom nobody asks.
 from collections.abc import Callable
 
 from dynamo.coordination.composing import wrong_operation
-from dynamo.coordination.decisions import OUTCOMES, TIMER_GRAIN_MS, Decision, Ids
-from dynamo.coordination.reading import Read
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.decisions import OUTCOMES, TIMER_GRAIN_MS, Decision, RequestIds
+from dynamo.coordination.reading import QuorumRead
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages import (
-    OUTCOME_DONE,
+    OUTCOME_RESPONSE,
     REPLICA_GET,
     REPLICA_PUT,
-    AskOutcome,
     Broadcast,
-    OutcomeDone,
+    OutcomeRequest,
+    OutcomeResponse,
     ReplicaGet,
     ReplicaPut,
     Send,
@@ -73,7 +73,7 @@ class _Inquiry:
     def __init__(
         self,
         source: Source,
-        request: AskOutcome,
+        request: OutcomeRequest,
         partition: PartitionId,
         key: ItemKey,
         owners: tuple[NodeId, ...],
@@ -81,33 +81,33 @@ class _Inquiry:
     ) -> None:
         self.source, self.request, self.key, self.owners = source, request, key, owners
         self.partition, self.others = partition, others
-        self.read = Read(len(owners) + len(others))
+        self.read = QuorumRead(len(owners) + len(others))
         self.started_ms = self.until_ms = 0.0
         self.verdict = ""
         self.needed = 0
         self.pending: list[NodeId] = []
 
 
-class Outcomes:
+class OutcomeCoordinator:
     """All questions about operations that this node answers."""
 
     def __init__(
         self,
-        scope: Scope,
+        scope: CoordinatorState,
         everything: Callable[[ItemKey], tuple[bytes | None, str]],
         holds_epoch: Callable[[NodeId], bool],
     ) -> None:
         """`everything`: that this node has of an item, or why it cannot tell; `holds_epoch`:
         whether a peer has said that it holds the present one."""
         self._scope, self._everything, self._holds_epoch = scope, everything, holds_epoch
-        self._ids = Ids(OUTCOMES, scope.identity.first_request())
+        self._ids = RequestIds(OUTCOMES, scope.identity.first_request())
         self._open: dict[int, _Inquiry] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._now_ms = 0.0
         """When the present verb was called, for the meters."""
 
     def begin(
-        self, source: Source, request: AskOutcome, now: Instant, ready: bool
+        self, source: Source, request: OutcomeRequest, now: Instant, ready: bool
     ) -> list[Decision]:
         """A client asks."""
         scope = self._scope
@@ -116,7 +116,7 @@ class Outcomes:
         failure = failure or scope.gate.enter(source)
         self._now_ms = now.monotonic_ms
         if failure is not None:
-            scope.meters.outcome_failed.observe(0.0)
+            scope.metrics.outcome_failed.observe(0.0)
             scope.count_refusal(failure)
             return [Send(source, failed(request.id, failure))]
         partition, key = scope.place(request.table, request.key, request.sort_key)
@@ -183,7 +183,7 @@ class Outcomes:
         made: list[Decision] = []
         for inquiry in self._open.values():
             self._scope.gate.leave(inquiry.source)
-            self._scope.meters.outcome_failed.observe(now_ms - inquiry.started_ms)
+            self._scope.metrics.outcome_failed.observe(now_ms - inquiry.started_ms)
             made.append(Send(inquiry.source, failed(inquiry.request.id, failure)))
         self._open.clear()
         return made
@@ -276,7 +276,7 @@ class Outcomes:
         if inquiry.verdict == APPLIED or not inquiry.others:
             return self._close(id, inquiry.verdict)
         del self._open[id]
-        inquiry.read = Read(len(inquiry.others))
+        inquiry.read = QuorumRead(len(inquiry.others))
         return self._ask(inquiry, inquiry.others) + self._decided(self._ids.last, inquiry)
 
     def _confirmed(self, id: int, inquiry: _Inquiry) -> list[Decision]:
@@ -310,7 +310,7 @@ class Outcomes:
     def _close(self, id: int, state: str) -> list[Decision]:
         inquiry = self._open.pop(id)
         self._scope.gate.leave(inquiry.source)
-        meters, took_ms = self._scope.meters, self._now_ms - inquiry.started_ms
-        (meters.outcome_unknown if state == UNKNOWN else meters.outcome_ok).observe(took_ms)
-        done = OutcomeDone(OUTCOME_DONE, inquiry.request.id, state)
+        metrics, took_ms = self._scope.metrics, self._now_ms - inquiry.started_ms
+        (metrics.outcome_unknown if state == UNKNOWN else metrics.outcome_ok).observe(took_ms)
+        done = OutcomeResponse(OUTCOME_RESPONSE, inquiry.request.id, state)
         return [Send(inquiry.source, done)]

@@ -14,10 +14,10 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from dynamo.config import ConflictRule
-from dynamo.coordination.reading import Read
+from dynamo.coordination.reading import QuorumRead
 from dynamo.messages_query import NO_VOTE, PageItem, VoteCodec, strong_item
 from dynamo.siblings.codec import encode_context, payloads_of
-from dynamo.siblings.record import Record, Window, seen_by_reader
+from dynamo.siblings.record import Record, RetryWindow, seen_by_reader
 from dynamo.types import ItemKey, NodeId
 
 NO_KEY = ItemKey(b"")
@@ -43,7 +43,11 @@ class Page(NamedTuple):
 
 
 def merged_page(
-    answers: Sequence[tuple[NodeId, Answer]], rule: ConflictRule, window: Window, *, reverse: bool
+    answers: Sequence[tuple[NodeId, Answer]],
+    rule: ConflictRule,
+    window: RetryWindow,
+    *,
+    reverse: bool,
 ) -> Page:
     """The join, as far as all answers go. Raises CorruptData if a record cannot be decoded."""
     upto = _end_of(answers, reverse=reverse)
@@ -56,7 +60,7 @@ def merged_page(
     for key in sorted(held, reverse=reverse):
         if _is_behind(key, upto, reverse=reverse):
             break
-        read = Read(len(answers))
+        read = QuorumRead(len(answers))
         read.answers = [(node, held[key].get(node)) for node, _ in answers]
         record, behind = read.merged(rule, window)
         items.append((key, record))

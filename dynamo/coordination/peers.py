@@ -9,7 +9,7 @@ detector (dynamo.membership) found silent while nobody asked it for anything.
 
 from typing import Final
 
-from dynamo.clocks import Clocks
+from dynamo.clocks import ClockSkew
 from dynamo.types import NodeId
 
 SUSPECT_AFTER_MS: Final = 150.0
@@ -47,7 +47,7 @@ class Peers:
 
     def __init__(self, hedge_ms_min: float, hedge_ms_max: float, hedge_share: float) -> None:
         self.up: set[NodeId] = set()
-        self.clocks = Clocks()
+        self.clocks = ClockSkew()
         self.words: set[NodeId] = set()
         """Who has said anything since the detector last looked."""
         self.silent: set[NodeId] = set()

@@ -15,20 +15,20 @@ dot whose gap owners could agree to close while this node is one of them (decisi
 
 from typing import Final
 
-from dynamo.coordination.away import Keeper, alone, is_old
-from dynamo.coordination.composing import BEHIND, Composed, composed, refusal
+from dynamo.coordination.away import HintKeeper, alone, is_old
+from dynamo.coordination.composing import BEHIND, BuiltRecord, composed, refusal
 from dynamo.coordination.decisions import (
     PUTS,
     TIMER_GRAIN_MS,
     AllAgree,
     Decision,
-    Ids,
     NeedsRepair,
+    RequestIds,
     short_of_quorum,
 )
 from dynamo.coordination.peers import NOTICED_AFTER_MS, SILENT_AFTER_MS
-from dynamo.coordination.scope import Scope
-from dynamo.coordination.stand_ins import StandIns
+from dynamo.coordination.scope import CoordinatorState
+from dynamo.coordination.stand_ins import Fallbacks
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.keys import partition_of_key, table_of_key
 from dynamo.messages import (
@@ -83,7 +83,7 @@ class _Put:
         request_id: int,
         needed: int,
         key: ItemKey,
-        composed: Composed,
+        composed: BuiltRecord,
         now_ms: float,
         sloppy: bool,
     ) -> None:
@@ -96,20 +96,20 @@ class _Put:
         self.asked = self.acknowledged = 0
         self.answered = self.differs = False
         self.whole = True
-        self.stand_ins: StandIns | None = None
+        self.stand_ins: Fallbacks | None = None
 
     def is_away(self, me: NodeId) -> bool:
         """Whether this node owns nothing of it: it has nothing to repair, and owners will see."""
         return self.stand_ins is not None and me in self.stand_ins.owner_of
 
 
-class Puts:
+class PutCoordinator:
     """All writes this node coordinates."""
 
-    def __init__(self, scope: Scope, keeper: Keeper) -> None:
+    def __init__(self, scope: CoordinatorState, keeper: HintKeeper) -> None:
         """`keeper`: where a write stays that this node coordinates while no owner is reached."""
         self._scope, self._keeper = scope, keeper
-        self._ids = Ids(PUTS, scope.identity.first_request())
+        self._ids = RequestIds(PUTS, scope.identity.first_request())
         self._open: dict[int, _Put] = {}
         self._settling: dict[int, _Put] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
@@ -122,7 +122,7 @@ class Puts:
         if isinstance(begun, Failure):
             if self._is_open(source, request.id):
                 return []  # it came twice, and the first one's fate is not this one's
-            self._scope.meters.put_failed.observe(0.0)
+            self._scope.metrics.put_failed.observe(0.0)
             self._scope.count_refusal(begun)
             unknown = begun.unknown or self._is_applied_here(request)
             answer = Send(source, failed(request.id, begun._replace(unknown=unknown)))
@@ -260,7 +260,7 @@ class Puts:
         present, stand_ins = len(owners) - len(absent), None
         sloppy = table.sloppy and not request.strict
         if (absent or scope.peers.silent) and sloppy:
-            stand_ins = StandIns(scope.stand_ins(partition, table))
+            stand_ins = Fallbacks(scope.stand_ins(partition, table))
             stand_ins.absent = [n for n in owners if n in absent or n in scope.peers.silent]
         candidates = present + (stand_ins.left(up) if stand_ins is not None and absent else 0)
         if candidates < needed:
@@ -311,7 +311,7 @@ class Puts:
         put = _Put(source, request.id, needed, key, made, now.monotonic_ms, True)
         put.pending, put.asked, put.stand_ins, put.causes = [me], 1, stand_ins, list(causes)
         scope.identity.went_away(partition)
-        scope.meters.coordinated_away += 1
+        scope.metrics.coordinated_away += 1
         return put
 
     def _ship(self, put: _Put, request: Put, now_ms: float) -> list[Decision]:
@@ -363,7 +363,7 @@ class Puts:
         scope = self._scope
         if put.stand_ins is None and put.sloppy:
             table = scope.tables[table_of_key(put.key)]
-            put.stand_ins = StandIns(scope.stand_ins(partition_of_key(put.key), table))
+            put.stand_ins = Fallbacks(scope.stand_ins(partition_of_key(put.key), table))
         return put.stand_ins is not None
 
     def _hinted(self, id: int, put: _Put) -> list[Decision]:
@@ -426,7 +426,7 @@ class Puts:
         put.answered = True
         del self._open[id]
         self._scope.gate.leave(put.source)
-        self._scope.meters.put_ok.observe(now_ms - put.started_ms)
+        self._scope.metrics.put_ok.observe(now_ms - put.started_ms)
         done = put_done(put.request_id, put.composed.context, put.composed.stamp)
         decisions: list[Decision] = [send(put.source, done)]
         if not put.pending:
@@ -440,7 +440,7 @@ class Puts:
         """W can no longer be reached, or the time is over; replicas may hold the write."""
         del self._open[id]
         self._scope.gate.leave(put.source)
-        self._scope.meters.put_unknown.observe(now_ms - put.started_ms)
+        self._scope.metrics.put_unknown.observe(now_ms - put.started_ms)
         causes = (*put.causes, *((node, "no answer in time") for node in put.pending))
         failure = Failure(code, "", put.needed, put.acknowledged, put.asked, causes, unknown=True)
         answer = Send(put.source, failed(put.request_id, failure))

@@ -1,6 +1,6 @@
 """Coordination of reads in the order of keys: one page of a span from R replicas, as a get of each.
 
-    Query ─▶ my own copy ─▶ R-1 others: `same`, or theirs ─▶ merged page ─▶ QueryDone
+    Query ─▶ my own copy ─▶ R-1 others: `same`, or theirs ─▶ merged page ─▶ QueryResponse
                                                                 └─▶ repair of items that differ
 
 Any node does it, for it needs no copy of its own. Only owners count, also where the table is
@@ -13,39 +13,39 @@ owners are asked; what is still unresolved then is left to the caller (decision 
 
 from typing import Any
 
-from dynamo.background import Handler, Part
+from dynamo.background import Component, Handler
 from dynamo.coordination.decisions import (
     QUERIES,
     TIMER_GRAIN_MS,
     Decision,
-    Ids,
     NeedsRepair,
+    RequestIds,
     short_of_quorum,
 )
 from dynamo.coordination.pages import Answer, merged_page, shown, strong_items, tally_votes
 from dynamo.coordination.peers import SUSPECT_AFTER_MS
-from dynamo.coordination.reading import Read
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.reading import QuorumRead
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.keys import partition_of_key, table_of_key
-from dynamo.messages import ASK_REPAIR, AskRepair, Disconnect, Send, Source, failed
+from dynamo.messages import REPAIR_REQUEST, Disconnect, RepairRequest, Send, Source, failed
 from dynamo.messages_query import (
     NO_VOTE,
     QUERY,
-    QUERY_DONE,
+    QUERY_RESPONSE,
     REGISTER_QUERY,
     REPLICA_QUERY,
     Query,
-    QueryDone,
     QueryKeys,
+    QueryResponse,
     RegisterQuery,
     ReplicaQuery,
-    ReplicaSpan,
+    ReplicaRange,
     VoteCodec,
     digest_of,
 )
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
-from dynamo.spans import Span
+from dynamo.spans import KeyRange
 from dynamo.timers import TimerWheel
 from dynamo.types import Instant, NodeId, Stamp
 
@@ -65,9 +65,9 @@ class _Query:
         *("request", "source", "span", "started_ms", "tiebreak_until_ms", "wall_ms"),
     )
 
-    def __init__(self, source: Source, request: Query, read: Read, now: Instant) -> None:
+    def __init__(self, source: Source, request: Query, read: QuorumRead, now: Instant) -> None:
         self.source, self.request, self.read = source, request, read
-        self.span = Span(request.after, request.until, request.reverse)
+        self.span = KeyRange(request.after, request.until, request.reverse)
         self.answers: list[tuple[NodeId, Answer]] = []
         self.owners: tuple[NodeId, ...] = ()
         self.candidates: list[NodeId] = []
@@ -78,21 +78,21 @@ class _Query:
         """Set once a strong page has a majority of answers and waits for more."""
 
 
-class Queries(Part):
+class QueryCoordinator(Component):
     """All pages that this node puts together."""
 
     tag = QUERIES
     serves = frozenset((Query, QueryKeys))
 
-    def __init__(self, scope: Scope, votes: VoteCodec) -> None:
+    def __init__(self, scope: CoordinatorState, votes: VoteCodec) -> None:
         self._scope, self._votes = scope, votes
-        self._ids = Ids(QUERIES, scope.identity.first_request())
+        self._ids = RequestIds(QUERIES, scope.identity.first_request())
         self._open: dict[int, _Query] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
 
     def handlers(self) -> dict[type[Any], Handler]:
         """What clients ask, and replicas answer."""
-        return {Query: self.begin, QueryKeys: self._keys, ReplicaSpan: self._span}
+        return {Query: self.begin, QueryKeys: self._keys, ReplicaRange: self._span}
 
     def _keys(self, source: Source, request: QueryKeys, now: Instant) -> list[Decision]:
         return self.begin(source, Query(QUERY, *request[1:], 0), now, strong=True)
@@ -104,7 +104,7 @@ class Queries(Part):
         scope, now_ms = self._scope, now.monotonic_ms
         failure = self._refusal(request, strong) or scope.gate.enter(source)
         if failure is not None:
-            scope.meters.query_failed.observe(0.0)
+            scope.metrics.query_failed.observe(0.0)
             scope.count_refusal(failure)
             return [Send(source, failed(request.id, failure))]
         id = self._ids.next()
@@ -191,7 +191,12 @@ class Queries(Part):
         scope, partition = self._scope, partition_of_key(request.after)
         table = scope.tables[table_of_key(request.after)]
         query = _Query(
-            *(source, request, Read(scope.needed(partition, table, request.r or table.r)), now)
+            *(
+                source,
+                request,
+                QuorumRead(scope.needed(partition, table, request.r or table.r)),
+                now,
+            )
         )
         query.owners = owners = scope.owners(partition, table)
         others = [node for node in owners if node != scope.me]
@@ -225,7 +230,7 @@ class Queries(Part):
         scope = self._scope
         return node == scope.me or scope.versions.links.get(node, PROTOCOL_MIN) >= PROTOCOL_10
 
-    def _span(self, source: NodeId, message: ReplicaSpan, now: Instant) -> list[Decision]:
+    def _span(self, source: NodeId, message: ReplicaRange, now: Instant) -> list[Decision]:
         """A replica's records."""
         query = self._open.get(message.id)
         if query is None:
@@ -259,13 +264,13 @@ class Queries(Part):
         except CorruptData as error:
             return self._fail(id, Code.CORRUPT_DATA, now_ms, str(error))
         self._close(id)
-        scope.meters.query_ok.observe(now_ms - query.started_ms)
+        scope.metrics.query_ok.observe(now_ms - query.started_ms)
         items, upto, stamp = shown(page, request.limit, PAGE_BYTES_MAX, rule, query.wall_ms)
-        done = QueryDone(QUERY_DONE, request.id, items, upto, Stamp(stamp))
+        done = QueryResponse(QUERY_RESPONSE, request.id, items, upto, Stamp(stamp))
         if scope.me in query.owners:
             return [Send(query.source, done), *map(NeedsRepair, page.differing)]
         owner = query.answers[0][0]
-        repairs = [Send(owner, AskRepair(ASK_REPAIR, key)) for key in page.differing]
+        repairs = [Send(owner, RepairRequest(REPAIR_REQUEST, key)) for key in page.differing]
         return [Send(query.source, done), *repairs]
 
     def _finish_strong(self, id: int, query: _Query, now_ms: float) -> list[Decision]:
@@ -283,9 +288,13 @@ class Queries(Part):
             if requests or (query.read.pending and now_ms < query.tiebreak_until_ms):
                 return requests
         self._close(id)
-        self._scope.meters.query_ok.observe(now_ms - query.started_ms)
+        self._scope.metrics.query_ok.observe(now_ms - query.started_ms)
         items = strong_items(votes, self._votes)
-        return [Send(query.source, QueryDone(QUERY_DONE, query.request.id, items, upto, Stamp(0)))]
+        return [
+            Send(
+                query.source, QueryResponse(QUERY_RESPONSE, query.request.id, items, upto, Stamp(0))
+            )
+        ]
 
     def _close(self, id: int) -> None:
         self._scope.gate.leave(self._open.pop(id).source)
@@ -293,7 +302,7 @@ class Queries(Part):
     def _fail(self, id: int, code: Code, now_ms: float, message: str = "") -> list[Decision]:
         query = self._open[id]
         self._close(id)
-        self._scope.meters.query_failed.observe(now_ms - query.started_ms)
+        self._scope.metrics.query_failed.observe(now_ms - query.started_ms)
         read = query.read
         causes = (*read.causes, *((node, "no answer in time") for node in read.pending))
         failure = Failure(code, message, read.needed, len(read.answers), len(read.asked), causes)

@@ -13,7 +13,7 @@ from dynamo.siblings.codec import DIGEST_BYTES, decode_record
 from dynamo.siblings.record import (
     NOTHING,
     Record,
-    Window,
+    RetryWindow,
     merge,
     supersedes,
 )
@@ -28,7 +28,7 @@ class Merged(NamedTuple):
     """Replicas that lack something of it."""
 
 
-class Read:
+class QuorumRead:
     """Counts answers towards R. An answer is a record's bytes, or None for `nothing here`; or the
     digest of one, which counts once another replica has sent the record that it is of."""
 
@@ -97,7 +97,7 @@ class Read:
         """How many more replicas must be asked before success is possible again."""
         return self.needed - len(self.answers) - len(self.digests) - len(self.pending)
 
-    def merged(self, rule: ConflictRule, window: Window) -> Merged:
+    def merged(self, rule: ConflictRule, window: RetryWindow) -> Merged:
         """The join of all answers so far. Raises CorruptData if one cannot be decoded."""
         first = self.answers[0][1]
         for _, data in self.answers:
@@ -105,7 +105,7 @@ class Read:
                 return self._joined(rule, window)
         return Merged(NOTHING if first is None else decode_record(first), ())
 
-    def _joined(self, rule: ConflictRule, window: Window) -> Merged:
+    def _joined(self, rule: ConflictRule, window: RetryWindow) -> Merged:
         """The slow way: the answers differ in their bytes."""
         records = [
             (node, NOTHING if data is None else decode_record(data)) for node, data in self.answers

@@ -9,7 +9,7 @@ decoded anew.
 from collections import OrderedDict
 from typing import Final
 
-from dynamo.siblings.record import Record, Seen
+from dynamo.siblings.record import CausalContext, Record
 from dynamo.types import ItemKey
 
 RECENT_MAX: Final = 8192
@@ -19,16 +19,16 @@ RECENT_RECORD_BYTES_MAX: Final = 4096
 1.5 KiB of operation ids beside its value."""
 
 
-class Composition:
+class CachedRecord:
     """What was stored, and the context that its writer was given."""
 
     __slots__ = ("context", "data", "record", "seen")
 
-    def __init__(self, data: bytes, record: Record, seen: Seen, context: bytes) -> None:
+    def __init__(self, data: bytes, record: Record, seen: CausalContext, context: bytes) -> None:
         self.data, self.record, self.seen, self.context = data, record, seen, context
 
 
-class Recent:
+class RecordCache:
     """Compositions by item, bounded in number and in bytes.
 
     An `OrderedDict`, for taking the first out of a plain one goes past all that were taken before:
@@ -38,14 +38,14 @@ class Recent:
     __slots__ = ("_entries",)
 
     def __init__(self) -> None:
-        self._entries: OrderedDict[ItemKey, Composition] = OrderedDict()
+        self._entries: OrderedDict[ItemKey, CachedRecord] = OrderedDict()
 
-    def find(self, key: ItemKey, data: bytes | None) -> Composition | None:
+    def find(self, key: ItemKey, data: bytes | None) -> CachedRecord | None:
         """The composition whose bytes the store holds now, if it is remembered."""
         entry = self._entries.get(key)
         return entry if entry is not None and entry.data is data else None
 
-    def remember(self, key: ItemKey, composition: Composition) -> None:
+    def remember(self, key: ItemKey, composition: CachedRecord) -> None:
         """The newest composition of an item."""
         if len(composition.data) > RECENT_RECORD_BYTES_MAX:
             self._entries.pop(key, None)

@@ -14,9 +14,9 @@ which counts in no read, and is tried again after a request's time.
 
 from typing import NamedTuple
 
-from dynamo.coordination.decisions import REPAIRS, Decision, Ids
-from dynamo.coordination.reading import Read
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.decisions import REPAIRS, Decision, RequestIds
+from dynamo.coordination.reading import QuorumRead
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.errors import CorruptData
 from dynamo.keys import partition_of_key, table_of_key
 from dynamo.messages import REPLICA_GET, REPLICA_PUT, Broadcast, ReplicaGet, ReplicaPut
@@ -33,17 +33,17 @@ class _Repair(NamedTuple):
     """One that reads."""
 
     key: ItemKey
-    read: Read
+    read: QuorumRead
     is_damaged: bool
     """Whether this node's own record is."""
 
 
-class Repairs:
+class ReadRepair:
     """Items whose owners were seen to differ."""
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: CoordinatorState) -> None:
         self._scope = scope
-        self._ids = Ids(REPAIRS, scope.identity.first_request())
+        self._ids = RequestIds(REPAIRS, scope.identity.first_request())
         self._waiting: dict[ItemKey, float] = {}
         self._running: dict[int, _Repair] = {}
         self._unmended: dict[int, ItemKey] = {}
@@ -55,7 +55,7 @@ class Repairs:
         if key in self._waiting:
             return
         if len(self._waiting) >= self._scope.config.node(self._scope.me).limits.repairs_queued_max:
-            self._scope.meters.repairs_dropped += 1
+            self._scope.metrics.repairs_dropped += 1
             return
         self._waiting[key] = now_ms + self._scope.timing.repair_delay_ms
         self._timers.add(self._waiting[key], 0)
@@ -123,7 +123,7 @@ class Repairs:
         owners = scope.owners(partition_of_key(key), table)
         peers = tuple(node for node in owners if node in scope.peers.up)
         id = self._ids.next()
-        read = Read(len(owners))
+        read = QuorumRead(len(owners))
         for node in peers:
             read.ask(node)
         damaged = False
@@ -134,7 +134,7 @@ class Repairs:
         self._timers.add(now_ms + scope.timing.request_timeout_ms, id)
         return [Broadcast(peers, ReplicaGet(REPLICA_GET, id, key, None)), *self._finished(id)]
 
-    def _read_here(self, read: Read, key: ItemKey) -> bool:
+    def _read_here(self, read: QuorumRead, key: ItemKey) -> bool:
         """This node's own answer, and whether it is damaged; then it counts for nothing."""
         try:
             read.answer(self._scope.me, self._scope.store.get(key))
@@ -170,7 +170,7 @@ class Repairs:
             behind = (*behind, scope.me)
         if not behind:
             return []
-        scope.meters.read_repairs += 1
+        scope.metrics.read_repairs += 1
         return [Broadcast(behind, ReplicaPut(REPLICA_PUT, id, key, encode_record(record), b""))]
 
     def _try_again(self, id: int, key: ItemKey) -> None:

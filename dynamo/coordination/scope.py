@@ -4,22 +4,22 @@ from dataclasses import astuple
 from typing import Final, Protocol
 
 from dynamo.config import ClusterConfig, TableConfig
-from dynamo.coordination.away import Denied
+from dynamo.coordination.away import FencedKeys
 from dynamo.coordination.counters import CounterConfirmations
-from dynamo.coordination.gate import Gate
+from dynamo.coordination.gate import AdmissionControl
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.peers import Peers
-from dynamo.coordination.recent import Recent
+from dynamo.coordination.recent import RecordCache
 from dynamo.errors import Code, Failure
 from dynamo.keys import item_key, parse_item_key, partition_of_key, table_of_key
-from dynamo.messages import CLUSTER_IS, ClusterIs
-from dynamo.meters import Meters
+from dynamo.messages import CLUSTER_RESPONSE, ClusterResponse
+from dynamo.meters import Metrics
 from dynamo.ports import RecordStore
 from dynamo.protocol import ProtocolVersions
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.joint import Rings
 from dynamo.schema import table_as_value
-from dynamo.siblings.record import NOTHING, Record, Window
+from dynamo.siblings.record import NOTHING, Record, RetryWindow
 from dynamo.types import ItemKey, NodeId, PartitionId, TableId
 
 DEADLINE_MS_MAX: Final = 60_000
@@ -34,7 +34,7 @@ class Removed(Protocol):
         """The stamp of the newest operation that went with one of the item's partition."""
 
 
-class Scope:
+class CoordinatorState:
     """The surroundings of one coordinator; mutable only in `peers` and `identity`."""
 
     __slots__ = (
@@ -46,7 +46,7 @@ class Scope:
         "identity",
         "limits",
         "me",
-        "meters",
+        "metrics",
         "peers",
         "recent",
         "ring",
@@ -64,33 +64,35 @@ class Scope:
         rings: Rings,
         identity: Identity,
         store: RecordStore,
-        meters: Meters,
+        metrics: Metrics,
         removed: Removed,
-        before: "Scope | None" = None,
+        before: "CoordinatorState | None" = None,
     ) -> None:
         """`removed` knows what went with removed tombstones. `before`: that of the ring before,
         whose links and gate this one takes over."""
         self.config, self.identity, self.store = config, identity, store
         self.rings, self.ring = rings, rings.ring
-        self.me, self.meters, self._removed = identity.node, meters, removed
+        self.me, self.metrics, self._removed = identity.node, metrics, removed
         limits, timing = config.node(self.me).limits, config.timing
         self.peers: Peers = (
             Peers(timing.hedge_delay_ms_min, timing.hedge_delay_ms_max, timing.hedge_budget)
             if before is None
             else before.peers
         )
-        self.gate: Gate = (
-            Gate(limits.operations_in_flight_max, limits.operations_per_client_max, self.me)
+        self.gate: AdmissionControl = (
+            AdmissionControl(
+                limits.operations_in_flight_max, limits.operations_per_client_max, self.me
+            )
             if before is None
             else before.gate
         )
-        self.denied: Denied = Denied() if before is None else before.denied
-        self.recent = Recent()
+        self.denied: FencedKeys = FencedKeys() if before is None else before.denied
+        self.recent = RecordCache()
         self.confirmations = CounterConfirmations()
         self.versions = ProtocolVersions()
         self.limits, self.timing = config.limits, config.timing
         self.tables: dict[TableId, TableConfig] = {table.id: table for table in config.tables}
-        self.window = Window(config.limits.operations_max, config.limits.retry_window_ms)
+        self.window = RetryWindow(config.limits.operations_max, config.limits.retry_window_ms)
 
     @property
     def protocol(self) -> int:
@@ -129,11 +131,13 @@ class Scope:
         """How many of the owners must answer so that `quorum` do, before and after a change."""
         return quorum + self.rings.extra(partition, table.n) + table.extra
 
-    def cluster(self, id: int, addresses: dict[NodeId, tuple[str, int]], wall_ms: int) -> ClusterIs:
+    def cluster(
+        self, id: int, addresses: dict[NodeId, tuple[str, int]], wall_ms: int
+    ) -> ClusterResponse:
         """The answer to who asks which cluster this is."""
         target = self.rings.target
-        return ClusterIs(
-            CLUSTER_IS,
+        return ClusterResponse(
+            CLUSTER_RESPONSE,
             id,
             self.ring.as_value(),
             tuple(map(table_as_value, self.config.tables)),
@@ -162,9 +166,9 @@ class Scope:
     def count_refusal(self, failure: Failure) -> None:
         """Note a refusal at a bound in its own meter."""
         if failure.code is Code.OVERLOADED:
-            self.meters.overloaded += 1
+            self.metrics.overloaded += 1
         elif failure.code is Code.TOO_MANY_SIBLINGS:
-            self.meters.too_many_siblings += 1
+            self.metrics.too_many_siblings += 1
 
     def refusal(
         self, table: TableId, key: bytes, sort_key: bytes, quorum: int, *, strong: bool = False

@@ -14,7 +14,7 @@ from collections.abc import Set as AbstractSet
 from dynamo.types import NodeId
 
 
-class StandIns:
+class Fallbacks:
     """The fallbacks of one write. Made only when an owner fails."""
 
     __slots__ = ("_order", "absent", "owner_of", "watched")

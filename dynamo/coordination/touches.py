@@ -18,16 +18,16 @@ from collections.abc import Set as AbstractSet
 from math import inf
 from typing import Any
 
-from dynamo.background import Handler, Part
+from dynamo.background import Component, Handler
 from dynamo.coordination.decisions import (
     EXPIRY,
     TIMER_GRAIN_MS,
     Decision,
-    Ids,
+    RequestIds,
     short_of_quorum,
 )
-from dynamo.coordination.reading import Read
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.reading import QuorumRead
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages import (
     REPLICA_GET,
@@ -39,7 +39,7 @@ from dynamo.messages import (
     Source,
     failed,
 )
-from dynamo.messages_expiry import TOUCH_DONE, Touch, TouchDone, wrong_touch
+from dynamo.messages_expiry import TOUCH_RESPONSE, Touch, TouchResponse, wrong_touch
 from dynamo.ports import CORRUPT
 from dynamo.siblings.codec import DIGEST_BYTES, encode_record
 from dynamo.siblings.ends import NEVER
@@ -63,7 +63,7 @@ class _Touch:
         begun: Instant,
         key: ItemKey,
         owners: tuple[NodeId, ...],
-        read: Read,
+        read: QuorumRead,
         needed: int,
     ) -> None:
         self.source, self.request, self.begun = source, request, begun
@@ -76,16 +76,16 @@ class _Touch:
         self.in_time_ms = inf
 
 
-class Touches(Part):
+class TouchCoordinator(Component):
     """All touches that this node coordinates."""
 
     tag = EXPIRY
     serves = frozenset((Touch,))
 
-    def __init__(self, scope: Scope, ready: AbstractSet[PartitionId]) -> None:
+    def __init__(self, scope: CoordinatorState, ready: AbstractSet[PartitionId]) -> None:
         """`ready`: the partitions whose copies here count."""
         self._scope, self._ready = scope, ready
-        self._ids = Ids(EXPIRY, scope.identity.first_request())
+        self._ids = RequestIds(EXPIRY, scope.identity.first_request())
         self._open: dict[int, _Touch] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
 
@@ -97,13 +97,13 @@ class Touches(Part):
         """A client's touch arrives."""
         scope = self._scope
         if (failure := self._refusal(source, request)) is not None:
-            scope.meters.touch_failed.observe(0.0)
+            scope.metrics.touch_failed.observe(0.0)
             scope.count_refusal(failure)
             return [Send(source, failed(request.id, failure))]
         table = scope.tables[request.table]
         partition, key = scope.place(request.table, request.key, request.sort_key)
         owners = scope.owners(partition, table)
-        read = Read(scope.needed(partition, table, table.r_whole))
+        read = QuorumRead(scope.needed(partition, table, table.r_whole))
         needed = scope.needed(partition, table, request.w or table.w)
         touch = _Touch(source, request, now, key, owners, read, needed)
         id, now_ms = self._ids.next(), now.monotonic_ms
@@ -243,15 +243,15 @@ class Touches(Part):
     def _close(self, id: int, *, found: bool, now_ms: float) -> list[Decision]:
         touch = self._open.pop(id)
         self._scope.gate.leave(touch.source)
-        self._scope.meters.touch_ok.observe(now_ms - touch.begun.monotonic_ms)
-        return [Send(touch.source, TouchDone(TOUCH_DONE, touch.request.id, found))]
+        self._scope.metrics.touch_ok.observe(now_ms - touch.begun.monotonic_ms)
+        return [Send(touch.source, TouchResponse(TOUCH_RESPONSE, touch.request.id, found))]
 
     def _fail(self, id: int, code: Code, now_ms: float, message: str = "") -> list[Decision]:
         """Nothing was changed while it read; after that some owner may have it."""
         touch = self._open.pop(id)
         scope, read, unknown = self._scope, touch.read, touch.is_sent
         scope.gate.leave(touch.source)
-        meter = scope.meters.touch_unknown if unknown else scope.meters.touch_failed
+        meter = scope.metrics.touch_unknown if unknown else scope.metrics.touch_failed
         meter.observe(now_ms - touch.begun.monotonic_ms)
         silent = touch.pending if unknown else read.pending
         causes = (*read.causes, *touch.causes, *((node, "no answer in time") for node in silent))

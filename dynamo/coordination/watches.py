@@ -3,7 +3,7 @@
     Watch ─▶ every member: what is behind its number in the cursor?    each waits until it has some
                │ the first has some ─▶ a moment later: the others, now?
                ▼
-          all keys, each once ─▶ WatchDone with the next cursor (dynamo.changes)
+          all keys, each once ─▶ WatchResponse with the next cursor (dynamo.changes)
 
 Any node does it, and keeps nothing between two pages. It tells which items were written, not what
 is in them: whoever asked reads them with blocking repair, which never shows less than such a read
@@ -15,30 +15,30 @@ from collections.abc import Set as AbstractSet
 from itertools import repeat
 from typing import Any
 
-from dynamo.background import Handler, Part
+from dynamo.background import Component, Handler
 from dynamo.changes import (
     Cursor,
+    MemberChanges,
     Missing,
     Owning,
-    Told,
     advanced,
     decode_cursor,
     encode_cursor,
     number_in,
 )
 from dynamo.config import TableConfig
-from dynamo.coordination.decisions import STREAMS, TIMER_GRAIN_MS, Decision, Ids
+from dynamo.coordination.decisions import STREAMS, TIMER_GRAIN_MS, Decision, RequestIds
 from dynamo.coordination.gate import RETRY_AFTER_MS
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.messages import Send, Source, failed
 from dynamo.messages_streams import (
-    ASK_CHANGES,
-    WATCH_DONE,
-    AskChanges,
-    ChangesAre,
+    CHANGES_REQUEST,
+    WATCH_RESPONSE,
+    ChangesRequest,
+    ChangesResponse,
     Watch,
-    WatchDone,
+    WatchResponse,
 )
 from dynamo.messages_strong import BallotFields
 from dynamo.ring.ring import Ring
@@ -73,7 +73,7 @@ class _Watch:
 
     def __init__(self, source: Source, request: Watch, cursor: Cursor) -> None:
         self.source, self.request, self.cursor = source, request, cursor
-        self.answers: dict[NodeId, ChangesAre] = {}
+        self.answers: dict[NodeId, ChangesResponse] = {}
         self.pending: set[NodeId] = set()
         self.due_ms = self.until_ms = 0.0
         """When it goes on by itself, and how long members may wait."""
@@ -82,15 +82,15 @@ class _Watch:
         self.asked_all = False
 
 
-class Watches(Part):
+class WatchCoordinator(Component):
     """All pages of changes that this node puts together."""
 
     tag = STREAMS
     serves = frozenset((Watch,))
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: CoordinatorState) -> None:
         self._scope = scope
-        self._ids = Ids(STREAMS, scope.identity.first_request())
+        self._ids = RequestIds(STREAMS, scope.identity.first_request())
         self._open: dict[int, _Watch] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._owning: dict[TableId, Owning] = {}
@@ -98,7 +98,7 @@ class Watches(Part):
 
     def handlers(self) -> dict[type[Any], Handler]:
         """What clients ask, and members answer."""
-        return {Watch: self.begin, ChangesAre: self._told}
+        return {Watch: self.begin, ChangesResponse: self._told}
 
     def begin(self, source: Source, request: Watch, now: Instant) -> list[Decision]:
         """A client asks for what has changed."""
@@ -179,11 +179,14 @@ class Watches(Part):
     def _ask(self, id: int, watch: _Watch, wait_ms: int) -> list[Decision]:
         table = watch.request.table
         return [
-            Send(node, AskChanges(ASK_CHANGES, id, table, *number_in(watch.cursor, node), wait_ms))
+            Send(
+                node,
+                ChangesRequest(CHANGES_REQUEST, id, table, *number_in(watch.cursor, node), wait_ms),
+            )
             for node in sorted(watch.pending)
         ]
 
-    def _told(self, source: NodeId, told: ChangesAre, now: Instant) -> list[Decision]:
+    def _told(self, source: NodeId, told: ChangesResponse, now: Instant) -> list[Decision]:
         """A member's changes."""
         watch = self._open.get(told.id)
         if watch is None or source not in watch.pending:
@@ -213,7 +216,7 @@ class Watches(Part):
         scope, request = self._scope, watch.request
         if not watch.answers:
             return self._fail(id, Failure(Code.NOT_SERVING, Missing.UNREACHED.value))
-        told = {node: Told(*answer[3:7]) for node, answer in watch.answers.items()}
+        told = {node: MemberChanges(*answer[3:7]) for node, answer in watch.answers.items()}
         if (owning := self._owning.get(request.table)) is None:
             owning = _owning(scope.ring, scope.tables[request.table])
             self._owning[request.table] = owning
@@ -226,7 +229,9 @@ class Watches(Part):
         found = _marked(watch.answers.values())
         marks = tuple(found.values()) if scope.tables[request.table].is_strong else ()
         left = max(answer.left for answer in watch.answers.values())
-        done = WatchDone(WATCH_DONE, request.id, tuple(found), encode_cursor(next_), left, marks)
+        done = WatchResponse(
+            WATCH_RESPONSE, request.id, tuple(found), encode_cursor(next_), left, marks
+        )
         return [Send(watch.source, done)]
 
     def _fail(self, id: int, failure: Failure) -> list[Decision]:
@@ -234,7 +239,7 @@ class Watches(Part):
         return [Send(watch.source, failed(watch.request.id, failure))]
 
 
-def _marked(answers: Iterable[ChangesAre]) -> dict[ItemKey, BallotFields]:
+def _marked(answers: Iterable[ChangesResponse]) -> dict[ItemKey, BallotFields]:
     """All items in the order of their keys, and of strong ones the highest mark."""
     marks: dict[ItemKey, BallotFields] = {}
     for answer in answers:

@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 
 from dynamo.coordination.gate import RETRY_AFTER_MS
 from dynamo.errors import Code, Failure
-from dynamo.messages import FAILED, PUT, PUT_DONE, Effect, Put, Received, Send, Source, failed
-from dynamo.messages_batches import BATCH_DONE, BATCH_PUT, BatchPut
-from dynamo.messages_strong import STRONG_DONE, STRONG_PUT, StrongPut
+from dynamo.messages import FAILED, PUT, PUT_RESPONSE, Effect, Put, Received, Send, Source, failed
+from dynamo.messages_batches import BATCH_PUT, BATCH_RESPONSE, BatchPut
+from dynamo.messages_strong import STRONG_PUT, STRONG_RESPONSE, StrongPut
 
 LARGE_WRITE_BYTES: Final = 4096
 """Smaller writes bypass the window; the limits on operations in flight bound them."""
@@ -26,7 +26,7 @@ _VALUE_FIELDS: Final = {
     STRONG_PUT: StrongPut._fields.index("payload"),
     BATCH_PUT: BatchPut._fields.index("writes"),
 }
-_RESPONSES: Final = frozenset((PUT_DONE, STRONG_DONE, BATCH_DONE, FAILED))
+_RESPONSES: Final = frozenset((PUT_RESPONSE, STRONG_RESPONSE, BATCH_RESPONSE, FAILED))
 _QUEUE_FULL: Final = Failure(
     Code.OVERLOADED,
     f"{QUEUED_BYTES_MAX} bytes of writes are queued at this node; retry in {RETRY_AFTER_MS} ms",

@@ -33,22 +33,22 @@ REFUTATION_BITS: Final = 24
 """Below the number of the start: sixteen million refutations before one could meet the next."""
 
 
-class Claim(NamedTuple):
+class MemberState(NamedTuple):
     """A saying about one member."""
 
     incarnation: int
     status: int
 
-    def merge(self, other: "Claim") -> "Claim":
+    def merge(self, other: "MemberState") -> "MemberState":
         """Which of the two holds."""
         return max(self, other)
 
-    def refuted(self) -> "Claim":
+    def refuted(self) -> "MemberState":
         """What its subject says to the contrary."""
-        return Claim(self.incarnation + 1, ALIVE)
+        return MemberState(self.incarnation + 1, ALIVE)
 
 
-UNHEARD_OF: Final = Claim(0, ALIVE)
+UNHEARD_OF: Final = MemberState(0, ALIVE)
 """Of a member of whom nothing was said yet."""
 
 
@@ -62,14 +62,14 @@ def is_claim(incarnation: int, status: int) -> bool:
     return 0 <= incarnation < INCARNATION_LIMIT and ALIVE <= status <= LEFT
 
 
-class Claims:
+class MemberStates:
     """Of every member the greatest claim met so far, and what of it is news.
 
     Bounded by the members: a claim about anybody else is not kept.
     """
 
     def __init__(self, members: Iterable[NodeId]) -> None:
-        self._claims: dict[NodeId, Claim] = dict.fromkeys(members, UNHEARD_OF)
+        self._claims: dict[NodeId, MemberState] = dict.fromkeys(members, UNHEARD_OF)
         self.digest = 0
         """Equal on two sides that believe the same; the exclusive-or of a hash of each claim."""
         self.news: dict[NodeId, int] = {}
@@ -83,11 +83,11 @@ class Claims:
     def __contains__(self, node: object) -> bool:
         return node in self._claims
 
-    def of(self, node: NodeId) -> Claim:
+    def of(self, node: NodeId) -> MemberState:
         """What holds of a member."""
         return self._claims.get(node, UNHEARD_OF)
 
-    def items(self) -> Iterable[tuple[NodeId, Claim]]:
+    def items(self) -> Iterable[tuple[NodeId, MemberState]]:
         """Everything, in the order of the members."""
         return self._claims.items()
 
@@ -95,7 +95,7 @@ class Claims:
         """Of whom claims are kept."""
         return list(self._claims)
 
-    def merge(self, node: NodeId, claim: Claim) -> bool:
+    def merge(self, node: NodeId, claim: MemberState) -> bool:
         """Take a claim in, unless it could not be refuted; whether it changed anything."""
         known = self._claims.get(node)
         if known is None or claim <= known or not is_claim(*claim.refuted()):
@@ -125,6 +125,6 @@ class Claims:
         assert self.news.keys() <= self._claims.keys(), "news of a stranger"
 
 
-def _hash(node: NodeId, claim: Claim) -> int:
+def _hash(node: NodeId, claim: MemberState) -> int:
     text = f"{node} {claim.incarnation} {claim.status}"
     return mmh3.hash64(text, signed=False)[0]

@@ -1,6 +1,6 @@
 """One member's part in ring changes: votes, proposals, reports, and who may still ask for what.
 
-    client ── AskChange ──▶ plan ─▶ joint epoch ─▶ proposed (epochs)      answered: ChangeIs
+    client ── AdminRequest ──▶ plan ─▶ joint epoch ─▶ proposed (epochs)      answered: AdminResponse
                         └─▶ tables ─▶ the same ring with others ─▶ proposed
     joint  ── EpochReport, now and then, to all ──▶ Change ─▶ ready ─▶ final epoch proposed
     tables were altered ── the same ─────────────▶ Settling ─▶ ready ─▶ as they were wanted
@@ -20,7 +20,7 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from dynamo.background import Durable, Handler, Part
+from dynamo.background import Component, Handler, OnDurable
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.limits import Limits
 from dynamo.membership.change import Change, Quorum, Report
@@ -37,27 +37,27 @@ from dynamo.membership.epochs import (
 )
 from dynamo.membership.orders import wanted
 from dynamo.membership.paxos import Holds, Voter
-from dynamo.membership.settling import Settling
+from dynamo.membership.settling import QuorumTransition
 from dynamo.membership.table_orders import TABLE_ORDERS, with_tables
 from dynamo.membership.topology import Topology, with_schema
 from dynamo.membership.upgrade import UpgradeManager
 from dynamo.membership.words import as_fields, word_from
 from dynamo.messages import Broadcast, Disconnect, Send, Source
 from dynamo.messages_members import (
-    CHANGE_IS,
+    ADMIN_RESPONSE,
+    EPOCH_MESSAGE,
     EPOCH_REPORT,
-    EPOCH_WORD,
     FINALIZE_UPGRADE,
     NEW_EPOCH,
-    TOPOLOGY_IS,
-    AskChange,
-    AskTopology,
-    ChangeIs,
+    TOPOLOGY_RESPONSE,
+    AdminRequest,
+    AdminResponse,
     ClientEpoch,
+    EpochMessage,
     EpochReport,
-    EpochWord,
     NewEpoch,
-    TopologyIs,
+    TopologyRequest,
+    TopologyResponse,
 )
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_MAX
@@ -78,7 +78,7 @@ EVERYBODY = 1 << 62
 Addresses = dict[NodeId, tuple[str, int]]
 
 
-class Council(Part):
+class ReconfigurationManager(Component):
     """Epochs as a part of a node."""
 
     def __init__(
@@ -108,7 +108,7 @@ class Council(Part):
         self._asked: dict[int, tuple[Source, int]] = {}
         self._tickets = count(NOBODY + 1)
         self._change: Change | None = None
-        self._settling: Settling | None = None
+        self._settling: QuorumTransition | None = None
         self._begin()
         self.is_sure = self._epochs.is_sure
         """Whether no former life of this node can have known a newer ring."""
@@ -164,7 +164,7 @@ class Council(Part):
         """A client is gone."""
         self._heard.pop(source, None)
 
-    def told_of_epoch(self) -> EpochWord:
+    def told_of_epoch(self) -> EpochMessage:
         """The present epoch as a word, for one that asks by an older."""
         return _spoken(self._epochs.told())
 
@@ -175,7 +175,7 @@ class Council(Part):
         if epoch <= self._held and all(isinstance(say.word, Holds) for say in keep.then):
             return [_said(say) for say in keep.then]
         then = partial(self._kept, epoch, keep.then)
-        self._store.put_meta(STATE, keep.state.encoded(), Durable(then))
+        self._store.put_meta(STATE, keep.state.encoded(), OnDurable(then))
         return []
 
     # as a part
@@ -183,11 +183,11 @@ class Council(Part):
     def handlers(self) -> dict[type[Any], Handler]:
         """All messages about members."""
         return {
-            EpochWord: self._word,
+            EpochMessage: self._word,
             EpochReport: self._reported,
             ClientEpoch: self._client_epoch,
-            AskChange: self._ask_change,
-            AskTopology: self._ask_topology,
+            AdminRequest: self._ask_change,
+            TopologyRequest: self._ask_topology,
         }
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Any]:
@@ -228,7 +228,7 @@ class Council(Part):
 
     # words between members
 
-    def _word(self, source: NodeId, message: EpochWord, now: Instant) -> list[Any]:
+    def _word(self, source: NodeId, message: EpochMessage, now: Instant) -> list[Any]:
         try:
             word = word_from(message.step, message.fields)
             made = self._epochs.handle(source, word, now.monotonic_ms)
@@ -302,7 +302,7 @@ class Council(Part):
             quorums = [Quorum(t.n, t.r + t.extra, t.w + t.extra) for t in tables]
             self._change = Change(topology, quorums)
         elif schema.before:
-            self._settling = Settling(topology)
+            self._settling = QuorumTransition(topology)
 
     def _report(self, now_ms: float) -> list[Any]:
         """Tell the others how far this node is; end the change if all are ready."""
@@ -321,15 +321,15 @@ class Council(Part):
             self._look_whether_in_sync(self._settling, now_ms)
         return [Broadcast(others, report), *self._finished(now_ms)]
 
-    def _look_whether_in_sync(self, settling: Settling, now_ms: float) -> None:
+    def _look_whether_in_sync(self, settling: QuorumTransition, now_ms: float) -> None:
         """Once no hints of before are left, this node must be seen equal with its co-owners anew;
         and what came with that be durable here before anybody is told."""
         if self._hints_ended_ms is None:
             self._hints_ended_ms = now_ms if settling.has_no_hints() else None
         elif self.in_sync_since(self._hints_ended_ms):
-            self._store.put_meta(SETTLED, b"", Durable(partial(self._settled_here, settling)))
+            self._store.put_meta(SETTLED, b"", OnDurable(partial(self._settled_here, settling)))
 
-    def _settled_here(self, settling: Settling, now_ms: float) -> list[Any]:
+    def _settled_here(self, settling: QuorumTransition, now_ms: float) -> list[Any]:
         self._in_sync = settling is self._settling
         return []
 
@@ -366,21 +366,25 @@ class Council(Part):
         self._heard[source] = message.epoch
         return []
 
-    def _ask_topology(self, source: Source, message: AskTopology, now: Instant) -> list[Any]:
-        return [Send(source, TopologyIs(TOPOLOGY_IS, message.id, self.topology.encoded()))]
+    def _ask_topology(self, source: Source, message: TopologyRequest, now: Instant) -> list[Any]:
+        return [
+            Send(source, TopologyResponse(TOPOLOGY_RESPONSE, message.id, self.topology.encoded()))
+        ]
 
-    def _ask_change(self, source: Source, message: AskChange, now: Instant) -> list[Any]:
+    def _ask_change(self, source: Source, message: AdminRequest, now: Instant) -> list[Any]:
         """Propose what is wanted, or force it; the answer comes when its fate is known."""
         now_ms = now.monotonic_ms
         try:
             if message.action == FINALIZE_UPGRADE:
                 text = f"protocol {PROTOCOL_MAX} is active"
-                done = ChangeIs(CHANGE_IS, message.id, "won", self.topology.epoch, text)
+                done = AdminResponse(ADMIN_RESPONSE, message.id, "won", self.topology.epoch, text)
                 return self.upgrades.finalize(Send(source, done))
             topology = self._wanted(message)
         except (InvalidRequest, Unavailable) as error:
             verdict = "busy" if isinstance(error, Unavailable) else "refused"
-            refused = ChangeIs(CHANGE_IS, message.id, verdict, self.topology.epoch, str(error))
+            refused = AdminResponse(
+                ADMIN_RESPONSE, message.id, verdict, self.topology.epoch, str(error)
+            )
             return [Send(source, refused)]
         ticket = next(self._tickets)
         self._asked[ticket] = (source, message.id)
@@ -388,7 +392,7 @@ class Council(Part):
             return self._done(self._epochs.force(ticket, topology))
         return self._done(self._epochs.propose(ticket, topology, now_ms + PROPOSAL_MS, now_ms))
 
-    def _wanted(self, order: AskChange) -> Topology:
+    def _wanted(self, order: AdminRequest) -> Topology:
         """The epoch that an order comes to. Raises InvalidRequest, Unavailable."""
         if order.action not in TABLE_ORDERS:
             return wanted(*(order, self.topology, self._change, self.addresses(), self._me))
@@ -409,15 +413,15 @@ class Council(Part):
             "open": "not decided in time; it still may be: look at the ring before trying again",
             "busy": "this node is proposing another epoch; try again",
         }[told.verdict]
-        return [Send(source, ChangeIs(CHANGE_IS, id, told.verdict, epoch, text))]
+        return [Send(source, AdminResponse(ADMIN_RESPONSE, id, told.verdict, epoch, text))]
 
 
 def _said(say: Say) -> Send:
     return Send(say.to, _spoken(say.word))
 
 
-def _spoken(word: Any) -> EpochWord:
-    return EpochWord(EPOCH_WORD, *as_fields(word))
+def _spoken(word: Any) -> EpochMessage:
+    return EpochMessage(EPOCH_MESSAGE, *as_fields(word))
 
 
 def _grouped(lacking: dict[PartitionId, str]) -> tuple[tuple[str, bytes], ...]:

@@ -22,22 +22,22 @@ from heapq import nsmallest
 from math import inf
 
 from dynamo.limits import Timing
-from dynamo.membership.claims import ALIVE, DEAD, LEFT, SUSPECT, Claim, Claims, is_claim
-from dynamo.membership.dice import Dice
-from dynamo.membership.patience import Patience
+from dynamo.membership.claims import ALIVE, DEAD, LEFT, SUSPECT, MemberState, MemberStates, is_claim
+from dynamo.membership.dice import SeededRng
+from dynamo.membership.patience import AdaptiveTimeout
 from dynamo.membership.watch import Signs, View, Watch
 from dynamo.messages import Send
 from dynamo.messages_detection import (
     PROBE,
-    PROBE_DONE,
     PROBE_FOR,
+    PROBE_RESPONSE,
     PROBED_FOR,
     Probe,
     ProbedFor,
-    ProbeDone,
     ProbeFor,
+    ProbeResponse,
 )
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.types import NodeId
 
 LOOKS_PER_INTERVAL = 5
@@ -65,15 +65,15 @@ class Detector:
     def __init__(
         self,
         me: NodeId,
-        claims: Claims,
+        claims: MemberStates,
         signs: Signs,
         timing: Timing,
-        dice: Dice,
-        meters: Meters,
+        dice: SeededRng,
+        metrics: Metrics,
         first_id: int = 0,
     ) -> None:
         self._me, self._claims, self._signs = me, claims, signs
-        self._timing, self._dice, self._meters = timing, dice, meters
+        self._timing, self._dice, self._metrics = timing, dice, metrics
         self._interval_ms = float(timing.probe_interval_ms)
         self._look_ms = self._interval_ms / LOOKS_PER_INTERVAL
         self._members: list[NodeId] = []
@@ -110,13 +110,13 @@ class Detector:
 
     def probed(self, source: NodeId, message: Probe) -> list[Send]:
         """Somebody asks whether this node is there, and says what it thinks."""
-        self.refute(Claim(message.incarnation, message.status))
+        self.refute(MemberState(message.incarnation, message.status))
         mine = self._claims.of(self._me).incarnation
-        return [Send(source, ProbeDone(PROBE_DONE, message.id, mine))]
+        return [Send(source, ProbeResponse(PROBE_RESPONSE, message.id, mine))]
 
-    def answered(self, source: NodeId, message: ProbeDone, now_ms: float) -> list[Send]:
+    def answered(self, source: NodeId, message: ProbeResponse, now_ms: float) -> list[Send]:
         """A peer is there; if somebody else wanted to know, tell."""
-        self._claims.merge(source, Claim(message.incarnation, ALIVE))
+        self._claims.merge(source, MemberState(message.incarnation, ALIVE))
         watch = self._watches.get(source)
         if watch is not None and watch.probe_id and watch.probe_id == message.id:
             watch.patience.learn(now_ms - watch.probe_ms)
@@ -140,12 +140,12 @@ class Detector:
 
     def vouched(self, message: ProbedFor, now_ms: float) -> None:
         """Another peer has reached the one that does not answer this node."""
-        self._claims.merge(message.target, Claim(message.incarnation, ALIVE))
+        self._claims.merge(message.target, MemberState(message.incarnation, ALIVE))
         watch = self._watches.get(message.target)
         if watch is not None:
             self._vouch(message.target, watch, now_ms)
 
-    def rumour(self, node: NodeId, claim: Claim, now_ms: float) -> None:
+    def rumour(self, node: NodeId, claim: MemberState, now_ms: float) -> None:
         """Gossip has changed what is said of a member: leaving and refuting are believed at once,
         of anything worse this node makes sure itself."""
         if node == self._me:
@@ -162,7 +162,7 @@ class Detector:
         elif watch.reached and watch.asked_ms is None:
             watch.heard_ms = -inf
 
-    def refute(self, claim: Claim) -> None:
+    def refute(self, claim: MemberState) -> None:
         """Deny what is said of this node, unless it is so or was said of an earlier life."""
         mine = self._claims.of(self._me)
         if claim < mine or self._leaving:
@@ -171,12 +171,12 @@ class Detector:
             self._claims.merge(self._me, claim)
         elif is_claim(*claim.refuted()):
             self._claims.merge(self._me, claim.refuted())
-            self._meters.refutations += 1
+            self._metrics.refutations += 1
 
     def leave(self) -> None:
         """This node goes, on purpose."""
         self._leaving = True
-        self._claims.merge(self._me, Claim(self._claims.of(self._me).incarnation, LEFT))
+        self._claims.merge(self._me, MemberState(self._claims.of(self._me).incarnation, LEFT))
 
     def learn(self, node: NodeId, took_ms: float) -> None:
         """A peer has answered something else than a probe, after so long."""
@@ -258,7 +258,7 @@ class Detector:
 
     def _new_watch(self, node: NodeId, now_ms: float) -> Watch:
         timing = self._timing
-        patience = Patience(timing.patience_ms_min, timing.patience_ms_max)
+        patience = AdaptiveTimeout(timing.patience_ms_min, timing.patience_ms_max)
         return Watch(patience, now_ms, node in self._linked)
 
     def _heard(self, node: NodeId, watch: Watch, now_ms: float) -> None:
@@ -272,7 +272,7 @@ class Detector:
         self._signs.silent.discard(node)
         hold_ms = self._hold_ms(watch, now_ms)
         if hold_ms:
-            self._meters.flaps += 1
+            self._metrics.flaps += 1
             self._signs.held.add(node)
             watch.held_until_ms = max(watch.held_until_ms, now_ms + hold_ms)
         watch.turn(SUSPECT if now_ms < watch.held_until_ms else ALIVE, now_ms)
@@ -300,7 +300,7 @@ class Detector:
 
     def _suspect(self, node: NodeId, watch: Watch, now_ms: float, effects: list[Send]) -> None:
         """It owes a word for too long."""
-        self._meters.suspicions += 1
+        self._metrics.suspicions += 1
         self._signs.silent.add(node)
         watch.reached = False
         watch.doubted_ms = now_ms
@@ -319,10 +319,10 @@ class Detector:
                 watch.doubted_ms = now_ms
                 watch.turn(SUSPECT, now_ms)
         elif now_ms - watch.doubted_ms > patience_ms + self._timing.suspicion_ms:
-            self._claims.merge(node, Claim(incarnation, DEAD))
+            self._claims.merge(node, MemberState(incarnation, DEAD))
             watch.turn(DEAD, now_ms)
         elif now_ms - watch.doubted_ms > patience_ms:
-            self._claims.merge(node, Claim(incarnation, SUSPECT))
+            self._claims.merge(node, MemberState(incarnation, SUSPECT))
 
     def _ask(self, node: NodeId, watch: Watch, now_ms: float, effects: list[Send]) -> None:
         """A question to the peer, and to others about it if it is suspect."""
@@ -330,13 +330,13 @@ class Detector:
         if watch.linked:
             if not watch.probe_id:
                 watch.probe_id, watch.probe_ms = self._next_id(), now_ms
-            self._meters.probes += 1
+            self._metrics.probes += 1
             effects.append(Send(node, Probe(PROBE, watch.probe_id, *self._claims.of(node))))
         if watch.reached or watch.status == DEAD:
             return
         others = [other for other in self.reachable() if other != node]
         for other in self._dice.some_of(others, RELAYS):
-            self._meters.probes += 1
+            self._metrics.probes += 1
             effects.append(Send(other, ProbeFor(PROBE_FOR, self._next_id(), node)))
 
     def _gone(self, node: NodeId, watch: Watch, now_ms: float) -> None:

@@ -12,7 +12,7 @@ T = TypeVar("T")
 _MASK = (1 << 64) - 1
 
 
-class Dice:
+class SeededRng:
     """The generator SplitMix64 (Steele, Lea and Flood, 2014)."""
 
     __slots__ = ("_state",)

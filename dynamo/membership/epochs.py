@@ -29,14 +29,14 @@ from dynamo.membership.paxos import (
     Accepted,
     Acceptor,
     Ballot,
+    BallotRejected,
     Decided,
     Holds,
-    Outbid,
+    PaxosMessage,
     Prepare,
     Promise,
     Proposer,
     Voter,
-    Word,
 )
 from dynamo.membership.topology import Topology, follows, sworn_in
 from dynamo.types import NodeId
@@ -88,7 +88,7 @@ class Say(NamedTuple):
     """Decision: tell a node; this node is told like any other."""
 
     to: NodeId
-    word: Word
+    word: PaxosMessage
 
 
 class Keep(NamedTuple):
@@ -191,7 +191,7 @@ class Epochs:
                 self._proposal = self._proposal._replace(retry_ms=0.0)
         return self._tell_epoch(node)
 
-    def handle(self, source: NodeId, word: Word, now_ms: float) -> list[Decision]:
+    def handle(self, source: NodeId, word: PaxosMessage, now_ms: float) -> list[Decision]:
         """A node says something. Raises InvalidRequest if it is no topology."""
         match word:
             case Prepare() | Accept():
@@ -200,7 +200,7 @@ class Epochs:
                 return self._promised(word)
             case Accepted():
                 return self._accepted(word)
-            case Outbid():
+            case BallotRejected():
                 self._counter = max(self._counter, word.promised.counter)
                 return []
             case Decided():
@@ -272,7 +272,7 @@ class Epochs:
         if isinstance(word, Accept) and not self._would_follow(word):
             return [Say(source, self.told())]
         before = self._state.acceptor
-        answer: Promise | Accepted | Outbid
+        answer: Promise | Accepted | BallotRejected
         if isinstance(word, Prepare):
             acceptor, answer = before.prepare(word, self._state.lives(self._me))
         else:
@@ -283,7 +283,7 @@ class Epochs:
         told: list[Decision] = []
         if self._is_voter and Voter(*word.ballot[1:]) not in self.topology.voters:
             told.append(Say(source, self.told()))  # a new life may not know the ring in force
-        if isinstance(answer, Outbid):
+        if isinstance(answer, BallotRejected):
             return [*told, Say(source, answer)]
         return [*told, Keep(self._state, (Say(source, answer),))]
 
@@ -351,7 +351,7 @@ class Epochs:
         """What this node holds; it is said when it is durable, for who hears it builds on that."""
         return [Keep(self._state, (Say(node, Holds(self.topology.epoch)),))]
 
-    def _to_voters(self, word: Word) -> list[Decision]:
+    def _to_voters(self, word: PaxosMessage) -> list[Decision]:
         return [Say(voter.node, word) for voter in self.topology.voters]
 
     @property

@@ -13,8 +13,8 @@ in the end, however news were lost. Two sides that agree exchange some thirty by
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from dynamo.membership.claims import Claim, Claims
-from dynamo.membership.dice import Dice
+from dynamo.membership.claims import MemberState, MemberStates
+from dynamo.membership.dice import SeededRng
 from dynamo.messages import Send
 from dynamo.messages_detection import GOSSIP_PULL, GOSSIP_PUSH, GossipPull, GossipPush, Rumour
 from dynamo.types import NodeId
@@ -33,7 +33,7 @@ class Heard(NamedTuple):
     """What a message of gossip led to."""
 
     effects: list[Send]
-    changed: list[tuple[NodeId, Claim]]
+    changed: list[tuple[NodeId, MemberState]]
     """What is now believed that was not before."""
     took_ms: float | None
     """If it was an answer: how long it took."""
@@ -43,7 +43,7 @@ class Gossip:
     """One member's part in it."""
 
     def __init__(
-        self, me: NodeId, claims: Claims, ring_epoch: int, dice: Dice, interval_ms: float
+        self, me: NodeId, claims: MemberStates, ring_epoch: int, dice: SeededRng, interval_ms: float
     ) -> None:
         self._me, self._claims, self._dice = me, claims, dice
         self._interval_ms = interval_ms
@@ -74,10 +74,10 @@ class Gossip:
     ) -> Heard:
         """Take in what another believes; answer a push with what it lacks, and with this node's
         wall clock."""
-        changed: list[tuple[NodeId, Claim]] = []
+        changed: list[tuple[NodeId, MemberState]] = []
         stale: list[NodeId] = []
         for name, incarnation, status in message.news:
-            node, claim = NodeId(name), Claim(incarnation, status)
+            node, claim = NodeId(name), MemberState(incarnation, status)
             if self._claims.merge(node, claim):
                 changed.append((node, claim))
             elif claim < self._claims.of(node):

@@ -11,12 +11,12 @@ A claim that a link brings is never taken for granted: see `Detector.rumour`.
 from collections.abc import Sequence
 from typing import Any
 
-from dynamo.background import Handler, Part
-from dynamo.clocks import Clocks
+from dynamo.background import Component, Handler
+from dynamo.clocks import ClockSkew
 from dynamo.limits import Timing
-from dynamo.membership.claims import ALIVE, Claim, Claims, first_incarnation
+from dynamo.membership.claims import ALIVE, MemberState, MemberStates, first_incarnation
 from dynamo.membership.detector import Detector
-from dynamo.membership.dice import Dice
+from dynamo.membership.dice import SeededRng
 from dynamo.membership.gossip import Gossip
 from dynamo.membership.watch import Signs, View
 from dynamo.messages import Send
@@ -25,16 +25,16 @@ from dynamo.messages_detection import (
     GossipPush,
     Probe,
     ProbedFor,
-    ProbeDone,
     ProbeFor,
+    ProbeResponse,
 )
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.types import Instant, NodeId
 
 MS_PER_S = 1000
 
 
-class Lookout(Part):
+class SwimService(Component):
     """One node's eyes on the others."""
 
     def __init__(
@@ -46,17 +46,17 @@ class Lookout(Part):
         seed: int,
         signs: Signs,
         timing: Timing,
-        meters: Meters,
-        clocks: Clocks | None = None,
+        metrics: Metrics,
+        clocks: ClockSkew | None = None,
     ) -> None:
         """`start`: the number of this start; `seed`: what chance and request ids follow from;
         `clocks`: told what those of others say."""
-        self._me, self._clocks = me, clocks or Clocks()
-        claims, dice = Claims(members), Dice(seed)
-        claims.merge(me, Claim(first_incarnation(start), ALIVE))
+        self._me, self._clocks = me, clocks or ClockSkew()
+        claims, dice = MemberStates(members), SeededRng(seed)
+        claims.merge(me, MemberState(first_incarnation(start), ALIVE))
         interval_ms = float(timing.probe_interval_ms)
         self._claims = claims
-        self._detector = Detector(me, claims, signs, timing, dice, meters, first_id=seed)
+        self._detector = Detector(me, claims, signs, timing, dice, metrics, first_id=seed)
         self._gossip = Gossip(me, claims, ring_epoch, dice, interval_ms)
         self._up: set[NodeId] = set()
         self._now_ms = 0.0
@@ -67,7 +67,7 @@ class Lookout(Part):
         return {
             Probe: lambda source, message, _: self._detector.probed(source, message),
             ProbeFor: lambda source, message, _: self._detector.asked_for(source, message),
-            ProbeDone: self._probe_done,
+            ProbeResponse: self._probe_done,
             ProbedFor: self._probed_for,
             GossipPush: self._heard_gossip,
             GossipPull: self._heard_gossip,
@@ -138,7 +138,7 @@ class Lookout(Part):
         }
         return {"members": members, "ring_epoch_newest": self._gossip.newest[0]}
 
-    def _probe_done(self, source: NodeId, message: ProbeDone, now: Instant) -> list[Send]:
+    def _probe_done(self, source: NodeId, message: ProbeResponse, now: Instant) -> list[Send]:
         return self._detector.answered(source, message, now.monotonic_ms)
 
     def _probed_for(self, source: NodeId, message: ProbedFor, now: Instant) -> list[Send]:

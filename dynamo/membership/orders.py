@@ -1,6 +1,6 @@
 """What a client's order to change the members comes to: the topology to be proposed.
 
-AskChange ─▶ wanted ─▶ joint epoch (join, leave, replace, weight)
+AdminRequest ─▶ wanted ─▶ joint epoch (join, leave, replace, weight)
                    ├─▶ another joint epoch from the same old ring (replace, while a change is
                    │   under way: a dead member of what it leads to)
                    ├─▶ the old ring again (cancel)
@@ -16,7 +16,7 @@ from dynamo.membership.paxos import Voter
 from dynamo.membership.plan import Change as Wish
 from dynamo.membership.plan import Join, Leave, Replace, Weight, plan_of, sentence_between
 from dynamo.membership.topology import Topology, cancelled, forced, joint, retargeted
-from dynamo.messages_members import AskChange
+from dynamo.messages_members import AdminRequest
 from dynamo.ring.ring import Member
 from dynamo.types import NodeId
 
@@ -24,7 +24,11 @@ Addresses = dict[NodeId, tuple[str, int]]
 
 
 def wanted(
-    order: AskChange, topology: Topology, change: Change | None, addresses: Addresses, asked: Voter
+    order: AdminRequest,
+    topology: Topology,
+    change: Change | None,
+    addresses: Addresses,
+    asked: Voter,
 ) -> Topology:
     """The epoch to be decided. `asked`: the member that got the order. Raises InvalidRequest with
     a sentence."""
@@ -67,7 +71,7 @@ def _unproven(
     return forced(topology, lost, asked)
 
 
-def _wish(order: AskChange) -> Wish:
+def _wish(order: AdminRequest) -> Wish:
     """The change in an order that anybody may have sent."""
     match order.action, order.fields:
         case "join", [*newcomer, _, _]:

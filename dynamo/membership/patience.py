@@ -14,7 +14,7 @@ DEVIATIONS = 6.0
 """Raising it: fewer false suspicions, later true ones; lowering it: the reverse."""
 
 
-class Patience:
+class AdaptiveTimeout:
     """What one peer's answers have taught."""
 
     __slots__ = ("_deviation", "_mean", "_most_ms", "least_ms")

@@ -75,7 +75,7 @@ class Accepted(NamedTuple):
     voters: tuple[Voter, ...]
 
 
-class Outbid(NamedTuple):
+class BallotRejected(NamedTuple):
     """Neither promised nor accepted: this ballot is higher than yours."""
 
     epoch: int
@@ -96,7 +96,7 @@ class Holds(NamedTuple):
     epoch: int
 
 
-Word: TypeAlias = Prepare | Promise | Accept | Accepted | Outbid | Decided | Holds
+PaxosMessage: TypeAlias = Prepare | Promise | Accept | Accepted | BallotRejected | Decided | Holds
 
 
 class Acceptor(NamedTuple):
@@ -108,19 +108,19 @@ class Acceptor(NamedTuple):
 
     def prepare(
         self, word: Prepare, voters: tuple[Voter, ...]
-    ) -> tuple["Acceptor", Promise | Outbid]:
+    ) -> tuple["Acceptor", Promise | BallotRejected]:
         """The state after a proposer's first question, and the answer to give once it is kept."""
         if word.ballot < self.promised:
-            return self, Outbid(word.epoch, word.ballot, self.promised)
+            return self, BallotRejected(word.epoch, word.ballot, self.promised)
         answer = Promise(word.epoch, word.ballot, self.accepted, self.value, voters)
         return self._replace(promised=word.ballot), answer
 
     def accept(
         self, word: Accept, voters: tuple[Voter, ...]
-    ) -> tuple["Acceptor", Accepted | Outbid]:
+    ) -> tuple["Acceptor", Accepted | BallotRejected]:
         """The state after a proposer's second question, and the answer to give once it is kept."""
         if word.ballot < self.promised:
-            return self, Outbid(word.epoch, word.ballot, self.promised)
+            return self, BallotRejected(word.epoch, word.ballot, self.promised)
         answer = Accepted(word.epoch, word.ballot, voters)
         return Acceptor(word.ballot, word.ballot, word.value), answer
 

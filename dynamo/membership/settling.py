@@ -5,7 +5,7 @@
 Law:      what was acknowledged by a quorum of before is with every owner when the quorums of after
           come into force. A hint goes to an owner and to no other, so hints end first; and equality
           with all co-owners counts only from a moment after that, at an owner that takes nothing
-          any more from who goes by the tables of before (the barrier in `council`).
+          any more from who goes by the tables of before (the barrier in `reconfiguration`).
 
 A member that is away holds it up. Nothing is lost by that: the stricter of both is in force.
 """
@@ -17,7 +17,7 @@ from dynamo.membership.topology import Topology
 from dynamo.types import NodeId
 
 
-class Settling:
+class QuorumTransition:
     """What the members have said since the tables were altered."""
 
     __slots__ = ("_handed_over", "_reports", "topology")

@@ -11,13 +11,13 @@ from typing import Any
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.limits import Limits
 from dynamo.membership.topology import Topology, with_schema
-from dynamo.messages_members import AskChange
+from dynamo.messages_members import AdminRequest
 from dynamo.schema import Options, Schema
 
 TABLE_ORDERS = ("create table", "alter table", "drop table")
 
 
-def with_tables(order: AskChange, topology: Topology, limits: Limits) -> Topology:
+def with_tables(order: AdminRequest, topology: Topology, limits: Limits) -> Topology:
     """The epoch to be decided. `limits`: the cluster's. Raises InvalidRequest with a sentence,
     Unavailable if it may be ordered later."""
     if topology.is_joint:
@@ -41,7 +41,7 @@ def _changed(
     return schema.without(name, **options)
 
 
-def _told(order: AskChange) -> tuple[str, dict[str, Any]]:
+def _told(order: AdminRequest) -> tuple[str, dict[str, Any]]:
     """Name and fields, as anybody may have sent them."""
     match order.action, order.fields:
         case "drop table", [str(name)]:

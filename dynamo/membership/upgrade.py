@@ -8,7 +8,7 @@ nodes merge it by maximum and need no consensus. It is logged before anything in
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from dynamo.background import Durable, Handler, Part
+from dynamo.background import Component, Handler, OnDurable
 from dynamo.errors import IncompatiblePeer, InvalidRequest
 from dynamo.messages import Disconnect, Effect, Send
 from dynamo.messages_members import PROTOCOL_STATE, ProtocolState
@@ -21,7 +21,7 @@ BOOTSTRAP_PROTOCOL = "bootstrap protocol"
 """Metadata names. A store without them is at PROTOCOL_MIN."""
 
 
-class UpgradeManager(Part):
+class UpgradeManager(Component):
     """One node's view of the protocol versions, kept across ring epochs."""
 
     def __init__(
@@ -58,7 +58,7 @@ class UpgradeManager(Part):
                 "every member must be running the new release"
             )
         effects = self._activate(PROTOCOL_MAX)
-        self._store.put_meta(ACTIVE_PROTOCOL, b"%d" % PROTOCOL_MAX, Durable(lambda _: [reply]))
+        self._store.put_meta(ACTIVE_PROTOCOL, b"%d" % PROTOCOL_MAX, OnDurable(lambda _: [reply]))
         return effects
 
     def handlers(self) -> dict[type[Any], Handler]:

@@ -4,7 +4,7 @@ from math import inf
 from typing import NamedTuple
 
 from dynamo.membership.claims import ALIVE, STATUS_NAMES
-from dynamo.membership.patience import Patience
+from dynamo.membership.patience import AdaptiveTimeout
 from dynamo.types import NodeId
 
 FLAP_HALF_LIFE_MS = 60_000.0
@@ -41,7 +41,7 @@ class Watch:
         *("vouched_ms", "_score", "_scored_ms"),
     )
 
-    def __init__(self, patience: Patience, now_ms: float, linked: bool) -> None:
+    def __init__(self, patience: AdaptiveTimeout, now_ms: float, linked: bool) -> None:
         self.patience, self.linked = patience, linked
         self.status, self.since_ms = ALIVE, now_ms
         self.reached = True

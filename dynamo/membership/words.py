@@ -11,18 +11,18 @@ from dynamo.membership.paxos import (
     Accept,
     Accepted,
     Ballot,
+    BallotRejected,
     Decided,
     Holds,
-    Outbid,
+    PaxosMessage,
     Prepare,
     Promise,
     Voter,
-    Word,
 )
 from dynamo.types import NodeId
 
 
-def word_from(step: int, fields: Any) -> Word:
+def word_from(step: int, fields: Any) -> PaxosMessage:
     """The word in a decoded array of the wire. Raises InvalidRequest for any other shape."""
     if not 0 <= step < len(_WORDS):
         raise InvalidRequest(f"no word of epochs has the number {step}")
@@ -32,7 +32,7 @@ def word_from(step: int, fields: Any) -> Word:
         raise InvalidRequest(f"no word of epochs: {error}") from error
 
 
-def as_fields(word: Word) -> tuple[int, tuple[Any, ...]]:
+def as_fields(word: PaxosMessage) -> tuple[int, tuple[Any, ...]]:
     """The inverse: the word's number and its fields, for the wire."""
     return _NUMBERS[type(word)], _plain(word)
 
@@ -59,37 +59,37 @@ def _exactly(fields: Any, *types: type) -> tuple[Any, ...]:
     return tuple(fields)
 
 
-def _prepare(fields: Any) -> Word:
+def _prepare(fields: Any) -> PaxosMessage:
     epoch, ballot = _exactly(fields, int, tuple)
     return Prepare(epoch, _ballot(ballot))
 
 
-def _promise(fields: Any) -> Word:
+def _promise(fields: Any) -> PaxosMessage:
     epoch, ballot, accepted, value, voters = _exactly(fields, int, tuple, tuple, bytes, tuple)
     return Promise(epoch, _ballot(ballot), _ballot(accepted), value, _voters(voters))
 
 
-def _accept(fields: Any) -> Word:
+def _accept(fields: Any) -> PaxosMessage:
     epoch, ballot, value = _exactly(fields, int, tuple, bytes)
     return Accept(epoch, _ballot(ballot), value)
 
 
-def _accepted(fields: Any) -> Word:
+def _accepted(fields: Any) -> PaxosMessage:
     epoch, ballot, voters = _exactly(fields, int, tuple, tuple)
     return Accepted(epoch, _ballot(ballot), _voters(voters))
 
 
-def _outbid(fields: Any) -> Word:
+def _outbid(fields: Any) -> PaxosMessage:
     epoch, ballot, promised = _exactly(fields, int, tuple, tuple)
-    return Outbid(epoch, _ballot(ballot), _ballot(promised))
+    return BallotRejected(epoch, _ballot(ballot), _ballot(promised))
 
 
-def _decided(fields: Any) -> Word:
+def _decided(fields: Any) -> PaxosMessage:
     epoch, value = _exactly(fields, int, bytes)
     return Decided(epoch, value)
 
 
-def _holds(fields: Any) -> Word:
+def _holds(fields: Any) -> PaxosMessage:
     (epoch,) = _exactly(fields, int)
     return Holds(epoch)
 
@@ -97,5 +97,7 @@ def _holds(fields: Any) -> Word:
 _WORDS = (_prepare, _promise, _accept, _accepted, _outbid, _decided, _holds)
 _NUMBERS: dict[type, int] = {
     kind: number
-    for number, kind in enumerate((Prepare, Promise, Accept, Accepted, Outbid, Decided, Holds))
+    for number, kind in enumerate(
+        (Prepare, Promise, Accept, Accepted, BallotRejected, Decided, Holds)
+    )
 }

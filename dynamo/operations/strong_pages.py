@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import islice
 
-from dynamo.messages_query import PageItem, QueryDone, strong_item
+from dynamo.messages_query import PageItem, QueryResponse, strong_item
 from dynamo.types import ItemKey
 
 READS_AT_ONCE = 32
@@ -20,7 +20,7 @@ ReadItem = Callable[[ItemKey], Awaitable[tuple[bytes | None, int]]]
 """A linearizable read that returns the value, or None, and the version."""
 
 
-async def resolve_page(page: QueryDone, limit: int, read: ReadItem) -> QueryDone:
+async def resolve_page(page: QueryResponse, limit: int, read: ReadItem) -> QueryResponse:
     """Return the first `limit` live items of a response to QueryKeys. Raises what `read` raises."""
     unresolved = (key for key, payloads, _ in page.items if not payloads)
     fetched: dict[ItemKey, PageItem] = {}

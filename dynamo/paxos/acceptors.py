@@ -1,7 +1,7 @@
 """All that this node accepted and promised for items of strong tables.
 
-    AskPromise, AskAccept ─▶ state ─▶ log ─▶ durable ─▶ Holding, Accepted
-    AskHolding, AskVersions ▶ what is held, and was, as soon as that is durable
+    PrepareRequest, AcceptRequest ─▶ state ─▶ log ─▶ durable ─▶ Holding, Accepted
+    AcceptorStateRequest, ReplicaVersionsRequest ▶ what is held, and was, as soon as that is durable
 
 A vote counts for something only if nobody can forget it or cast it twice. So no owner votes
 
@@ -30,22 +30,27 @@ from typing import Any
 
 import msgpack
 
-from dynamo.background import Durable, Handler, Part
+from dynamo.background import Component, Handler, OnDurable
 from dynamo.errors import CorruptData
 from dynamo.keys import partition_of_key, register_key
 from dynamo.messages import REPLICA_REFUSED, Message, ReplicaRefused, Send, Source
 from dynamo.messages_strong import (
     ACCEPTED,
-    HOLDING,
-    OUTBID,
+    ACCEPTOR_STATE_RESPONSE,
+    BALLOT_REJECTED,
     Accepted,
-    AskAccept,
-    AskHolding,
-    AskPromise,
-    Holding,
-    Outbid,
+    AcceptorStateRequest,
+    AcceptorStateResponse,
+    AcceptRequest,
+    BallotRejected,
+    PrepareRequest,
 )
-from dynamo.messages_versions import VERSIONS_ARE, AskVersions, LinkFields, VersionsAre
+from dynamo.messages_versions import (
+    REPLICA_VERSIONS_RESPONSE,
+    LinkFields,
+    ReplicaVersionsRequest,
+    ReplicaVersionsResponse,
+)
 from dynamo.paxos.acceptor import NO_BALLOT, UNTOUCHED, Acceptor, Ballot
 from dynamo.paxos.chain import link_of
 from dynamo.ports import BARRIER, BEHIND, COPIED, CORRUPT, RecordStore
@@ -61,11 +66,11 @@ LINKS_BYTES_MAX = 1 << 20
 of event loops; lowering it: more questions of who is far behind."""
 
 
-class Acceptors(Part):
+class Acceptors(Component):
     """This node as an owner."""
 
     # Read-only. From protocol 10, an export uses it to read expiry times.
-    serves = frozenset((AskHolding,))
+    serves = frozenset((AcceptorStateRequest,))
 
     def __init__(
         self,
@@ -88,10 +93,10 @@ class Acceptors(Part):
     def handlers(self) -> dict[type[Any], Handler]:
         """What proposers ask."""
         return {
-            AskPromise: self._ask_promise,
-            AskAccept: self._ask_accept,
-            AskHolding: self._ask_holding,
-            AskVersions: self._ask_versions,
+            PrepareRequest: self._ask_promise,
+            AcceptRequest: self._ask_accept,
+            AcceptorStateRequest: self._ask_holding,
+            ReplicaVersionsRequest: self._ask_versions,
         }
 
     def held(self, key: ItemKey) -> Acceptor:
@@ -119,7 +124,7 @@ class Acceptors(Part):
             self._damaged.append(place)
             return None
 
-    def _ask_promise(self, source: Source, message: AskPromise, now: Instant) -> list[Any]:
+    def _ask_promise(self, source: Source, message: PrepareRequest, now: Instant) -> list[Any]:
         ballot = Ballot(*message.ballot)
         mine, refused = self._voting(source, message, ballot.epoch)
         if mine is None:
@@ -127,10 +132,12 @@ class Acceptors(Part):
         after = mine.promise(ballot)
         if after is None:
             return self._outbid(source, message.id, mine)
-        held = Holding(HOLDING, message.id, mine.accepted[:], mine.value, mine.is_vote)
+        held = AcceptorStateResponse(
+            ACCEPTOR_STATE_RESPONSE, message.id, mine.accepted[:], mine.value, mine.is_vote
+        )
         return self._keep(message.key, after, _then(Send(source, held)), is_change=False)
 
-    def _ask_accept(self, source: Source, message: AskAccept, now: Instant) -> list[Any]:
+    def _ask_accept(self, source: Source, message: AcceptRequest, now: Instant) -> list[Any]:
         ballot = Ballot(*message.ballot)
         mine, refused = self._voting(source, message, ballot.epoch)
         if mine is None:
@@ -139,7 +146,7 @@ class Acceptors(Part):
         if after is None:
             return self._outbid(source, message.id, mine)
         self._undurable[message.key] = ballot
-        told = Durable(lambda _: self._accepted(source, message.id, message.key, ballot))
+        told = OnDurable(lambda _: self._accepted(source, message.id, message.key, ballot))
         return self._keep(message.key, after, told, is_change=True)
 
     def _accepted(self, source: Source, id: int, key: ItemKey, ballot: Ballot) -> list[Any]:
@@ -149,25 +156,34 @@ class Acceptors(Part):
         del self._undurable[key]
         return _said(source, Accepted(ACCEPTED, id))
 
-    def _ask_holding(self, source: Source, message: AskHolding, now: Instant) -> list[Any]:
+    def _ask_holding(
+        self, source: Source, message: AcceptorStateRequest, now: Instant
+    ) -> list[Any]:
         mine, refused = self._voting(source, message, message.epoch, writes=False)
         if mine is None:
             return refused
         if not mine.is_vote:
             return _said(source, ReplicaRefused(REPLICA_REFUSED, message.id, ONLY_COPIED))
         value = None if mine.accepted == message.known else mine.value
-        answer = Send(source, Holding(HOLDING, message.id, mine.accepted[:], value))
+        answer = Send(
+            source,
+            AcceptorStateResponse(ACCEPTOR_STATE_RESPONSE, message.id, mine.accepted[:], value),
+        )
         return self._once_durable(message.key, _then(answer), now)
 
-    def _ask_versions(self, source: Source, message: AskVersions, now: Instant) -> list[Any]:
+    def _ask_versions(
+        self, source: Source, message: ReplicaVersionsRequest, now: Instant
+    ) -> list[Any]:
         mine, _ = self._voting(source, message, message.epoch, writes=False)
         mine = mine or Acceptor()
         held = mine.accepted if mine.is_vote else NO_BALLOT
         promised = max(mine.promised, Ballot(self._epoch, 0, ""))  # nothing of another epoch
-        tell = Durable(lambda _: _said(source, self._versions(message, held, promised)))
+        tell = OnDurable(lambda _: _said(source, self._versions(message, held, promised)))
         return self._once_durable(message.key, tell, now)
 
-    def _versions(self, message: AskVersions, held: Ballot, promised: Ballot) -> VersionsAre:
+    def _versions(
+        self, message: ReplicaVersionsRequest, held: Ballot, promised: Ballot
+    ) -> ReplicaVersionsResponse:
         """What this node has accepted one after the other, whoever owns the item by now. The last
         of many names a base that is news, so that the asker gets on."""
         mine = not message.actor or message.actor == self._actor
@@ -185,9 +201,9 @@ class Acceptors(Part):
                 links.append(link_of(state))
                 size += len(state.value)
         told = held[:], promised[:], tuple(links), mine and reaches, left
-        return VersionsAre(VERSIONS_ARE, message.id, *told)
+        return ReplicaVersionsResponse(REPLICA_VERSIONS_RESPONSE, message.id, *told)
 
-    def _once_durable(self, key: ItemKey, answer: Durable, now: Instant) -> list[Any]:
+    def _once_durable(self, key: ItemKey, answer: OnDurable, now: Instant) -> list[Any]:
         if self._store.is_durable(register_key(key)):
             return answer.then(now.monotonic_ms)
         self._store.put_meta(BARRIER, b"", answer)
@@ -202,7 +218,7 @@ class Acceptors(Part):
             why = self._store.refusal() or ""
         if not why:
             mine = self._read(message.key)
-            if mine is None and type(message) is AskAccept:
+            if mine is None and type(message) is AcceptRequest:
                 mine = Acceptor(self._fence)
             if mine is not None:
                 return mine, []
@@ -210,10 +226,10 @@ class Acceptors(Part):
         return None, _said(source, ReplicaRefused(REPLICA_REFUSED, message.id, why))
 
     def _outbid(self, source: Source, id: int, mine: Acceptor) -> list[Any]:
-        return _said(source, Outbid(OUTBID, id, mine.promised.counter))
+        return _said(source, BallotRejected(BALLOT_REJECTED, id, mine.promised.counter))
 
     def _keep(
-        self, key: ItemKey, after: Acceptor, answer: Durable, *, is_change: bool
+        self, key: ItemKey, after: Acceptor, answer: OnDurable, *, is_change: bool
     ) -> list[Any]:
         """Answer when it is durable, and before it the fence above what it promises."""
         if after.promised >= self._fence:
@@ -231,8 +247,8 @@ def _accepted_under(record: bytes) -> Ballot:
     return Acceptor.decoded(record).accepted
 
 
-def _then(answer: Send) -> Durable:
-    return Durable(lambda _: [answer])
+def _then(answer: Send) -> OnDurable:
+    return OnDurable(lambda _: [answer])
 
 
 def _said(source: Source, message: Message) -> list[Any]:

@@ -10,7 +10,7 @@ from dynamo.paxos.acceptor import NO_BALLOT, Ballot
 from dynamo.types import NodeId
 
 
-class Electorate:
+class VoterSet:
     """The owners of a partition."""
 
     __slots__ = ("_sides", "nodes")
@@ -56,7 +56,7 @@ class Round:
         *("next_counter", "outbid", "value"),
     )
 
-    def __init__(self, electorate: Electorate, ballot: Ballot) -> None:
+    def __init__(self, electorate: VoterSet, ballot: Ballot) -> None:
         self._electorate, self.ballot = electorate, ballot
         self._votes: set[NodeId] = set()
         self.against: dict[NodeId, str] = {}
@@ -113,7 +113,7 @@ class Round:
         return self._electorate.is_enough(self._votes)
 
 
-class Look:
+class ReadRound:
     """A read: enough owners that accepted the same ballot last show the newest value.
 
     Whatever was decided before the read began was accepted by a majority, one of which is among
@@ -122,7 +122,7 @@ class Look:
 
     __slots__ = ("_electorate", "_shown", "_values", "_voters", "silent")
 
-    def __init__(self, electorate: Electorate) -> None:
+    def __init__(self, electorate: VoterSet) -> None:
         self._electorate = electorate
         self._voters: set[NodeId] = set()
         """Who has answered, and would promise something to a proposer as well."""

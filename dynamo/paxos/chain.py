@@ -17,9 +17,9 @@ of a cursor; and where the way leads to what none of them has accepted since, th
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
-from dynamo.messages_versions import LinkFields, VersionsAre
+from dynamo.messages_versions import LinkFields, ReplicaVersionsResponse
 from dynamo.paxos.acceptor import NO_BALLOT, Acceptor, Ballot
-from dynamo.paxos.ballot_round import Electorate
+from dynamo.paxos.ballot_round import VoterSet
 from dynamo.paxos.register import decode_register
 from dynamo.types import NodeId
 
@@ -63,7 +63,7 @@ class Asked(NamedTuple):
     mark: Ballot
     """So far it has to go at least."""
     epoch: int
-    electorate: Electorate
+    electorate: VoterSet
     """The owners in that epoch."""
     former: frozenset[NodeId]
     """Who may have been one in an epoch before, since the cursor."""
@@ -89,7 +89,7 @@ class Chain:
         self._lacking: Ballot | None = None
         """Where the way back has ended too soon; None if what became of the mark is open."""
 
-    def shown(self, node: NodeId, answer: VersionsAre) -> None:
+    def shown(self, node: NodeId, answer: ReplicaVersionsResponse) -> None:
         """The answer of an owner, or of a former one."""
         self._answered.add(node)
         self._votes.setdefault(Ballot(*answer.held), set()).add(node)

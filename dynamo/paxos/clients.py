@@ -7,9 +7,15 @@ from dynamo.config import Limits, TableConfig
 from dynamo.errors import Code, Failure
 from dynamo.messages import Message, Send, Source, failed
 from dynamo.messages_expiry import wrong_touch, wrong_ttl
-from dynamo.messages_strong import STRONG_DONE, StrongDone, StrongGet, StrongPut, StrongTouch
+from dynamo.messages_strong import (
+    STRONG_RESPONSE,
+    StrongGet,
+    StrongPut,
+    StrongResponse,
+    StrongTouch,
+)
 from dynamo.messages_versions import StrongVersions
-from dynamo.meters import Histogram, Meters
+from dynamo.meters import Histogram, Metrics
 from dynamo.paxos.acceptor import Acceptor
 from dynamo.paxos.register import NO_OPERATION, Change, Decided, Verdict
 from dynamo.protocol import PROTOCOL_10
@@ -34,7 +40,7 @@ class Surroundings(Protocol):
     rings: Rings
     limits: Limits
     tables: dict[TableId, TableConfig]
-    meters: Meters
+    metrics: Metrics
     peers: Any
     gate: Any
 
@@ -86,9 +92,9 @@ class Clients:
         failure = self._refusal(message) or around.gate.enter(source)
         if failure is not None:
             around.count_refusal(failure)
-            meters, kind = around.meters, type(message)
-            met = {StrongPut: meters.put_failed, StrongTouch: meters.touch_failed}
-            met.get(kind, meters.get_failed).observe(0.0)
+            metrics, kind = around.metrics, type(message)
+            met = {StrongPut: metrics.put_failed, StrongTouch: metrics.touch_failed}
+            met.get(kind, metrics.get_failed).observe(0.0)
             return [Send(source, failed(message.id, failure))]
         _, key = around.place(message.table, message.key, message.sort_key)
         self.in_flight += 1
@@ -100,7 +106,7 @@ class Clients:
         if told.verdict is Verdict.FORGOTTEN:
             return self.fail(request, _FORGOTTEN, now_ms)
         verdict, version, payload, final = told
-        done = StrongDone(STRONG_DONE, request.id, verdict, version, payload, final)
+        done = StrongResponse(STRONG_RESPONSE, request.id, verdict, version, payload, final)
         return self.answer(request, done, now_ms)
 
     def answer(self, request: Request, done: Message, now_ms: float) -> list[Any]:
@@ -147,12 +153,12 @@ class Clients:
 
     def _histograms(self, change: Change | None) -> tuple[Histogram, Histogram, Histogram]:
         """What counts the answers: ok, failed, unknown."""
-        meters = self._around.meters
+        metrics = self._around.metrics
         if change is None:
-            return meters.get_ok, meters.get_failed, meters.get_failed
+            return metrics.get_ok, metrics.get_failed, metrics.get_failed
         if change.operation == NO_OPERATION:
-            return meters.touch_ok, meters.touch_failed, meters.touch_unknown
-        return meters.put_ok, meters.put_failed, meters.put_unknown
+            return metrics.touch_ok, metrics.touch_failed, metrics.touch_unknown
+        return metrics.put_ok, metrics.put_failed, metrics.put_unknown
 
     def _leaves(self, request: Request) -> bool:
         """Whether somebody is to be answered now. A timer keeps the request until its deadline, but

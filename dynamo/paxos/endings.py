@@ -11,7 +11,7 @@ last one, and after the start: by then the clocks of others are known.
 from collections.abc import Callable
 from typing import Any
 
-from dynamo.background import Part
+from dynamo.background import Component
 from dynamo.config import TableConfig
 from dynamo.errors import CorruptData
 from dynamo.keys import item_of_register, register_key, table_bounds
@@ -29,7 +29,7 @@ PAUSE_MS = 250.0
 what has ended takes room for longer."""
 
 
-class Endings(Part):
+class StrongTtlReaper(Component):
     """The sweep over the registers that this node holds as an owner."""
 
     kind = "endings"

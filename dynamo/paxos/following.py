@@ -7,12 +7,12 @@ from typing import NamedTuple
 
 from dynamo.errors import Code, Failure
 from dynamo.messages_strong import BallotFields
-from dynamo.messages_versions import VersionsDone
+from dynamo.messages_versions import VersionsResponse
 
 UNKNOWN: BallotFields = (0, 0, "")
 
 
-class Shown(NamedTuple):
+class WatchPosition(NamedTuple):
     """The last version, and the ballot under which it was decided; by default none."""
 
     number: int = 0
@@ -22,9 +22,11 @@ class Shown(NamedTuple):
         """Whether a member that marks the item so tells nothing new."""
         return UNKNOWN < mark <= self.upto
 
-    def after(self, told: VersionsDone) -> "tuple[list[tuple[int, bytes | None]], Shown] | Failure":
+    def after(
+        self, told: VersionsResponse
+    ) -> "tuple[list[tuple[int, bytes | None]], WatchPosition] | Failure":
         """The versions that are new, and how far it is with them."""
         news = [(number, payload) for number, payload in told.versions if number > self.number]
         if self.number and news and news[0][0] > self.number + 1:
             return Failure(Code.CURSOR_TOO_OLD, "versions of an item are missing")
-        return news, Shown(news[-1][0] if news else self.number, told.upto)
+        return news, WatchPosition(news[-1][0] if news else self.number, told.upto)

@@ -10,7 +10,7 @@ Should this node own the partition again, it copies all of it before it votes.
 
 from typing import Any
 
-from dynamo.background import Part
+from dynamo.background import Component
 from dynamo.config import TableConfig
 from dynamo.keys import register_key, table_bounds
 from dynamo.ports import MEMORY_FULL, RecordStore
@@ -25,7 +25,7 @@ PAUSE_MS = 20.0
 """Rest after each slice. Raising it: less is taken from clients, room is given back later."""
 
 
-class Leftovers(Part):
+class RegisterCleanup(Component):
     """What a former owner still remembers of strong items."""
 
     def __init__(

@@ -1,4 +1,4 @@
-"""An acceptor's votes in a range read: for each register, what it would answer to AskHolding.
+"""An acceptor's votes in a range read: for each register, what it would answer to AcceptorStateRequest.
 
 Invariant: two votes are equal only if both acceptors durably accepted the same ballot last. Equal
 votes from a majority are therefore a linearizable read, as in `ballot_round.Look`.

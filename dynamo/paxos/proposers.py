@@ -1,6 +1,6 @@
 """This node as a proposer: one round at a time for each item, with all that waits for it.
 
-    changes ─▶ wait ─▶ AskPromise ─▶ a majority ─▶ AskAccept(value after all that wait)
+    changes ─▶ wait ─▶ PrepareRequest ─▶ a majority ─▶ AcceptRequest(value after all that wait)
                   │                                     ▲         │ a majority
                   └── it proposed last: no question ────┘         ▼
                                                             all are answered
@@ -21,9 +21,15 @@ from typing import Any
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.keys import partition_of_key, table_of_key
 from dynamo.messages import Broadcast
-from dynamo.messages_strong import ASK_ACCEPT, ASK_PROMISE, AskAccept, AskPromise, Holding
+from dynamo.messages_strong import (
+    ACCEPT_REQUEST,
+    PREPARE_REQUEST,
+    AcceptorStateResponse,
+    AcceptRequest,
+    PrepareRequest,
+)
 from dynamo.paxos.acceptor import Acceptor, Ballot
-from dynamo.paxos.ballot_round import Electorate, Round
+from dynamo.paxos.ballot_round import Round, VoterSet
 from dynamo.paxos.clients import Clients, Request, Surroundings, read
 from dynamo.paxos.register import (
     Decided,
@@ -35,7 +41,7 @@ from dynamo.paxos.register import (
     lived_out,
 )
 from dynamo.ports import BEHIND
-from dynamo.siblings.record import Window
+from dynamo.siblings.record import RetryWindow
 from dynamo.timers import TimerWheel
 from dynamo.types import ItemKey, NodeId, PartitionId
 
@@ -56,7 +62,7 @@ class _Item:
 
     __slots__ = ("electorate", "key", "lost", "phase", "proposed", "round", "waiting")
 
-    def __init__(self, key: ItemKey, electorate: Electorate) -> None:
+    def __init__(self, key: ItemKey, electorate: VoterSet) -> None:
         self.key, self.electorate = key, electorate
         self.waiting: list[Request] = []
         self.proposed: list[tuple[Request, Decided]] = []
@@ -80,7 +86,7 @@ class Proposers:
         timers: Timers,
         next_id: Callable[[], int],
         below: Callable[[int], int],
-        window: Window,
+        window: RetryWindow,
         hindmost_ms: Callable[[], int],
     ) -> None:
         """`proposer`: a name that no other start of any node has; `held`: what this node remembers
@@ -93,20 +99,20 @@ class Proposers:
         self._asked: dict[int, _Item] = {}
         self._led: dict[ItemKey, tuple[Ballot, Ballot]] = {}
         """The ballot that was promised with the last value, and that of the value."""
-        self._electorates: dict[tuple[PartitionId, int], Electorate] = {}
+        self._electorates: dict[tuple[PartitionId, int], VoterSet] = {}
         self._counter = 0
 
-    def electorate(self, key: ItemKey) -> Electorate:
+    def electorate(self, key: ItemKey) -> VoterSet:
         """The owners of an item."""
         rings, n = self._around.rings, self._around.tables[table_of_key(key)].n
         partition = partition_of_key(key)
         known = self._electorates.get((partition, n))
         if known is None:
-            known = Electorate([ring.preference_list(partition, n) for ring in rings.both])
+            known = VoterSet([ring.preference_list(partition, n) for ring in rings.both])
             self._electorates[partition, n] = known
         return known
 
-    def reached(self, electorate: Electorate) -> tuple[NodeId, ...]:
+    def reached(self, electorate: VoterSet) -> tuple[NodeId, ...]:
         """The owners that can be asked."""
         up, me = self._around.peers.up, self._around.me
         return tuple(node for node in electorate.nodes if node in up or node == me)
@@ -121,7 +127,7 @@ class Proposers:
         item.waiting.append(request)
         return []
 
-    def promised(self, node: NodeId, message: Holding, now_ms: float) -> list[Any]:
+    def promised(self, node: NodeId, message: AcceptorStateResponse, now_ms: float) -> list[Any]:
         """An owner promises and says what it accepted last."""
         item = self._asked.get(message.id)
         if item is None or item.round is None or message.value is None:
@@ -195,7 +201,9 @@ class Proposers:
         self._counter += 1
         item.round = Round(item.electorate, Ballot(epoch, self._counter, self._me))
         id = self._ask(item, now_ms)
-        return [Broadcast(nodes, AskPromise(ASK_PROMISE, id, item.key, item.round.ballot[:]))]
+        return [
+            Broadcast(nodes, PrepareRequest(PREPARE_REQUEST, id, item.key, item.round.ballot[:]))
+        ]
 
     def _decided(self, register: Register, request: Request) -> tuple[Register, Decided]:
         """The register after a request, and its answer."""
@@ -229,7 +237,7 @@ class Proposers:
         item.round.value = encode_register(register)
         item.round.propose(self._counter)
         id, ballot, value = self._ask(item, now_ms), item.round.ballot[:], item.round.value
-        asked = AskAccept(ASK_ACCEPT, id, item.key, ballot, value, self._counter)
+        asked = AcceptRequest(ACCEPT_REQUEST, id, item.key, ballot, value, self._counter)
         return [Broadcast(nodes, asked)]
 
     def _ask(self, item: _Item, now_ms: float) -> int:
@@ -307,7 +315,7 @@ class Proposers:
             del self._led[next(iter(self._led))]
 
 
-def out_of_reach(electorate: Electorate, causes: dict[NodeId, str]) -> Failure:
+def out_of_reach(electorate: VoterSet, causes: dict[NodeId, str]) -> Failure:
     """No majority answers. Who refuses as by an older ring knows a newer one: ask by that."""
     code = Code.WRONG_RING if BEHIND in causes.values() else Code.QUORUM_NOT_REACHED
     asked, told = len(electorate.nodes), tuple(causes.items())

@@ -26,7 +26,7 @@ import msgpack
 from dynamo.errors import CorruptData
 from dynamo.messages_strong import BallotFields, is_ballot
 from dynamo.siblings.idempotency import is_keyed, write_identity
-from dynamo.siblings.record import RETRIED_MAX, RETRIED_MS, Window, operation_stamp
+from dynamo.siblings.record import RETRIED_MAX, RETRIED_MS, RetryWindow, operation_stamp
 from dynamo.types import OperationId
 
 ANY_VERSION: Final = -1
@@ -123,7 +123,7 @@ class Decided(NamedTuple):
     """Whether no other attempt of the operation can come to another verdict."""
 
 
-def decide(register: Register, change: Change, window: Window) -> tuple[Register, Decided]:
+def decide(register: Register, change: Change, window: RetryWindow) -> tuple[Register, Decided]:
     """The register after the change, and what to tell."""
     operation, expected, payload, retried, expires_ms = change
     if operation == NO_OPERATION:
@@ -173,7 +173,9 @@ def _known(register: Register, version: int) -> Decided:
     return Decided(Verdict.CONFLICT, register.version, register.payload)
 
 
-def _noted(register: Register, operation: OperationId, version: int, window: Window) -> Register:
+def _noted(
+    register: Register, operation: OperationId, version: int, window: RetryWindow
+) -> Register:
     """Remember one more fate; the oldest are forgotten, and with them all that is older."""
     fates = [*register.fates, (operation, version)]
     if len(fates) > 1 and operation < fates[-2][0]:
@@ -183,14 +185,16 @@ def _noted(register: Register, operation: OperationId, version: int, window: Win
     dropped = _outdated(plain, newest_ms, window)
     if len(plain) < len(fates):
         keyed = [known for known, _ in fates if is_keyed(known)]
-        dropped += _outdated(keyed, newest_ms, Window(RETRIED_MAX, RETRIED_MS))
+        dropped += _outdated(keyed, newest_ms, RetryWindow(RETRIED_MAX, RETRIED_MS))
     changes, payload, floor, _, base, steps, expires_ms = register
     floor = max([floor, *map(operation_stamp, dropped)])
     kept = tuple([fate for fate in fates if fate[0] not in dropped])
     return Register(changes, payload, floor, kept, base, steps, expires_ms)
 
 
-def _outdated(operations: list[OperationId], newest_ms: int, window: Window) -> list[OperationId]:
+def _outdated(
+    operations: list[OperationId], newest_ms: int, window: RetryWindow
+) -> list[OperationId]:
     """Return the ids that fall outside the window; `operations` are sorted by age."""
     first = 0
     while len(operations) - first > REMEMBERED_MIN:

@@ -1,7 +1,7 @@
 """Strong items as a part of a node: what clients ask, and what owners answer.
 
-    StrongPut, StrongTouch ─▶ proposers ─▶ one round for all that waits ─▶ StrongDone
-    StrongGet ─▶ AskHolding ─▶ a majority accepted the same last ─▶ StrongDone, nothing was written
+    StrongPut, StrongTouch ─▶ proposers ─▶ one round for all that waits ─▶ StrongResponse
+    StrongGet ─▶ AcceptorStateRequest ─▶ a majority accepted the same last ─▶ StrongResponse, nothing was written
                            └─▶ they differ, or it has ended ─▶ it goes with its item's next round
     StrongVersions ─▶ versions: what else an item was on its way to what it is
 
@@ -13,29 +13,29 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from dynamo.background import Handler, Part
+from dynamo.background import Component, Handler
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.keys import table_of_key
 from dynamo.messages import Broadcast, Source
 from dynamo.messages_strong import (
-    ASK_HOLDING,
+    ACCEPTOR_STATE_REQUEST,
     Accepted,
-    AskHolding,
-    Holding,
-    Outbid,
+    AcceptorStateRequest,
+    AcceptorStateResponse,
+    BallotRejected,
     StrongGet,
     StrongPut,
     StrongTouch,
 )
-from dynamo.messages_versions import StrongVersions, VersionsAre
+from dynamo.messages_versions import ReplicaVersionsResponse, StrongVersions
 from dynamo.paxos.acceptor import NO_BALLOT, Acceptor, Ballot
 from dynamo.paxos.acceptors import ONLY_COPIED
-from dynamo.paxos.ballot_round import Look
+from dynamo.paxos.ballot_round import ReadRound
 from dynamo.paxos.clients import NOBODY, Asked, Clients, Request, Surroundings, read
 from dynamo.paxos.proposers import ROUND_MS, Proposers, Timers, out_of_reach
 from dynamo.paxos.register import decode_register, lived_out
 from dynamo.paxos.versions import Versions
-from dynamo.siblings.record import Window
+from dynamo.siblings.record import RetryWindow
 from dynamo.timers import TimerWheel
 from dynamo.types import Instant, ItemKey, NodeId
 
@@ -56,11 +56,11 @@ class _Reading:
 
     __slots__ = ("look", "request")
 
-    def __init__(self, request: Request, look: Look) -> None:
+    def __init__(self, request: Request, look: ReadRound) -> None:
         self.request, self.look = request, look
 
 
-class Strong(Part):
+class StrongCoordinator(Component):
     """This node as a coordinator of strong items."""
 
     serves = frozenset((StrongPut, StrongGet, StrongTouch, StrongVersions))
@@ -73,7 +73,7 @@ class Strong(Part):
         tag: int,
         next_id: Callable[[], int],
         below: Callable[[int], int],
-        window: Window,
+        window: RetryWindow,
         hindmost_ms: Callable[[], int],
     ) -> None:
         """`tag`: of the ids that `next_id` makes; for the others see `Proposers`."""
@@ -97,11 +97,11 @@ class Strong(Part):
             StrongPut: self._change,
             StrongTouch: self._change,
             StrongGet: self._get,
-            Holding: self._holding,
+            AcceptorStateResponse: self._holding,
             Accepted: lambda s, m, now: self._proposers.accepted(s, m.id, now.monotonic_ms),
-            Outbid: self._outbid,
+            BallotRejected: self._outbid,
             StrongVersions: self._ask_versions,
-            VersionsAre: lambda s, m, now: self._versions.shown(s, m, now.monotonic_ms),
+            ReplicaVersionsResponse: lambda s, m, now: self._versions.shown(s, m, now.monotonic_ms),
         }
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Any]:
@@ -177,7 +177,7 @@ class Strong(Part):
         if not electorate.is_enough(nodes):
             absent = {node: "unreachable" for node in electorate.nodes if node not in nodes}
             return self._clients.fail(request, out_of_reach(electorate, absent), now_ms)
-        look, known = Look(electorate), NO_BALLOT
+        look, known = ReadRound(electorate), NO_BALLOT
         if self._around.me in nodes:
             mine = self._held(key)
             look.knows(mine.accepted, mine.value)
@@ -188,7 +188,9 @@ class Strong(Part):
         id, epoch = self._next_id(), self._around.rings.epoch
         self._readings[id] = _Reading(request, look)
         self._timers.add(now_ms + ROUND_MS, partial(self._write_instead, id))
-        return [Broadcast(nodes, AskHolding(ASK_HOLDING, id, key, epoch, known[:]))]
+        return [
+            Broadcast(nodes, AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, id, key, epoch, known[:]))
+        ]
 
     def _ask_versions(self, source: Source, message: StrongVersions, now: Instant) -> list[Any]:
         request = self._entered(source, message, now)
@@ -207,7 +209,7 @@ class Strong(Part):
         late = Failure(Code.DEADLINE_EXCEEDED, "no majority of the owners answered in time")
         return self._clients.fail(request, late, now_ms)
 
-    def _holding(self, node: NodeId, message: Holding, now: Instant) -> list[Any]:
+    def _holding(self, node: NodeId, message: AcceptorStateResponse, now: Instant) -> list[Any]:
         now_ms, reading = now.monotonic_ms, self._readings.get(message.id)
         if reading is None:
             return self._proposers.promised(node, message, now_ms)
@@ -225,7 +227,7 @@ class Strong(Part):
         told = read(register.version, register.payload)
         return self._clients.tell(reading.request, told, now_ms)
 
-    def _outbid(self, node: NodeId, message: Outbid, now: Instant) -> list[Any]:
+    def _outbid(self, node: NodeId, message: BallotRejected, now: Instant) -> list[Any]:
         why, counter = "promised a higher ballot", message.counter
         return self._proposers.refused(node, message.id, why, now.monotonic_ms, counter)
 

@@ -1,6 +1,6 @@
 """Coordination of who wants to see every version of an item: the questions behind one answer.
 
-    StrongVersions ─▶ AskVersions ─▶ owners ─▶ chain ─▶ VersionsDone, as soon as it is sure
+    StrongVersions ─▶ ReplicaVersionsRequest ─▶ owners ─▶ chain ─▶ VersionsResponse, as soon as it is sure
                            ▲                     │ what became of some value is open
                            └──── a moment ───────┴▶ a round that changes nothing decides it
 
@@ -17,12 +17,12 @@ from dynamo.changes import Cursor, decode_cursor, node_of, number_in
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.messages import Send
 from dynamo.messages_versions import (
-    ASK_VERSIONS,
-    VERSIONS_DONE,
-    AskVersions,
+    REPLICA_VERSIONS_REQUEST,
+    VERSIONS_RESPONSE,
+    ReplicaVersionsRequest,
+    ReplicaVersionsResponse,
     StrongVersions,
-    VersionsAre,
-    VersionsDone,
+    VersionsResponse,
 )
 from dynamo.paxos.acceptor import Ballot
 from dynamo.paxos.chain import Asked, Chain, Told
@@ -81,7 +81,7 @@ class Versions:
             return self._clients.fail(request, failure, now_ms)
         return self._ask(_Question(request, message, cursor), now_ms)
 
-    def shown(self, node: NodeId, message: VersionsAre, now_ms: float) -> list[Any]:
+    def shown(self, node: NodeId, message: ReplicaVersionsResponse, now_ms: float) -> list[Any]:
         """An owner's answer."""
         question = self._open.get(message.id)
         if question is None or node not in question.pending:
@@ -132,9 +132,9 @@ class Versions:
         id = self._next_id()
         self._open[id] = question
         self._timers.add(now_ms + ANSWER_MS, partial(self._late, id))
-        asked = ASK_VERSIONS, id, key, epoch
+        asked = REPLICA_VERSIONS_REQUEST, id, key, epoch
         return [
-            Send(node, AskVersions(*asked, *number_in(cursor, node), message.known))
+            Send(node, ReplicaVersionsRequest(*asked, *number_in(cursor, node), message.known))
             for node in sorted(question.pending)
         ]
 
@@ -144,7 +144,7 @@ class Versions:
 
     def _answer(self, question: _Question, told: Told, now_ms: float) -> list[Any]:
         versions, upto, left = told
-        done = VersionsDone(VERSIONS_DONE, question.request.id, versions, upto[:], left)
+        done = VersionsResponse(VERSIONS_RESPONSE, question.request.id, versions, upto[:], left)
         return self._clients.answer(question.request, done, now_ms)
 
     def _late(self, id: int, now_ms: float) -> list[Any]:

@@ -9,16 +9,16 @@ from collections.abc import Set as AbstractSet
 from dynamo.merkle.tree import ROOT, is_leaf
 from dynamo.messages import REPLICA_PAGE, ReplicaPage
 from dynamo.messages_exchange import (
-    ITEMS_ARE,
+    LIST_ITEMS_RESPONSE,
     NODES_DIFFER,
     Children,
     CompareNodes,
-    ItemsAre,
     ListItems,
+    ListItemsResponse,
     NodesDiffer,
     ReadItems,
 )
-from dynamo.repair.knowledge import Knowledge
+from dynamo.repair.knowledge import RepairState
 from dynamo.types import ItemKey, NodeId, PartitionId
 
 SERVING_MS = 2000.0
@@ -27,10 +27,10 @@ READ_BYTES_MAX = 1 << 20
 """Records in one answer, and one more."""
 
 
-class Answering:
+class AntiEntropyResponder:
     """Answers one co-owner's comparison at a time; to others this node is busy."""
 
-    def __init__(self, known: Knowledge, ready: AbstractSet[PartitionId]) -> None:
+    def __init__(self, known: RepairState, ready: AbstractSet[PartitionId]) -> None:
         """`ready`: the partitions that count here; a rebuilding one is not compared."""
         self._trees, self._in_sync, self._settled, _ = known
         self._ready = ready
@@ -79,7 +79,7 @@ class Answering:
                 self._in_sync.equal(peer, name, now_ms)
         return NodesDiffer(NODES_DIFFER, asked.id, False, tuple(unequal), floors)
 
-    def listing(self, peer: NodeId, asked: ListItems, now_ms: float) -> ItemsAre:
+    def listing(self, peer: NodeId, asked: ListItems, now_ms: float) -> ListItemsResponse:
         """Keys and hashes below some leaves."""
         self._hold_on(peer, now_ms)
         packed = asked.leaves
@@ -88,7 +88,7 @@ class Answering:
         name = asked.partition, asked.n
         items, upto = self._trees.listed(name, leaves, asked.after, asked.upto)
         taken = dict(self._settled.durable(name)) if name in self._trees.names() else {}
-        return ItemsAre(ITEMS_ARE, asked.id, tuple(items), upto, taken)
+        return ListItemsResponse(LIST_ITEMS_RESPONSE, asked.id, tuple(items), upto, taken)
 
     def records(self, peer: NodeId, asked: ReadItems, now_ms: float) -> ReplicaPage:
         """Records; what is damaged here is left out like what is missing."""

@@ -34,7 +34,7 @@ own dots were, or when it wrote for owners that were away: the next start is lik
 INCARNATION_DIGITS = 9
 
 
-class Found(NamedTuple):
+class DiskState(NamedTuple):
     """What the store knows about its past."""
 
     fresh: bool
@@ -78,7 +78,7 @@ class Boot(NamedTuple):
         }
 
 
-def boot(found: Found, mine: tuple[PartitionId, ...], bootstrap: bool, wall_ms: int) -> Boot:
+def boot(found: DiskState, mine: tuple[PartitionId, ...], bootstrap: bool, wall_ms: int) -> Boot:
     """Decide. `mine`: the partitions of which this node is an owner."""
     incarnation, epoch, unclean = decode_identity(found.identity)
     if found.fresh and bootstrap:

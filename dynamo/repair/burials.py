@@ -19,13 +19,13 @@ from dynamo.history import Dot
 from dynamo.hlc import LOGICAL_BITS
 from dynamo.keys import partition_of_key, table_of_key
 from dynamo.messages import REPLICA_PUT, Broadcast, Effect, ReplicaPut
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.ports import MEMORY_FULL
 from dynamo.repair.in_sync import InSync
 from dynamo.repair.trees import TreeName, Trees
 from dynamo.siblings.codec import DIGEST_BYTES, EXPIRING_FORMAT, decode_record, encode_record
 from dynamo.siblings.expiry import buried, ended, ending_together
-from dynamo.siblings.record import Window, operation_id
+from dynamo.siblings.record import RetryWindow, operation_id
 from dynamo.types import Actor, ItemKey, NodeId, PartitionId, TableId
 
 NOBODY = 0
@@ -47,7 +47,7 @@ class Issuer(Protocol):
         """What its records may not know of."""
 
 
-class Burials:
+class TtlReaper:
     """What has ended in the partitions whose first owner this node is."""
 
     def __init__(
@@ -56,16 +56,16 @@ class Burials:
         in_sync: InSync,
         issuer: Issuer,
         tables: Mapping[TableId, TableConfig],
-        window: Window,
+        window: RetryWindow,
         over_ms: Callable[[], int],
-        meters: Meters,
+        metrics: Metrics,
         may_delete: Callable[[], bool],
     ) -> None:
         """`over_ms`: the wall-clock time that is over for every node. `may_delete`: whether neither
         a change of owners nor a restore is under way, which may bring a touch that was missed."""
         self._trees, self._in_sync, self._issuer = trees, in_sync, issuer
         self._tables, self._window = tables, window
-        self._over_ms, self._meters = over_ms, meters
+        self._over_ms, self._metrics = over_ms, metrics
         self.may_delete = may_delete
         self._mine = frozenset([name for name in trees.names() if self._is_first(name)])
         self.wanted: set[TreeName] = set()
@@ -112,7 +112,7 @@ class Burials:
             rest = rule, self._window, issuer.forgotten_up_to(partition)
             after = encode_record(buried(record, over, dot, grave, *rest))
             self._trees.put(key, after, None)
-            self._meters.values_expired += len(over)
+            self._metrics.values_expired += len(over)
             owners = tuple(node for node in self._in_sync.co_owners_of(name) if node in up)
             put = ReplicaPut(REPLICA_PUT, NOBODY, key, after, data[:DIGEST_BYTES])
             self._made.append(Broadcast(owners, put))

@@ -13,7 +13,7 @@ that all owners have it.
 Who answers goes by the same ring as who asks, and its word holds until the next one: a hint that it
 takes in later, or makes itself while it reaches no owner, speaks of newer dots.
 Who is no member any more has nothing that comes back: it joins anew, as somebody else
-(`dynamo.brain.JoinsAnew`), so all its dots are known then.
+(`dynamo.brain.RejoinRequired`), so all its dots are known then.
 """
 
 from collections.abc import Iterable, Mapping
@@ -22,7 +22,13 @@ from typing import TypeAlias
 from dynamo.config import TableConfig
 from dynamo.keys import table_bounds
 from dynamo.messages import Send
-from dynamo.messages_exchange import ASK_LEFT, LEFT_IS, PLACES_AT_ONCE_MAX, AskLeft, LeftIs
+from dynamo.messages_exchange import (
+    GC_SAFETY_REQUEST,
+    GC_SAFETY_RESPONSE,
+    PLACES_AT_ONCE_MAX,
+    GcSafetyRequest,
+    GcSafetyResponse,
+)
 from dynamo.repair.hints import Hints
 from dynamo.repair.knowledge import Writer
 from dynamo.repair.settled import FOREVER, Taken
@@ -34,7 +40,7 @@ Words: TypeAlias = dict[NodeId, Taken]
 """By who has nothing left: its dots."""
 
 
-class Bystanders:
+class GcSafetyCheck:
     """Who else may keep something of a partition, and what they have said."""
 
     def __init__(
@@ -67,13 +73,18 @@ class Bystanders:
             for node in self.of((partition, n)):
                 asked.setdefault(node, []).append((partition, n, tuple(writers)))
         return [
-            Send(node, AskLeft(ASK_LEFT, round, self._rings.epoch, tuple(places[first:end])))
+            Send(
+                node,
+                GcSafetyRequest(
+                    GC_SAFETY_REQUEST, round, self._rings.epoch, tuple(places[first:end])
+                ),
+            )
             for node, places in sorted(asked.items())
             if node in up
             for first, end in _parts(len(places))
         ]
 
-    def asked(self, source: NodeId, message: AskLeft) -> list[Send]:
+    def asked(self, source: NodeId, message: GcSafetyRequest) -> list[Send]:
         """An owner asks: of which partitions is nothing left here?"""
         nothing: list[tuple[int, int, dict[Actor, int]]] = []
         if message.epoch == self._rings.epoch and self._rings.target is None:
@@ -83,9 +94,9 @@ class Bystanders:
                 if owners and not self._keeps(name, owners):
                     own = {} if self._me.node in owners else self._dots(name, writers)
                     nothing.append((*name, own))
-        return [Send(source, LeftIs(LEFT_IS, message.id, tuple(nothing)))]
+        return [Send(source, GcSafetyResponse(GC_SAFETY_RESPONSE, message.id, tuple(nothing)))]
 
-    def told(self, source: NodeId, message: LeftIs) -> None:
+    def told(self, source: NodeId, message: GcSafetyResponse) -> None:
         """A member has nothing left of these."""
         for partition, n, dots in message.places:
             name = PartitionId(partition), n

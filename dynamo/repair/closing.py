@@ -20,7 +20,7 @@ from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Any
 
-from dynamo.background import Part
+from dynamo.background import Component
 from dynamo.config import TableConfig
 from dynamo.keys import partition_of_key, table_of_key
 from dynamo.messages import REPLICA_GET, Broadcast, ReplicaGet
@@ -51,7 +51,7 @@ class _Asked:
         """To be asked once more."""
 
 
-class Closing(Part):
+class GapCompaction(Component):
     """The records of this node whose gaps are about to be closed."""
 
     def __init__(

@@ -17,7 +17,7 @@ from collections.abc import Set as AbstractSet
 from itertools import islice
 from typing import Any, NamedTuple
 
-from dynamo.background import Handler, Part
+from dynamo.background import Component, Handler
 from dynamo.errors import CorruptData
 from dynamo.hlc import stamp_ms
 from dynamo.keys import partition_bounds
@@ -25,20 +25,20 @@ from dynamo.limits import Timing
 from dynamo.merkle.tree import ROOT
 from dynamo.messages import Effect, Send
 from dynamo.messages_exchange import (
-    ASK_TAKEN,
     CLAIMS_AT_ONCE_MAX,
-    TAKEN_IS,
-    AskLeft,
-    AskTaken,
+    STABLE_VECTOR_REQUEST,
+    STABLE_VECTOR_RESPONSE,
     Claim,
-    LeftIs,
-    TakenIs,
+    GcSafetyRequest,
+    GcSafetyResponse,
+    StableVectorRequest,
+    StableVectorResponse,
 )
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.ports import MEMORY_FULL
-from dynamo.repair.burials import Burials
-from dynamo.repair.bystanders import Bystanders, node_of
-from dynamo.repair.knowledge import Knowledge
+from dynamo.repair.burials import TtlReaper
+from dynamo.repair.bystanders import GcSafetyCheck, node_of
+from dynamo.repair.knowledge import RepairState
 from dynamo.repair.settled import FOREVER, Taken, covers, newest_operation
 from dynamo.repair.trees import ROWS_MAX, TreeName
 from dynamo.siblings.codec import decode_record
@@ -66,29 +66,29 @@ class Damaged(NamedTuple):
     key: ItemKey
 
 
-class Collection(Part):
+class TombstoneGc(Component):
     """The tombstones of one node that are on their way out, and the sweep that finds them."""
 
     kind = "sweep"
 
     def __init__(
         self,
-        known: Knowledge,
+        known: RepairState,
         timing: Timing,
         ready: AbstractSet[PartitionId],
         wall_ms: Callable[[], int],
-        meters: Meters,
+        metrics: Metrics,
         removes: Callable[[], bool],
         first_round: int,
-        bystanders: Bystanders,
-        burials: Burials,
+        bystanders: GcSafetyCheck,
+        burials: TtlReaper,
     ) -> None:
         """`removes`: whether what the store calls durable survives a loss of power, and neither a
         change of owners nor a restore is under way; else nothing is vouched for. `first_round`:
         above those of the node's former rings and starts."""
         self._trees, self._in_sync, self._settled, self._writer = known
         self._timing, self._ready = timing, ready
-        self._wall_ms, self._meters, self._removes = wall_ms, meters, removes
+        self._wall_ms, self._metrics, self._removes = wall_ms, metrics, removes
         self._bystanders, self._burials = bystanders, burials
         self._cleared: dict[TreeName, Taken] = {}
         """Of what nobody else has anything left, since before the present round."""
@@ -112,10 +112,10 @@ class Collection(Part):
     def handlers(self) -> dict[type[Any], Handler]:
         """Claims, and what is left, and what others answer to them."""
         return {
-            AskTaken: self._asked,
-            TakenIs: self._told,
-            AskLeft: lambda source, asked, _: self._bystanders.asked(source, asked),
-            LeftIs: self._left,
+            StableVectorRequest: self._asked,
+            StableVectorResponse: self._told,
+            GcSafetyRequest: lambda source, asked, _: self._bystanders.asked(source, asked),
+            GcSafetyResponse: self._left,
         }
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect | Damaged]:
@@ -206,7 +206,9 @@ class Collection(Part):
                 claims = [self._claim(name) for name in self._in_sync.names(peer) if name in names]
                 for first in range(0, len(claims), CLAIMS_AT_ONCE_MAX):
                     some = tuple(claims[first : first + CLAIMS_AT_ONCE_MAX])
-                    effects.append(Send(peer, AskTaken(ASK_TAKEN, self._round, some)))
+                    effects.append(
+                        Send(peer, StableVectorRequest(STABLE_VECTOR_REQUEST, self._round, some))
+                    )
         return effects
 
     def _claim(self, name: TreeName) -> Claim:
@@ -239,13 +241,13 @@ class Collection(Part):
             mine |= self._cleared[name]
         self._settled.take(name, {**self._bystanders.gone(asked), **mine})
 
-    def _left(self, source: NodeId, told: LeftIs, now: Instant) -> list[Effect]:
+    def _left(self, source: NodeId, told: GcSafetyResponse, now: Instant) -> list[Effect]:
         """A member that owns nothing of them has nothing left, either."""
         if told.id == self._round:
             self._bystanders.told(source, told)
         return []
 
-    def _asked(self, source: NodeId, asked: AskTaken, now: Instant) -> list[Effect]:
+    def _asked(self, source: NodeId, asked: StableVectorRequest, now: Instant) -> list[Effect]:
         """A co-owner claims: take over what it has taken in where both are equal."""
         answers: list[Claim] = []
         for partition, n, root, taken, durable in asked.claims:
@@ -262,9 +264,11 @@ class Collection(Part):
             self._settled.report(name, source, durable)
             if equal:
                 self._settled.take(name, taken)
-        return [Send(source, TakenIs(TAKEN_IS, asked.id, tuple(answers)))]
+        return [
+            Send(source, StableVectorResponse(STABLE_VECTOR_RESPONSE, asked.id, tuple(answers)))
+        ]
 
-    def _told(self, source: NodeId, told: TakenIs, now: Instant) -> list[Effect]:
+    def _told(self, source: NodeId, told: StableVectorResponse, now: Instant) -> list[Effect]:
         """A co-owner's answer: the same in the other direction."""
         for partition, n, root, taken, durable in told.claims:
             name = PartitionId(partition), n
@@ -305,7 +309,7 @@ class Collection(Part):
                 if data is not None and _tombstone(data) == record:
                     self._settled.removes(name, record)
                     self._trees.delete(key, None)
-                    self._meters.tombstones_removed += 1
+                    self._metrics.tombstones_removed += 1
 
 
 def _tombstone(data: bytes) -> Record | None:

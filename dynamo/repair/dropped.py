@@ -10,7 +10,7 @@ after each start and each epoch is enough, also for a node that was away when th
 
 from typing import Any
 
-from dynamo.background import Part
+from dynamo.background import Component
 from dynamo.keys import (
     is_register_key,
     item_of_register,
@@ -34,7 +34,7 @@ RETRY_MS = 1000.0
 """While the store has no room for a removal."""
 
 
-class Dropped(Part):
+class DroppedTableCleanup(Component):
     """What this node still holds of tables that are gone."""
 
     kind = "dropped tables"

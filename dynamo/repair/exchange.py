@@ -15,33 +15,33 @@ from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from typing import Any
 
-from dynamo.background import Handler, Part
+from dynamo.background import Component, Handler
 from dynamo.errors import CorruptData
 from dynamo.limits import Timing
 from dynamo.messages import (
-    STATUS_IS,
+    STATUS_RESPONSE,
     Broadcast,
     Disconnect,
     Effect,
     ReplicaPage,
     Send,
     Source,
-    StatusIs,
+    StatusResponse,
 )
 from dynamo.messages_exchange import (
     COMPARE_NODES,
     NODES_DIFFER,
-    AskExchange,
+    AntiEntropyRequest,
     CompareNodes,
-    ItemsAre,
     ListItems,
+    ListItemsResponse,
     NodesDiffer,
     ReadItems,
 )
-from dynamo.meters import Meters
-from dynamo.repair.answering import Answering
-from dynamo.repair.knowledge import Knowledge
-from dynamo.repair.walk import NOBODY, Answer, Pause, Story, Walker
+from dynamo.meters import Metrics
+from dynamo.repair.answering import AntiEntropyResponder
+from dynamo.repair.knowledge import RepairState
+from dynamo.repair.walk import NOBODY, Answer, MerkleDiff, Pause, Story
 from dynamo.types import Instant, ItemKey, NodeId, PartitionId
 
 PAUSE_MS = 5.0
@@ -67,27 +67,27 @@ class _Running:
         self.asked_ms = self.resume_ms = now_ms
 
 
-class Exchange(Part):
+class AntiEntropy(Component):
     """Comparisons with the co-owners of this node's partitions."""
 
     kind = "exchange"
 
     def __init__(
         self,
-        known: Knowledge,
+        known: RepairState,
         timing: Timing,
         ready: AbstractSet[PartitionId],
         absorb: Callable[[ItemKey, bytes], bool],
         next_id: Callable[[], int],
-        meters: Meters,
+        metrics: Metrics,
     ) -> None:
         """`ready`: the partitions that count here; `absorb`: merge a record into this node's
         own, and say whether that was news (raises CorruptData)."""
-        self._me, self._timing, self._meters = known.writer.node, timing, meters
+        self._me, self._timing, self._metrics = known.writer.node, timing, metrics
         self._trees, self._in_sync, self._settled, _ = known
         self._ready = ready
         self._absorb, self._next_id = absorb, next_id
-        self._answering = Answering(known, ready)
+        self._answering = AntiEntropyResponder(known, ready)
         self._due_ms: dict[NodeId, float] = {}
         """When each linked co-owner is next compared with."""
         self._soonest_ms = min(SOON_MS, float(timing.exchange_interval_ms))
@@ -109,12 +109,12 @@ class Exchange(Part):
     def handlers(self) -> dict[type[Any], Handler]:
         """Questions and answers of a comparison; records come in pages, see `waits_for`."""
         return {
-            AskExchange: self._ask,
+            AntiEntropyRequest: self._ask,
             CompareNodes: self._compare,
             ListItems: self._list,
             ReadItems: self._read,
             NodesDiffer: self.answer,
-            ItemsAre: self.answer,
+            ListItemsResponse: self.answer,
         }
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
@@ -209,12 +209,12 @@ class Exchange(Part):
         if not names or self._trees.refusal() is not None:
             self._due_ms[peer] = now_ms + RETRY_MS
             return []
-        walker = Walker(
+        walker = MerkleDiff(
             self._trees,
             self._settled,
             self._absorb,
             self._next_id,
-            self._meters,
+            self._metrics,
             lambda name: self._in_sync.equal(peer, name, self._hashed_ms),
             float(self._timing.repair_delay_ms),
             lambda: self._pause_ms,
@@ -248,7 +248,7 @@ class Exchange(Part):
         """The walk is through. The co-owner is told, so that it is free for others."""
         peer, interval_ms = running.peer, float(self._timing.exchange_interval_ms)
         self._running = None
-        self._meters.exchanges += 1
+        self._metrics.exchanges += 1
         if self._asked_ms > running.began_ms:
             self._due_ms[peer] = now_ms
         elif equal:
@@ -269,12 +269,12 @@ class Exchange(Part):
 
     # what others ask
 
-    def _ask(self, source: Source, asked: AskExchange, now: Instant) -> list[Effect]:
+    def _ask(self, source: Source, asked: AntiEntropyRequest, now: Instant) -> list[Effect]:
         """A client wants a comparison with every co-owner at once, and to see how far that is."""
         self._asked_ms = now_ms = now.monotonic_ms
         self._in_sync.ask(now_ms)
         self._due_ms = dict.fromkeys(self._due_ms, now_ms)
-        return [Send(source, StatusIs(STATUS_IS, asked.id, self.status(now_ms)))]
+        return [Send(source, StatusResponse(STATUS_RESPONSE, asked.id, self.status(now_ms)))]
 
     def _compare(self, source: NodeId, asked: CompareNodes, now: Instant) -> list[Effect]:
         now_ms, running = now.monotonic_ms, self._running

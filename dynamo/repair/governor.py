@@ -16,7 +16,7 @@ work has at least its own least share, so none starves.
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
-from dynamo.background import Part
+from dynamo.background import Component
 from dynamo.meters import LATENCY_BOUNDS_MS, Histogram
 
 SLICE_MS = 500.0
@@ -42,7 +42,7 @@ class Paced(Protocol):
         """Take no more than this share of what it could from now on."""
 
 
-class Governor(Part):
+class BackgroundThrottle(Component):
     """One node's."""
 
     def __init__(

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from typing import Any
 
-from dynamo.background import Handler, Part
+from dynamo.background import Component, Handler
 from dynamo.messages import REPLICA_PUT, Effect, HintPut, ReplicaPut, Send, Source
 from dynamo.repair.hints import Hint, Hints
 from dynamo.types import Instant, ItemKey, NodeId
@@ -88,7 +88,7 @@ class _Round:
             self.cut_ms = now_ms
 
 
-class Handoff(Part):
+class Handoff(Component):
     """The rounds to all owners that are up and for whom something is kept."""
 
     kind = "handoff"

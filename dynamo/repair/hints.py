@@ -38,12 +38,12 @@ from dynamo.messages import (
     Send,
     Source,
 )
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.ports import CORRUPT, DISK_FULL, NO_HINT, RecordStore
 from dynamo.repair.boot import FORGOT
 from dynamo.ring.joint import Rings, leaving
 from dynamo.siblings.codec import DIGEST_BYTES, decode_record, encode_record, verified
-from dynamo.siblings.record import Window, merge
+from dynamo.siblings.record import RetryWindow, merge
 from dynamo.types import ItemKey, NodeId, PartitionId, TableId
 
 HINTS_FULL = "hints full"
@@ -93,9 +93,9 @@ class Hints:
         rings: Rings,
         store: RecordStore,
         tables: Mapping[TableId, TableConfig],
-        window: Window,
+        window: RetryWindow,
         bytes_max: int,
-        meters: Meters,
+        metrics: Metrics,
         dropped: Callable[[PartitionId], None],
     ) -> None:
         """`store`: the node's own; hints are no part of any partition's hash tree. `dropped`: told
@@ -104,7 +104,7 @@ class Hints:
         self._members = frozenset(rings.members) - {me}
         self._leaving = leaving(rings.ring, rings.target)
         self._leaves = me in self._leaving
-        self._window, self._bytes_max, self._meters = window, bytes_max, meters
+        self._window, self._bytes_max, self._metrics = window, bytes_max, metrics
         self._dropped = dropped
         self._kept = _counted(store)
         self._unread = [] if rings.never_changed else sorted(self._kept)
@@ -158,7 +158,7 @@ class Hints:
             return False
         self._store.put(place, joined, token)
         self._count(hint.owner, 0 if mine is not None else 1, more)
-        self._meters.hints_kept += 1
+        self._metrics.hints_kept += 1
         return True
 
     def refuses(self, owner: NodeId, key: ItemKey, size: int) -> str:
@@ -254,7 +254,7 @@ class Hints:
         if self._whole(hint_key(hint.owner, hint.key)) != hint.record:
             return False
         self._remove(hint)
-        self._meters.hints_delivered += 1
+        self._metrics.hints_delivered += 1
         return True
 
     def drop(self, hint: Hint) -> None:
@@ -317,7 +317,7 @@ class Hints:
         try:
             return self._store.get(place)
         except CorruptData:
-            self._meters.corrupt_records += 1
+            self._metrics.corrupt_records += 1
             self._lose([place])
             return None
 
@@ -328,7 +328,7 @@ class Hints:
             self._store.delete(place, None)
             self._dropped(partition_of_key(parse_hint_key(place)[1]))
         self._kept = _counted(self._store)
-        self._meters.hints_lost += before - self.count()
+        self._metrics.hints_lost += before - self.count()
 
     def _joined(self, mine: bytes, hint: Hint, base: bytes) -> bytes:
         """What is known by both. A record built on exactly what is kept knows all of it."""
@@ -353,7 +353,7 @@ class Hints:
         self._count(hint.owner, -1, -len(place) - len(hint.record))
 
     def _refused(self, source: Source, id: int, cause: str) -> list[Effect]:
-        self._meters.hints_refused += 1
+        self._metrics.hints_refused += 1
         return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, cause))]
 
 

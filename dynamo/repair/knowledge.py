@@ -5,7 +5,7 @@ from typing import NamedTuple, Protocol
 from dynamo.config import TableConfig
 from dynamo.ports import RecordStore
 from dynamo.repair.in_sync import InSync
-from dynamo.repair.settled import Settled
+from dynamo.repair.settled import StableVectors
 from dynamo.repair.trees import Trees
 from dynamo.ring.ring import Ring
 from dynamo.types import Actor, NodeId, PartitionId
@@ -21,12 +21,12 @@ class Writer(Protocol):
         """The highest dot issued so far in the partition."""
 
 
-class Knowledge(NamedTuple):
+class RepairState(NamedTuple):
     """Trees over the store, when they were seen equal, and what was taken in for good."""
 
     trees: Trees
     in_sync: InSync
-    settled: Settled
+    settled: StableVectors
     writer: Writer
 
 
@@ -36,8 +36,8 @@ def knowledge(
     writer: Writer,
     tables: tuple[TableConfig, ...],
     missing: frozenset[PartitionId] = frozenset(),
-    former: Settled | None = None,
-) -> Knowledge:
+    former: StableVectors | None = None,
+) -> RepairState:
     """Of a node that starts, or goes on from what it knew under the `former` ring; a record that is
     lost from now on makes its partition unknown. `missing`: partitions that a lost disk took
     along."""
@@ -45,11 +45,13 @@ def knowledge(
     in_sync = InSync(writer.node, ring, trees.names())
     numbers = sorted(set(trees.copies.values()))
     names = [(PartitionId(p), n) for p in range(ring.partitions) for n in numbers]
-    settled = Settled(trees, writer.actor, trees.copies, trees.names(), names, missing, former)
+    settled = StableVectors(
+        trees, writer.actor, trees.copies, trees.names(), names, missing, former
+    )
 
     def lost(partition: PartitionId) -> None:
         settled.forget(partition)
         in_sync.forget(partition)
 
     trees.lost = lost
-    return Knowledge(trees, in_sync, settled, writer)
+    return RepairState(trees, in_sync, settled, writer)

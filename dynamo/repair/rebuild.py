@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Any, NamedTuple
 
-from dynamo.background import Part
+from dynamo.background import Component
 from dynamo.config import TableConfig
 from dynamo.messages import (
     REPLICA_PARTIAL_PAGE,
@@ -70,7 +70,7 @@ class _Rest(NamedTuple):
     due_ms: float
 
 
-class Rebuild(Part):
+class Rebuild(Component):
     """The partitions that do not count yet, and the scans that will change that."""
 
     kind = "rebuild"

@@ -19,7 +19,7 @@ are sent nothing again, and the others hear the end.
 from collections.abc import Callable
 from typing import Any
 
-from dynamo.background import Durable, Handler, Part
+from dynamo.background import Component, Handler, OnDurable
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.hlc import LOGICAL_BITS
 from dynamo.messages import Disconnect, Effect, Send, Source, failed
@@ -43,7 +43,7 @@ RETRY_MS = 100
 _EVERYTHING = ItemKey(b""), ItemKey(b"\xff" * 8)
 
 
-class Restoring(Part):
+class RestoreService(Component):
     """One node's part in it."""
 
     serves = frozenset((BeginRestore, PutRestored, EndRestore))
@@ -134,7 +134,7 @@ class Restoring(Part):
     def _once_durable(self, source: Source, id: int) -> list[Effect]:
         """Behind all that was written before, in the same log."""
         answer = Send(source, Restored(RESTORED, id, self._phase == WHOLE))
-        self._store.put_meta(BARRIER, b"", Durable(lambda _: [answer]))
+        self._store.put_meta(BARRIER, b"", OnDurable(lambda _: [answer]))
         return []
 
 

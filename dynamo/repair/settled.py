@@ -23,7 +23,7 @@ from typing import Any, TypeAlias
 
 import msgpack
 
-from dynamo.background import Durable
+from dynamo.background import OnDurable
 from dynamo.errors import CorruptData
 from dynamo.history import History
 from dynamo.keys import partition_of_key, table_of_key
@@ -54,7 +54,7 @@ class _Partition:
         self.reports: dict[NodeId, Taken] = {}
 
 
-class Settled:
+class StableVectors:
     """K by partition and N, kept in the store; bounded by the ring and the writers in it."""
 
     def __init__(
@@ -65,7 +65,7 @@ class Settled:
         mine: Collection[TreeName],
         names: Iterable[TreeName],
         void: frozenset[PartitionId] = frozenset(),
-        former: "Settled | None" = None,
+        former: "StableVectors | None" = None,
     ) -> None:
         """`void`: partitions that were lost with a disk. Nothing is vouched for there, nor in those
         of `names` that are not `mine`: they may come back without their records. `former`: of the
@@ -205,7 +205,7 @@ class Settled:
             return []
 
         value = msgpack.packb((self._actor, dict(taken), found.floor))
-        self._store.put_meta(_meta(name), value, Durable(durable))
+        self._store.put_meta(_meta(name), value, OnDurable(durable))
 
     def _kept(self, name: TreeName) -> bytes:
         """What was kept earlier; what is damaged says nothing."""
@@ -214,7 +214,7 @@ class Settled:
         except CorruptData:
             return b""
 
-    def _load(self, name: TreeName, former: "Settled | None", *, vouched: bool) -> None:
+    def _load(self, name: TreeName, former: "StableVectors | None", *, vouched: bool) -> None:
         """What was kept earlier. What a former one has not seen durable is kept once more, for here
         nobody is told of it yet."""
         value = self._kept(name)

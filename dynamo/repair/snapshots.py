@@ -16,17 +16,17 @@ from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
 from typing import Any
 
-from dynamo.background import Handler, Part
+from dynamo.background import Component, Handler
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.merkle.tree import ROOT
 from dynamo.messages import Effect, Send, Source, failed
 from dynamo.messages_snapshot import (
-    DIGESTS_ARE,
+    DIGESTS_RESPONSE,
     SNAPSHOT_BEGUN,
     SNAPSHOT_PAGE,
-    AskDigests,
     BeginSnapshot,
-    DigestsAre,
+    DigestsRequest,
+    DigestsResponse,
     ReadSnapshot,
     SnapshotBegun,
     SnapshotPage,
@@ -52,11 +52,11 @@ BEGINNING = "a snapshot begins"
 """Why an owner takes for a moment nothing that others would drop then."""
 
 
-class Snapshots(Part):
+class Snapshots(Component):
     """Those of one node."""
 
     kind = "snapshot"
-    serves = frozenset((BeginSnapshot, ReadSnapshot, AskDigests))
+    serves = frozenset((BeginSnapshot, ReadSnapshot, DigestsRequest))
 
     def __init__(
         self,
@@ -83,7 +83,7 @@ class Snapshots(Part):
 
     def handlers(self) -> dict[type[Any], Handler]:
         """What a client asks."""
-        return {BeginSnapshot: self._begin, ReadSnapshot: self._read, AskDigests: self._digests}
+        return {BeginSnapshot: self._begin, ReadSnapshot: self._read, DigestsRequest: self._digests}
 
     def gone(self, client: int) -> None:
         """Who was reading has closed its connection."""
@@ -175,8 +175,8 @@ class Snapshots(Part):
         self._pinned, self._reader, self.is_beginning = None, -1, False
         self._asked.clear()
 
-    def _digests(self, source: Source, asked: AskDigests, now: Instant) -> list[Effect]:
+    def _digests(self, source: Source, asked: DigestsRequest, now: Instant) -> list[Effect]:
         trees = [(name, self._store.tree(name)) for name in sorted(self._store.names())]
         digests = tuple((*name, tree.hash(ROOT)) for name, tree in trees if tree is not None)
         growing = self._store.ungrown()
-        return [Send(source, DigestsAre(DIGESTS_ARE, asked.id, digests, growing))]
+        return [Send(source, DigestsResponse(DIGESTS_RESPONSE, asked.id, digests, growing))]

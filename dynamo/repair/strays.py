@@ -26,10 +26,10 @@ owns is not looked at: a place is one table's part of a partition, and its rows 
 
 from collections.abc import Callable, Iterable
 
-from dynamo.background import Part
+from dynamo.background import Component
 from dynamo.keys import partition_of_key, table_bounds
 from dynamo.messages import REPLICA_GET, REPLICA_PUT, Effect, ReplicaGet, ReplicaPut, Send
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.ports import MEMORY_FULL
 from dynamo.repair.boot import FORGOT
 from dynamo.repair.trees import Trees
@@ -67,7 +67,7 @@ class _Page:
         """Whether what is waited for shows that all the rest is durable."""
 
 
-class Strays(Part):
+class FormerOwnerHandoff(Component):
     """The records of this node that belong to others."""
 
     kind = "strays"
@@ -81,7 +81,7 @@ class Strays(Part):
         tag: int,
         next_id: Callable[[], int],
         interval_ms: float,
-        meters: Meters,
+        metrics: Metrics,
         forget: Callable[[PartitionId], None],
     ) -> None:
         """`tag`: of the ids that `next_id` makes; `interval_ms`: after a pass comes the next one,
@@ -89,7 +89,7 @@ class Strays(Part):
         partition of which records are dropped, before they are."""
         self.tag = tag
         self._me, self._rings, self._trees = me, rings, trees
-        self._next_id, self._interval_ms, self._meters = next_id, interval_ms, meters
+        self._next_id, self._interval_ms, self._metrics = next_id, interval_ms, metrics
         self._forget = forget
         self._idle = rings.never_changed or rings.target is not None
         self._places = [] if self._idle else self._not_mine()
@@ -138,7 +138,7 @@ class Strays(Part):
         key = self._taken(node, id)
         if key is None or self._page is None:
             return []
-        self._meters.keys_repaired += 1
+        self._metrics.keys_repaired += 1
         return [self._put(self._page, key)]
 
     def acknowledged(
@@ -213,7 +213,7 @@ class Strays(Part):
         self._trees.put_meta(FORGOT, b"1")
         for key in keys:
             self._trees.delete(key, None)
-            self._meters.strays_dropped += 1
+            self._metrics.strays_dropped += 1
 
     def _ask(
         self, place: Place, records: dict[ItemKey, bytes], up: set[NodeId], now_ms: float

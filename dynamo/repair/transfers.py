@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
-from dynamo.background import Durable
+from dynamo.background import OnDurable
 from dynamo.config import TableConfig
 from dynamo.ports import RecordStore
 from dynamo.repair.rebuild import SCANS_MAX, Rebuild, decode_partitions, encode_partitions
@@ -80,7 +80,7 @@ class Transfers(Rebuild):
         self._noted.add(partition)
         listed = tuple(sorted(self._done | self._noted))
         value = self._ring.epoch.to_bytes(EPOCH_BYTES, "big") + encode_partitions(listed)
-        self._store.put_meta(COPIED, value, Durable(partial(self._kept, partition)))
+        self._store.put_meta(COPIED, value, OnDurable(partial(self._kept, partition)))
         return []
 
     def _kept(self, partition: PartitionId, now_ms: float) -> list[Any]:

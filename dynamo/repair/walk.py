@@ -23,13 +23,13 @@ from dynamo.messages_exchange import (
     NODES_AT_ONCE_MAX,
     READ_ITEMS,
     CompareNodes,
-    ItemsAre,
     ListItems,
+    ListItemsResponse,
     NodesDiffer,
     ReadItems,
 )
-from dynamo.meters import Meters
-from dynamo.repair.settled import Settled, is_removed
+from dynamo.meters import Metrics
+from dynamo.repair.settled import StableVectors, is_removed
 from dynamo.repair.trees import TreeName, Trees
 from dynamo.siblings.codec import decode_record, verified
 from dynamo.siblings.fingerprint import fingerprint
@@ -68,10 +68,10 @@ class Pause(NamedTuple):
     ms: float
 
 
-Answer: TypeAlias = NodesDiffer | ItemsAre | ReplicaPage
+Answer: TypeAlias = NodesDiffer | ListItemsResponse | ReplicaPage
 _ANSWERS: dict[type[Any], type[Answer]] = {
     CompareNodes: NodesDiffer,
-    ListItems: ItemsAre,
+    ListItems: ListItemsResponse,
     ReadItems: ReplicaPage,
 }
 Result = TypeVar("Result")
@@ -80,15 +80,15 @@ Place: TypeAlias = tuple[TreeName, int]
 """A node of a tree."""
 
 
-class Walker(NamedTuple):
+class MerkleDiff(NamedTuple):
     """What a walk works with."""
 
     trees: Trees
-    settled: Settled
+    settled: StableVectors
     absorb: Callable[[ItemKey, bytes], bool]
     """Merge a record into this node's own; whether that said anything new. Raises CorruptData."""
     next_id: Callable[[], int]
-    meters: Meters
+    metrics: Metrics
     equal: Callable[[TreeName], None]
     """Told of each tree that was found equal on both sides."""
     late_ms: float
@@ -163,7 +163,7 @@ class Walker(NamedTuple):
         while after < until:
             listed, end = self.trees.listed(name, leaves, after, until)
             question = ListItems(LIST_ITEMS, self.next_id(), *name, packed, after, end)
-            answer: ItemsAre = yield Ask(question)
+            answer: ListItemsResponse = yield Ask(question)
             end = min(end, answer.upto)
             if end <= after:
                 return  # the other side goes in circles
@@ -173,7 +173,7 @@ class Walker(NamedTuple):
                 for key, hash in answer.items
                 if after < key <= end and self.trees.covers(name, key)
             }
-            self.meters.keys_compared += len(mine.keys() | theirs.keys())
+            self.metrics.keys_compared += len(mine.keys() | theirs.keys())
             push = [
                 key
                 for key in mine
@@ -209,7 +209,7 @@ class Walker(NamedTuple):
             self.settled.removes(name, record)
             self.settled.behind.add(name)
             self.trees.delete(key, None)
-            self.meters.tombstones_removed += 1
+            self.metrics.tombstones_removed += 1
         return removed
 
     def _pushed(self, push: list[ItemKey]) -> Iterable[ReplicaPut]:
@@ -219,9 +219,9 @@ class Walker(NamedTuple):
             key = push.pop()
             if (record := self.trees.held(key)) is not None:
                 size += len(record)
-                self.meters.keys_repaired += 1
+                self.metrics.keys_repaired += 1
                 yield ReplicaPut(REPLICA_PUT, NOBODY, key, record, b"")
-        self.meters.exchange_bytes += size
+        self.metrics.exchange_bytes += size
 
     def _merged(self, records: dict[ItemKey, bytes], asked: list[ItemKey]) -> Iterable[ItemKey]:
         """Merge what came; the keys of which this node knows more than was sent."""
@@ -230,9 +230,9 @@ class Walker(NamedTuple):
                 continue
             if not verified(record):
                 raise CorruptData("a record's digest does not fit its bytes")
-            self.meters.exchange_bytes += len(record)
+            self.metrics.exchange_bytes += len(record)
             try:
-                self.meters.keys_repaired += self.absorb(key, record)
+                self.metrics.keys_repaired += self.absorb(key, record)
             except CorruptData:  # their bytes are sound and say nothing: what is here replaces them
                 yield key
                 continue

@@ -1,6 +1,6 @@
 """A member's answer about its changes: which items of a table it made durable behind a position.
 
-    AskChanges ─▶ anything there? ─▶ ChangesAre
+    ChangesRequest ─▶ anything there? ─▶ ChangesResponse
                       └─ no: it waits here, looked at each LOOK_MS, for as long as it said
 
 Nothing is known of who follows but the question that waits.
@@ -9,12 +9,12 @@ Nothing is known of who follows but the question that waits.
 from collections.abc import Callable, Collection
 from typing import Any
 
-from dynamo.background import Handler, Part
+from dynamo.background import Component, Handler
 from dynamo.keys import is_register_key, item_of_register, table_of_key
 from dynamo.messages import Send, Source
-from dynamo.messages_streams import CHANGES_ARE, AskChanges, ChangesAre
+from dynamo.messages_streams import CHANGES_RESPONSE, ChangesRequest, ChangesResponse
 from dynamo.messages_strong import BallotFields
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.ports import RecordStore
 from dynamo.types import Actor, Instant, ItemKey, NodeId, TableId
 
@@ -37,40 +37,40 @@ class _Waiting:
 
     __slots__ = ("asked", "until_ms", "upto")
 
-    def __init__(self, asked: AskChanges, upto: int, until_ms: float) -> None:
+    def __init__(self, asked: ChangesRequest, upto: int, until_ms: float) -> None:
         self.asked, self.until_ms = asked, until_ms
         self.upto = upto
         """Up to there is nothing to tell."""
 
 
-class ChangeReader(Part):
+class ChangeReader(Component):
     """Reads the order in which this node's store became durable."""
 
     def __init__(
         self,
         store: RecordStore,
         actor: Actor,
-        meters: Meters,
+        metrics: Metrics,
         strong: Collection[TableId],
         accepted: Callable[[ItemKey], BallotFields],
     ) -> None:
         """`strong`: the strong tables; `accepted`: under which ballot this node has accepted an
         item of theirs last."""
-        self._store, self._actor, self._meters = store, actor, meters
+        self._store, self._actor, self._metrics = store, actor, metrics
         self._strong, self._accepted = strong, accepted
         self._waiting: dict[tuple[Source, int], _Waiting] = {}
         self._look_ms = 0.0
 
     def handlers(self) -> dict[type[Any], Handler]:
         """What coordinators ask."""
-        return {AskChanges: self.ask}
+        return {ChangesRequest: self.ask}
 
-    def ask(self, source: Source, asked: AskChanges, now: Instant) -> list[Any]:
+    def ask(self, source: Source, asked: ChangesRequest, now: Instant) -> list[Any]:
         """Answer now, or when there is something to tell."""
         waited = self._waiting.pop((source, asked.id), None)
         position = asked.position if asked.actor == self._actor else OF_ANOTHER_LIFE
         answer = self._answer(asked, waited.upto if waited else position)
-        self._meters.changes_left.observe(answer.left)
+        self._metrics.changes_left.observe(answer.left)
         if _is_news(answer) or asked.wait_ms <= 0 or len(self._waiting) >= WAITING_MAX:
             return [Send(source, answer)]
         if not self._waiting:
@@ -83,7 +83,7 @@ class ChangeReader(Part):
         """Look again for all who wait: most of them at one place, behind all that was written."""
         self._look_ms = now_ms + LOOK_MS
         made: list[Any] = []
-        answers: dict[tuple[TableId, int], ChangesAre] = {}
+        answers: dict[tuple[TableId, int], ChangesResponse] = {}
         for (source, id), waiting in list(self._waiting.items()):
             place = waiting.asked.table, waiting.upto
             if (answer := answers.get(place)) is None:
@@ -109,7 +109,7 @@ class ChangeReader(Part):
         """How many questions wait for changes."""
         return {"changes_awaited": len(self._waiting)}
 
-    def _answer(self, asked: AskChanges, position: int) -> ChangesAre:
+    def _answer(self, asked: ChangesRequest, position: int) -> ChangesResponse:
         table = asked.table
         found: dict[ItemKey, None] = {}
         for _ in range(PAGES_AT_ONCE):
@@ -122,9 +122,9 @@ class ChangeReader(Part):
                 break
         marks = tuple(map(self._accepted, found)) if table in self._strong else ()
         told = (self._actor, position, changed.left, changed.reaches, marks)
-        return ChangesAre(CHANGES_ARE, asked.id, tuple(found), *told)
+        return ChangesResponse(CHANGES_RESPONSE, asked.id, tuple(found), *told)
 
 
-def _is_news(answer: ChangesAre) -> bool:
+def _is_news(answer: ChangesResponse) -> bool:
     """Whether it is worth an answer at once."""
     return bool(answer.keys) or answer.left > 0 or not answer.reaches

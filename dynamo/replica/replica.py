@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
 from typing import Final, Protocol
 
-from dynamo.background import Durable
+from dynamo.background import OnDurable
 from dynamo.config import TableConfig
 from dynamo.errors import CorruptData
 from dynamo.history import EMPTY, History
@@ -55,7 +55,7 @@ from dynamo.messages_batches import (
 )
 from dynamo.messages_exchange import Floor
 from dynamo.messages_made import ack, replica_digest, replica_record
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.ports import (
     BARRIER,
     COPIED,
@@ -73,7 +73,7 @@ from dynamo.siblings.record import (
     NOTHING,
     VOID,
     Record,
-    Window,
+    RetryWindow,
     merge,
     reduced,
     supersedes,
@@ -109,9 +109,9 @@ class Replica:
         self,
         store: RecordStore,
         tables: dict[TableId, TableConfig],
-        window: Window,
+        window: RetryWindow,
         ready: AbstractSet[PartitionId],
-        meters: Meters,
+        metrics: Metrics,
         forgetting: Callable[[PartitionId, History], History],
         stale: Stale,
         vouches: Callable[[Source, PartitionId], bool] = lambda source, partition: True,
@@ -120,7 +120,7 @@ class Replica:
         which this node admits what dots of its own it may have forgotten. `stale` knows what of
         an incoming record was removed here; `vouches` whether a copy of this one may count."""
         self._store, self._tables, self._window = store, tables, window
-        self._ready, self._meters, self._forgetting = ready, meters, forgetting
+        self._ready, self._metrics, self._forgetting = ready, metrics, forgetting
         self._stale, self._removed_from, self._vouches = stale, stale.known, vouches
         self._numbers = sorted({table.n for table in tables.values()})
         self._lacked: dict[PartitionId, int] = {}
@@ -199,12 +199,12 @@ class Replica:
         stored = ReplicaPutsStored(REPLICA_PUTS_STORED, id, whole, tuple(merged), tuple(refused))
         answer, taken = [Send(source, stored)], len(items) - len(refused)
         self._store.put_meta(
-            BARRIER, b"", Durable(lambda at: self._told(answer, taken, at - now_ms))
+            BARRIER, b"", OnDurable(lambda at: self._told(answer, taken, at - now_ms))
         )
         return []
 
     def _told(self, answer: list[Send], taken: int, took_ms: float) -> list[Send]:
-        self._meters.replica_put_ok.observe(took_ms, taken)
+        self._metrics.replica_put_ok.observe(took_ms, taken)
         return answer
 
     def _without_fenced(self, key: ItemKey, record: bytes) -> bytes:
@@ -229,7 +229,7 @@ class Replica:
         return encode_record(kept_of._replace(history=history, retried=retried))
 
     def _refused(self, source: Source, id: int, cause: str) -> list[Effect]:
-        self._meters.replica_put_failed.count_instant()
+        self._metrics.replica_put_failed.count_instant()
         return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, cause))]
 
     def joined(
@@ -249,7 +249,7 @@ class Replica:
         try:
             mine = self._store.get(key)
         except CorruptData:
-            self._meters.corrupt_records += 1
+            self._metrics.corrupt_records += 1
             return self._instead_of_damaged(key, record, complete), False
         may_be_stale = key[:2] in self._removed_from
         if mine is None and not may_be_stale:
@@ -300,7 +300,7 @@ class Replica:
         try:
             return self._store.get(key)
         except CorruptData:
-            self._meters.corrupt_records += 1
+            self._metrics.corrupt_records += 1
             return None
 
     def absorb(self, key: ItemKey, record: bytes, *, copied: bool = False) -> bool:
@@ -328,23 +328,23 @@ class Replica:
         """This replica's record, or word that it is the one already known."""
         _, id, key, known = message
         if partition_of_key(key) not in self._ready:
-            self._meters.replica_get_failed.count_instant()
+            self._metrics.replica_get_failed.count_instant()
             return ReplicaRefused(REPLICA_REFUSED, id, "rebuilding or not an owner")
         try:
             if known is not None:
                 digest = self._store.head(key, DIGEST_BYTES)
                 if known in (DIGEST_ONLY, digest):
-                    self._meters.replica_get_ok.count_instant()
+                    self._metrics.replica_get_ok.count_instant()
                     if known == DIGEST_ONLY:
                         return replica_digest(id, digest)
                     return ReplicaSame(REPLICA_SAME, id)
             record = self._store.get(key)
         except CorruptData:
-            self._meters.corrupt_records += 1
-            self._meters.replica_get_failed.count_instant()
+            self._metrics.corrupt_records += 1
+            self._metrics.replica_get_failed.count_instant()
             self.damaged.append(key)
             return ReplicaRefused(REPLICA_REFUSED, id, CORRUPT)
-        self._meters.replica_get_ok.count_instant()
+        self._metrics.replica_get_ok.count_instant()
         return replica_record(id, record)
 
     def get_many(self, message: ReplicaGets) -> list[bytes | None] | None:
@@ -363,14 +363,14 @@ class Replica:
             size += 0 if data is None else len(data)
             if size > BYTES_AT_ONCE_TARGET:
                 break
-        self._meters.replica_get_ok.observe(0.0, len(found))
+        self._metrics.replica_get_ok.observe(0.0, len(found))
         return found
 
     def once_durable(self, key: ItemKey, answer: Send) -> list[Effect]:
         """What `get` has answered about an item, at once or as soon as no crash takes it back."""
         if self._store.is_durable(key):
             return [answer]
-        self._store.put_meta(BARRIER, b"", Durable(lambda _: [answer]))
+        self._store.put_meta(BARRIER, b"", OnDurable(lambda _: [answer]))
         return []
 
     def scan(self, source: Source, message: ReplicaScan, protocol: int = PROTOCOL_MIN) -> Effect:
@@ -422,7 +422,7 @@ class Replica:
 
     def persisted(self, acks: list[Ack], now_ms: float = 0.0) -> list[Effect]:
         """Acknowledge a durable group: one message per coordinator for all that is alike."""
-        observe = self._meters.replica_put_ok.observe
+        observe = self._metrics.replica_put_ok.observe
         effects: list[Effect] = []
         alike: dict[tuple[Source, bool], list[int]] = {}
         for source, id, merged, whole, asked_ms in acks:

@@ -1,6 +1,6 @@
 """A replica's answer about a span of items: its records in key order, cut where they are enough.
 
-    ReplicaQuery(span, limit) ─▶ whole here? ─▶ records up to a number and a size ─▶ ReplicaSpan
+    ReplicaQuery(span, limit) ─▶ whole here? ─▶ records up to a number and a size ─▶ ReplicaRange
                                                 the same as the asker's ───────────▶ ReplicaSame
 
 Law: an answer has every item of the span up to its last one, or up to the end. So a replica that
@@ -13,7 +13,7 @@ from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from typing import Any
 
-from dynamo.background import Handler, Part
+from dynamo.background import Component, Handler
 from dynamo.errors import CorruptData
 from dynamo.keys import (
     is_register_key,
@@ -33,16 +33,16 @@ from dynamo.messages import (
 )
 from dynamo.messages_query import (
     NO_VOTE,
-    REPLICA_SPAN,
+    REPLICA_RANGE,
     RegisterQuery,
     ReplicaQuery,
-    ReplicaSpan,
+    ReplicaRange,
     VoteCodec,
     digest_of,
 )
 from dynamo.ports import BEHIND, CORRUPT, DAMAGED_KEYS_MAX, RecordStore
 from dynamo.siblings.codec import decode_record
-from dynamo.spans import Span
+from dynamo.spans import KeyRange
 from dynamo.types import Instant, ItemKey, PartitionId, TableId
 
 SPAN_ITEMS_MAX = 128
@@ -56,7 +56,7 @@ ROWS_AT_ONCE = 16
 Items = list[tuple[ItemKey, bytes]]
 
 
-class SpanReader(Part):
+class RangeReader(Component):
     """Reads spans of this node's copies."""
 
     def __init__(
@@ -95,21 +95,21 @@ class SpanReader(Part):
             why = BEHIND
         if why:
             return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, why))]
-        span = Span(after, until, message.reverse)
+        span = KeyRange(after, until, message.reverse)
         if is_strong:
-            span = Span(register_key(after), register_key(until), message.reverse)
+            span = KeyRange(register_key(after), register_key(until), message.reverse)
         votes = self._votes if is_strong and isinstance(message, RegisterQuery) else None
         items, more = self._read(span, message.limit, votes)
         if self._is_damaged(span, items[-1][0] if more else span.end):
             return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, CORRUPT))]
         if is_strong:
             items = [(item_of_register(key), vote if votes else NO_VOTE) for key, vote in items]
-        found = ReplicaSpan(REPLICA_SPAN, id, tuple(items), more)
+        found = ReplicaRange(REPLICA_RANGE, id, tuple(items), more)
         if known and known == digest_of(found.items, more):
             return [Send(source, ReplicaSame(REPLICA_SAME, id))]
         return [Send(source, found)]
 
-    def _read(self, span: Span, limit: int, votes: VoteCodec | None) -> tuple[Items, bool]:
+    def _read(self, span: KeyRange, limit: int, votes: VoteCodec | None) -> tuple[Items, bool]:
         """The first records of a span until so many have a value, and whether there may be others.
         What is deleted does not count: else a small limit meant a question for each of these."""
         items: Items = []
@@ -131,7 +131,7 @@ class SpanReader(Part):
             span = span.behind(rows[-1][0])
         return items, True
 
-    def _is_damaged(self, span: Span, last: ItemKey) -> bool:
+    def _is_damaged(self, span: KeyRange, last: ItemKey) -> bool:
         """Whether anything up to `last` was left out because it cannot be read."""
         found = self._store.damaged_keys
         if not found:

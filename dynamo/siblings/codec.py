@@ -30,8 +30,8 @@ from dynamo.siblings.record import (
     OVERWRITTEN,
     UNSEEN,
     VOID,
+    CausalContext,
     Record,
-    Seen,
     Value,
     siblings,
 )
@@ -200,7 +200,7 @@ def verified(data: bytes) -> bool:
     return _digest(body)[:DIGEST_BYTES] == data[:DIGEST_BYTES]
 
 
-def encode_context(item: ItemKey, seen: Seen) -> bytes:
+def encode_context(item: ItemKey, seen: CausalContext) -> bytes:
     """The opaque token that a read or a put of `item` returns."""
     (vector, gaps), stamp, operations = seen
     return context_of(item, (vector, gaps or None, stamp, operations))
@@ -212,7 +212,7 @@ def context_of(item: ItemKey, fields: tuple[object, ...]) -> bytes:
     return body + _tag(body)
 
 
-def decode_context(item: ItemKey, context: bytes | None) -> Seen:
+def decode_context(item: ItemKey, context: bytes | None) -> CausalContext:
     """What the writer has seen of `item`; nothing without a context.
 
     Raises InvalidContext for a token that was cut, altered, or made for another item: of that one
@@ -226,7 +226,7 @@ def decode_context(item: ItemKey, context: bytes | None) -> Seen:
     return seen
 
 
-def opened_context(context: bytes) -> Seen:
+def opened_context(context: bytes) -> CausalContext:
     """What a context says, whichever item it was made for. Raises InvalidContext."""
     if len(context) > CONTEXT_BYTES_MAX:
         raise InvalidContext(f"the context has {len(context)} bytes, no context is that long")
@@ -241,7 +241,7 @@ def opened_context(context: bytes) -> Seen:
     _validate(history)
     if not isinstance(stamp, int) or not 0 <= stamp < STAMP_MAX or not _are_ids(operations):
         raise InvalidContext("the context was not made by this store")
-    return Seen(history, stamp, operations)
+    return CausalContext(history, stamp, operations)
 
 
 def _validate(history: History) -> None:

@@ -17,10 +17,10 @@ from dynamo.history import Dot
 from dynamo.hlc import stamp_ms
 from dynamo.siblings.ends import NEVER
 from dynamo.siblings.record import (
+    CausalContext,
     Record,
-    Seen,
+    RetryWindow,
     Value,
-    Window,
     highest_stamp,
     siblings,
     written,
@@ -96,7 +96,7 @@ def buried(
     dot: Dot,
     operation: OperationId,
     rule: ConflictRule,
-    window: Window,
+    window: RetryWindow,
     forgotten_up_to: int,
 ) -> Record:
     """The record after a delete of the values that are `over`, and of nothing else.
@@ -108,6 +108,6 @@ def buried(
     dots = [
         Dot(value.actor, value.counter) for value in record.values if value.operation not in over
     ]
-    seen = Seen(record.history.without(dots), highest_stamp(record), tuple(sorted(over)))
+    seen = CausalContext(record.history.without(dots), highest_stamp(record), tuple(sorted(over)))
     grave = Value(dot.actor, dot.counter, highest_stamp(record), operation, None)
     return written(record, seen, grave, rule, window, forgotten_up_to)

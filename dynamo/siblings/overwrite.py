@@ -17,7 +17,7 @@ from dynamo.siblings.codec import DIGEST_BYTES, RECORD_FORMAT, context_of, marke
 from dynamo.siblings.record import (
     OPERATION_BYTES,
     OVERWRITTEN,
-    Window,
+    RetryWindow,
     is_cut_due,
     operation_stamp,
     outdated,
@@ -57,7 +57,9 @@ class Sole:
         is_known = operation == self._operation or self._ids.find(operation) >= 0
         return not is_known and operation_stamp(operation) > self._floor
 
-    def overwrite(self, value: tuple[Actor, int, int, OperationId, bytes], window: Window) -> bytes:
+    def overwrite(
+        self, value: tuple[Actor, int, int, OperationId, bytes], window: RetryWindow
+    ) -> bytes:
         """Put a value, with the fields of a `Value`, in the place of the one; the new record."""
         actor, counter, stamp, operation, _ = value
         self._ids = b"".join([self._ids, _ID, self._operation, _GONE])
@@ -68,7 +70,7 @@ class Sole:
         ids = Raw(_map_header(len(self._ids) // _ENTRY_BYTES) + self._ids)
         return with_digest((RECORD_FORMAT, mark, self.vector, None, self._floor, ids, (value,)))
 
-    def _cut(self, window: Window) -> None:
+    def _cut(self, window: RetryWindow) -> None:
         """Forget the oldest ids; with its state behind it each sorts and tells its stamp alike."""
         ids, starts = self._ids, range(0, len(self._ids), _ENTRY_BYTES)
         ordered = sorted([OperationId(ids[at + len(_ID) : at + _ENTRY_BYTES]) for at in starts])

@@ -80,7 +80,7 @@ class Record(NamedTuple):
     """When live values end, by operation; those not named never do."""
 
 
-class Seen(NamedTuple):
+class CausalContext(NamedTuple):
     """What a writer has seen of an item: the content of its context."""
 
     history: History
@@ -91,10 +91,10 @@ class Seen(NamedTuple):
     history tells nothing; whoever saw the operation has seen that dot as well."""
 
 
-UNSEEN: Final = Seen(EMPTY, 0, ())
+UNSEEN: Final = CausalContext(EMPTY, 0, ())
 
 
-class Window(NamedTuple):
+class RetryWindow(NamedTuple):
     """How many operation ids a record remembers, and for how long."""
 
     operations_max: int
@@ -105,7 +105,7 @@ NOTHING: Final = Record(EMPTY, 0, {}, ())
 """The record of an item that was never written."""
 
 
-def merge(one: Record, other: Record, rule: ConflictRule, window: Window) -> Record:
+def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -> Record:
     """What is known by knowing both records."""
     if supersedes(one, other):
         return one
@@ -170,10 +170,10 @@ def supersedes(one: Record, other: Record) -> bool:
 
 def written(
     record: Record,
-    seen: Seen,
+    seen: CausalContext,
     value: Value,
     rule: ConflictRule,
-    window: Window,
+    window: RetryWindow,
     forgotten_up_to: int = 0,
     *,
     retried: bool = False,
@@ -214,7 +214,7 @@ def written(
     return _bounded(history, floor, gone, tuple(kept), window, marked, ends)
 
 
-def tried_again(record: Record, operation: OperationId, window: Window) -> Record:
+def tried_again(record: Record, operation: OperationId, window: RetryWindow) -> Record:
     """The record, which knows the operation, once it knows that it was tried more than once."""
     history, floor, operations, values, retried, ends = record
     marked = _with(retried, operation)
@@ -226,7 +226,7 @@ def voided(
     operation: OperationId,
     actor: Actor,
     counter: int,
-    window: Window,
+    window: RetryWindow,
     forgotten_up_to: int = 0,
 ) -> Record:
     """The record that refuses `operation` for ever (within the window). It takes a dot of its
@@ -292,29 +292,29 @@ def siblings(record: Record) -> list[Value]:
     return list(first.values())[::-1]
 
 
-def seen_by_reader(record: Record) -> Seen:
+def seen_by_reader(record: Record) -> CausalContext:
     """What a reader of this record has seen: everything."""
     if len(record.values) == 1:
         _, _, stamp, operation, _ = record.values[0]
-        return made(Seen, (record.history, stamp, (operation,)))
+        return made(CausalContext, (record.history, stamp, (operation,)))
     operations = tuple(value.operation for value in siblings(record))
-    return Seen(record.history, highest_stamp(record), operations)
+    return CausalContext(record.history, highest_stamp(record), operations)
 
 
-def seen_by_writer(record: Record, seen: Seen, operation: OperationId) -> Seen:
+def seen_by_writer(record: Record, seen: CausalContext, operation: OperationId) -> CausalContext:
     """What a writer knows who had `seen` that much and whose `operation` is in `record`: all of
     the record's history but the dots of siblings that it never saw."""
     history, _, _, values, _, _ = record
     if len(values) == 1:
         _, _, stamp, live, _ = values[0]
         if live == operation:
-            return made(Seen, (history, stamp, (operation,)))
+            return made(CausalContext, (history, stamp, (operation,)))
     unseen = [
         Dot(value.actor, value.counter)
         for value in record.values
         if value.operation != operation and not seen.history.covers(value.actor, value.counter)
     ]
-    return Seen(record.history.without(unseen), highest_stamp(record), (operation,))
+    return CausalContext(record.history.without(unseen), highest_stamp(record), (operation,))
 
 
 def highest_stamp(record: Record) -> Stamp:
@@ -335,12 +335,12 @@ def operation_stamp(operation: OperationId) -> int:
     return stamp
 
 
-def is_cut_due(count: int, window: Window) -> bool:
+def is_cut_due(count: int, window: RetryWindow) -> bool:
     """Whether a list of so many ids is looked through."""
     return count > OPERATIONS_MIN and (count % CUT_EVERY == 0 or count > window.operations_max)
 
 
-def outdated(ordered: list[OperationId], newest: int, window: Window) -> int:
+def outdated(ordered: list[OperationId], newest: int, window: RetryWindow) -> int:
     """How many of these ids, the oldest first, are forgotten; `newest`: the item's last stamp."""
     excess = len(ordered) - OPERATIONS_MIN
     oldest = max(0, newest - (window.retry_window_ms << LOGICAL_BITS)).to_bytes(8, "big")
@@ -446,7 +446,7 @@ def _bounded(
     floor: int,
     operations: Mapping[OperationId, int],
     values: tuple[Value, ...],
-    window: Window,
+    window: RetryWindow,
     retried: tuple[OperationId, ...],
     ends: Expiries,
 ) -> Record:

@@ -19,7 +19,7 @@ from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, InvalidContext, InvalidRequest
 from dynamo.history import EMPTY, History
 from dynamo.siblings.codec import encode_context, opened_context
-from dynamo.siblings.record import Seen
+from dynamo.siblings.record import CausalContext
 from dynamo.types import ItemKey
 
 SESSION_ITEMS_MAX = 1024
@@ -61,7 +61,7 @@ NEVER = Remembered(EMPTY, True, 0.0)
 """Of an item that was not seen."""
 
 
-class Memory:
+class SessionState:
     """What one session has seen, by item."""
 
     def __init__(self, clock: Callable[[], float], token: bytes = b"") -> None:
@@ -169,10 +169,10 @@ class Memory:
         self._forgot = forgot
 
 
-class Look:
+class SessionReadCheck:
     """One read of a session, however often replicas are asked for it."""
 
-    def __init__(self, memory: Memory, key: Key, table: TableConfig, r: Any) -> None:
+    def __init__(self, memory: SessionState, key: Key, table: TableConfig, r: Any) -> None:
         """`r`: the caller's; None for the table's."""
         seen = memory.seen(key)
         self._memory, self._key, self._seen, self._usual = memory, key, seen or NEVER, table.r
@@ -212,7 +212,7 @@ def whole_r(table: TableConfig, wanted: Any) -> Any:
     return max(r, table.r_whole) if type(r) is int and r > 0 else r
 
 
-def first_r(looks: list[Look], wanted: Any) -> Any:
+def first_r(looks: list[SessionReadCheck], wanted: Any) -> Any:
     """The R of a batch: the caller's, unless one of its items was forgotten."""
     return next((look.r for look in looks if look.r != wanted), wanted)
 
@@ -225,7 +225,7 @@ def _shows(context: bytes, found: bool, seen: Remembered) -> bool:
 
 
 def _packed(history: History) -> bytes:
-    return encode_context(NO_ITEM, Seen(history, 0, ()))
+    return encode_context(NO_ITEM, CausalContext(history, 0, ()))
 
 
 def _covers(context: bytes, history: History) -> bool:

@@ -20,7 +20,7 @@ import msgpack
 from dynamo.errors import CorruptData
 from dynamo.storage.key_index import KeyIndex
 from dynamo.storage.log import Log
-from dynamo.storage.recent_writes import RecentWrites
+from dynamo.storage.recent_writes import Memtable
 from dynamo.storage.sealing import opened, sealed
 from dynamo.storage.segment import FORMAT, require_format
 from dynamo.storage.tables import CheckpointTable, Items
@@ -78,7 +78,7 @@ class Checkpoint:
 
     def __init__(
         self,
-        frozen: RecentWrites,
+        frozen: Memtable,
         table: CheckpointTable,
         log: Log,
         number: int,

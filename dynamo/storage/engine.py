@@ -34,7 +34,7 @@ from dynamo.storage.files import DiskFull, Files
 from dynamo.storage.layers import PinnedLayers, newest
 from dynamo.storage.log import Log
 from dynamo.storage.port import EngineFigures, EngineOptions, RunningCheckpoint, WriteGroup
-from dynamo.storage.recent_writes import RecentWrites
+from dynamo.storage.recent_writes import Memtable
 from dynamo.storage.recovery import Recovery, Replay
 from dynamo.storage.sealing import opened, unopened
 from dynamo.storage.segment import Writes, encode_writes
@@ -103,8 +103,8 @@ class LogEngine:
             spares_max=1 + options.log_bytes_max // options.segment_bytes,
             sync_each=options.durability == "fsync",
         )
-        self._active = RecentWrites()
-        self._frozen = RecentWrites()
+        self._active = Memtable()
+        self._frozen = Memtable()
         self._newest = self._active.entries
         self._waiting: Writes = {}
         self._silent: set[bytes | str] = set()
@@ -326,7 +326,7 @@ class LogEngine:
     def checkpointed(self, checkpoint: RunningCheckpoint) -> None:
         """All slices have run: let go of the frozen writes."""
         assert checkpoint is self._running, "one checkpoint runs at a time"
-        self._frozen = RecentWrites()
+        self._frozen = Memtable()
         self._table.refresh()
         self._running = self._frozen_number = None
         self._covered_log_bytes = self._frozen_log_bytes
@@ -339,7 +339,7 @@ class LogEngine:
         self._frozen = self._frozen.copied()  # somebody may have pinned it
         for key, record in self._active.entries.items():
             self._frozen.put(key, record)
-        self._active, self._frozen = self._frozen, RecentWrites()
+        self._active, self._frozen = self._frozen, Memtable()
         self._newest = self._active.entries
         self._running = self._frozen_number = None
         self._disk_low = True
@@ -438,7 +438,7 @@ class LogEngine:
         nothing that is written later is in them."""
         if self._waiting:
             self._seal()
-        self._frozen, self._active = self._active, RecentWrites()
+        self._frozen, self._active = self._active, Memtable()
         self._newest = self._active.entries
         self._frozen_number = self._number + len(self._full)
         self._frozen_log_bytes = self._log.appended_bytes

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
 
 from dynamo.errors import CorruptData
-from dynamo.storage.recent_writes import RecentWrites
+from dynamo.storage.recent_writes import Memtable
 from dynamo.storage.sealing import opened
 from dynamo.storage.tables import PinnedTable
 from dynamo.types import ItemKey
@@ -56,7 +56,7 @@ def newest(
 class PinnedLayers:
     """An engine's records as they were at one moment."""
 
-    def __init__(self, memory: Sequence[RecentWrites], table: PinnedTable) -> None:
+    def __init__(self, memory: Sequence[Memtable], table: PinnedTable) -> None:
         """Nobody changes `memory` any more."""
         self._memory, self._table = memory, table
         self.damaged = 0

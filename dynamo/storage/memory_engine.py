@@ -13,7 +13,7 @@ from dynamo.storage.changed_keys import ChangedKeys
 from dynamo.storage.key_index import KeyIndex
 from dynamo.storage.layers import PinnedLayers
 from dynamo.storage.port import EngineFigures, EngineOptions, RunningCheckpoint, WriteGroup
-from dynamo.storage.recent_writes import ENTRY_BYTES, RecentWrites
+from dynamo.storage.recent_writes import ENTRY_BYTES, Memtable
 from dynamo.storage.recovery import Recovery
 from dynamo.storage.segment import Writes
 from dynamo.storage.tables import PinnedMemoryTable
@@ -109,7 +109,7 @@ class MemoryEngine:
 
     def pinned(self) -> PinnedLayers:
         """A copy."""
-        writes = RecentWrites()
+        writes = Memtable()
         for key, record in self._records.items():
             writes.put(key, record)
         return PinnedLayers((writes,), PinnedMemoryTable({}))

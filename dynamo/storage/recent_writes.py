@@ -13,7 +13,7 @@ ENTRY_BYTES: Final = 200
 """What an entry costs besides its key and record: two bytes objects and its share of the dict."""
 
 
-class RecentWrites:
+class Memtable:
     """Newest records by key; a str for a key is one of the node's own states, never scanned."""
 
     def __init__(self) -> None:
@@ -34,9 +34,9 @@ class RecentWrites:
             self.bytes += len(record)
         entries[key] = record
 
-    def copied(self) -> "RecentWrites":
+    def copied(self) -> "Memtable":
         """The same writes, to which others may be added."""
-        copy = RecentWrites()
+        copy = Memtable()
         copy.entries, copy.bytes = dict(self.entries), self.bytes
         return copy
 

@@ -25,9 +25,9 @@ from dynamo.messages import (
     parse,
 )
 from dynamo.messages_batches import (
-    BATCH_DONE,
     BATCH_GET,
     BATCH_PUT,
+    BATCH_RESPONSE,
     REPLICA_GETS,
     REPLICA_RECORDS,
     BatchGet,
@@ -104,9 +104,9 @@ def _together(group: list[Asked], id: int) -> Asked:
 
 def _part(answer: Any, place: int, group: list[Asked]) -> Any:
     """What one request of a group is told; a failure of the whole is one of each."""
-    if answer in (LOST, UNREACHABLE) or answer.kind not in (BATCH_DONE, REPLICA_RECORDS):
+    if answer in (LOST, UNREACHABLE) or answer.kind not in (BATCH_RESPONSE, REPLICA_RECORDS):
         return answer
-    if answer.kind == BATCH_DONE:
+    if answer.kind == BATCH_RESPONSE:
         return parse(answer.answers[place])
     if place >= len(answer.found):
         return LOST

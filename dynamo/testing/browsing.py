@@ -12,8 +12,8 @@ from collections.abc import Callable
 from random import Random
 
 from dynamo.keys import partition_of_key
-from dynamo.messages_query import QueryDone
-from dynamo.spans import Walk, query_of
+from dynamo.messages_query import QueryResponse
+from dynamo.spans import RangeScan, query_of
 from dynamo.testing.client import RETRY_MS, Client
 from dynamo.testing.history import BLIND, Context, KeyHistory, Read
 from dynamo.testing.store import Violation
@@ -105,7 +105,7 @@ class _Query:
         self._tries += 1
         self._client.read_page(self._walk.span, self._limit, self._answered)
 
-    def _answered(self, page: QueryDone | None) -> None:
+    def _answered(self, page: QueryResponse | None) -> None:
         if page is None:
             if self._tries < TRIES_MAX:
                 self._client.world.at(RETRY_MS, self.ask)
@@ -117,7 +117,7 @@ class _Query:
         if not self._walk.span.holds(keys) or len(keys) > self._limit:
             raise Violation(f"{self._client.name} is shown {keys}, not in {self._walk.span}")
         self._found |= {key: (payloads, context) for key, payloads, context in page.items}
-        left: Walk | None = self._walk.behind(page.upto)
+        left: RangeScan | None = self._walk.behind(page.upto)
         if left is None:
             self._check()
         else:

@@ -4,25 +4,25 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from dynamo.testing.scenario import DEFAULT, Shape
+from dynamo.testing.scenario import DEFAULT, ScenarioConfig
 
 Patch = tuple[Any, str, Any]
 """Where, which attribute, and what stands there instead."""
 
 
-class Bug(NamedTuple):
+class Mutation(NamedTuple):
     """One mistake, and what it would do to a user."""
 
     story: str
     patches: tuple[Patch, ...]
-    shape: Shape = DEFAULT
+    shape: ScenarioConfig = DEFAULT
     """The runs that show it soonest."""
     seed: int = 0
     """Where it was found last, so that the search may begin there."""
 
 
 @contextmanager
-def planted(bug: Bug) -> Iterator[None]:
+def planted(bug: Mutation) -> Iterator[None]:
     """The mistake is in the code inside the context."""
     right = [(place, name, getattr(place, name)) for place, name, _ in bug.patches]
     try:

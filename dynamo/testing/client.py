@@ -14,34 +14,34 @@ from collections.abc import Callable
 from typing import Any
 
 from dynamo.coordination.outcomes import APPLIED, NOT_APPLIED
-from dynamo.coordination.reading import Read as QuorumRead
+from dynamo.coordination.reading import QuorumRead as QuorumRead
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code
 from dynamo.hlc import HybridClock
 from dynamo.keys import partition_of_key
 from dynamo.messages import (
-    ASK_OUTCOME,
-    ASK_REPAIR,
     FAILED,
     GET,
-    GET_DONE,
-    OUTCOME_DONE,
+    GET_RESPONSE,
+    OUTCOME_REQUEST,
+    OUTCOME_RESPONSE,
     PUT,
-    PUT_DONE,
+    PUT_RESPONSE,
+    REPAIR_REQUEST,
     REPLICA_GET,
-    AskOutcome,
-    AskRepair,
     Get,
+    OutcomeRequest,
     Put,
+    RepairRequest,
     ReplicaGet,
 )
-from dynamo.messages_query import QUERY, QUERY_DONE, Query, QueryDone
-from dynamo.messages_streams import WATCH, WATCH_DONE, Watch, WatchDone
+from dynamo.messages_query import QUERY, QUERY_RESPONSE, Query, QueryResponse
+from dynamo.messages_streams import WATCH, WATCH_RESPONSE, Watch, WatchResponse
 from dynamo.ring.joint import Rings
 from dynamo.siblings.codec import encode_context, payloads_of
 from dynamo.siblings.idempotency import is_keyed, keyed_operation
-from dynamo.siblings.record import Window, operation_id, seen_by_reader
-from dynamo.spans import Span
+from dynamo.siblings.record import RetryWindow, operation_id, seen_by_reader
+from dynamo.spans import KeyRange
 from dynamo.testing.batches import LOST, UNREACHABLE
 from dynamo.testing.calls import Calls
 from dynamo.testing.checkers import check_read
@@ -97,7 +97,7 @@ class Client:
         """Operations by their outcome, shared by all clients."""
         limits = cluster.config.limits
         self.sort_key_bytes_max = limits.sort_key_bytes_max
-        self._window = Window(limits.operations_max, limits.retry_window_ms)
+        self._window = RetryWindow(limits.operations_max, limits.retry_window_ms)
 
     def together(self, begin: Done) -> None:
         """What `begin` reads and writes is asked in batches."""
@@ -137,7 +137,7 @@ class Client:
 
     def _send_duplicate(self, write: Write, context: Context) -> None:
         def answered(answer: Any) -> None:
-            if answer not in (LOST, UNREACHABLE) and answer.kind == PUT_DONE:
+            if answer not in (LOST, UNREACHABLE) and answer.kind == PUT_RESPONSE:
                 self.counts["duplicate acknowledged"] += 1
                 if write.status == "not applied":
                     raise Violation(f"a duplicate of {write} was acknowledged")
@@ -184,7 +184,7 @@ class Client:
         write.uncertain += 1
 
         def answered(answer: Any) -> None:
-            if answer not in (LOST, UNREACHABLE) and answer.kind == PUT_DONE:
+            if answer not in (LOST, UNREACHABLE) and answer.kind == PUT_RESPONSE:
                 self._acknowledged(write, answer, then)
                 return
             if self._is_certain(answer):
@@ -244,14 +244,14 @@ class Client:
     def ask_outcome(self, write: Write, then: Done, node: NodeId | None = None) -> None:
         """What became of a write?"""
         history = write.key
-        ask = AskOutcome(
-            *(ASK_OUTCOME, self._calls.next_id(), DEADLINE_MS, self._rings.epoch),
+        ask = OutcomeRequest(
+            *(OUTCOME_REQUEST, self._calls.next_id(), DEADLINE_MS, self._rings.epoch),
             *(TableId(history.table), history.key, history.sort_key, write.operation),
         )
 
         def answered(answer: Any) -> None:
             state = "lost"
-            if answer not in (LOST, UNREACHABLE) and answer.kind == OUTCOME_DONE:
+            if answer not in (LOST, UNREACHABLE) and answer.kind == OUTCOME_RESPONSE:
                 state = answer.state
                 if state == APPLIED and write.status == "unknown":
                     history.acknowledge(write, self.world.now)
@@ -290,7 +290,7 @@ class Client:
                 self.counts[f"{kind} failed"] += 1
                 then(None)
                 return
-            assert answer.kind == GET_DONE, f"a get was answered by {answer}"
+            assert answer.kind == GET_RESPONSE, f"a get was answered by {answer}"
             self.counts[f"{kind} ok"] += 1
             seen = answer.payloads, answer.stamp, answer.context
             then(self.shown(history, read, *seen, blocking=blocking))
@@ -310,7 +310,7 @@ class Client:
                 return
             record, behind = quorum.merged(history.rule, self._window)
             if behind:
-                self._calls.tell(self.rng.choice(behind), AskRepair(ASK_REPAIR, key))
+                self._calls.tell(self.rng.choice(behind), RepairRequest(REPAIR_REQUEST, key))
             payloads = payloads_of(record, history.rule)
             seen = seen_by_reader(record)
             self.counts["replica get ok"] += 1
@@ -325,7 +325,9 @@ class Client:
             *(lambda: self._rings.epoch == epoch, done),
         ).begin()
 
-    def read_page(self, span: Span, limit: int, then: Callable[[QueryDone | None], None]) -> None:
+    def read_page(
+        self, span: KeyRange, limit: int, then: Callable[[QueryResponse | None], None]
+    ) -> None:
         """Items in order, by any node; `then` gets None if that failed."""
         head = (QUERY, self._calls.next_id(), DEADLINE_MS, self._rings.epoch)
 
@@ -335,7 +337,7 @@ class Client:
                 self.counts["page failed"] += 1
                 then(None)
                 return
-            assert answer.kind == QUERY_DONE, f"a query was answered by {answer}"
+            assert answer.kind == QUERY_RESPONSE, f"a query was answered by {answer}"
             self._hybrid.observe(answer.stamp, self.clock.wall_ms())
             self.counts["page ok"] += 1
             then(answer)
@@ -344,7 +346,7 @@ class Client:
         self._calls.call(node, Query(*head, *span, limit, 0), answered, PATIENCE_MS)
 
     def watch(
-        self, table: TableId, cursor: bytes, then: Callable[[WatchDone | Code | None], None]
+        self, table: TableId, cursor: bytes, then: Callable[[WatchResponse | Code | None], None]
     ) -> None:
         """Which items were written behind a cursor, by any node; `then` gets why there is no
         answer, or None if nobody said."""
@@ -354,7 +356,7 @@ class Client:
                 self._look_at_ring(answer)
                 then(None if answer in (LOST, UNREACHABLE) else Code(answer.code))
                 return
-            assert answer.kind == WATCH_DONE, f"a watch was answered by {answer}"
+            assert answer.kind == WATCH_RESPONSE, f"a watch was answered by {answer}"
             then(answer)
 
         node = self.rng.choice(self._rings.members)
@@ -364,8 +366,8 @@ class Client:
     def learn_ring(self, newest: bool = False) -> None:
         """Ask some node (or whoever knows it) for the newest ring."""
         asked = [self._cluster.accepting(name) for name in self._rings.members]
-        brains = [process.brain for process in asked if process is not None]
-        topologies = [brain.topology for brain in brains if brain is not None]
+        cores = [process.core for process in asked if process is not None]
+        topologies = [core.topology for core in cores if core is not None]
         if newest:
             topology = self._cluster.topology
         elif topologies:

@@ -7,7 +7,7 @@ start ─▶ running ─▶ kill · power loss · failed sync · clean stop ─�
 from functools import lru_cache
 from random import Random
 
-from dynamo.brain import founders
+from dynamo.brain import build_initial_topology
 from dynamo.config import ClusterConfig, TableConfig
 from dynamo.keys import item_key, partition_of_key, table_of_key
 from dynamo.membership.epochs import STATE, State
@@ -99,8 +99,8 @@ class Machine:
         """Whether its process, which removes something of an item, knows that the table is gone."""
         process = self.process
         assert process is not None, "only a process that runs removes anything"
-        assert process.brain is not None, "it has started"
-        return process.brain.topology.schema.is_dropped(table_of_key(key))
+        assert process.core is not None, "it has started"
+        return process.core.topology.schema.is_dropped(table_of_key(key))
 
     def lose_disk(self, image: Image | None = None) -> None:
         """The machine fails with its disk; an empty one, or an old image of it, stands there."""
@@ -229,7 +229,7 @@ class Cluster:
             max(table.n for table in config.tables),
         )
         """That of the founders."""
-        self.topology = founders(self.ring, config)
+        self.topology = build_initial_topology(self.ring, config)
         """The newest that any node has adopted."""
         self._decided = {1: self.topology.encoded()}
         self.machines = {node.name: Machine(self, node.name) for node in config.nodes}
@@ -295,7 +295,7 @@ def _rests(machine: Machine) -> bool:
     process = machine.process
     if process is None or process.kernel is None:
         return False
-    if process.brain is None or process.brain.council.deadline() is not None:
+    if process.core is None or process.core.reconfiguration.deadline() is not None:
         return False  # it still proposes an epoch, or watches a change
     status = process.kernel.status()
     idle = not status["operations_in_flight"] and not status["repairs_queued"]

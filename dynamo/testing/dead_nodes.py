@@ -55,9 +55,9 @@ class DeadNodes:
             return
         self._cluster.world.at(AGAIN_MS, self._replace, dead, rng)
         operator = self._cluster.accepting(rng.choice(members))
-        if operator is None or operator.brain is None:
+        if operator is None or operator.core is None:
             return
-        topology = operator.brain.topology
+        topology = operator.core.topology
         goes_on = topology.target or topology.ring
         if all(member.node != dead for member in goes_on.members):
             return

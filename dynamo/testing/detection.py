@@ -16,7 +16,7 @@ from typing import NamedTuple, Protocol
 import typer
 
 from dynamo.limits import PRESETS
-from dynamo.membership.patience import Patience
+from dynamo.membership.patience import AdaptiveTimeout
 from dynamo.testing.neighbourhood import RESEND_MS, Neighbourhood
 
 HOUR_MS = 3_600_000.0
@@ -107,7 +107,7 @@ def whole(loss: float, hours: float, seed: int = 0) -> Figures:
     """Five nodes, of which none and then one is stopped."""
     calm = Neighbourhood(5, seed=seed, loss=loss)
     calm.run(hours * HOUR_MS)
-    meters = [node.meters for node in calm.nodes.values()]
+    metrics = [node.metrics for node in calm.nodes.values()]
     taken: list[float] = []
     for run in range(20):
         town = Neighbourhood(5, seed=seed + run, loss=loss)
@@ -123,14 +123,14 @@ def whole(loss: float, hours: float, seed: int = 0) -> Figures:
             waiting -= seen
     taken.sort()
     return Figures(
-        sum(each.suspicions for each in meters) / len(meters) / hours,
-        sum(each.refutations for each in meters) / len(meters) / hours,
+        sum(each.suspicions for each in metrics) / len(metrics) / hours,
+        sum(each.refutations for each in metrics) / len(metrics) / hours,
         (taken[len(taken) // 2], taken[-1]),
     )
 
 
 ESTIMATORS: dict[str, Callable[[float, float], Estimator]] = {
-    "mean + 6 deviations": Patience,
+    "mean + 6 deviations": AdaptiveTimeout,
     "phi 8": lambda least, most: PhiAccrual(8, least, most),
     "phi 12": lambda least, most: PhiAccrual(12, least, most),
 }

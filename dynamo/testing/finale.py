@@ -35,7 +35,7 @@ Step = Callable[[Client, Next], None]
 """Something that one client does."""
 
 
-class Finale:
+class FinalChecks:
     """Asks one stage of questions after the other; `check` is for when all were answered."""
 
     def __init__(

@@ -12,8 +12,8 @@ from typing import Annotated, Any, NamedTuple
 import typer
 from msgpack import packb
 
-from dynamo.membership.claims import ALIVE, DEAD, Claim, Claims
-from dynamo.membership.dice import Dice
+from dynamo.membership.claims import ALIVE, DEAD, MemberState, MemberStates
+from dynamo.membership.dice import SeededRng
 from dynamo.membership.gossip import Gossip
 from dynamo.types import NodeId
 
@@ -36,9 +36,9 @@ class Crowd:
 
     def __init__(self, members: int, seed: int) -> None:
         self.names = [NodeId(f"n{number + 1}") for number in range(members)]
-        self.claims = {name: Claims(self.names) for name in self.names}
+        self.claims = {name: MemberStates(self.names) for name in self.names}
         self.gossips = {
-            name: Gossip(name, self.claims[name], 1, Dice(seed << 32 | number), 1.0)
+            name: Gossip(name, self.claims[name], 1, SeededRng(seed << 32 | number), 1.0)
             for number, name in enumerate(self.names)
         }
         self._others = {
@@ -77,7 +77,7 @@ def spread(members: int, changes: int, seed: int) -> Spread:
     crowd = Crowd(members, seed)
     origin = crowd.claims[crowd.names[0]]
     for name in crowd.names[:changes]:
-        origin.merge(name, Claim(1 << 24, ALIVE if changes == 1 else DEAD))
+        origin.merge(name, MemberState(1 << 24, ALIVE if changes == 1 else DEAD))
     while not crowd.agree() and crowd.round < ROUNDS_MAX:
         crowd.pass_round()
     sent = crowd.bytes / members / max(crowd.round, 1)

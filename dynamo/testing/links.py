@@ -14,7 +14,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, Protocol
 
-from dynamo.brain import Brain
+from dynamo.brain import NodeCore
 from dynamo.config import ClusterConfig
 from dynamo.messages import ClientGone, Event, PeerDown, PeerUp, Source
 from dynamo.repair.boot import ROLLED_BACK, Boot
@@ -49,7 +49,7 @@ class Owner(End, Protocol):
     alive: bool
     draining: bool
     boot: Boot | None
-    brain: Brain | None
+    core: NodeCore | None
     store: Store
     links: "Links"
 
@@ -210,9 +210,9 @@ class Links:
         owner, other = self._owner, self._around.accepting(peer)
         if not self._network.reaches(owner.name, peer):
             return  # cut while the hello was on its way
-        if other is None or not owner.alive or owner.boot is None or owner.brain is None:
+        if other is None or not owner.alive or owner.boot is None or owner.core is None:
             return
-        if other.admits(owner.name, owner.brain.topology.epoch):
+        if other.admits(owner.name, owner.core.topology.epoch):
             connection = self._network.connect((owner.name, peer), (owner, other))
             self._dialing[peer] = connection
             is_old = peer in self._old_copies

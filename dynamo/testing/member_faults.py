@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 
 from dynamo.membership.topology import Topology
 from dynamo.messages import Received
-from dynamo.messages_members import ASK_CHANGE, AskChange
+from dynamo.messages_members import ADMIN_REQUEST, AdminRequest
 from dynamo.testing.cluster import Cluster
 from dynamo.testing.network_faults import Episode
 from dynamo.testing.node import Process
@@ -35,9 +35,9 @@ class MemberFaults:
     def join(self) -> Episode | None:
         """A node that is no member joins."""
         operator = self._operator()
-        if operator is None or operator.brain is None:
+        if operator is None or operator.core is None:
             return None
-        strangers = self.strangers(operator.brain.topology)
+        strangers = self.strangers(operator.core.topology)
         if not strangers:
             return None
         self.order(operator, "join", *self.newcomer(self.rng.choice(strangers)))
@@ -46,9 +46,9 @@ class MemberFaults:
     def leave(self) -> Episode | None:
         """A member leaves, if enough stay."""
         operator = self._operator()
-        if operator is None or operator.brain is None:
+        if operator is None or operator.core is None:
             return None
-        ring = operator.brain.topology.ring
+        ring = operator.core.topology.ring
         if ring.holders <= ring.n_max:
             return None
         self.order(operator, "leave", self.rng.choice(ring.members).node)
@@ -57,9 +57,9 @@ class MemberFaults:
     def weight(self) -> Episode | None:
         """A member's share becomes another."""
         operator = self._operator()
-        if operator is None or operator.brain is None:
+        if operator is None or operator.core is None:
             return None
-        member = self.rng.choice(operator.brain.topology.ring.members)
+        member = self.rng.choice(operator.core.topology.ring.members)
         weight = self.rng.choice([each for each in (0.5, 1.0, 2.0) if each != member.weight])
         self.order(operator, "weight", member.node, weight)
         return self.rng.uniform(*CHANGE_MS), lambda: None
@@ -94,8 +94,8 @@ class MemberFaults:
 
     def order(self, operator: Process, action: str, *fields: Any) -> None:
         """Tell a node what is wanted, on the ring that it knows."""
-        assert operator.brain is not None, "an operator talks to a started node"
+        assert operator.core is not None, "an operator talks to a started node"
         self._orders += 1
-        epoch = operator.brain.topology.epoch
-        order = AskChange(ASK_CHANGE, self._orders, action, epoch, fields)
+        epoch = operator.core.topology.epoch
+        order = AdminRequest(ADMIN_REQUEST, self._orders, action, epoch, fields)
         operator.post(operator.feed, Received(OPERATOR, (tuple(order),)))

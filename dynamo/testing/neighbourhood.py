@@ -15,10 +15,10 @@ from random import Random
 from typing import Any
 
 from dynamo.limits import PRESETS, Timing
-from dynamo.membership.lookout import Lookout
+from dynamo.membership.lookout import SwimService
 from dynamo.membership.watch import Signs
 from dynamo.messages import Send
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.types import Instant, NodeId
 
 RESEND_MS = 200.0
@@ -31,11 +31,11 @@ class Neighbour:
     def __init__(self, name: NodeId, members: list[NodeId], timing: Timing, start: int) -> None:
         self.name = name
         self.signs = Signs(set(), set(), set())
-        self.meters = Meters()
+        self.metrics = Metrics()
         self.up: set[NodeId] = set()
         seed = int.from_bytes(name.encode(), "big") << 20 | start << 12
-        self.lookout = Lookout(name, members, 1, start, seed, self.signs, timing, self.meters)
-        self.handlers = self.lookout.handlers()
+        self.swim = SwimService(name, members, 1, start, seed, self.signs, timing, self.metrics)
+        self.handlers = self.swim.handlers()
         self.paused = False
         self.backlog: list[Callable[[], None]] = []
         self.told: dict[NodeId, str] = {}
@@ -79,7 +79,7 @@ class Neighbourhood:
 
     def views(self, name: str) -> dict[NodeId, str]:
         """What one node thinks of each other one."""
-        views = self.nodes[NodeId(name)].lookout.views()
+        views = self.nodes[NodeId(name)].swim.views()
         return {node: view.state for node, view in views.items()}
 
     def suspects(self, name: str) -> set[NodeId]:
@@ -106,7 +106,7 @@ class Neighbourhood:
         for mine, theirs in ((one, other), (other, one)):
             node = self.nodes[NodeId(mine)]
             node.up.discard(NodeId(theirs))
-            node.lookout.lost(NodeId(theirs), "lost", self.now_ms)
+            node.swim.lost(NodeId(theirs), "lost", self.now_ms)
 
     def link(self, one: str, other: str) -> None:
         """They have found each other again."""
@@ -119,7 +119,7 @@ class Neighbourhood:
         """A clean stop: its last words, then its links are gone."""
         self._say(f"{name} leaves")
         node = self.nodes[NodeId(name)]
-        node.lookout.leave()
+        node.swim.leave()
         self._advance(node)
         self.run(2 * self.latency_ms)
         for other in self.names:
@@ -149,13 +149,13 @@ class Neighbourhood:
 
     def _wake(self, node: Neighbour) -> None:
         self._advance(node)
-        due_ms = node.lookout.deadline()
+        due_ms = node.swim.deadline()
         assert due_ms is not None, "a node with peers looks after them"
         self.at(max(due_ms - self.now_ms, 1.0), node, self._wake)
 
     def _advance(self, node: Neighbour) -> None:
-        effects = node.lookout.advance(node.up, self.now_ms)
-        node.lookout.validate()
+        effects = node.swim.advance(node.up, self.now_ms)
+        node.swim.validate()
         self._perform(node, effects)
 
     def _perform(self, node: Neighbour, effects: list[Send]) -> None:
@@ -181,10 +181,10 @@ class Neighbourhood:
         node.signs.silent.discard(source)
         handler = node.handlers[type(message)]
         self._perform(node, handler(source, message, Instant(self.now_ms, 0)))
-        node.lookout.validate()
+        node.swim.validate()
 
     def _tell(self, node: Neighbour) -> None:
-        for other, view in node.lookout.views().items():
+        for other, view in node.swim.views().items():
             told = view.state
             if view.state == "alive" and not view.reached:
                 told = "alive, by hearsay"

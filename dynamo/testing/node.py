@@ -13,26 +13,26 @@ handshake; who it is (dynamo.repair.boot) is durable before it says a word.
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from dynamo.brain import Brain, JoinsAnew, founders, recalled
+from dynamo.brain import NodeCore, RejoinRequired, build_initial_topology, load_membership
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.outcomes import APPLIED, NOT_APPLIED
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.errors import StorageFailed
 from dynamo.kernel import Kernel
 from dynamo.keys import is_register_key
 from dynamo.membership.epochs import STATE
 from dynamo.membership.topology import Topology
 from dynamo.messages import (
-    ASK_OUTCOME,
     FAILED,
-    OUTCOME_DONE,
+    OUTCOME_REQUEST,
+    OUTCOME_RESPONSE,
     PUT,
-    PUT_DONE,
-    AskOutcome,
+    PUT_RESPONSE,
     Broadcast,
     Disconnect,
     Effect,
     Event,
+    OutcomeRequest,
     Persisted,
     Put,
     Received,
@@ -40,10 +40,18 @@ from dynamo.messages import (
     Source,
     Tick,
 )
-from dynamo.messages_batches import BATCH_PUT, BatchDone
-from dynamo.meters import Meters
+from dynamo.messages_batches import BATCH_PUT, BatchResponse
+from dynamo.meters import Metrics
 from dynamo.paxos.acceptor import Acceptor
-from dynamo.repair.boot import FORGOT, IDENTITY, ROLLED_BACK, Boot, Found, boot, read_boot_history
+from dynamo.repair.boot import (
+    FORGOT,
+    IDENTITY,
+    ROLLED_BACK,
+    Boot,
+    DiskState,
+    boot,
+    read_boot_history,
+)
 from dynamo.repair.rebuild import MISSING
 from dynamo.ring.ring import Ring
 from dynamo.siblings.codec import decode_record
@@ -62,7 +70,7 @@ VALIDATED_EVERY, BACKGROUND_VALIDATED_EVERY = 6, 24
 broken, and looking each time would be a tenth of a run."""
 JOINS_ANEW = "joins anew"
 """Why a process ended whose disk is from a membership that ended."""
-ANSWERS = frozenset((PUT_DONE, OUTCOME_DONE, FAILED))
+ANSWERS = frozenset((PUT_RESPONSE, OUTCOME_RESPONSE, FAILED))
 PART_AFTER_MS = 2000.0
 """How long links to who is no member any more are kept."""
 
@@ -70,7 +78,7 @@ PART_AFTER_MS = 2000.0
 class Watcher(Protocol):
     """Who is told when a node says what became of a write."""
 
-    def told(self, scope: Scope, asked: Put | AskOutcome, applied: bool) -> None:
+    def told(self, scope: CoordinatorState, asked: Put | OutcomeRequest, applied: bool) -> None:
         """Raise Violation unless enough disks hold durably what makes it true, by the rings and
         tables of `scope`, which the node went by."""
 
@@ -104,14 +112,14 @@ class Process:
         self.paused = False
         self._backlog: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
         self.store = Store(disk, self.post, self._persisted, self._storage_failed)
-        self.brain: Brain | None = None
+        self.core: NodeCore | None = None
         """None until the node has started."""
         self._epoch = 0
-        self._scope: Scope | None = None
+        self._scope: CoordinatorState | None = None
         """What it went by when it decided what it says now."""
         self.boot: Boot | None = None
         self.links = Links(around, self, self.world.rng(f"links {name} {self.world.now}"))
-        self._asked: dict[tuple[Source, int, int], Put | AskOutcome] = {}
+        self._asked: dict[tuple[Source, int, int], Put | OutcomeRequest] = {}
         """By who asked, the message's id, and where in a batch it stands."""
         self._ticking = False
         self._alarm_ms: float | None = None
@@ -120,15 +128,15 @@ class Process:
     @property
     def kernel(self) -> Kernel | None:
         """That of the present epoch."""
-        return None if self.brain is None else self.brain.kernel
+        return None if self.core is None else self.core.kernel
 
     def knows(self, name: NodeId) -> bool:
         """Whether another is a member, as far as this node knows."""
-        return self.brain is not None and name in self.brain.topology.members
+        return self.core is not None and name in self.core.topology.members
 
     def admits(self, name: NodeId, epoch: int) -> bool:
         """Whether another that holds that epoch may have a link."""
-        return self.brain is not None and self.brain.admits(name, epoch)
+        return self.core is not None and self.core.admits(name, epoch)
 
     # life
 
@@ -137,7 +145,7 @@ class Process:
         around, engine = self.around, self.store.engine
         recovery = self.store.open()
         self._check_promises()
-        found = Found(
+        found = DiskState(
             recovery.fresh,
             recovery.clean and not engine.get_meta(FORGOT),
             recovery.damaged,
@@ -147,8 +155,8 @@ class Process:
             read_boot_history(engine.get_meta),
         )
         lost = found.damaged or found.rolled_back
-        first = founders(around.ring, around.config)
-        known = recalled(engine.get_meta, first, bootstrap or not (found.fresh or lost))
+        first = build_initial_topology(around.ring, around.config)
+        known = load_membership(engine.get_meta, first, bootstrap or not (found.fresh or lost))
         ring = known.state.topology.ring
         mine = ring.primaries_of(self.name, ring.n_max)
         self.boot = decided = boot(found, mine, bootstrap, self.clock.wall_ms())
@@ -166,7 +174,7 @@ class Process:
             around.ring.partitions,
             decided.wall_ms,
         )
-        self.brain = Brain(around.config, identity, engine, Meters(), known, decided.missing)
+        self.core = NodeCore(around.config, identity, engine, Metrics(), known, decided.missing)
         self._look_at_ring()
 
     def post(self, call: Callable[..., None], *arguments: Any) -> None:
@@ -263,8 +271,8 @@ class Process:
         for message in messages:
             if message[0] == PUT:
                 self._asked[source, message[1], 0] = Put._make(message)
-            elif message[0] == ASK_OUTCOME:
-                self._asked[source, message[1], 0] = AskOutcome._make(message)
+            elif message[0] == OUTCOME_REQUEST:
+                self._asked[source, message[1], 0] = OutcomeRequest._make(message)
             elif message[0] == BATCH_PUT:
                 for place, put in enumerate(puts_of(message)):
                     self._asked[source, message[1], place] = put
@@ -274,24 +282,24 @@ class Process:
 
     def feed(self, event: Event) -> None:
         """Hand an event to the kernel and perform what it wants."""
-        brain = self.brain
-        assert brain is not None, "events come to started nodes"
+        core = self.core
+        assert core is not None, "events come to started nodes"
         self.world.note(self.name, "<-", event)
         try:
-            effects = brain.handle(event, self.clock.instant())
-        except JoinsAnew:
+            effects = core.handle(event, self.clock.instant())
+        except RejoinRequired:
             self._ended(self, JOINS_ANEW)
             return
         if effects:
             self._perform(effects)
-        if brain.epoch != self._epoch:
+        if core.epoch != self._epoch:
             self._look_at_ring()
             self.world.at(PART_AFTER_MS, self.post, self.links.part_with_strangers)
         self._events += 1
         if self._events % VALIDATED_EVERY == 0:
-            brain.kernel.validate()
+            core.kernel.validate()
         if self._events % BACKGROUND_VALIDATED_EVERY == 0:
-            brain.kernel.validate_background()
+            core.kernel.validate_background()
         self.store.kick()
         if not self._ticking:
             self._ticking = True
@@ -299,10 +307,10 @@ class Process:
 
     def _look_at_ring(self) -> None:
         """Another epoch is in force."""
-        assert self.brain is not None, "a started node"
-        self._epoch, self._scope = self.brain.topology.epoch, self.brain.kernel.scope
-        self.world.note(f"{self.name} holds epoch {self._epoch}: {self.brain.topology.change}")
-        self.around.adopted(self.brain.topology)
+        assert self.core is not None, "a started node"
+        self._epoch, self._scope = self.core.topology.epoch, self.core.kernel.scope
+        self.world.note(f"{self.name} holds epoch {self._epoch}: {self.core.topology.change}")
+        self.around.adopted(self.core.topology)
         self.links.seek_all()
 
     def _persisted(self, tokens: list[Any]) -> None:
@@ -334,7 +342,7 @@ class Process:
                 message = effect.message
                 if message[0] in ANSWERS:
                     self._check_answer(effect.to, message, message[1])
-                elif isinstance(message, BatchDone):
+                elif isinstance(message, BatchResponse):
                     for place, answer in enumerate(message.answers):
                         self._check_answer(effect.to, answer, message.id, place)
                 if effect.to in outbox:
@@ -354,7 +362,7 @@ class Process:
         asked = self._asked.pop((to, id, place), None)
         if asked is None or answer.kind == FAILED:
             return
-        applied = answer.kind == PUT_DONE or answer.state == APPLIED
+        applied = answer.kind == PUT_RESPONSE or answer.state == APPLIED
         if applied or answer.state == NOT_APPLIED:
             assert self._scope is not None, "only a started node answers"
             self.around.watcher.told(self._scope, asked, applied)

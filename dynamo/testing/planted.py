@@ -15,11 +15,11 @@ from dynamo.config import ConflictRule
 from dynamo.coordination import composing, queries
 from dynamo.coordination.decisions import REPAIRS, TAG_MASK, AllAgree
 from dynamo.coordination.identity import Identity
-from dynamo.coordination.outcomes import NOT_APPLIED, Outcomes
+from dynamo.coordination.outcomes import NOT_APPLIED, OutcomeCoordinator
 from dynamo.coordination.pages import Answer, Page, merged_page
-from dynamo.coordination.puts import Puts
+from dynamo.coordination.puts import PutCoordinator
 from dynamo.kernel import Kernel
-from dynamo.kernel_requests import Requests
+from dynamo.kernel_requests import RequestRouter
 from dynamo.messages import (
     REPLICA_RECORD,
     Ack,
@@ -32,16 +32,16 @@ from dynamo.messages import (
 from dynamo.repair import boot as boots
 from dynamo.repair import collection as collections
 from dynamo.repair.boot import Boot
-from dynamo.repair.collection import Collection
+from dynamo.repair.collection import TombstoneGc
 from dynamo.repair.handoff import Handoff
 from dynamo.repair.hints import Hint, Hints, hint_key
 from dynamo.repair.rebuild import Rebuild
-from dynamo.repair.settled import Settled
+from dynamo.repair.settled import StableVectors
 from dynamo.repair.transfers import Transfers
 from dynamo.replica.replica import Replica
 from dynamo.ring.joint import Rings
 from dynamo.siblings import record as records
-from dynamo.siblings.record import Record, Seen, Value, Window
+from dynamo.siblings.record import CausalContext, Record, RetryWindow, Value
 from dynamo.storage import checkpoint as checkpoints
 from dynamo.testing import (
     node,
@@ -53,11 +53,11 @@ from dynamo.testing import (
     planted_tables,
     planted_watches,
 )
-from dynamo.testing.bugs import Bug, planted
+from dynamo.testing.bugs import Mutation, planted
 from dynamo.testing.client import Client
 from dynamo.testing.disk import SimulatedFiles
 from dynamo.testing.history import Write
-from dynamo.testing.scenario import TABLES, TIMING, Shape
+from dynamo.testing.scenario import TABLES, TIMING, ScenarioConfig
 from dynamo.testing.store import Store
 from dynamo.testing.workload import Mix
 from dynamo.types import NodeId
@@ -135,7 +135,9 @@ def _one_source(self: Rebuild, *arguments: Any) -> None:
 _written = records.written
 
 
-def _bare_dot(record: Record, seen: Seen, value: Value, *rest: Any, **named: Any) -> Record:
+def _bare_dot(
+    record: Record, seen: CausalContext, value: Value, *rest: Any, **named: Any
+) -> Record:
     after = _written(record, seen, value, *rest, **named)
     return after._replace(values=tuple(v for v in after.values if v.operation == value.operation))
 
@@ -156,7 +158,7 @@ def _repair_overwrites(
     return []
 
 
-def _put_sees_all(record: Record, seen: Seen, operation: Any) -> Seen:
+def _put_sees_all(record: Record, seen: CausalContext, operation: Any) -> CausalContext:
     return records.seen_by_reader(record)
 
 
@@ -168,20 +170,20 @@ def _first_come(value: Value) -> tuple[int, bytes]:
     return 0, b""
 
 
-_settle = Puts._settle
+_settle = PutCoordinator._settle
 
 
-def _agree_too_early(self: Puts, id: int, put: Any) -> list[Any]:
+def _agree_too_early(self: PutCoordinator, id: int, put: Any) -> list[Any]:
     decisions: list[Any] = _settle(self, id, put)
     return [*decisions, AllAgree(put.key, put.composed.data)] if put.composed.gaps else decisions
 
 
 # who is counted
 
-_acknowledge = Puts.acknowledge
+_acknowledge = PutCoordinator.acknowledge
 
 
-def _count_twice(self: Puts, node: Any, id: int, *rest: Any) -> list[Any]:
+def _count_twice(self: PutCoordinator, node: Any, id: int, *rest: Any) -> list[Any]:
     put = self._open.get(id)
     if put is not None and node not in put.pending:
         put.pending.append(node)
@@ -196,10 +198,12 @@ def _always_ready(self: Kernel, *arguments: Any) -> None:
     self._counting.ready |= self._mine
 
 
-_ship = Outcomes._ship
+_ship = OutcomeCoordinator._ship
 
 
-def _no_fence(self: Outcomes, id: int, inquiry: Any, record: Record, verdict: str, n: int) -> Any:
+def _no_fence(
+    self: OutcomeCoordinator, id: int, inquiry: Any, record: Record, verdict: str, n: int
+) -> Any:
     if verdict == NOT_APPLIED:
         return self._close(id, verdict)
     return _ship(self, id, inquiry, record, verdict, n)
@@ -212,7 +216,7 @@ def _covered(*_: Any) -> bool:
     return True
 
 
-def _always_equal(self: Collection, name: Any) -> int:
+def _always_equal(self: TombstoneGc, name: Any) -> int:
     return 1
 
 
@@ -247,7 +251,7 @@ _delivered = Hints.delivered
 
 
 def _furthest_end(
-    answers: list[tuple[NodeId, Answer]], rule: ConflictRule, window: Window, *, reverse: bool
+    answers: list[tuple[NodeId, Answer]], rule: ConflictRule, window: RetryWindow, *, reverse: bool
 ) -> Page:
     ends = [answer.items[-1][0] for _, answer in answers if answer.more]
     whole = [(node, answer._replace(more=False)) for node, answer in answers]
@@ -268,8 +272,10 @@ def _new_operation(self: Client, write: Write, *rest: Any) -> None:
     _attempt(self, write, *rest)
 
 
-_LONELY = Shape(nodes=5, keys=80, tracks=4, kinds=("loss",), mix=Mix(get=60, delete_blind=0))
-_AWAY = Shape(
+_LONELY = ScenarioConfig(
+    nodes=5, keys=80, tracks=4, kinds=("loss",), mix=Mix(get=60, delete_blind=0)
+)
+_AWAY = ScenarioConfig(
     nodes=6,
     keys=4,
     tracks=6,
@@ -278,24 +284,26 @@ _AWAY = Shape(
     gap_ms=10.0,
     tables=tuple(replace(t, n=2, r=2 if t.conflict_rule == "lww" else 1, w=2) for t in TABLES),
 )
-_BROWSED = Shape(
+_BROWSED = ScenarioConfig(
     nodes=3,
     operations=600,
     tracks=4,
     kinds=("crash", "partition", "pause", "loss", "restart"),
     browsers=6,
 )
-_CRASHES = Shape(nodes=3, tracks=4, kinds=("crash", "crash", "loss", "delay", "slow disk", "pause"))
-_DISKS = Shape(
+_CRASHES = ScenarioConfig(
+    nodes=3, tracks=4, kinds=("crash", "crash", "loss", "delay", "slow disk", "pause")
+)
+_DISKS = ScenarioConfig(
     nodes=3, tracks=4, kinds=("lost disk", "lost disk", "crash", "delay", "loss", "slow disk")
 )
-_CHANGES = Shape(
+_CHANGES = ScenarioConfig(
     nodes=3,
     tracks=4,
     kinds=("join", "leave", "weight", "partition", "one-way", "crash", "pause", "reordering"),
 )
 
-_DELETES = Shape(
+_DELETES = ScenarioConfig(
     nodes=3,
     keys=120,
     tracks=4,
@@ -304,145 +312,145 @@ _DELETES = Shape(
 )
 
 BUGS = {
-    "acknowledge before fsync": Bug(
+    "acknowledge before fsync": Mutation(
         "A power loss takes acknowledged writes along.",
         ((Store, "kick", _kick_and_tell), (Store, "_synced", _synced_and_told_before)),
     ),
-    "sync that does not sync": Bug(
+    "sync that does not sync": Mutation(
         "The same, one floor deeper: the file's bytes were never forced out.",
         ((SimulatedFiles, "fdatasync", _sync_nothing),),
         seed=2,
     ),
-    "checkpoint number before its data": Bug(
+    "checkpoint number before its data": Mutation(
         "A crash between the two leaves a log that is believed to be covered.",
         ((checkpoints.Checkpoint, "slices", _position_first),),
         _CRASHES,
     ),
-    "dot reissued after a crash": Bug(
+    "dot reissued after a crash": Mutation(
         "A new write bears the dot of an old one, and replicas drop it as known (riak's kv679).",
         ((node, "boot", _epoch_stays),),
         _CRASHES,
     ),
-    "no gap after an unclean start": Bug(
+    "no gap after an unclean start": Mutation(
         "A restarted coordinator claims to have seen what it shipped and forgot (kv679).",
         ((node, "boot", _no_gap),),
         _CRASHES,
         seed=1,
     ),
-    "lost disk keeps its incarnation": Bug(
+    "lost disk keeps its incarnation": Mutation(
         "An empty disk issues the dots of the lost one once more.",
         ((node, "boot", _same_incarnation), (Boot, "number", property(lambda self: 1))),
         _DISKS,
         seed=7,
     ),
-    "lost disk counts at once": Bug(
+    "lost disk counts at once": Mutation(
         "A node with an empty disk answers reads before it has rebuilt.",
         ((node, "boot", _nothing_missing),),
         _DISKS,
         seed=5,
     ),
-    "rebuilding node counts for reads": Bug(
+    "rebuilding node counts for reads": Mutation(
         "The same, in the one set that says which partitions count.",
-        ((Kernel, "__init__", _always_ready), (Requests, "_counts", lambda *_: True)),
+        ((Kernel, "__init__", _always_ready), (RequestRouter, "_counts", lambda *_: True)),
         _DISKS,
         seed=5,
     ),
-    "rebuilt from one source": Bug(
+    "rebuilt from one source": Mutation(
         "One co-owner need not hold what the lost disk and another had acknowledged.",
         ((Rebuild, "__init__", _one_source),),
         _DISKS,
     ),
-    "bare dot shipped": Bug(
+    "bare dot shipped": Mutation(
         "The history travels without the siblings that it covers: they vanish.",
         ((composing, "written", _bare_dot),),
     ),
-    "replica overwrites": Bug(
+    "replica overwrites": Mutation(
         "What arrives last wins, whatever it knows.",
         ((Replica, "joined", _overwrite),),
     ),
-    "repair overwrites": Bug(
+    "repair overwrites": Mutation(
         "A repair brings back the state of a moment ago.",
         ((Replica, "put", _repair_overwrites),),
         seed=4,
     ),
-    "put returns a context of unseen siblings": Bug(
+    "put returns a context of unseen siblings": Mutation(
         "The writer's next put replaces what it never saw.",
         ((composing, "seen_by_writer", _put_sees_all),),
     ),
-    "merge forgets operations": Bug(
+    "merge forgets operations": Mutation(
         "A retry is applied twice, also after its value was replaced.",
         ((records, "_joined_operations", _no_operations),),
     ),
-    "retry as a new operation": Bug(
+    "retry as a new operation": Mutation(
         "The same, by the client.",
         ((Client, "_attempt", _new_operation),),
     ),
-    "lww by arrival": Bug(
+    "lww by arrival": Mutation(
         "Replicas keep whichever value they met first.",
         ((records, "_lateness", _first_come),),
     ),
-    "gaps closed too early": Bug(
+    "gaps closed too early": Mutation(
         "A gap is declared seen although a replica may hold something in it.",
-        ((Puts, "_settle", _agree_too_early),),
+        ((PutCoordinator, "_settle", _agree_too_early),),
         _CRASHES,
         seed=1,
     ),
-    "acknowledgement counted twice": Bug(
+    "acknowledgement counted twice": Mutation(
         "A message that arrives twice makes a quorum of one.",
-        ((Puts, "acknowledge", _count_twice),),
+        ((PutCoordinator, "acknowledge", _count_twice),),
         seed=5,
     ),
-    "one side's quorum counts during a move": Bug(
+    "one side's quorum counts during a move": Mutation(
         "Writes of a ring change are on too few of the owners before or after it.",
         ((Rings, "extra", lambda *_: 0),),
         _CHANGES,
     ),
-    "copied before it was copied": Bug(
+    "copied before it was copied": Mutation(
         "A change ends while a new owner still lacks what only former owners hold.",
         ((Transfers, "lacking", lambda _: {}),),
         _CHANGES,
         seed=3,
     ),
-    "hint dropped before its owner has it": Bug(
+    "hint dropped before its owner has it": Mutation(
         "A crash of the owner in that moment, and the copy is gone that the writer was told of.",
         ((Handoff, "_filled", _drop_at_once),),
     ),
-    "newer hint dropped with the delivered one": Bug(
+    "newer hint dropped with the delivered one": Mutation(
         "A write that was merged into a hint while it was on its way goes with it.",
         ((Hints, "delivered", _drop_what_is_there),),
         seed=73,
     ),
-    "fallback without a hint counts for reads": Bug(
+    "fallback without a hint counts for reads": Mutation(
         "Somebody who knows nothing says `not found` in place of an owner that has it.",
         ((Hints, "get", _nothing_counts),),
         _LONELY,
         seed=2,
     ),
-    "stand-in takes what it handed over for seen": Bug(
+    "stand-in takes what it handed over for seen": Mutation(
         "It wrote while no owner was reached, and again later: the first write is overwritten.",
         ((Identity, "forget", lambda *_: None),),
         _AWAY,
         seed=111,
     ),
-    "page ends where the furthest answer does": Bug(
+    "page ends where the furthest answer does": Mutation(
         "What the other replicas hold before that is never read: a query has gaps.",
         ((queries, "merged_page", _furthest_end),),
         _BROWSED,
         seed=108,
     ),
-    "not applied without a fence": Bug(
+    "not applied without a fence": Mutation(
         "A write that was still on its way appears after its author was told it never will.",
-        ((Outcomes, "_ship", _no_fence),),
-        Shape(hasty=0.5),
+        ((OutcomeCoordinator, "_ship", _no_fence),),
+        ScenarioConfig(hasty=0.5),
     ),
-    "removal by clock": Bug(
+    "removal by clock": Mutation(
         "A tombstone goes when it is old; a replica that was away brings the value back.",
         ((collections, "covers", _covered),),
         _DELETES,
     ),
-    "vouched for without comparing": Bug(
+    "vouched for without comparing": Mutation(
         "A replica claims to have had what it never got, and drops it when it comes.",
-        ((Collection, "_root", _always_equal),),
+        ((TombstoneGc, "_root", _always_equal),),
         _DELETES,
         seed=7,
     ),
@@ -457,9 +465,9 @@ BUGS = {
 """Every planted bug by its name."""
 
 RARE = {
-    "floor left behind by a copy": Bug(
+    "floor left behind by a copy": Mutation(
         "Who owns a partition next denies a delete that was applied, and its value seems lost.",
-        ((Settled, "floors", lambda *_: ()),),
+        ((StableVectors, "floors", lambda *_: ()),),
     ),
 }
 """Those that one seed in hundreds shows. Named tests plant them, and want them found at once."""

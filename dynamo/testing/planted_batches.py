@@ -2,15 +2,15 @@
 
 from typing import Any
 
-from dynamo.coordination.batches import Batches
-from dynamo.testing.bugs import Bug
-from dynamo.testing.scenario import Shape
+from dynamo.coordination.batches import BatchCoordinator
+from dynamo.testing.bugs import Mutation
+from dynamo.testing.scenario import ScenarioConfig
 from dynamo.testing.workload import Mix
 
-_settled = Batches.settled
+_settled = BatchCoordinator.settled
 
 
-def _as_they_come(self: Batches, answer: Any) -> list[Any]:
+def _as_they_come(self: BatchCoordinator, answer: Any) -> list[Any]:
     """The first answer in the first place, whosever it is."""
     batch, _ = self._items[answer.id]
     self._items[answer.id] = batch, len(batch.answers) - batch.left
@@ -18,10 +18,10 @@ def _as_they_come(self: Batches, answer: Any) -> list[Any]:
 
 
 BUGS = {
-    "a batch is answered in the order of arrival": Bug(
+    "a batch is answered in the order of arrival": Mutation(
         "A slow item's writer takes another item's acknowledgement for its own.",
-        ((Batches, "settled", _as_they_come),),
-        Shape(mix=Mix(batch=80)),
+        ((BatchCoordinator, "settled", _as_they_come),),
+        ScenarioConfig(mix=Mix(batch=80)),
     ),
 }
 """By their names."""

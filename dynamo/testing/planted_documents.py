@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from dynamo.coordination import counters, documents
 from dynamo.history import Dot
 from dynamo.siblings.record import Value
-from dynamo.testing.bugs import Bug
-from dynamo.testing.scenario import Shape
+from dynamo.testing.bugs import Mutation
+from dynamo.testing.scenario import ScenarioConfig
 
-_SMALL = Shape(operations=100, clients=2, nodes=3, documents=8, document_operations=150)
+_SMALL = ScenarioConfig(operations=100, clients=2, nodes=3, documents=8, document_operations=150)
 _CRASHES = _SMALL._replace(
     tracks=4, kinds=("crash", "crash", "loss", "delay", "slow disk", "pause")
 )
@@ -21,24 +21,24 @@ def _fold_at_once(entries: Sequence[Value], since: Dot, confirmed: int) -> list[
 
 
 BUGS = {
-    "count joined with a share that may be in another": Bug(
+    "count joined with a share that may be in another": Mutation(
         "A restarted node adds to what it remembers; the sum that it forgot holds that as well.",
         # Only an unconfirmed fold depends on this guard; the lower bound makes those frequent.
         ((documents, "_knows_since", lambda *_: 0), (counters, "PENDING_MAX", 1)),
         _CRASHES,
         seed=5,
     ),
-    "increment folded before duplicates are ruled out": Bug(
+    "increment folded before duplicates are ruled out": Mutation(
         "Two coordinators each add a hedged increment to their sum, and the total is wrong.",
         ((documents, "select_foldable", _fold_at_once),),
         _DUPLICATES,
     ),
-    "removal of what its author never saw": Bug(
+    "removal of what its author never saw": Mutation(
         "An element that was added meanwhile goes with the others.",
         ((documents, "_is_covered", lambda *_: True),),
         _CUT_OFF,
     ),
-    "entries that came together under one id": Bug(
+    "entries that came together under one id": Mutation(
         "With the first of them that is replaced or removed all others go.",
         ((documents, "_part_of", lambda operation, _: operation),),
         _CUT_OFF,

@@ -4,20 +4,20 @@ from dataclasses import replace
 from typing import Any
 
 from dynamo.coordination import documents, touches
-from dynamo.coordination.reading import Read
-from dynamo.repair.burials import Burials
+from dynamo.coordination.reading import QuorumRead
+from dynamo.repair.burials import TtlReaper
 from dynamo.siblings import codec
 from dynamo.siblings import record as records
 from dynamo.siblings.ends import NEVER
 from dynamo.siblings.record import Record, Value
-from dynamo.testing.bugs import Bug
+from dynamo.testing.bugs import Mutation
 from dynamo.testing.lives import LIFE_SKEW_MS
-from dynamo.testing.scenario import TIMING, Shape
+from dynamo.testing.scenario import TIMING, ScenarioConfig
 
-_look = Burials.look
+_look = TtlReaper.look
 
 
-def _by_its_own_clock(self: Burials, key: Any, data: bytes, up: Any) -> None:
+def _by_its_own_clock(self: TtlReaper, key: Any, data: bytes, up: Any) -> None:
     self._alike_ms = dict.fromkeys(self._mine, self._over_ms())
     _look(self, key, data, up)
 
@@ -29,8 +29,8 @@ def _mark_without_ends(record: Record) -> bytes:
     return _mark_of(record._replace(expiries={}))
 
 
-def _read_one(needed: int) -> Read:
-    return Read(1)
+def _read_one(needed: int) -> QuorumRead:
+    return QuorumRead(1)
 
 
 def _whatever_is_there(record: Record, after_ms: int) -> list[Value]:
@@ -42,7 +42,7 @@ def _and_ended_ones(record: Record, after_ms: int, until_ms: int) -> Record:
     return record._replace(expiries={each: end for each, end in ends.items() if end < NEVER})
 
 
-_LIVES = Shape(
+_LIVES = ScenarioConfig(
     operations=200,
     clients=2,
     keys=4,
@@ -60,34 +60,34 @@ _LIVES = Shape(
 _PAGES = _LIVES._replace(lives=0, pages=8)
 
 BUGS = {
-    "ended by one owner's clock alone": Bug(
+    "ended by one owner's clock alone": Mutation(
         "An owner that has missed a touch deletes the value for all others.",
-        ((Burials, "look", _by_its_own_clock),),
+        ((TtlReaper, "look", _by_its_own_clock),),
         _LIVES,
         seed=2,
     ),
-    "the end that was told last counts": Bug(
+    "the end that was told last counts": Mutation(
         "A repair by an owner that has not heard of a touch undoes it.",
         ((records, "last_as_long", lambda *_: True),),
         _LIVES,
     ),
-    "ends unseen by the hash trees": Bug(
+    "ends unseen by the hash trees": Mutation(
         "Owners of which one has missed a touch compare alike, and the value is deleted.",
         ((codec, "mark_of", _mark_without_ends),),
         _LIVES._replace(lives=24, gap_ms=40.0),
         seed=6,
     ),
-    "touch of what one owner holds": Bug(
+    "touch of what one owner holds": Mutation(
         "The coordinator has missed the newest value, and extends the one before.",
-        ((touches, "Read", _read_one),),
+        ((touches, "QuorumRead", _read_one),),
         _LIVES,
     ),
-    "touch of what has ended": Bug(
+    "touch of what has ended": Mutation(
         "A user who was told to log in again is logged in.",
         ((touches, "living", _whatever_is_there), (touches, "extended", _and_ended_ones)),
         _LIVES,
     ),
-    "entries of a document that end one by one": Bug(
+    "entries of a document that end one by one": Mutation(
         "A cart is shown without what a node had put into it that missed the last change.",
         (
             (codec, "ending_together", lambda record: record),

@@ -2,19 +2,19 @@
 
 from typing import Any
 
-from dynamo.coordination.gets import Gets
+from dynamo.coordination.gets import GetCoordinator
 from dynamo.replica.replica import Replica
-from dynamo.testing.bugs import Bug
-from dynamo.testing.scenario import Shape
+from dynamo.testing.bugs import Mutation
+from dynamo.testing.scenario import ScenarioConfig
 from dynamo.testing.workload import Mix
 
 
-def _repaired_later(self: Gets, get: Any, behind: Any) -> list[Any]:
+def _repaired_later(self: GetCoordinator, get: Any, behind: Any) -> list[Any]:
     """Everybody counts, so that the answer goes out and the usual read repair comes after it."""
     return [node for node, _ in get.read.answers]
 
 
-def _all_that_know(self: Gets, get: Any, behind: Any) -> list[Any]:
+def _all_that_know(self: GetCoordinator, get: Any, behind: Any) -> list[Any]:
     return [node for node, _ in get.read.answers if node not in behind]
 
 
@@ -22,7 +22,7 @@ def _at_once(self: Replica, key: Any, answer: Any) -> list[Any]:
     return [answer]
 
 
-_ATOMIC = Shape(
+_ATOMIC = ScenarioConfig(
     nodes=3,
     keys=4,
     tracks=4,
@@ -32,15 +32,15 @@ _ATOMIC = Shape(
 )
 
 BUGS = {
-    "told before it is written back": Bug(
+    "told before it is written back": Mutation(
         "Two reads of one user, one after the other: the second shows the older value.",
-        ((Gets, "_holders", _repaired_later),),
+        ((GetCoordinator, "_holders", _repaired_later),),
         _ATOMIC,
         seed=9,
     ),
-    "shown before it is durable": Bug(
+    "shown before it is durable": Mutation(
         "All owners show a value that a power loss takes from all of them.",
-        ((Replica, "once_durable", _at_once), (Gets, "_holders", _all_that_know)),
+        ((Replica, "once_durable", _at_once), (GetCoordinator, "_holders", _all_that_know)),
         _ATOMIC,
         seed=4,
     ),

@@ -6,28 +6,30 @@ from typing import Any
 
 from dynamo.config import Limits, NodeLimits
 from dynamo.coordination import composing
-from dynamo.coordination.gate import Gate
-from dynamo.coordination.gets import Gets
-from dynamo.coordination.puts import Puts
-from dynamo.coordination.repairs import Repairs
+from dynamo.coordination.gate import AdmissionControl
+from dynamo.coordination.gets import GetCoordinator
+from dynamo.coordination.puts import PutCoordinator
+from dynamo.coordination.repairs import ReadRepair
 from dynamo.errors import CorruptData
 from dynamo.kernel import Kernel
 from dynamo.messages import Source
-from dynamo.repair.exchange import Exchange
+from dynamo.repair.exchange import AntiEntropy
 from dynamo.repair.trees import Trees
 from dynamo.siblings import record as records
-from dynamo.siblings.record import Record, Seen, Value
+from dynamo.siblings.record import CausalContext, Record, Value
 from dynamo.storage import engine as engines
 from dynamo.storage.files import DiskFull
-from dynamo.testing.bugs import Bug
-from dynamo.testing.scenario import TABLES, Shape
+from dynamo.testing.bugs import Mutation
+from dynamo.testing.scenario import TABLES, ScenarioConfig
 
 # what is written
 
 _written = records.written
 
 
-def _delete_forgets(record: Record, seen: Seen, value: Value, *rest: Any, **named: Any) -> Record:
+def _delete_forgets(
+    record: Record, seen: CausalContext, value: Value, *rest: Any, **named: Any
+) -> Record:
     if value.payload is None:
         return records.NOTHING
     return _written(record, seen, value, *rest, **named)
@@ -37,7 +39,7 @@ def _first_attempt(retried: Any, operation: Any) -> Any:
     return retried
 
 
-def _no_exchange(self: Exchange, up: Any, now_ms: float) -> list[Any]:
+def _no_exchange(self: AntiEntropy, up: Any, now_ms: float) -> list[Any]:
     return []
 
 
@@ -68,11 +70,15 @@ def _damaged_is_missing(self: Trees, key: Any) -> bytes | None:
 # who is counted
 
 
-def _refusal_counts(self: Puts, node: Any, id: int, cause: str, now_ms: float) -> list[Any]:
+def _refusal_counts(
+    self: PutCoordinator, node: Any, id: int, cause: str, now_ms: float
+) -> list[Any]:
     return self.acknowledge(node, id, now_ms)
 
 
-def _refused_is_nothing(self: Gets, node: Any, id: int, cause: str, now_ms: float) -> list[Any]:
+def _refused_is_nothing(
+    self: GetCoordinator, node: Any, id: int, cause: str, now_ms: float
+) -> list[Any]:
     return self.answer(node, id, None, False, now_ms)
 
 
@@ -87,16 +93,16 @@ def _counts_unconfirmed(self: Kernel, *arguments: Any) -> None:
 # bounds
 
 
-def _queue_without_end(self: Repairs, key: Any, now_ms: float) -> None:
+def _queue_without_end(self: ReadRepair, key: Any, now_ms: float) -> None:
     if key not in self._waiting:
         self._waiting[key] = now_ms + self._scope.timing.repair_delay_ms
         self._timers.add(self._waiting[key], 0)
 
 
-_enter = Gate.enter
+_enter = AdmissionControl.enter
 
 
-def _let_all_in(self: Gate, source: Source) -> Any:
+def _let_all_in(self: AdmissionControl, source: Source) -> Any:
     bounds, self._most, self._most_each = (self._most, self._most_each), 1 << 30, 1 << 30
     entered = _enter(self, source)
     self._most, self._most_each = bounds
@@ -104,14 +110,14 @@ def _let_all_in(self: Gate, source: Source) -> Any:
 
 
 _READ_ONE = tuple(replace(table, r=1, w=3) for table in TABLES)
-_OLD = Shape(
+_OLD = ScenarioConfig(
     nodes=3,
     tracks=4,
     kinds=("old image", "old image", "crash", "one-way", "partition", "pause"),
     tables=_READ_ONE,
     spares=0,
 )
-_DAMAGE = Shape(
+_DAMAGE = ScenarioConfig(
     nodes=3,
     tracks=4,
     keys=60,
@@ -119,8 +125,10 @@ _DAMAGE = Shape(
     tables=_READ_ONE,
     spares=0,
 )
-_FULL = Shape(nodes=3, tracks=4, kinds=("full disk", "full disk", "crash", "loss", "delay"))
-_BOUNDED = Shape(
+_FULL = ScenarioConfig(
+    nodes=3, tracks=4, kinds=("full disk", "full disk", "crash", "loss", "delay")
+)
+_BOUNDED = ScenarioConfig(
     nodes=3,
     keys=40,
     node_limits=NodeLimits(
@@ -128,7 +136,7 @@ _BOUNDED = Shape(
     ),
 )
 
-_CUT_OFF = Shape(
+_CUT_OFF = ScenarioConfig(
     nodes=3,
     keys=4,
     tracks=6,
@@ -136,65 +144,67 @@ _CUT_OFF = Shape(
     limits=Limits(operations_max=8),
     spares=0,
 )
-_LOST = Shape(nodes=3, tracks=4, kinds=("lost disk", "lost disk", "crash", "delay", "loss"))
+_LOST = ScenarioConfig(
+    nodes=3, tracks=4, kinds=("lost disk", "lost disk", "crash", "delay", "loss")
+)
 
 BUGS = {
-    "delete forgets the history": Bug(
+    "delete forgets the history": Mutation(
         "A record that is removed at once comes back from a replica that has missed the delete.",
         ((composing, "written", _delete_forgets),),
     ),
-    "refusal counted as an acknowledgement": Bug(
+    "refusal counted as an acknowledgement": Mutation(
         "A replica that is full says no, and the writer is told that it has the write.",
-        ((Puts, "refuse", _refusal_counts),),
+        ((PutCoordinator, "refuse", _refusal_counts),),
         _FULL,
     ),
-    "refusal counted as nothing found": Bug(
+    "refusal counted as nothing found": Mutation(
         "A replica that may not answer a read answers that there is nothing.",
-        ((Gets, "refuse", _refused_is_nothing),),
+        ((GetCoordinator, "refuse", _refused_is_nothing),),
         _LOST,
         seed=1,
     ),
-    "full disk taken for a written one": Bug(
+    "full disk taken for a written one": Mutation(
         "What found no room is acknowledged, and gone at the next crash.",
         ((engines.Group, "run", _full_is_fine),),
         _FULL,
         seed=5,
     ),
-    "damaged value taken for none": Bug(
+    "damaged value taken for none": Mutation(
         "A replica says `not found` of what its disk no longer reads.",
         ((Trees, "get", _damaged_is_missing),),
         _DAMAGE,
         seed=35,
     ),
-    "old image serves at once": Bug(
+    "old image serves at once": Mutation(
         "A disk from the past answers reads before anybody could say what it is.",
         ((Kernel, "__init__", _counts_unconfirmed),),
         _OLD,
         seed=102,
     ),
-    "retry taken for a first attempt": Bug(
+    "retry taken for a first attempt": Mutation(
         "A coordinator that was cut off comes back with a value that was replaced meanwhile.",
         ((records, "_with", _first_attempt),),
         _CUT_OFF,
         seed=6,
     ),
-    "no exchange": Bug(
+    "no exchange": Mutation(
         "Replicas that missed a write keep missing it until somebody reads.",
-        ((Exchange, "advance", _no_exchange),),
+        ((AntiEntropy, "advance", _no_exchange),),
         seed=1,
     ),
-    "puts unseen by the hash trees": Bug(
+    "puts unseen by the hash trees": Mutation(
         "Owners that differ compare alike.",
         ((Trees, "put", _put_unhashed),),
     ),
-    "repairs without a bound": Bug(
+    "repairs without a bound": Mutation(
         "Every difference seen is remembered until memory ends.",
-        ((Repairs, "request", _queue_without_end),),
+        ((ReadRepair, "request", _queue_without_end),),
         _BOUNDED,
     ),
-    "operations without a bound": Bug(
+    "operations without a bound": Mutation(
         "A burst is taken in whole, and everybody waits.",
-        ((Gate, "enter", _let_all_in),),
+        ((AdmissionControl, "enter", _let_all_in),),
         _BOUNDED,
     ),
 }

@@ -6,21 +6,21 @@ Patched and searched for as those of `dynamo.testing.planted`, in runs of `stron
 from collections.abc import Callable
 from typing import Any
 
-from dynamo.background import Durable
-from dynamo.clocks import Clocks
+from dynamo.background import OnDurable
+from dynamo.clocks import ClockSkew
 from dynamo.keys import partition_bounds, register_key
 from dynamo.paxos import proposers, strong
 from dynamo.paxos import register as registers
 from dynamo.paxos.acceptor import UNTOUCHED, Acceptor, Ballot
 from dynamo.paxos.acceptors import Acceptors
-from dynamo.paxos.ballot_round import Electorate, Look, Round
+from dynamo.paxos.ballot_round import ReadRound, Round, VoterSet
 from dynamo.paxos.chain import Chain
 from dynamo.paxos.clients import read
 from dynamo.paxos.register import Change, Decided, Register, lived_out
 from dynamo.replica.replica import PAGE_ITEMS_MAX, Replica
-from dynamo.siblings.record import Window
-from dynamo.testing.bugs import Bug
-from dynamo.testing.scenario import Shape
+from dynamo.siblings.record import RetryWindow
+from dynamo.testing.bugs import Mutation
+from dynamo.testing.scenario import ScenarioConfig
 from dynamo.testing.strong_scenario import TABLES
 from dynamo.types import ItemKey, NodeId, PartitionId
 
@@ -29,12 +29,12 @@ def _accept_anything(self: Acceptor, ballot: Ballot, value: bytes, next_counter:
     return Acceptor(Ballot(ballot.epoch, next_counter, ballot.proposer), ballot, value)
 
 
-def _believe_the_first(self: Look, node: Any, accepted: Ballot, value: bytes | None) -> bytes:
+def _believe_the_first(self: ReadRound, node: Any, accepted: Ballot, value: bytes | None) -> bytes:
     return self._values[accepted] if value is None else value
 
 
 def _say_at_once(
-    self: Acceptors, key: ItemKey, after: Acceptor, answer: Durable, *, is_change: bool
+    self: Acceptors, key: ItemKey, after: Acceptor, answer: OnDurable, *, is_change: bool
 ) -> list[Any]:
     self._store.put(register_key(key), after.encoded(), None)
     return answer.then(0.0)
@@ -53,7 +53,7 @@ def _damaged_is_none(self: Acceptors, key: ItemKey) -> Acceptor:
     return _read(self, key) or UNTOUCHED
 
 
-def _first_side(self: Electorate, nodes: Any) -> bool:
+def _first_side(self: VoterSet, nodes: Any) -> bool:
     side = self._sides[0]
     return 2 * sum(node in nodes for node in side) > len(side)
 
@@ -68,7 +68,9 @@ def _records_only(
 _decide = registers.decide
 
 
-def _decide_anew(register: Register, change: Change, window: Window) -> tuple[Register, Decided]:
+def _decide_anew(
+    register: Register, change: Change, window: RetryWindow
+) -> tuple[Register, Decided]:
     return _decide(register._replace(fates=(), floor=0), change, window)
 
 
@@ -96,9 +98,9 @@ def _tell_alone(version: int, payload: bytes | None) -> Decided:
     return read(0, None) if _ended else read(version, payload)
 
 
-_SMALL = Shape(tables=TABLES, keys=4, nodes=3, spares=0, gap_ms=5.0, tracks=4)
+_SMALL = ScenarioConfig(tables=TABLES, keys=4, nodes=3, spares=0, gap_ms=5.0, tracks=4)
 _CRASHES = _SMALL._replace(kinds=("crash", "slow disk", "partition"))
-_CHANGES = Shape(
+_CHANGES = ScenarioConfig(
     tables=TABLES,
     keys=4,
     nodes=3,
@@ -113,66 +115,66 @@ DAMAGES = _SMALL._replace(
 )
 _LOSSES = _SMALL._replace(kinds=("lost disk", "delay", "partition", "pause"))
 
-BUGS: dict[str, Bug] = {
-    "a promise is forgotten": Bug(
+BUGS: dict[str, Mutation] = {
+    "a promise is forgotten": Mutation(
         "An owner takes a value that it had promised to refuse: two changes take one place.",
         ((Acceptor, "accept", _accept_anything),),
         seed=1,
     ),
-    "one owner is believed": Bug(
+    "one owner is believed": Mutation(
         "A read shows what one owner has, who may not have heard of the last change.",
-        ((Look, "shown", _believe_the_first),),
+        ((ReadRound, "shown", _believe_the_first),),
     ),
-    "a vote before the disk has it": Bug(
+    "a vote before the disk has it": Mutation(
         "Power fails, and an owner forgets what it voted for.",
         ((Acceptors, "_keep", _say_at_once),),
         _CRASHES,
         seed=10,
     ),
-    "a retry is a new change": Bug(
+    "a retry is a new change": Mutation(
         "A client that asks again, because an answer was lost, changes the item twice.",
         ((proposers, "decide", _decide_anew),),
         seed=1,
     ),
-    "one side decides while a partition moves": Bug(
+    "one side decides while a partition moves": Mutation(
         "The owners before a change of the ring decide without those after it.",
-        ((Electorate, "is_enough", _first_side),),
+        ((VoterSet, "is_enough", _first_side),),
         _CHANGES,
         seed=15,
     ),
-    "a move leaves the registers behind": Bug(
+    "a move leaves the registers behind": Mutation(
         "New owners know nothing of what was decided before they came.",
         ((Replica, "_rows", _records_only),),
         _MOVES,
         seed=4,
     ),
-    "a damaged register is taken for none": Bug(
+    "a damaged register is taken for none": Mutation(
         "An owner votes again before it knows what came of the item it had voted for.",
         ((Acceptors, "_read", _damaged_is_none),),
         DAMAGES,
         seed=10,
     ),
-    "what one owner has accepted is not sent along": Bug(
+    "what one owner has accepted is not sent along": Mutation(
         "A version that others then build on is on one disk; who follows the table may miss it.",
         ((Round, "promised", _decided_anyway),),
         seed=3,
     ),
-    "what the others lack was told before": Bug(
+    "what the others lack was told before": Mutation(
         "An owner that is behind shows no version, and so it is passed over.",
         ((Chain, "_was_told", lambda *_: True),),
     ),
-    "a lost disk votes before it has copied": Bug(
+    "a lost disk votes before it has copied": Mutation(
         "An owner that has forgotten what it voted for says that there was nothing.",
         ((Acceptors, "_voting", _vote_always),),
         _LOSSES,
         seed=3,
     ),
-    "a value has ended for one node only": Bug(
+    "a value has ended for one node only": Mutation(
         "Who reads is told that a lock is free, and the next reader who holds it.",
         (
             (strong, "lived_out", _look_alone),
             (strong, "read", _tell_alone),
-            (Clocks, "earliest_ms", lambda _, wall_ms: wall_ms),
+            (ClockSkew, "earliest_ms", lambda _, wall_ms: wall_ms),
         ),
         seed=5,
     ),

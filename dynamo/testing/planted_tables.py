@@ -4,21 +4,21 @@ from dataclasses import replace
 from typing import Any
 
 from dynamo.config import TableConfig
-from dynamo.repair.exchange import Exchange
+from dynamo.repair.exchange import AntiEntropy
 from dynamo.schema import Schema
-from dynamo.testing.bugs import Bug
-from dynamo.testing.scenario import TABLES, TIMING, Shape
+from dynamo.testing.bugs import Mutation
+from dynamo.testing.scenario import TABLES, TIMING, ScenarioConfig
 
 
 def _as_wanted(self: Schema) -> tuple[TableConfig, ...]:
     return self.tables
 
 
-def _in_sync(self: Exchange, *since: Any) -> bool:
+def _in_sync(self: AntiEntropy, *since: Any) -> bool:
     return True
 
 
-_ALTERED = Shape(
+_ALTERED = ScenarioConfig(
     nodes=5,
     keys=24,
     tracks=4,
@@ -28,15 +28,15 @@ _ALTERED = Shape(
 )
 
 BUGS = {
-    "altered table in force at once": Bug(
+    "altered table in force at once": Mutation(
         "N is raised, and reads ask owners that have nothing yet.",
         ((Schema, "in_force", _as_wanted),),
         _ALTERED,
         seed=1,
     ),
-    "altered table settled before its owners agree": Bug(
+    "altered table settled before its owners agree": Mutation(
         "R is lowered, and reads ask the one owner that a write did not reach.",
-        ((Exchange, "in_sync_since", _in_sync),),
+        ((AntiEntropy, "in_sync_since", _in_sync),),
         _ALTERED._replace(
             keys=200,
             operations=4000,

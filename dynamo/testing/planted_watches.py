@@ -2,24 +2,24 @@
 
 from typing import Any
 
-from dynamo.coordination.watches import Watches
-from dynamo.testing.bugs import Bug
-from dynamo.testing.scenario import Shape
+from dynamo.coordination.watches import WatchCoordinator
+from dynamo.testing.bugs import Mutation
+from dynamo.testing.scenario import ScenarioConfig
 
-_told = Watches._told
+_told = WatchCoordinator._told
 
 
-def _first_for_all(self: Watches, source: Any, told: Any, now: Any) -> list[Any]:
+def _first_for_all(self: WatchCoordinator, source: Any, told: Any, now: Any) -> list[Any]:
     """The numbers of all, and the items of the one that answers first."""
     watch = self._open.get(told.id)
     return _told(self, source, told._replace(keys=()) if watch and watch.answers else told, now)
 
 
 BUGS = {
-    "one member's changes for those of all": Bug(
+    "one member's changes for those of all": Mutation(
         "What that one has missed is passed over at those that have it.",
-        ((Watches, "_told", _first_for_all),),
-        Shape(
+        ((WatchCoordinator, "_told", _first_for_all),),
+        ScenarioConfig(
             nodes=5, keys=12, tracks=4, kinds=("pause", "loss", "partition", "crash"), watchers=2
         ),
     ),

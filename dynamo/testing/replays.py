@@ -10,7 +10,7 @@ from functools import partial
 from dynamo.config import TableConfig
 from dynamo.coordination.outcomes import NOT_APPLIED
 from dynamo.hlc import LOGICAL_BITS
-from dynamo.messages import ASK_OUTCOME, PUT, AskOutcome, OutcomeDone, Put, PutDone
+from dynamo.messages import OUTCOME_REQUEST, PUT, OutcomeRequest, OutcomeResponse, Put, PutResponse
 from dynamo.siblings.record import operation_id
 from dynamo.testing.calls import Calls
 from dynamo.testing.cluster import Cluster
@@ -57,10 +57,10 @@ class Replays:
         operation = operation_id(self._clock.wall_ms() << LOGICAL_BITS, SESSION, id)
 
         def answered(answer: object) -> None:
-            if isinstance(answer, OutcomeDone) and answer.state == NOT_APPLIED:
+            if isinstance(answer, OutcomeResponse) and answer.state == NOT_APPLIED:
                 self._fenced.append(Put(PUT, 0, 0, 0, table, key, b"", None, b"late", operation, 0))
 
-        request = AskOutcome(ASK_OUTCOME, id, 0, 0, table, key, b"", operation)
+        request = OutcomeRequest(OUTCOME_REQUEST, id, 0, 0, table, key, b"", operation)
         node = self._rng.choice(self._cluster.topology.members)
         self._calls.call(node, request, answered, self._timeout_ms)
 
@@ -72,5 +72,5 @@ class Replays:
 
 
 def _check_rejected(node: NodeId, put: Put, answer: object) -> None:
-    if isinstance(answer, PutDone):
+    if isinstance(answer, PutResponse):
         raise Violation(f"{node} applied {put.key!r} after it was reported as not applied")

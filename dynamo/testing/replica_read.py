@@ -1,13 +1,13 @@
 """A read that a simulated client coordinates itself: R owners, one more if they are slow or refuse.
 
 The first is asked for its record, the others at first for its digest. The quorum is counted by the
-same `Read` that nodes and the real client use.
+same `QuorumRead` that nodes and the real client use.
 """
 
 from collections.abc import Callable
 from typing import Any
 
-from dynamo.coordination.reading import Read
+from dynamo.coordination.reading import QuorumRead
 from dynamo.messages import (
     DIGEST_ONLY,
     REPLICA_DIGEST,
@@ -35,13 +35,13 @@ class ReplicaRead:
         r: int,
         patience_ms: float,
         is_current: Callable[[], bool],
-        done: Callable[[Read | None], None],
+        done: Callable[[QuorumRead | None], None],
     ) -> None:
         """`owners` are asked from the last to the first, while the ring `is_current`: answers by
         two rings make no quorum of either."""
         self._world, self._calls, self._key = world, calls, key
         self._candidates, self._patience_ms, self._done = owners, patience_ms, done
-        self._quorum, self._is_current = Read(r), is_current
+        self._quorum, self._is_current = QuorumRead(r), is_current
         self._over = False
 
     def begin(self) -> None:
@@ -95,6 +95,6 @@ class ReplicaRead:
             for node in others:
                 self._ask(node, None)
 
-    def _finish(self, quorum: Read | None) -> None:
+    def _finish(self, quorum: QuorumRead | None) -> None:
         self._over = True
         self._done(quorum)

@@ -4,7 +4,7 @@
       unknown? ─▶ every key read of all its owners ─▶ repaired ─▶ owners alike, the maximal set
       everywhere, records bounded
 
-A run is decided by its seed and its `Shape`; `dynamo.testing.swarm` draws the latter from the seed
+A run is decided by its seed and its `ScenarioConfig`; `dynamo.testing.swarm` draws the latter from the seed
 as well.
 """
 
@@ -14,9 +14,9 @@ from traceback import walk_tb
 from typing import NamedTuple
 
 from dynamo.config import ClusterConfig, Limits, NodeConfig, NodeLimits, TableConfig, Timing
-from dynamo.coordination.scope import Scope
+from dynamo.coordination.scope import CoordinatorState
 from dynamo.keys import partition_of_key
-from dynamo.messages import AskOutcome, Put
+from dynamo.messages import OutcomeRequest, Put
 from dynamo.siblings.idempotency import write_identity
 from dynamo.storage.port import EngineOptions
 from dynamo.testing import documents
@@ -28,7 +28,7 @@ from dynamo.testing.convergence import agree, check_trees, damaged
 from dynamo.testing.document_lives import LIFE_PAGE, PageKeeper
 from dynamo.testing.documents import Documents
 from dynamo.testing.faults import GAP_MS, KINDS, Faults
-from dynamo.testing.finale import Finale
+from dynamo.testing.finale import FinalChecks
 from dynamo.testing.history import KeyHistory
 from dynamo.testing.lives import LIFE, Keeper, Lives
 from dynamo.testing.replays import Replays
@@ -70,7 +70,7 @@ LIMIT_MS = 120_000.0
 STEP_MS = 50.0
 
 
-class Shape(NamedTuple):
+class ScenarioConfig(NamedTuple):
     """The size of a run."""
 
     operations: int = 2000
@@ -120,7 +120,7 @@ class Shape(NamedTuple):
     """Virtual time after which a cluster that has not healed never will."""
 
 
-DEFAULT = Shape()
+DEFAULT = ScenarioConfig()
 
 
 class Result(NamedTuple):
@@ -142,7 +142,9 @@ class Result(NamedTuple):
 class Scenario:
     """A seed's run."""
 
-    def __init__(self, seed: int, shape: Shape = DEFAULT, trace: Trace | None = None) -> None:
+    def __init__(
+        self, seed: int, shape: ScenarioConfig = DEFAULT, trace: Trace | None = None
+    ) -> None:
         self.seed, self.shape = seed, shape
         self.world = World(seed, trace)
         rng = self.world.rng("shape")
@@ -221,7 +223,7 @@ class Scenario:
             check,
         )
 
-    def told(self, scope: Scope, asked: Put | AskOutcome, applied: bool) -> None:
+    def told(self, scope: CoordinatorState, asked: Put | OutcomeRequest, applied: bool) -> None:
         """A node says what became of a write: are there as many disks that would remember?"""
         history = self._by_key.get((asked.table, asked.key, asked.sort_key))
         if history is None:
@@ -278,7 +280,7 @@ class Scenario:
         self._until(lambda: agree(self.cluster, items), "the owners never agree")
         written = [history for history in histories if history.writes]
         self._until(self.lives.are_over, "what has ended is never deleted")
-        finale = Finale(self.cluster, self.clients, written)
+        finale = FinalChecks(self.cluster, self.clients, written)
         finale.begin()
         self._until(lambda: finale.done, "the last questions are never answered")
         self._until(self.cluster.is_quiet, "the cluster never rests")
@@ -328,14 +330,14 @@ def _raiser(error: Exception) -> str:
     return frame.f_code.co_name
 
 
-def _keepers(cluster: Cluster, shape: Shape, counts: "Counter[str]") -> list[Keeper]:
+def _keepers(cluster: Cluster, shape: ScenarioConfig, counts: "Counter[str]") -> list[Keeper]:
     """Who has an item each that ends."""
     made = cluster, counts, shape.ends
     pages = [PageKeeper(number, *made) for number in range(shape.pages)]
     return [*[Keeper(number, *made) for number in range(shape.lives)], *pages]
 
 
-def config_of(shape: Shape, nodes: int) -> ClusterConfig:
+def config_of(shape: ScenarioConfig, nodes: int) -> ClusterConfig:
     """That of a run with so many machines."""
     members = tuple(
         NodeConfig(

@@ -11,7 +11,7 @@ is left happens at the same times; it counts only if it fails in the same check.
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple, TypeVar
 
-from dynamo.testing.scenario import DEFAULT, Result, Scenario, Shape
+from dynamo.testing.scenario import DEFAULT, Result, Scenario, ScenarioConfig
 from dynamo.testing.script import PlannedFault, PlannedOperation, Script
 from dynamo.testing.world import Trace
 
@@ -27,7 +27,7 @@ Item = TypeVar("Item")
 class Shrunk(NamedTuple):
     """The shortest run found that still fails."""
 
-    shape: Shape
+    shape: ScenarioConfig
     script: Script
     result: Result
     runs: int
@@ -37,7 +37,7 @@ class Shrunk(NamedTuple):
 class Shrinker:
     """One failing seed, and the shortest script of it that is known to fail."""
 
-    def __init__(self, seed: int, shape: Shape, runs_max: int) -> None:
+    def __init__(self, seed: int, shape: ScenarioConfig, runs_max: int) -> None:
         self._seed, self._shape, self._left = seed, shape, runs_max
         self.runs = 0
         whole = self._run(shape)
@@ -52,7 +52,7 @@ class Shrinker:
             self._drop(self.script.faults, self._with_faults)
             self._drop(self.script.operations, self._with_operations)
 
-    def _run(self, shape: Shape) -> tuple[Result, Script]:
+    def _run(self, shape: ScenarioConfig) -> tuple[Result, Script]:
         self.runs += 1
         scenario = Scenario(self._seed, shape)
         result = scenario.run()
@@ -100,7 +100,7 @@ class Shrinker:
             size = max(1, size // 2)
 
 
-def shrink(seed: int, shape: Shape = DEFAULT, runs_max: int = RUNS_MAX) -> Shrunk | None:
+def shrink(seed: int, shape: ScenarioConfig = DEFAULT, runs_max: int = RUNS_MAX) -> Shrunk | None:
     """The shortest failing run of a seed that was found; None if the seed does not fail."""
     shrinker = Shrinker(seed, shape, runs_max)
     if not shrinker.result.violation:

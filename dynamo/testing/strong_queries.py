@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from dynamo.keys import item_key, table_bounds
-from dynamo.messages_query import QUERY_KEYS, QueryDone, QueryKeys
+from dynamo.messages_query import QUERY_KEYS, QueryKeys, QueryResponse
 from dynamo.paxos.register import Verdict
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.testing.register_model import Asked, Told
@@ -39,7 +39,7 @@ class QueryingClient(StrongClient):
         key = item_key(partition, table, history.key, b"")
 
         def answered(page: Any) -> None:
-            if not isinstance(page, QueryDone):
+            if not isinstance(page, QueryResponse):
                 self._counts["query failed"] += 1
                 then(False)
                 return

@@ -9,14 +9,14 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from dynamo.config import TableConfig
-from dynamo.coordination.scope import Scope
-from dynamo.messages import AskOutcome, Put
+from dynamo.coordination.scope import CoordinatorState
+from dynamo.messages import OutcomeRequest, Put
 from dynamo.testing.cluster import Cluster
 from dynamo.testing.convergence import damaged
 from dynamo.testing.faults import Faults
 from dynamo.testing.linearizability import is_linearizable
 from dynamo.testing.register_model import NEVER_CHANGED, step
-from dynamo.testing.scenario import STEP_MS, Shape, config_of
+from dynamo.testing.scenario import STEP_MS, ScenarioConfig, config_of
 from dynamo.testing.store import Violation
 from dynamo.testing.strong_client import ItemHistory, StrongClient
 from dynamo.testing.strong_watching import StrongWatcher
@@ -44,9 +44,9 @@ class StrongResult(NamedTuple):
     outcomes: dict[str, int]
 
 
-def strong_shape(seed: int) -> Shape:
+def strong_shape(seed: int) -> ScenarioConfig:
     """A cluster as any seed has it, with strong tables and disks that sync."""
-    shape = drawn(seed, Shape(tables=TABLES, keys=KEYS))
+    shape = drawn(seed, ScenarioConfig(tables=TABLES, keys=KEYS))
     options = shape.options._replace(durability="fsync")
     return shape._replace(options=options, watchers=WATCHERS)
 
@@ -54,7 +54,9 @@ def strong_shape(seed: int) -> Shape:
 class StrongScenario:
     """A seed's run."""
 
-    def __init__(self, seed: int, shape: Shape | None = None, trace: Trace | None = None) -> None:
+    def __init__(
+        self, seed: int, shape: ScenarioConfig | None = None, trace: Trace | None = None
+    ) -> None:
         self.seed = seed
         self._shape = shape = shape or strong_shape(seed)
         self._world = World(seed, trace)
@@ -73,7 +75,7 @@ class StrongScenario:
         ]
         self._faults = Faults(self._cluster, shape.tracks, shape.kinds, shape.gap_ms)
 
-    def told(self, scope: Scope, asked: Put | AskOutcome, applied: bool) -> None:
+    def told(self, scope: CoordinatorState, asked: Put | OutcomeRequest, applied: bool) -> None:
         """Nobody writes records here."""
         raise Violation(f"{scope.me} answers {asked}, which nobody asked")
 

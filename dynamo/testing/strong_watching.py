@@ -14,9 +14,9 @@ from typing import Any
 
 from dynamo.errors import Code
 from dynamo.messages import FAILED
-from dynamo.messages_streams import WATCH, Watch, WatchDone
+from dynamo.messages_streams import WATCH, Watch, WatchResponse
 from dynamo.messages_strong import BallotFields
-from dynamo.messages_versions import STRONG_VERSIONS, StrongVersions, VersionsDone
+from dynamo.messages_versions import STRONG_VERSIONS, StrongVersions, VersionsResponse
 from dynamo.paxos.register import Verdict
 from dynamo.testing.batches import LOST, UNREACHABLE
 from dynamo.testing.calls import Calls
@@ -106,7 +106,7 @@ class StrongWatcher:
         self._known = {}
         self._told = {key: {} for key in self._items}
 
-    def _page(self, page: WatchDone) -> None:
+    def _page(self, page: WatchResponse) -> None:
         if not self._cursor:
             self._since_ms = self._world.now
         if self._ends and self._cursor and not (page.keys or page.left):
@@ -131,7 +131,7 @@ class StrongWatcher:
         message = StrongVersions(*asked, self._cursor, known, mark)
         self._ask(message, lambda answer: self._versions(key, answer))
 
-    def _versions(self, key: ItemKey, answer: VersionsDone) -> None:
+    def _versions(self, key: ItemKey, answer: VersionsResponse) -> None:
         last, _ = self._known.get(key, (0, UNKNOWN))
         told, history = self._told[key], self._items[key]
         for number, payload in answer.versions:

@@ -5,7 +5,7 @@ queue that only fills while nobody crashes, a read that is stale only where W is
 leaves out some kinds of faults and of operations altogether, and draws the size and the options of
 its cluster (Groce and others, "Swarm Testing", 2012). One seed in four has every kind of fault.
 
-What is drawn is a `Shape`; nothing of the run itself is.
+What is drawn is a `ScenarioConfig`; nothing of the run itself is.
 """
 
 from dataclasses import replace
@@ -17,7 +17,7 @@ from dynamo.storage.port import EngineOptions
 from dynamo.testing.disk_faults import LOSES_DISKS, NEEDS_FSYNC, DiskFaults
 from dynamo.testing.faults import KINDS
 from dynamo.testing.lives import LIFE_SKEW_MS
-from dynamo.testing.scenario import DEFAULT, QUORUMS, TABLES, TIMING, Shape
+from dynamo.testing.scenario import DEFAULT, QUORUMS, TABLES, TIMING, ScenarioConfig
 from dynamo.testing.store import OPTIONS
 from dynamo.testing.workload import DEFAULT_MIX, Mix
 
@@ -26,12 +26,12 @@ ALL_KINDS = 0.25
 KINDS_MIN = 4
 
 
-def drawn(seed: int, base: Shape = DEFAULT) -> Shape:
+def drawn(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
     """The shape of a seed's run; what `base` sets otherwise than the default stays."""
     rng = Random(f"{seed} swarm")
     nodes = rng.choice((3, 3, 3, 4, 4, 6))
     interval = rng.random() < 0.1
-    fresh = Shape(
+    fresh = ScenarioConfig(
         operations=base.operations,
         clients=rng.choice((8, 12, 12, 20)),
         keys=rng.choice((4, 12, 20, 20)),
@@ -62,7 +62,7 @@ def drawn(seed: int, base: Shape = DEFAULT) -> Shape:
     return fresh._replace(**kept)
 
 
-def described(shape: Shape) -> str:
+def described(shape: ScenarioConfig) -> str:
     """A shape in one line, for people."""
     tables = ", ".join(f"{t.name} {t.n}/{t.r}/{t.w}" for t in shape.tables)
     deaths = f" {shape.deaths} of them die," if shape.deaths else ""
@@ -98,7 +98,7 @@ def _mix(rng: Random) -> Mix:
     return Mix(*weights)
 
 
-def _with_lives(seed: int, shape: Shape) -> Shape:
+def _with_lives(seed: int, shape: ScenarioConfig) -> ScenarioConfig:
     """In one run of four some values end. Drawn apart, so that all other seeds are what they were.
     Clocks keep to their bound then, for by them it is judged."""
     rng = Random(f"{seed} lives")

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from dynamo.errors import Code
 from dynamo.history import EMPTY, History
-from dynamo.messages_streams import WatchDone
+from dynamo.messages_streams import WatchResponse
 from dynamo.siblings.codec import opened_context
 from dynamo.siblings.record import Record
 from dynamo.testing.client import RETRY_MS, Client
@@ -83,9 +83,9 @@ class Watcher:
             self._shown[item] = opened_context(context.token).history
         self._go_on()
 
-    def _told(self, answer: WatchDone | Code | None) -> None:
+    def _told(self, answer: WatchResponse | Code | None) -> None:
         """A page of changes."""
-        if not isinstance(answer, WatchDone):
+        if not isinstance(answer, WatchResponse):
             if answer is Code.CURSOR_TOO_OLD:
                 self._counts["cursor too old"] += 1
                 self._next = b""

@@ -37,7 +37,7 @@ def stamp_of(now_ms: float) -> int:
     return int(now_ms * 1000) or 1
 
 
-class Ages:
+class TransitTimes:
     """The quickest frames of one connection in one direction."""
 
     __slots__ = ("_begun_ms", "_best", "_former", "back_us")

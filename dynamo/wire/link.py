@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, cast
 
 from dynamo.errors import ProtocolViolation
 from dynamo.meters import Histogram
-from dynamo.wire.ages import Ages
+from dynamo.wire.ages import TransitTimes
 from dynamo.wire.frames import (
     KIND_APPLICATION_MIN,
     FrameDecoder,
@@ -42,7 +42,7 @@ KIND_GOODBYE: Final = 0
 KIND_PING: Final = 1
 KIND_PONG: Final = 2
 KIND_QUICKEST: Final = 3
-"""From node to node, once per interval: `Ages.quickest_us` of what the other has sent."""
+"""From node to node, once per interval: `TransitTimes.quickest_us` of what the other has sent."""
 
 OLD_MS: Final = 50
 """From this age of its first frame on, what one read brought is handed over frame by frame. Not
@@ -110,7 +110,7 @@ class Link(Sender):
         self._greeted = False
         self._greeter = HelloDecoder()
         self._decoder = FrameDecoder(limits.frame_bytes_max)
-        self._ages = Ages()
+        self._ages = TransitTimes()
         self.age_ms = 0
         """How old the messages are that are being handed over."""
         self.journeys: Histogram | None = None

@@ -19,7 +19,7 @@ _COLOURS = ("cyan", "magenta", "green", "yellow", "blue", "red")
 _DEFAULT_SEED = "127.0.0.1:7400"
 
 
-class Announcer:
+class StatusReporter:
     """The `Audience` of a terminal; plain text where there is none."""
 
     def __init__(

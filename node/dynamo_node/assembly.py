@@ -14,14 +14,28 @@ from random import Random
 
 import structlog
 
-from dynamo.brain import Brain, JoinsAnew, Recalled, founders, recalled
+from dynamo.brain import (
+    NodeCore,
+    RejoinRequired,
+    StoredMembership,
+    build_initial_topology,
+    load_membership,
+)
 from dynamo.config import ClusterConfig, NodeConfig, Shaping
 from dynamo.coordination.identity import Identity
 from dynamo.errors import CorruptData, StorageFailed
 from dynamo.membership.epochs import STATE
 from dynamo.membership.topology import Topology
-from dynamo.meters import Meters
-from dynamo.repair.boot import FORGOT, IDENTITY, ROLLED_BACK, Boot, Found, boot, read_boot_history
+from dynamo.meters import Metrics
+from dynamo.repair.boot import (
+    FORGOT,
+    IDENTITY,
+    ROLLED_BACK,
+    Boot,
+    DiskState,
+    boot,
+    read_boot_history,
+)
 from dynamo.repair.rebuild import MISSING
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member, Ring
@@ -78,18 +92,18 @@ async def running_node(
     `engine`: an unopened one to use instead of the node's own directory. `joins`: tells
     the epoch of a running cluster, if this node is no founder and was never told.
     """
-    me, meters = config.node(name), Meters()
+    me, metrics = config.node(name), Metrics()
     try:
-        opened, decided, brain = await _begun(config, me, bootstrap, engine, joins, meters)
+        opened, decided, core = await _begun(config, me, bootstrap, engine, joins, metrics)
     except CorruptData as error:
         if engine is not None:
             raise
         condemn(me, str(error))  # one of the node's own states: what it was nobody knows any more
-        opened, decided, brain = await _begun(config, me, bootstrap, None, joins, meters)
-    node = Node(config, brain, opened, decided, me.name, meters)
+        opened, decided, core = await _begun(config, me, bootstrap, None, joins, metrics)
+    node = Node(config, core, opened, decided, me.name, metrics)
     async with AsyncExitStack() as stack:
         interval = me.interval_ms if me.durability == "interval" else None
-        driver = StoreDriver(opened, node.persisted, node.fail, meters, interval)
+        driver = StoreDriver(opened, node.persisted, node.fail, metrics, interval)
         stack.push_async_callback(_close_engine, opened, node)
         await stack.enter_async_context(driver)
         node.driver = driver
@@ -115,14 +129,14 @@ async def _begun(
     bootstrap: bool,
     engine: Engine | None,
     joins: Joins | None,
-    meters: Meters,
-) -> tuple[Engine, Boot, Brain]:
+    metrics: Metrics,
+) -> tuple[Engine, Boot, NodeCore]:
     """The store, opened, and who the node is by what is in it. Raises CorruptData."""
     loop = asyncio.get_running_loop()
     opened, recovery = await loop.run_in_executor(None, opened_engine, me, engine)
     try:
         if joins is None or opened.get_meta(STATE) is not None:
-            first = founders(initial_ring(config), config)
+            first = build_initial_topology(initial_ring(config), config)
         else:
             first = await joins()
         decided, known = _boot(opened, recovery, first, me.name, bootstrap)
@@ -134,7 +148,7 @@ async def _begun(
             config.partitions,
             decided.wall_ms,
         )
-        return opened, decided, Brain(config, identity, opened, meters, known, decided.missing)
+        return opened, decided, NodeCore(config, identity, opened, metrics, known, decided.missing)
     except BaseException:
         opened.close()
         raise
@@ -142,11 +156,13 @@ async def _begun(
 
 def _boot(
     engine: Engine, recovery: Recovery, first: Topology, me: NodeId, bootstrap: bool
-) -> tuple[Boot, Recalled]:
+) -> tuple[Boot, StoredMembership]:
     """Decide who starts in which epoch, and make it durable before anything else happens."""
     lost = recovery.damaged or bool(engine.get_meta(ROLLED_BACK))
-    known = recalled(engine.get_meta, first, founder=bootstrap or not (recovery.fresh or lost))
-    found = Found(
+    known = load_membership(
+        engine.get_meta, first, founder=bootstrap or not (recovery.fresh or lost)
+    )
+    found = DiskState(
         recovery.fresh,
         recovery.clean and not engine.get_meta(FORGOT),
         recovery.damaged,
@@ -263,7 +279,7 @@ async def _close_engine(engine: Engine, node: Node) -> None:
     """
     loop = asyncio.get_running_loop()
     error = node.failed.exception() if node.failed.done() else None
-    had_failed = isinstance(error, StorageFailed | CorruptData | JoinsAnew)
+    had_failed = isinstance(error, StorageFailed | CorruptData | RejoinRequired)
     if not had_failed:
         try:
             await loop.run_in_executor(None, engine.close_clean)
@@ -271,7 +287,7 @@ async def _close_engine(engine: Engine, node: Node) -> None:
         except (StorageFailed, DiskFull, CorruptData) as failure:
             log.error("the store was not closed cleanly", reason=str(failure))
             error = failure
-    if isinstance(error, CorruptData | JoinsAnew):
+    if isinstance(error, CorruptData | RejoinRequired):
         condemn(node.config.node(node.me), str(error))
     engine.close()
     if isinstance(error, StorageFailed | CorruptData) and not had_failed:

@@ -12,7 +12,7 @@ from dynamo.wire.handshake import Hello
 _NAME = "starts of peers"
 
 
-class Boots:
+class PeerBoots:
     """Starts by node name."""
 
     def __init__(self, engine: Engine) -> None:

@@ -64,7 +64,7 @@ async def serve(
         await _linked(node, stop)
         if join is None:
             _require_member(node, me)
-        members = {name: "{}:{}".format(*at) for name, at in node.brain.members().items()}
+        members = {name: "{}:{}".format(*at) for name, at in node.core.members().items()}
         ports = {"port": me.port, "grpc_port": me.grpc_port, "metrics_port": me.metrics_port}
         ready({**ports, "members": members})
         if name not in members:
@@ -89,8 +89,8 @@ def _warn_of_reduced_budget(node: Node, me: NodeConfig) -> None:
 
 def _require_member(node: Node, me: NodeConfig) -> None:
     """Raise HasLeft unless the ring in force, or the change under way, has the node."""
-    if node.me not in node.brain.topology.members:
-        others = ",".join("{}:{}".format(*at) for at in node.brain.members().values())
+    if node.me not in node.core.topology.members:
+        others = ",".join("{}:{}".format(*at) for at in node.core.members().values())
         raise HasLeft(
             f"{me.name} has left the cluster; --join {others} starts it to be a new member of it"
         )

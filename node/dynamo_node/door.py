@@ -8,19 +8,27 @@ from typing import Protocol, TypeAlias
 
 from dynamo.config import ClusterConfig, TableConfig
 from dynamo.errors import Failure
-from dynamo.messages import AskOutcome, Failed, Get, GetDone, OutcomeDone, Put, PutDone
-from dynamo.messages_batches import BatchDone, BatchGet, BatchPut
-from dynamo.messages_expiry import Touch, TouchDone
-from dynamo.messages_members import AskChange, ChangeIs
-from dynamo.messages_query import Query, QueryDone, QueryKeys
-from dynamo.messages_streams import Watch, WatchDone
-from dynamo.messages_strong import StrongDone, StrongGet, StrongPut, StrongTouch
-from dynamo.messages_versions import StrongVersions, VersionsDone
+from dynamo.messages import (
+    Failed,
+    Get,
+    GetResponse,
+    OutcomeRequest,
+    OutcomeResponse,
+    Put,
+    PutResponse,
+)
+from dynamo.messages_batches import BatchGet, BatchPut, BatchResponse
+from dynamo.messages_expiry import Touch, TouchResponse
+from dynamo.messages_members import AdminRequest, AdminResponse
+from dynamo.messages_query import Query, QueryKeys, QueryResponse
+from dynamo.messages_streams import Watch, WatchResponse
+from dynamo.messages_strong import StrongGet, StrongPut, StrongResponse, StrongTouch
+from dynamo.messages_versions import StrongVersions, VersionsResponse
 
 Request: TypeAlias = (
     Put
     | Get
-    | AskOutcome
+    | OutcomeRequest
     | Query
     | QueryKeys
     | Touch
@@ -31,26 +39,26 @@ Request: TypeAlias = (
     | BatchPut
     | BatchGet
     | StrongVersions
-    | AskChange
+    | AdminRequest
 )
 Done: TypeAlias = (
-    PutDone
-    | GetDone
-    | OutcomeDone
-    | QueryDone
-    | TouchDone
-    | WatchDone
-    | StrongDone
-    | BatchDone
-    | VersionsDone
-    | ChangeIs
+    PutResponse
+    | GetResponse
+    | OutcomeResponse
+    | QueryResponse
+    | TouchResponse
+    | WatchResponse
+    | StrongResponse
+    | BatchResponse
+    | VersionsResponse
+    | AdminResponse
 )
 Answer: TypeAlias = Done | Failed
 Ask: TypeAlias = Callable[[Request, int], Awaitable[Answer | Failure]]
 """(message, deadline_ms) -> what the node says, or why the edge did not ask it."""
 
 
-class Door(Protocol):
+class NodeApi(Protocol):
     """What an edge needs of a node."""
 
     config: ClusterConfig

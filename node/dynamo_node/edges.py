@@ -28,7 +28,7 @@ async def open_edges(node: Node, me: NodeConfig) -> AsyncIterator[None]:
     sources = Sources(
         figures.node, figures.engine, figures.links, figures.members, lambda: node.journeys
     )
-    registry = registry_of(node.meters, sources)
+    registry = registry_of(node.metrics, sources)
     budget = budget_of(node)
     async with AsyncExitStack() as stack:
         http = await start_metrics_http(

@@ -11,16 +11,16 @@ from typing import Any
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure
-from dynamo.messages import GET, PUT, Failed, Get, GetDone, Put, PutDone, failure_of
+from dynamo.messages import GET, PUT, Failed, Get, GetResponse, Put, PutResponse, failure_of
 from dynamo.messages_batches import (
     BATCH_BYTES_MAX,
     BATCH_GET,
     BATCH_ITEMS_MAX,
     BATCH_PUT,
     ITEMS_AT_ONCE_MAX,
-    BatchDone,
     BatchGet,
     BatchPut,
+    BatchResponse,
     WriteOfBatch,
     runs_of,
 )
@@ -63,7 +63,7 @@ class Batches:
         ]
         response, size = kv_pb2.BatchGetResponse(), 0
         for answer in await self._answers(asked, singles, deadline_ms):
-            if isinstance(answer, GetDone):
+            if isinstance(answer, GetResponse):
                 size += sum(map(len, answer.payloads))
                 if size <= BATCH_BYTES_MAX:
                     response.results.add(item=response_of(table, answer))
@@ -100,7 +100,7 @@ class Batches:
         for write, name in zip(request.writes, named, strict=True):
             answer = name if isinstance(name, Failure) else next(answers)
             token = "" if isinstance(name, Failure) else name[0]
-            if isinstance(answer, PutDone):
+            if isinstance(answer, PutResponse):
                 newest = max(newest, answer.stamp)
                 written = kv_pb2.PutResponse(context=answer.context, operation_id=token)
                 response.results.add(written=written)
@@ -138,7 +138,7 @@ class Batches:
         async with self._turns:
             left_ms = deadline_ms - int((loop.time() - began_s) * 1000)
             answer = await self._ask(message, left_ms)
-        if isinstance(answer, BatchDone):
+        if isinstance(answer, BatchResponse):
             return [
                 failure_of(each) if isinstance(each, Failed) else each for each in answer.answers
             ]

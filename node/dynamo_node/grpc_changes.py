@@ -19,12 +19,12 @@ from collections.abc import Awaitable, Callable
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure
 from dynamo.keys import parse_item_key
-from dynamo.messages import GET, Failed, Get, GetDone
+from dynamo.messages import GET, Failed, Get, GetResponse
 from dynamo.messages_query import PageItem, strong_item
-from dynamo.messages_streams import WATCH, Watch, WatchDone
-from dynamo.messages_versions import STRONG_VERSIONS, StrongVersions, VersionsDone
+from dynamo.messages_streams import WATCH, Watch, WatchResponse
+from dynamo.messages_versions import STRONG_VERSIONS, StrongVersions, VersionsResponse
 from dynamo.operations.strong_pages import READS_AT_ONCE
-from dynamo.paxos.following import Shown
+from dynamo.paxos.following import WatchPosition
 from dynamo.types import ItemKey
 from dynamo_node.door import Answer, Ask, Request
 from dynamo_node.grpc_failures import failure_in
@@ -76,7 +76,7 @@ async def tell_changes(
 
     while now_s() < min(until_s, quiet_s) and not items.is_full():
         told = await answered(Watch(WATCH, 0, WAIT_MS, table.id, cursor), WAIT_MS)
-        if not isinstance(told, WatchDone):
+        if not isinstance(told, WatchResponse):
             return None if cursor and _is_late(told) else told
         waiting, is_first = items.asked_for(told, cursor), True
         while waiting or is_first:
@@ -108,7 +108,7 @@ class Newest:
         """Never: nothing is remembered."""
         return False
 
-    def asked_for(self, told: WatchDone, cursor: bytes) -> Reads:
+    def asked_for(self, told: WatchResponse, cursor: bytes) -> Reads:
         """No such read that begins later finds an older one."""
         head, r = (GET, 0, READ_MS, 0, self._table.id), max(self._table.r, self._table.r_whole)
         return [
@@ -122,7 +122,7 @@ class Newest:
         """What is to be shown."""
         found: list[PageItem] = []
         for (key, _), answer in zip(asked, answers, strict=True):
-            if not isinstance(answer, GetDone):
+            if not isinstance(answer, GetResponse):
                 return failure_in(answer)
             found.append((key, answer.payloads, answer.context))
         return found
@@ -133,13 +133,13 @@ class Versions:
 
     def __init__(self, table: TableConfig) -> None:
         self._table = table
-        self._shown: defaultdict[ItemKey, Shown] = defaultdict(Shown)
+        self._shown: defaultdict[ItemKey, WatchPosition] = defaultdict(WatchPosition)
 
     def is_full(self) -> bool:
         """Whether no more items can be remembered."""
         return len(self._shown) >= ITEMS_MAX
 
-    def asked_for(self, told: WatchDone, cursor: bytes) -> Reads:
+    def asked_for(self, told: WatchResponse, cursor: bytes) -> Reads:
         """Since what was shown of each, or else since the cursor."""
         head, shown = (STRONG_VERSIONS, 0, READ_MS, 0, self._table.id), self._shown
         return [
@@ -155,7 +155,7 @@ class Versions:
         found: list[PageItem] = []
         for (key, read), answer in zip(asked, answers, strict=True):
             assert isinstance(read, StrongVersions), "as it was asked for"
-            if not isinstance(answer, VersionsDone):
+            if not isinstance(answer, VersionsResponse):
                 return failure_in(answer)
             if isinstance(after := self._shown[key].after(answer), Failure):
                 return after

@@ -15,7 +15,7 @@ from dynamo.crdt.entries import (
     packed_as_one,
 )
 from dynamo.errors import InvalidRequest
-from dynamo.messages import GetDone
+from dynamo.messages import GetResponse
 from dynamo.siblings.codec import decode_shown
 from dynamo_protos import kv_pb2
 
@@ -55,7 +55,7 @@ def _change_of(said: kv_pb2.ChangeRequest | kv_pb2.PartChange) -> Change:
     return Entry(path, COMES[name], content)
 
 
-def response_of(table: TableConfig, answer: GetDone) -> kv_pb2.GetResponse:
+def response_of(table: TableConfig, answer: GetResponse) -> kv_pb2.GetResponse:
     """An item that was read: its values, or its parts if it merges by itself."""
     found, context = bool(answer.payloads), answer.context
     if table.conflict_rule == "crdt":

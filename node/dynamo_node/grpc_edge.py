@@ -18,7 +18,7 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from dynamo_node.directory import CannotStart
-from dynamo_node.door import Door
+from dynamo_node.door import NodeApi
 from dynamo_node.grpc_service import KvService, OperationIds
 from dynamo_node.grpc_sessions import SessionService
 from dynamo_node.grpc_strong import StrongService
@@ -91,7 +91,7 @@ class GrpcOptions(NamedTuple):
 _DEFAULTS = GrpcOptions()
 
 
-class GrpcEdge:
+class GrpcServer:
     """A listening server; `start_grpc` makes it."""
 
     def __init__(
@@ -122,13 +122,13 @@ class GrpcEdge:
 
 
 async def start_grpc(
-    door: Door,
+    door: NodeApi,
     host: str,
     port: int,
     *,
     credentials: grpc.ServerCredentials | None = None,
     options: GrpcOptions = _DEFAULTS,
-) -> GrpcEdge:
+) -> GrpcServer:
     """Listen for gRPC and answer through `door`; healthy only after `set_serving(True)`.
 
     `credentials` is the one place that will take TLS; None: plain text, for a trusted network.
@@ -149,7 +149,7 @@ async def start_grpc(
     return edge
 
 
-def _assembled(door: Door, ids: OperationIds, options: GrpcOptions) -> GrpcEdge:
+def _assembled(door: NodeApi, ids: OperationIds, options: GrpcOptions) -> GrpcServer:
     """The server with its services."""
     server = grpc.aio.server(
         options=options.arguments(),
@@ -162,7 +162,7 @@ def _assembled(door: Door, ids: OperationIds, options: GrpcOptions) -> GrpcEdge:
     health_pb2_grpc.add_HealthServicer_to_server(watch, server)
     names = (SERVICE, STRONG_SERVICE, TABLES_SERVICE, health.SERVICE_NAME, reflection.SERVICE_NAME)
     reflection.enable_server_reflection(names, server)
-    return GrpcEdge(server, service, watch)
+    return GrpcServer(server, service, watch)
 
 
 def _wall_ms() -> int:

@@ -1,6 +1,6 @@
 """Queries and scans over gRPC: streams of pages.
 
-    request ─▶ walk ─▶ Query ─▶ node ─▶ QueryDone ─▶ ItemsPage with its cursor ─┐
+    request ─▶ walk ─▶ Query ─▶ node ─▶ QueryResponse ─▶ ItemsPage with its cursor ─┐
                          ▲                                                      │
                          └────────── what is left, until the time is over ◀─────┘
 
@@ -18,9 +18,9 @@ from dynamo.coordination.queries import PAGE_BYTES_MAX
 from dynamo.errors import Code, Failure, KeyTooLarge
 from dynamo.keys import parse_item_key
 from dynamo.messages import Failed
-from dynamo.messages_query import QUERY, PageItem, Query, QueryDone
+from dynamo.messages_query import QUERY, PageItem, Query, QueryResponse
 from dynamo.ring.hashing import partition_of, token_of
-from dynamo.spans import Walk, encode_cursor, query_of, scan_of
+from dynamo.spans import RangeScan, encode_cursor, query_of, scan_of
 from dynamo.types import ItemKey
 from dynamo_node.door import Answer, Ask
 from dynamo_node.grpc_documents import fields_of
@@ -44,18 +44,18 @@ class Pages:
         self.stamp = 0
         """The highest that was told."""
 
-    async def tell(self, walk: Walk, ask: Ask, write: Write) -> Answer | Failure | None:
+    async def tell(self, walk: RangeScan, ask: Ask, write: Write) -> Answer | Failure | None:
         """Write pages until all is told or the time is over; or why there is none."""
         if self._table.is_strong:
             ask = partial(strong_page, ask)
-        left: Walk | None = walk
+        left: RangeScan | None = walk
         told = items = 0
         while left is not None and (items < self._limit or not self._limit):
             wanted = self._limit - items if self._limit else ANY_NUMBER
             time_ms = self._left_ms()
             query = Query(QUERY, 0, time_ms, 0, *left.span, wanted, self._r)
             answer = await ask(query, time_ms)
-            if not isinstance(answer, QueryDone):
+            if not isinstance(answer, QueryResponse):
                 return None if told and _is_late(answer) else answer
             self.stamp = max(self.stamp, answer.stamp)
             items += len(answer.items)
@@ -67,7 +67,7 @@ class Pages:
                 told += 1
         return None
 
-    def _page(self, items: Sequence[PageItem], left: Walk | None) -> kv_pb2.ItemsPage:
+    def _page(self, items: Sequence[PageItem], left: RangeScan | None) -> kv_pb2.ItemsPage:
         entries = [entry_of(self._table, *item) for item in items]
         cursor = b"" if left is None else encode_cursor(left.span.edge)
         return kv_pb2.ItemsPage(items=entries, cursor=cursor)
@@ -76,7 +76,9 @@ class Pages:
         return int((self._until_s - asyncio.get_running_loop().time()) * 1000)
 
 
-def query_walk(config: ClusterConfig, table: TableConfig, request: kv_pb2.QueryRequest) -> Walk:
+def query_walk(
+    config: ClusterConfig, table: TableConfig, request: kv_pb2.QueryRequest
+) -> RangeScan:
     """Where a query begins. Raises InvalidRequest."""
     limits, key = config.limits, request.key
     if not 0 < len(key) <= limits.key_bytes_max:
@@ -93,7 +95,7 @@ def query_walk(config: ClusterConfig, table: TableConfig, request: kv_pb2.QueryR
     return walk.resumed(request.after) if request.after else walk
 
 
-def scan_walk(config: ClusterConfig, table: TableConfig, request: kv_pb2.ScanRequest) -> Walk:
+def scan_walk(config: ClusterConfig, table: TableConfig, request: kv_pb2.ScanRequest) -> RangeScan:
     """Where a scan begins. Raises InvalidRequest."""
     walk = scan_of(table.id, config.partitions)
     return walk.resumed(request.after) if request.after else walk

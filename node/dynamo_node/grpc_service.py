@@ -1,6 +1,6 @@
 """The methods of `dynamo.v1.KV`: parse, ask the node through its door, render. No rule is here.
 
-    request -> Put | Get | Touch | AskOutcome -> door -> PutDone | GetDone | … -> response
+    request -> Put | Get | Touch | OutcomeRequest -> door -> PutResponse | GetResponse | … -> response
             '-> Failure -----------------------> Failed ---> status code with details
 
 What this file decides is only what gRPC leaves open: which deadline a call has, and the id of a
@@ -18,25 +18,25 @@ from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, Failure, InvalidRequest, KeyTooLarge
 from dynamo.hlc import HybridClock
 from dynamo.messages import (
-    ASK_OUTCOME,
     GET,
+    OUTCOME_REQUEST,
     PUT,
-    AskOutcome,
     Get,
-    GetDone,
-    OutcomeDone,
+    GetResponse,
+    OutcomeRequest,
+    OutcomeResponse,
     Put,
-    PutDone,
+    PutResponse,
 )
 from dynamo.messages_batches import BatchPut
-from dynamo.messages_expiry import TouchDone
-from dynamo.messages_members import AskChange
+from dynamo.messages_expiry import TouchResponse
+from dynamo.messages_members import AdminRequest
 from dynamo.messages_strong import StrongPut
 from dynamo.siblings.operation_token import OperationToken, decode_operation
 from dynamo.siblings.record import operation_id
-from dynamo.spans import Walk
+from dynamo.spans import RangeScan
 from dynamo.types import OperationId
-from dynamo_node.door import Answer, Door, Request
+from dynamo_node.door import Answer, NodeApi, Request
 from dynamo_node.grpc_batches import Batches, Named, refusal
 from dynamo_node.grpc_changes import tell_changes
 from dynamo_node.grpc_documents import change_of, response_of
@@ -90,7 +90,7 @@ class OperationIds:
 class KvService(kv_pb2_grpc.KVServicer):
     """The servicer; it counts its open calls, so that they can be waited for."""
 
-    def __init__(self, door: Door, ids: OperationIds, calls_max: int) -> None:
+    def __init__(self, door: NodeApi, ids: OperationIds, calls_max: int) -> None:
         self.door, self.ids, self._calls_max = door, ids, calls_max
         self._batches = Batches(self.asked)
         self._open_calls = 0
@@ -118,7 +118,7 @@ class KvService(kv_pb2_grpc.KVServicer):
             how = (request.r, request.strict, request.blocking_repair)
             message = Get(GET, 0, deadline_ms, 0, *place, *how)
             answer = await self.asked(message, deadline_ms)
-        if not isinstance(answer, GetDone):
+        if not isinstance(answer, GetResponse):
             await abort(context, answer, None)
         self.ids.learn(answer.stamp)
         assert table is not None, "it was read"
@@ -158,7 +158,7 @@ class KvService(kv_pb2_grpc.KVServicer):
     ) -> kv_pb2.PutResponse:
         """One value in place of those that the context covers."""
         token, answer = await self._written(request, request.value, self.entered(context))
-        if not isinstance(answer, PutDone):
+        if not isinstance(answer, PutResponse):
             await abort(context, answer, token)
         return kv_pb2.PutResponse(context=answer.context, operation_id=token)
 
@@ -169,7 +169,7 @@ class KvService(kv_pb2_grpc.KVServicer):
     ) -> kv_pb2.DeleteResponse:
         """Nothing in place of the values that the context covers."""
         token, answer = await self._written(request, None, self.entered(context))
-        if not isinstance(answer, PutDone):
+        if not isinstance(answer, PutResponse):
             await abort(context, answer, token)
         return kv_pb2.DeleteResponse(context=answer.context, operation_id=token)
 
@@ -186,7 +186,7 @@ class KvService(kv_pb2_grpc.KVServicer):
             wrong = Failure(Code.INVALID_REQUEST, str(error))
             await abort(context, wrong, request.operation_id)
         token, answer = await self._written(request, change, deadline_ms)
-        if not isinstance(answer, PutDone):
+        if not isinstance(answer, PutResponse):
             await abort(context, answer, token)
         return kv_pb2.PutResponse(context=answer.context, operation_id=token)
 
@@ -241,7 +241,7 @@ class KvService(kv_pb2_grpc.KVServicer):
             answer = _no_quorum("w", table)
         else:
             answer = await self.asked(touch_of(table, request, deadline_ms), deadline_ms)
-        if not isinstance(answer, TouchDone):
+        if not isinstance(answer, TouchResponse):
             await abort(context, answer, None)
         return kv_pb2.TouchResponse(found=answer.found)
 
@@ -256,9 +256,9 @@ class KvService(kv_pb2_grpc.KVServicer):
         if isinstance(named := self.outcome_target(request), Failure):
             answer = named
         else:
-            message = AskOutcome(ASK_OUTCOME, 0, deadline_ms, 0, *named)
+            message = OutcomeRequest(OUTCOME_REQUEST, 0, deadline_ms, 0, *named)
             answer = await self.asked(message, deadline_ms)
-        if not isinstance(answer, OutcomeDone):
+        if not isinstance(answer, OutcomeResponse):
             await abort(context, answer, None)
         return kv_pb2.GetOutcomeResponse(outcome=_OUTCOMES[answer.state])
 
@@ -280,7 +280,7 @@ class KvService(kv_pb2_grpc.KVServicer):
         self,
         request: AnyPages,
         context: Context[AnyPages, kv_pb2.ItemsPage],
-        walk_of: Callable[[ClusterConfig, TableConfig, AnyPages], Walk],
+        walk_of: Callable[[ClusterConfig, TableConfig, AnyPages], RangeScan],
     ) -> None:
         """Pages until all was told or the time is over."""
         time_ms = self.entered(context, DEADLINE_MS_MAX)
@@ -319,7 +319,7 @@ class KvService(kv_pb2_grpc.KVServicer):
         token, operation = named
         message = _put(table, operation, request, payload, deadline_ms)
         answer = await self.asked(message, deadline_ms)
-        if not isinstance(answer, PutDone):
+        if not isinstance(answer, PutResponse):
             return token, allow_for_repeats(failure_in(answer), request.operation_id)
         self.ids.learn(answer.stamp)
         return token, answer
@@ -349,7 +349,7 @@ class KvService(kv_pb2_grpc.KVServicer):
             async with asyncio.timeout((deadline_ms + NODE_LATE_MS) / 1000):
                 return await self.door.call(message, deadline_ms)
         except TimeoutError:
-            unknown = isinstance(message, Put | StrongPut | BatchPut | AskChange)
+            unknown = isinstance(message, Put | StrongPut | BatchPut | AdminRequest)
             return Failure(Code.DEADLINE_EXCEEDED, "the node gave no answer", unknown=unknown)
 
     def entered(

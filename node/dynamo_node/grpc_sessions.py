@@ -12,9 +12,17 @@ from typing import NamedTuple, TypeAlias
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest
-from dynamo.messages import GET, Get, GetDone
+from dynamo.messages import GET, Get, GetResponse
 from dynamo.messages_batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
-from dynamo.siblings.sessions import BEHIND, PAUSE_MS_MAX, PAUSE_MS_MIN, Key, Look, Memory, first_r
+from dynamo.siblings.sessions import (
+    BEHIND,
+    PAUSE_MS_MAX,
+    PAUSE_MS_MIN,
+    Key,
+    SessionReadCheck,
+    SessionState,
+    first_r,
+)
 from dynamo_node.grpc_batches import TOO_MUCH
 from dynamo_node.grpc_documents import response_of
 from dynamo_node.grpc_failures import failure_in, info_of
@@ -43,7 +51,7 @@ Item: TypeAlias = (
 class Session(NamedTuple):
     """For the time of one call."""
 
-    memory: Memory
+    memory: SessionState
     table: TableConfig
     until_s: float
 
@@ -51,10 +59,12 @@ class Session(NamedTuple):
         """Under which an item is remembered."""
         return self.table.id, item.key, item.sort_key
 
-    def looks(self, request: Read, *items: Item) -> list[Look]:
+    def looks(self, request: Read, *items: Item) -> list[SessionReadCheck]:
         """One for each item; the request gets the R that they begin with."""
         wanted = request.r if request.HasField("r") else None
-        looks = [Look(self.memory, self.key(item), self.table, wanted) for item in items]
+        looks = [
+            SessionReadCheck(self.memory, self.key(item), self.table, wanted) for item in items
+        ]
         if (r := first_r(looks, wanted)) is not None:
             request.r = r
         return looks
@@ -191,22 +201,27 @@ class SessionService(KvService):
         if (table := self.door.table_by_name(request.table)) is None:
             return None  # it is refused like any other
         try:
-            memory = Memory(time.time, request.session)
+            memory = SessionState(time.time, request.session)
         except InvalidRequest as error:
             await abort(context, Failure(Code.INVALID_REQUEST, str(error)), operation)
         return Session(memory, table, asyncio.get_running_loop().time() + left_ms(context) / 1000)
 
     async def _caught_up(
-        self, shown: kv_pb2.GetResponse, session: Session, look: Look, how: Read, item: Item
+        self,
+        shown: kv_pb2.GetResponse,
+        session: Session,
+        look: SessionReadCheck,
+        how: Read,
+        item: Item,
     ) -> kv_pb2.GetResponse | Failure:
         """`shown`, or the first later read that the session takes; or why it took none."""
         place, pause_ms = (session.table.id, item.key, item.sort_key), 0.0
 
-        async def read() -> GetDone | Failure:
+        async def read() -> GetResponse | Failure:
             time_ms = session.left_ms()
             get = Get(GET, 0, time_ms, 0, *place, look.r, how.strict, how.blocking_repair)
             answer = await self.asked(get, time_ms)
-            return answer if isinstance(answer, GetDone) else failure_in(answer)
+            return answer if isinstance(answer, GetResponse) else failure_in(answer)
 
         while not look.takes(shown.context, found=shown.found):
             if session.left_ms() <= 2 * pause_ms:

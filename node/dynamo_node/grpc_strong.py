@@ -13,9 +13,9 @@ from dynamo.messages_strong import (
     STRONG_GET,
     STRONG_PUT,
     STRONG_TOUCH,
-    StrongDone,
     StrongGet,
     StrongPut,
+    StrongResponse,
     StrongTouch,
 )
 from dynamo.paxos.register import ANY_VERSION, NEVER, Verdict
@@ -54,7 +54,7 @@ class StrongService(strong_pb2_grpc.StrongKVServicer):
     ) -> strong_pb2.StrongItem:
         """The value and its version."""
         answer = await self._read(request, self._service.entered(context))
-        if not isinstance(answer, StrongDone):
+        if not isinstance(answer, StrongResponse):
             await abort(context, answer, None)
         return _item(answer)
 
@@ -65,7 +65,7 @@ class StrongService(strong_pb2_grpc.StrongKVServicer):
     ) -> strong_pb2.StrongPutResponse:
         """A new value, or none, if the version is as expected."""
         token, answer = await self._changed(request, self._service.entered(context))
-        if not isinstance(answer, StrongDone):
+        if not isinstance(answer, StrongResponse):
             await abort(context, answer, token)
         return _response(token, answer)
 
@@ -84,7 +84,7 @@ class StrongService(strong_pb2_grpc.StrongKVServicer):
         ) -> strong_pb2.StrongBatchGetResult:
             nonlocal size
             answer = await self._read(item, left_ms)
-            if isinstance(answer, StrongDone):
+            if isinstance(answer, StrongResponse):
                 size += len(answer.payload or b"")
                 if size <= BATCH_BYTES_MAX:
                     return strong_pb2.StrongBatchGetResult(item=_item(answer))
@@ -110,7 +110,7 @@ class StrongService(strong_pb2_grpc.StrongKVServicer):
             write: strong_pb2.StrongPutRequest, left_ms: int
         ) -> strong_pb2.StrongBatchPutResult:
             token, answer = await self._changed(write, left_ms)
-            if isinstance(answer, StrongDone):
+            if isinstance(answer, StrongResponse):
                 return strong_pb2.StrongBatchPutResult(answer=_response(token, answer))
             failure = failure_in(answer)
             fate = kv_pb2.OUTCOME_UNKNOWN if failure.unknown else kv_pb2.OUTCOME_NOT_APPLIED
@@ -132,7 +132,7 @@ class StrongService(strong_pb2_grpc.StrongKVServicer):
             life = _expected(request), ttl_ms_of(request)
             message = StrongTouch(STRONG_TOUCH, 0, deadline_ms, 0, *place, *life)
             answer = await self._service.asked(message, deadline_ms)
-        if not isinstance(answer, StrongDone):
+        if not isinstance(answer, StrongResponse):
             await abort(context, answer, None)
         if answer.verdict == Verdict.APPLIED:
             return strong_pb2.StrongTouchResponse(applied=True)
@@ -153,7 +153,7 @@ class StrongService(strong_pb2_grpc.StrongKVServicer):
             answer = await self._service.asked(message, deadline_ms)
         if isinstance(answer, Failed) and answer.code == Code.WRITE_TOO_OLD:
             return kv_pb2.GetOutcomeResponse(outcome=kv_pb2.OUTCOME_UNKNOWN)
-        if not isinstance(answer, StrongDone):
+        if not isinstance(answer, StrongResponse):
             await abort(context, answer, None)
         applied = answer.verdict == Verdict.APPLIED
         outcome = kv_pb2.OUTCOME_APPLIED if applied else kv_pb2.OUTCOME_NOT_APPLIED
@@ -202,12 +202,12 @@ class StrongService(strong_pb2_grpc.StrongKVServicer):
         message = _put(named, _expected(request), payload, deadline_ms, retried=retried)
         message = message._replace(ttl_ms=ttl_ms_of(request))
         answer = await self._service.asked(message, deadline_ms)
-        if not isinstance(answer, StrongDone):
+        if not isinstance(answer, StrongResponse):
             return token, allow_for_repeats(failure_in(answer), request.operation_id)
         return token, answer
 
 
-def _response(token: str, answer: StrongDone) -> strong_pb2.StrongPutResponse:
+def _response(token: str, answer: StrongResponse) -> strong_pb2.StrongPutResponse:
     if answer.verdict == Verdict.APPLIED:
         return strong_pb2.StrongPutResponse(
             applied=True, version=answer.version, operation_id=token
@@ -215,7 +215,7 @@ def _response(token: str, answer: StrongDone) -> strong_pb2.StrongPutResponse:
     return strong_pb2.StrongPutResponse(there=_item(answer), operation_id=token)
 
 
-def _item(answer: StrongDone) -> strong_pb2.StrongItem:
+def _item(answer: StrongResponse) -> strong_pb2.StrongItem:
     return strong_pb2.StrongItem(value=answer.payload, version=answer.version)
 
 

@@ -4,8 +4,8 @@ import asyncio
 
 from dynamo.errors import Failure
 from dynamo.keys import parse_item_key
-from dynamo.messages_query import QUERY_KEYS, Query, QueryDone, QueryKeys
-from dynamo.messages_strong import STRONG_GET, StrongDone, StrongGet
+from dynamo.messages_query import QUERY_KEYS, Query, QueryKeys, QueryResponse
+from dynamo.messages_strong import STRONG_GET, StrongGet, StrongResponse
 from dynamo.operations.strong_pages import resolve_page
 from dynamo.types import ItemKey
 from dynamo_node.door import Answer, Ask, Request
@@ -30,7 +30,7 @@ async def strong_page(ask: Ask, query: Request, time_ms: int) -> Answer | Failur
         left_ms = int((until_s - now_s()) * 1000)
         get = StrongGet(STRONG_GET, 0, left_ms, 0, table, partition_key, sort_key)
         answer = await ask(get, left_ms)
-        if not isinstance(answer, StrongDone):
+        if not isinstance(answer, StrongResponse):
             raise _ReadFailed(answer)
         return answer.payload, answer.version
 
@@ -38,7 +38,7 @@ async def strong_page(ask: Ask, query: Request, time_ms: int) -> Answer | Failur
         QUERY_KEYS, 0, time_ms, query.epoch, query.after, query.until, query.reverse, query.limit
     )
     page = await ask(request, time_ms)
-    if not isinstance(page, QueryDone):
+    if not isinstance(page, QueryResponse):
         return page
     try:
         return await resolve_page(page, query.limit, read)

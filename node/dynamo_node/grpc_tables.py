@@ -5,7 +5,7 @@ What may be ordered is decided in dynamo.schema. Calls are counted and bounded b
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure
-from dynamo.messages_members import ASK_CHANGE, AskChange, ChangeIs
+from dynamo.messages_members import ADMIN_REQUEST, AdminRequest, AdminResponse
 from dynamo.schema import SettlingTable
 from dynamo_node.grpc_service import (
     RETRY_AFTER_MS,
@@ -80,8 +80,10 @@ class TablesService(tables_pb2_grpc.TablesServicer):
     ) -> None:
         """Return if it was carried out, else end the call."""
         deadline_ms = self._service.entered(context, ORDER_MS)
-        answer = await self._service.asked(AskChange(ASK_CHANGE, 0, action, 0, fields), deadline_ms)
-        if not isinstance(answer, ChangeIs):
+        answer = await self._service.asked(
+            AdminRequest(ADMIN_REQUEST, 0, action, 0, fields), deadline_ms
+        )
+        if not isinstance(answer, AdminResponse):
             await abort(context, answer, "")
         if answer.verdict != "won":
             await abort(context, _failure(answer), "")
@@ -94,7 +96,7 @@ class TablesService(tables_pb2_grpc.TablesServicer):
         return _table(table)
 
 
-def _failure(answer: ChangeIs) -> Failure:
+def _failure(answer: AdminResponse) -> Failure:
     if answer.verdict == "refused":
         return Failure(Code.INVALID_REQUEST, answer.text)
     is_open = answer.verdict == "open"

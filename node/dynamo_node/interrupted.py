@@ -12,7 +12,7 @@ from typing import Any
 from dynamo.coordination.overload import Backoff, is_transient_overload
 from dynamo.errors import Code
 from dynamo.messages import Failed, Put, failure_of
-from dynamo.messages_batches import BatchDone, BatchPut, WriteOfBatch
+from dynamo.messages_batches import BatchPut, BatchResponse, WriteOfBatch
 from dynamo.messages_streams import Watch
 from dynamo.messages_strong import StrongPut
 from dynamo_node.door import Answer, Request
@@ -30,7 +30,7 @@ async def asked_through(ask: Ask, message: Request, deadline_ms: int) -> Answer:
     """Return the node's response, retrying for up to `deadline_ms`."""
     retries = _Retries(ask, deadline_ms)
     answer = await retries.send(message)
-    if isinstance(message, BatchPut) and isinstance(answer, BatchDone):
+    if isinstance(message, BatchPut) and isinstance(answer, BatchResponse):
         return await retries.complete_batch(message, answer)
     return answer
 
@@ -60,7 +60,7 @@ class _Retries:
             if unknown and isinstance(message, Put | StrongPut):
                 message = message._replace(retried=True)
 
-    async def complete_batch(self, batch: BatchPut, done: BatchDone) -> BatchDone:
+    async def complete_batch(self, batch: BatchPut, done: BatchResponse) -> BatchResponse:
         """Send the items that met an overload again, as a smaller batch."""
         results: list[Any] = list(done.answers)
         while True:
@@ -69,7 +69,9 @@ class _Retries:
                 return done._replace(answers=tuple(results))
             writes = tuple(_mark_retry(batch.writes[index], results[index]) for index in pending)
             answer = await self.send(batch._replace(writes=writes))
-            latest = answer.answers if isinstance(answer, BatchDone) else [answer] * len(pending)
+            latest = (
+                answer.answers if isinstance(answer, BatchResponse) else [answer] * len(pending)
+            )
             for index, result in zip(pending, latest, strict=True):
                 if isinstance(result, Failed) and results[index].unknown:
                     result = result._replace(unknown=True)

@@ -12,7 +12,7 @@ from dynamo.config import ClusterConfig, ConfigError, NodeConfig
 from dynamo.errors import InvalidRequest, ProtocolViolation, WrongCluster
 from dynamo.membership.topology import Topology
 from dynamo.messages import parse
-from dynamo.messages_members import ASK_TOPOLOGY, TopologyIs
+from dynamo.messages_members import TOPOLOGY_REQUEST, TopologyResponse
 from dynamo.types import NodeId
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message, reason_of
 from dynamo_node.directory import CannotStart
@@ -64,7 +64,7 @@ async def _topology_at(seed: str, config: ClusterConfig) -> Topology:
     def answered(link: Link, messages: list[Message]) -> None:
         try:
             answer = parse(messages[0])
-            assert isinstance(answer, TopologyIs), "only that was asked for"
+            assert isinstance(answer, TopologyResponse), "only that was asked for"
             if not told.done():
                 told.set_result(Topology.decoded(answer.topology))
         except (ProtocolViolation, InvalidRequest, AssertionError) as error:
@@ -86,7 +86,7 @@ async def _topology_at(seed: str, config: ClusterConfig) -> Topology:
                     f"it is another cluster than {config.id}, or its Q or limits differ from those "
                     "in cluster.yml; the id is the content of the file cluster-id there"
                 )
-            link.send((ASK_TOPOLOGY, 0))
+            link.send((TOPOLOGY_REQUEST, 0))
             return await told
     except (OSError, ProtocolViolation) as error:
         told.cancel()

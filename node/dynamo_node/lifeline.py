@@ -16,7 +16,7 @@ GRACE_S = 15.0
 killed `up`; lowering it: requests in flight may end unanswered."""
 
 
-class Lifeline:
+class ReadinessSocket:
     """The node's end. Ends the process GRACE_S after the other end is closed, at the latest."""
 
     def __init__(self, fd: int) -> None:

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 
 WINDOW_S = 60.0
 """Raising it: short troubles are averaged away; lowering it: the alarm flickers."""
@@ -31,11 +31,11 @@ class Sample(NamedTuple):
     mended: int
 
 
-class Mending:
+class RepairRate:
     """The last minute of one node's meters."""
 
-    def __init__(self, meters: Meters, clock: Callable[[], float] = time.monotonic) -> None:
-        self._meters, self._clock = meters, clock
+    def __init__(self, metrics: Metrics, clock: Callable[[], float] = time.monotonic) -> None:
+        self._metrics, self._clock = metrics, clock
         self._samples = deque([self._sample()])
 
     def lately(self) -> tuple[float, bool]:
@@ -49,7 +49,7 @@ class Mending:
         return mended / max(served, 1), mended >= MENDED_MIN and mended > ALARM_SHARE * served
 
     def _sample(self) -> Sample:
-        meters = self._meters
-        served = meters.put_ok.count + meters.replica_put_ok.count + meters.replica_get_ok.count
-        mended = meters.hints_kept + meters.read_repairs + meters.keys_repaired
+        metrics = self._metrics
+        served = metrics.put_ok.count + metrics.replica_put_ok.count + metrics.replica_get_ok.count
+        mended = metrics.hints_kept + metrics.read_repairs + metrics.keys_repaired
         return Sample(self._clock(), served, mended)

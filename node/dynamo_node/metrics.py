@@ -21,9 +21,9 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from dynamo.membership.claims import STATUS_NAMES
-from dynamo.meters import Histogram, Meters
+from dynamo.meters import Histogram, Metrics
 from dynamo.types import NodeId
-from dynamo_node.mending import Mending
+from dynamo_node.mending import RepairRate
 
 MS_PER_S = 1000
 DIGITS = 9
@@ -94,15 +94,15 @@ class Sources(NamedTuple):
 class NodeCollector(Collector):
     """Renders one node."""
 
-    def __init__(self, meters: Meters, sources: Sources) -> None:
-        self._meters, self._sources = meters, sources
-        self._mending = Mending(meters)
+    def __init__(self, metrics: Metrics, sources: Sources) -> None:
+        self._metrics, self._sources = metrics, sources
+        self._mending = RepairRate(metrics)
 
     def collect(self) -> Iterator[Metric]:
         """All families, in a fixed order."""
-        yield from _histograms(self._meters)
+        yield from _histograms(self._metrics)
         for attribute, text in COUNTERS.items():
-            value = getattr(self._meters, attribute)
+            value = getattr(self._metrics, attribute)
             yield CounterMetricFamily(f"dynamo_{attribute}", text, value=value)
         node = self._sources.node()
         yield from _gauges(NODE_GAUGES, node)
@@ -160,7 +160,7 @@ COUNTERS = {
     "hints_lost": "Hints that were damaged on this disk: copies lost before they were handed over.",
     "hints_refused": "Hints not kept for want of room; the next fallback was asked.",
 }
-"""Attribute of `Meters` -> HELP; the metric is `dynamo_ATTRIBUTE_total`."""
+"""Attribute of `Metrics` -> HELP; the metric is `dynamo_ATTRIBUTE_total`."""
 
 NODE_GAUGES = {
     "operations_in_flight": "Client operations not yet answered.",
@@ -187,28 +187,28 @@ ENGINE_GAUGES = {
 """Field of the state -> HELP; the metric is `dynamo_FIELD`."""
 
 
-def registry_of(meters: Meters, sources: Sources) -> CollectorRegistry:
+def registry_of(metrics: Metrics, sources: Sources) -> CollectorRegistry:
     """What a scrape shows: the node's own numbers, and its process's memory, CPU and files."""
     registry = CollectorRegistry()
-    registry.register(NodeCollector(meters, sources))
+    registry.register(NodeCollector(metrics, sources))
     ProcessCollector(registry=registry)
     return registry
 
 
-def _histograms(meters: Meters) -> Iterator[Metric]:
+def _histograms(metrics: Metrics) -> Iterator[Metric]:
     family = HistogramMetricFamily(
         "dynamo_operation_seconds",
         "Time to answer; failed: nothing was changed, unknown: a replica may hold the write.",
         labels=["operation", "outcome"],
     )
-    for operation, outcome, histogram in meters.operations():
+    for operation, outcome, histogram in metrics.operations():
         _add(family, [operation, outcome], histogram, MS_PER_S)
     yield family
     others: tuple[tuple[str, str, Histogram, int], ...] = (
-        ("fsync_seconds", "Time to make one group durable.", meters.fsync_ms, MS_PER_S),
-        ("commit_group_writes", "Writes made durable by one sync.", meters.commit_group, 1),
-        ("get_siblings", "Values that a get returned; 0: not found.", meters.siblings, 1),
-        ("changes_left", "Writes that a follower of changes was behind.", meters.changes_left, 1),
+        ("fsync_seconds", "Time to make one group durable.", metrics.fsync_ms, MS_PER_S),
+        ("commit_group_writes", "Writes made durable by one sync.", metrics.commit_group, 1),
+        ("get_siblings", "Values that a get returned; 0: not found.", metrics.siblings, 1),
+        ("changes_left", "Writes that a follower of changes was behind.", metrics.changes_left, 1),
     )
     for name, text, data, unit in others:
         family = HistogramMetricFamily(f"dynamo_{name}", text)

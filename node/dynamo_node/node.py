@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import structlog
 
-from dynamo.brain import Brain, JoinsAnew
+from dynamo.brain import NodeCore, RejoinRequired
 from dynamo.config import ClusterConfig, TableConfig
 from dynamo.coordination.write_window import WriteWindow
 from dynamo.errors import CorruptData, DynamoError, StorageFailed
@@ -28,7 +28,7 @@ from dynamo.messages import (
     Disconnect,
     Effect,
     Event,
-    GetDone,
+    GetResponse,
     PeerDown,
     PeerUp,
     Persisted,
@@ -40,14 +40,14 @@ from dynamo.messages import (
     Source,
     Tick,
 )
-from dynamo.messages_batches import BatchDone, ReplicaRecords
-from dynamo.messages_members import ASK_CHANGE
-from dynamo.messages_query import QueryDone, ReplicaSpan
+from dynamo.messages_batches import BatchResponse, ReplicaRecords
+from dynamo.messages_members import ADMIN_REQUEST
+from dynamo.messages_query import QueryResponse, ReplicaRange
 from dynamo.messages_snapshot import SnapshotPage
-from dynamo.messages_streams import ChangesAre, WatchDone
-from dynamo.messages_strong import Holding, StrongDone
-from dynamo.messages_versions import VersionsAre, VersionsDone
-from dynamo.meters import JOURNEY_BOUNDS_MS, Histogram, Meters
+from dynamo.messages_streams import ChangesResponse, WatchResponse
+from dynamo.messages_strong import AcceptorStateResponse, StrongResponse
+from dynamo.messages_versions import ReplicaVersionsResponse, VersionsResponse
+from dynamo.meters import JOURNEY_BOUNDS_MS, Histogram, Metrics
 from dynamo.protocol import PROTOCOL_MIN
 from dynamo.repair.boot import ROLLED_BACK, Boot
 from dynamo.storage.port import Engine
@@ -56,7 +56,7 @@ from dynamo.types import Instant, NodeId
 from dynamo.wire.frames import pack_message
 from dynamo.wire.handshake import Hello
 from dynamo.wire.link import Link
-from dynamo_node.boots import Boots
+from dynamo_node.boots import PeerBoots
 from dynamo_node.door import Answer, Request
 from dynamo_node.interrupted import asked_through
 from dynamo_node.storing import StoreDriver
@@ -81,15 +81,15 @@ class Node:
     def __init__(
         self,
         config: ClusterConfig,
-        brain: Brain,
+        core: NodeCore,
         engine: Engine,
         boot: Boot,
         me: NodeId,
-        meters: Meters,
+        metrics: Metrics,
     ) -> None:
-        self.brain, self.engine, self.me, self.meters = brain, engine, me, meters
+        self.core, self.engine, self.me, self.metrics = core, engine, me, metrics
         self.config, self._boot = config, boot
-        self._boots = Boots(engine)
+        self._boots = PeerBoots(engine)
         self._old_copies: dict[NodeId, int] = {}
         self._links: dict[Source, Link] = {}
         self.journeys: dict[NodeId, Histogram] = {}
@@ -101,7 +101,7 @@ class Node:
         self._window = WriteWindow(config.node(me).limits.link_bytes_max // 3)
         self._ticking = False
         self._alarm: asyncio.TimerHandle | None = None
-        self._epoch = brain.epoch
+        self._epoch = core.epoch
         self.members_changed = asyncio.Event()
         """Set when an epoch with other members may be in force."""
         self.link_lost = asyncio.Event()
@@ -110,7 +110,7 @@ class Node:
         """Set when the next member knocks: it has just started, and is this node's to dial."""
         self.absent: set[NodeId] = set()
         """Members that could not be reached when they were last tried."""
-        self._rebuilding = brain.kernel.missing_partitions()
+        self._rebuilding = core.kernel.missing_partitions()
         self._loop = asyncio.get_running_loop()
         self.driver: StoreDriver | None = None
         self._drained: asyncio.Event | None = None
@@ -120,7 +120,7 @@ class Node:
     @property
     def kernel(self) -> Kernel:
         """That of the present epoch."""
-        return self.brain.kernel
+        return self.core.kernel
 
     # links
 
@@ -137,7 +137,7 @@ class Node:
             boot_history=self._boot.history if theirs is None or theirs.role == "node" else (),
             durability=self.config.node(self.me).durability,
             boot_remembered=None if theirs is None else self._boots.above(theirs),
-            epoch=self.brain.topology.epoch,
+            epoch=self.core.topology.epoch,
             learns=theirs is not None and (self._learns_from(theirs) or self._teaches(theirs)),
         )
 
@@ -190,7 +190,7 @@ class Node:
 
     def has_met_all(self) -> bool:
         """Whether every other member is linked, or was tried and is away."""
-        members = self.brain.topology.members
+        members = self.core.topology.members
         others = [member for member in members if member != self.me] if self.me in members else []
         return all(other in self._links or other in self.absent for other in others)
 
@@ -213,14 +213,14 @@ class Node:
         now = made(Instant, (time.monotonic() * 1000, time.time_ns() // 1_000_000))
         try:
             self._handle(event, now)
-        except (CorruptData, StorageFailed, JoinsAnew) as error:
+        except (CorruptData, StorageFailed, RejoinRequired) as error:
             # Damage not of a record, which the kernel bears, but of a whole table, or no answer at
             # all from the disk: a node that went on would fail every link that asks for anything.
             self.fail(error)
             return
-        if self.brain.epoch != self._epoch:
-            self._epoch = self.brain.epoch
-            log.info("ring changed", epoch=self._epoch, change=self.brain.topology.change)
+        if self.core.epoch != self._epoch:
+            self._epoch = self.core.epoch
+            log.info("ring changed", epoch=self._epoch, change=self.core.topology.change)
             self.members_changed.set()
         if self.driver is not None:
             self.driver.kick()
@@ -242,7 +242,7 @@ class Node:
     async def drained(self) -> None:
         """Take nothing new; return when every operation in flight is answered."""
         self._drained = asyncio.Event()
-        self.brain.drain()
+        self.core.drain()
         self.feed(Tick())
         await self._drained.wait()
 
@@ -257,7 +257,7 @@ class Node:
         self._calls[id] = answer
         try:
             asked: Any = message
-            if message[0] == ASK_CHANGE:  # the council has a time of its own
+            if message[0] == ADMIN_REQUEST:  # the council has a time of its own
                 raw = tuple(asked._replace(id=id))
             else:
                 raw = tuple(asked._replace(id=id, deadline_ms=deadline_ms))
@@ -268,7 +268,7 @@ class Node:
 
     def part_with_strangers(self) -> None:
         """Close the links to who is no member any more."""
-        members = self.brain.topology.members
+        members = self.core.topology.members
         self.absent.intersection_update(members)
         self.journeys = {node: seen for node, seen in self.journeys.items() if node in members}
         for source, link in list(self._links.items()):
@@ -277,11 +277,11 @@ class Node:
 
     def table_by_name(self, name: str) -> TableConfig | None:
         """The table called `name`, if any."""
-        return self.brain.config.table(name)
+        return self.core.config.table(name)
 
     def tables(self) -> tuple[TableConfig, ...]:
         """All that are in force."""
-        return self.brain.config.tables
+        return self.core.config.tables
 
     def _handle(self, event: Event, now: Instant) -> None:
         """Process an event, then the queued writes for which it made space."""
@@ -289,7 +289,7 @@ class Node:
         if isinstance(event, Received):
             event, rejections = window.admit(event, now.monotonic_ms)
             if rejections:
-                self.meters.overloaded += len(rejections)
+                self.metrics.overloaded += len(rejections)
                 self._perform(rejections)
         elif isinstance(event, ClientGone):
             window.disconnect(event.source)
@@ -297,7 +297,7 @@ class Node:
             window.disconnect(event.node)
         pending: Event | None = event
         while pending is not None:
-            effects = self.brain.handle(pending, now)
+            effects = self.core.handle(pending, now)
             self._perform(effects)
             window.complete(effects)
             pending = window.release(now.monotonic_ms)
@@ -354,9 +354,9 @@ class Node:
     def _peer_opened(self, link: Link, hello: Hello) -> None:
         """A member introduces itself: check that neither disk is an old copy, then link it."""
         node = NodeId(hello.name)
-        if node == self.me or not self.brain.admits(node, hello.epoch):
+        if node == self.me or not self.core.admits(node, hello.epoch):
             if self._teaches(hello):
-                link.send(self.brain.council.told_of_epoch())
+                link.send(self.core.reconfiguration.told_of_epoch())
             link.close(f"{node} is not another member of this cluster")
             return
         if hello.boot_remembered is not None and hello.boot_remembered > self._boot.number:
@@ -389,11 +389,11 @@ class Node:
     def _learns_from(self, hello: Hello) -> bool:
         """Whether who introduces itself is a stranger that can tell of a later ring."""
         node = NodeId(hello.name)
-        return node not in self.brain.topology.members and self.brain.admits(node, hello.epoch)
+        return node not in self.core.topology.members and self.core.admits(node, hello.epoch)
 
     def _teaches(self, hello: Hello) -> bool:
         """Whether who introduces itself is a node that has left, and was away when it did."""
-        topology = self.brain.topology
+        topology = self.core.topology
         is_stranger = hello.role == "node" and hello.name not in topology.members
         return is_stranger and hello.epoch < topology.epoch
 
@@ -425,18 +425,18 @@ def _weight_of_link(link: Any) -> int:
 _WEIGHTS: Final[dict[type[Any], Callable[[Any], int]]] = {
     ReplicaRecord: lambda told: len(told.record or b""),
     ReplicaMerged: lambda told: len(told.record or b""),
-    GetDone: lambda told: sum(map(len, told.payloads)),
-    BatchDone: lambda told: sum(map(weight_of, told.answers)),
+    GetResponse: lambda told: sum(map(len, told.payloads)),
+    BatchResponse: lambda told: sum(map(weight_of, told.answers)),
     ReplicaRecords: lambda told: sum(map(len, filter(None, told.found))),
-    StrongDone: lambda told: len(told.payload or b""),
-    Holding: lambda told: len(told.value or b""),
-    QueryDone: _weight_of_page,
+    StrongResponse: lambda told: len(told.payload or b""),
+    AcceptorStateResponse: lambda told: len(told.value or b""),
+    QueryResponse: _weight_of_page,
     ReplicaPage: _weight_of_items,
-    ReplicaSpan: _weight_of_items,
+    ReplicaRange: _weight_of_items,
     SnapshotPage: _weight_of_items,
-    VersionsAre: lambda told: sum([_weight_of_link(link) for link in told.links]),
-    VersionsDone: lambda told: sum([len(payload or b"") for _, payload in told.versions]),
-    ChangesAre: lambda told: sum(map(len, told.keys)),
-    WatchDone: lambda told: sum(map(len, told.keys)),
+    ReplicaVersionsResponse: lambda told: sum([_weight_of_link(link) for link in told.links]),
+    VersionsResponse: lambda told: sum([len(payload or b"") for _, payload in told.versions]),
+    ChangesResponse: lambda told: sum(map(len, told.keys)),
+    WatchResponse: lambda told: sum(map(len, told.keys)),
 }
 """By kind: whatever is sent to one peer or client passes here, and most of it is small."""

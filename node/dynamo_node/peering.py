@@ -44,7 +44,7 @@ async def keep_linked(node: Node, links: LinkSet, discovery: Discovery, timing: 
     async with asyncio.TaskGroup() as group:
         while True:
             discovery.forget_former_members()
-            wanted = node.brain.members().keys() - {node.me}
+            wanted = node.core.members().keys() - {node.me}
             for key in dialing.keys() - wanted:
                 dialing.pop(key).cancel()
             for peer in sorted(wanted - dialing.keys()):
@@ -72,7 +72,7 @@ async def _keep_one(node: Node, dial: Dial, peer: NodeId, timing: Timing) -> Non
                 log.info("peer not reachable", peer=peer, reason=told)
             delay_ms = min(delay_ms * 2, most)
         else:
-            is_member = node.me in node.brain.topology.members
+            is_member = node.me in node.core.topology.members
             delay_ms, told = float(least if is_member else most), ""
         with suppress(TimeoutError):
             async with asyncio.timeout(_JITTER.uniform(0.5, 1.0) * delay_ms / 1000):

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 import structlog
 import uvloop
 
-from dynamo.brain import JoinsAnew
+from dynamo.brain import RejoinRequired
 from dynamo.config import LOCAL_ID, ClusterConfig, ConfigError, NodeConfig, check_cluster_id
 from dynamo.errors import DynamoError
 from dynamo_node import logs
@@ -25,7 +25,7 @@ from dynamo_node.directory import (
     require_own,
 )
 from dynamo_node.joining import topology_at
-from dynamo_node.lifeline import Lifeline
+from dynamo_node.lifeline import ReadinessSocket
 from dynamo_node.ports import require_free
 from dynamo_node.process.streams import protect_standard_streams
 from dynamo_node.process.threads import require_threads
@@ -67,7 +67,7 @@ def run(options: RunOptions, serve: Serve) -> int:
     require_threads()
     config = resolved(options)
     node = config.node(options.name)
-    lifeline = Lifeline(options.lifeline_fd) if options.lifeline_fd is not None else None
+    lifeline = ReadinessSocket(options.lifeline_fd) if options.lifeline_fd is not None else None
     logs.configure(node.name, options.log_format, options.log_level)
     log = structlog.get_logger()
 
@@ -103,7 +103,7 @@ def _served(serving: Coroutine[Any, Any, None]) -> int | None:
         return 130
     except Exception as error:
         cause = first_cause(error)
-        if isinstance(cause, JoinsAnew):
+        if isinstance(cause, RejoinRequired):
             log.warning("starting again on an empty store", reason=str(cause))
             return None
         if not isinstance(cause, DynamoError | OSError):

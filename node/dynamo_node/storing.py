@@ -19,7 +19,7 @@ from typing import Any
 import structlog
 
 from dynamo.errors import StorageFailed
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.storage.files import DiskFull
 from dynamo.storage.port import Engine, WriteGroup
 from dynamo_node.worker import Worker
@@ -56,7 +56,7 @@ class StoreDriver:
         engine: Engine,
         persisted: Callable[[list[Any]], None],
         failed: Callable[[BaseException], None],
-        meters: Meters,
+        metrics: Metrics,
         interval_ms: int | None,
     ) -> None:
         """`persisted` gets the tokens of each durable group; `failed` the end of the store.
@@ -64,7 +64,7 @@ class StoreDriver:
         `interval_ms`: groups count before they are synced, the log is synced this often.
         """
         self._engine, self._persisted, self._failed = engine, persisted, failed
-        self._meters, self._interval_ms = meters, interval_ms
+        self._metrics, self._interval_ms = metrics, interval_ms
         self.checkpoints = 0
         self.checkpoint_ms = 0.0
         self._began = 0.0
@@ -127,8 +127,8 @@ class StoreDriver:
             log.info("there is room on the disk again")
             self._disk_full = False
         tokens = self._engine.synced(group)
-        self._meters.fsync_ms.observe((time.perf_counter() - self._began) * 1000)
-        self._meters.commit_group.observe(len(tokens))
+        self._metrics.fsync_ms.observe((time.perf_counter() - self._began) * 1000)
+        self._metrics.commit_group.observe(len(tokens))
         self._persisted(tokens)
         self._schedule_next_group()
         self._checkpoint_if_due()

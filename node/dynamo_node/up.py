@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 
 from dynamo.config import ClusterConfig, NodeConfig
-from dynamo_node.announcer import Announcer
+from dynamo_node.announcer import StatusReporter
 from dynamo_node.cluster_directory import ClusterDirectory
 from dynamo_node.ports import require_free
 from dynamo_node.process.streams import protect_standard_streams
@@ -42,7 +42,7 @@ def up(options: UpOptions) -> int:
     with directory.lock():
         require_free(options.config.nodes)
         config = directory.adopt(options.config)
-        announcer = Announcer(config, directory, options.ready_file)
+        announcer = StatusReporter(config, directory, options.ready_file)
         announcer.prepare()
         try:
             return asyncio.run(_supervise(config, directory, announcer, options))
@@ -51,7 +51,10 @@ def up(options: UpOptions) -> int:
 
 
 async def _supervise(
-    config: ClusterConfig, directory: ClusterDirectory, announcer: Announcer, options: UpOptions
+    config: ClusterConfig,
+    directory: ClusterDirectory,
+    announcer: StatusReporter,
+    options: UpOptions,
 ) -> int:
     supervisor = Supervisor(
         config.nodes,
@@ -69,7 +72,7 @@ async def _supervise(
 class Stopper:
     """Stops at the first signal, kills at a later one."""
 
-    def __init__(self, supervisor: Supervisor, announcer: Announcer, now: Clock) -> None:
+    def __init__(self, supervisor: Supervisor, announcer: StatusReporter, now: Clock) -> None:
         self._supervisor = supervisor
         self._announcer = announcer
         self._now = now

@@ -9,7 +9,7 @@ from dynamo.config import ClusterConfig, TableConfig
 from dynamo.coordination.identity import Identity
 from dynamo.kernel import Kernel
 from dynamo.messages import Event, Persisted, Received, Send
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
 from dynamo.storage.memory_engine import MemoryEngine
@@ -27,7 +27,7 @@ class KernelDoor:
         identity = Identity(node.name, "1", 1, 1, ring.partitions)
         self.config, self._engine = config, MemoryEngine()
         self._engine.open()
-        self._kernel = Kernel(config, ring, identity, self._engine, Meters())
+        self._kernel = Kernel(config, ring, identity, self._engine, Metrics())
         self._ids = count(1)
         self._answers: dict[int, asyncio.Future[Answer]] = {}
 

@@ -13,15 +13,15 @@ from remembering import serves_all
 from dynamo.errors import Code
 from dynamo.keys import item_key
 from dynamo.messages import (
-    ASK_OUTCOME,
     GET,
+    OUTCOME_REQUEST,
     PUT,
     REPLICA_PUT,
     REPLICA_STORED,
-    AskOutcome,
     Failed,
-    GetDone,
-    PutDone,
+    GetResponse,
+    OutcomeRequest,
+    PutResponse,
     ReplicaPut,
     ReplicaStored,
 )
@@ -84,7 +84,7 @@ async def works(port: int) -> bool:
     async with FramesClient(port) as client:
         done = await client.ask(put(b"still works", packed("yes")))
         found = await client.ask(get(b"still works"))
-    return isinstance(done, PutDone) and isinstance(found, GetDone) and bool(found.payloads)
+    return isinstance(done, PutResponse) and isinstance(found, GetResponse) and bool(found.payloads)
 
 
 # what callers get wrong
@@ -176,7 +176,9 @@ async def test_a_forged_context_brings_no_node_down(cluster: ClusterProcess) -> 
 async def test_an_outcome_of_nonsense(port: int) -> None:
     async with FramesClient(port) as client:
         for operation in (b"", b"x" * 5000, b"\x7f" * 20):
-            ask = AskOutcome(ASK_OUTCOME, 0, 1000, 0, CART, b"k", b"", OperationId(operation))
+            ask = OutcomeRequest(
+                OUTCOME_REQUEST, 0, 1000, 0, CART, b"k", b"", OperationId(operation)
+            )
             answer = await client.ask(ask)
             assert isinstance(answer, Failed)
             assert Code(answer.code) is Code.INVALID_REQUEST
@@ -292,7 +294,7 @@ async def test_a_bad_message_spoils_only_its_own_connection(port: int) -> None:
     async with FramesClient(port) as good, FramesClient(port) as bad:
         bad.send(put(b"before")._replace(id=1), (NO_KIND, 1), put(b"after")._replace(id=2))
         assert "kind" in await bad.farewell()
-        assert isinstance(await good.ask(get(b"before")), GetDone)
+        assert isinstance(await good.ask(get(b"before")), GetResponse)
         assert (await good.ask(get(b"after"))).payloads == ()
 
 

@@ -23,7 +23,7 @@ from frames_client import FramesClient, get, packed, put
 from remembering import serves_all
 from scraping import until_metrics
 
-from dynamo.messages import ASK_STATUS, AskStatus, GetDone, PutDone
+from dynamo.messages import STATUS_REQUEST, GetResponse, PutResponse, StatusRequest
 from dynamo.storage.segment import GROUP_HEADER_BYTES, encode_group, sound_groups
 from dynamo_client import connect
 
@@ -68,7 +68,7 @@ class Patient:
         async with FramesClient(self.port(name)) as client:
             for number in range(self.written):
                 answer = await client.ask(get(b"key %d" % number, r=1))
-                assert isinstance(answer, GetDone), answer
+                assert isinstance(answer, GetResponse), answer
                 assert answer.payloads == (packed([number, BODY]),)
 
     def port(self, name: str) -> int:
@@ -93,7 +93,7 @@ class Patient:
 
     async def actor(self, name: str) -> str:
         async with FramesClient(self.port(name)) as client:
-            actor: str = (await client.ask(AskStatus(ASK_STATUS, 0))).status["actor"]
+            actor: str = (await client.ask(StatusRequest(STATUS_REQUEST, 0))).status["actor"]
         return actor
 
 
@@ -155,7 +155,7 @@ async def test_a_damaged_log_middle_is_a_lost_disk(patient: Patient) -> None:
 async def test_a_damaged_value_is_answered_by_the_others_and_repaired(patient: Patient) -> None:
     async with FramesClient(patient.port("n2")) as client:
         done = await client.ask(put(b"precious", packed("a value found nowhere else"), w=3))
-        assert isinstance(done, PutDone)
+        assert isinstance(done, PutResponse)
     directory = await patient.stop("n2", signal.SIGTERM)
     assert flipped(directory / "table" / "data.mdb", b"a value found nowhere else")
     opened = await patient.start("n2")

@@ -14,7 +14,7 @@ import pytest_asyncio
 from google.protobuf import descriptor_pool, json_format, message_factory
 from typer.testing import CliRunner
 
-from dynamo.siblings.sessions import NEVER, Memory
+from dynamo.siblings.sessions import NEVER, SessionState
 from dynamo_client import (
     RAW,
     Conflict,
@@ -110,7 +110,7 @@ async def test_one_session_goes_through_all_interfaces(doors: Doors, tmp_path: P
     put = await doors.kv.Put(kv_pb2.PutRequest(table="cart", key=b"grpc", session=token))
     file.write_bytes(put.session)
     await doors.dynamo(f"--session {file} get cart call --r 1")
-    memory, cart = Memory(time.time, file.read_bytes()), doors.db.view().table("cart").id
+    memory, cart = SessionState(time.time, file.read_bytes()), doors.db.view().table("cart").id
     for key in (b"command", b"connection", b"call", b"deleted", b"grpc"):
         seen = memory.seen((cart, key, b""))
         assert seen not in (None, NEVER)

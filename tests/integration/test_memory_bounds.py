@@ -16,7 +16,7 @@ from remembering import Remembering, serves_all
 from scraping import until_metrics
 
 from dynamo.keys import item_key
-from dynamo.messages import REPLICA_GET, PutDone, ReplicaGet
+from dynamo.messages import REPLICA_GET, PutResponse, ReplicaGet
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.siblings.codec import decode_record
 from dynamo.siblings.record import siblings
@@ -49,7 +49,7 @@ async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
         async with FramesClient(made.port) as client:
             for number in range(VALUES):
                 value = bytes(MIB - 100)
-                assert isinstance(await client.ask(put(b"large %d" % number, value)), PutDone)
+                assert isinstance(await client.ask(put(b"large %d" % number, value)), PutResponse)
         pids = [made.pid(name) for name in made.names]
         yield made
         assert [made.pid(name) for name in made.names] == pids, "no node has died"
@@ -122,7 +122,7 @@ async def test_clients_that_never_read_are_cut_off(cluster: ClusterProcess, kind
             await until(lambda: len(_cut_off(cluster)) >= before + CLIENTS, "all are cut off")
             await until_metrics(cluster.port, lambda m: m["dynamo_clients"] == 0, "they are gone")
         async with FramesClient(cluster.port) as client:
-            assert isinstance(await client.ask(put(b"after", packed(1))), PutDone)
+            assert isinstance(await client.ask(put(b"after", packed(1))), PutResponse)
     budget = CLIENTS * LINK_BYTES_MAX + COPIES * AT_ONCE + SLACK
     print({name: f"{grown / MIB:.0f} MiB" for name, grown in watch.growth().items()})
     assert max(watch.growth().values()) < budget

@@ -49,7 +49,7 @@ class Hosts:
         """Wait until every node is linked to the others and gives clients their real addresses."""
 
         def knows(one: Node, other: Node) -> bool:
-            is_right = one.brain.members().get(other.me) == other.config.addresses()[other.me]
+            is_right = one.core.members().get(other.me) == other.config.addresses()[other.me]
             return is_right and one.is_linked(other.me) and one.is_serving()
 
         pairs = list(permutations(self.nodes.values(), 2))

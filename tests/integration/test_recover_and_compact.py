@@ -62,8 +62,8 @@ class Cluster:
 
     async def wait_until_serving(self) -> None:
         def is_ready(node: Node) -> bool:
-            is_current = node.brain.epoch == self.nodes[0].brain.epoch
-            return is_current and node.is_serving() and node.brain.council.is_voter
+            is_current = node.core.epoch == self.nodes[0].core.epoch
+            return is_current and node.is_serving() and node.core.reconfiguration.is_voter
 
         await until(lambda: all(map(is_ready, self.nodes)), "all serve and vote")
 

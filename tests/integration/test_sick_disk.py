@@ -15,7 +15,7 @@ from frames_client import FramesClient, get, packed, put
 from remembering import serves_all
 
 from dynamo.errors import Code
-from dynamo.messages import Failed, GetDone, PutDone
+from dynamo.messages import Failed, GetResponse, PutResponse
 from dynamo_client import OutcomeUnknown, QuorumNotReached, Table, Unavailable, connect
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -58,7 +58,7 @@ class Sick:
         async with FramesClient(self.port) as client:
             for number in numbers:
                 answer = await client.ask(get(b"key %d" % number, r=1))
-                assert isinstance(answer, GetDone), answer
+                assert isinstance(answer, GetResponse), answer
                 assert answer.payloads == (packed(number),)
 
     async def takes_puts(self, takes: bool) -> None:
@@ -66,7 +66,7 @@ class Sick:
         async with FramesClient(self.port) as client, asyncio.timeout(15):
             while True:
                 answer = await client.ask(put(b"probe", packed("probe")))
-                if isinstance(answer, PutDone) is takes:
+                if isinstance(answer, PutResponse) is takes:
                     break
                 await pause()
         if not takes:
@@ -112,7 +112,7 @@ async def test_a_full_disk_refuses_puts_and_goes_on(tmp_path: Path) -> None:
             answer = await client.ask(get(b"key 0"))
             assert answer.payloads == (packed(0),)
             gone = await client.ask(put(b"key 0", None, context=answer.context, w=3))
-            assert isinstance(gone, PutDone), "a delete is taken by all three"
+            assert isinstance(gone, PutResponse), "a delete is taken by all three"
         assert world.node.status is None
         world.recover("no-room")
         await world.takes_puts(True)

@@ -10,7 +10,7 @@ from cluster_process import ClusterProcess, pause
 from frames_client import FramesClient, get, put
 from scraping import metrics, until_metrics
 
-from dynamo.messages import ASK_STATUS, AskStatus, GetDone, PutDone, StatusIs
+from dynamo.messages import STATUS_REQUEST, GetResponse, PutResponse, StatusRequest, StatusResponse
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -21,8 +21,8 @@ READS = 50
 
 async def view(client: FramesClient, of: str) -> dict[str, Any]:
     """What a node thinks of another one."""
-    answer = await client.ask(AskStatus(ASK_STATUS, 0))
-    assert isinstance(answer, StatusIs)
+    answer = await client.ask(StatusRequest(STATUS_REQUEST, 0))
+    assert isinstance(answer, StatusResponse)
     members: dict[str, dict[str, Any]] = answer.status["members"]
     return members.get(of, {})
 
@@ -48,13 +48,13 @@ async def test_a_stopped_node_is_suspected_passed_by_and_welcomed_back(tmp_path:
     ):
         for client in (n1, n2):
             await until_seen(client, "n3", 10, state="alive", answers=True)
-        assert isinstance(await n1.ask(put(b"k")), PutDone)
+        assert isinstance(await n1.ask(put(b"k")), PutResponse)
         await cluster.freeze("n3")
         for client in (n1, n2):
             await until_seen(client, "n3", SUSPECT_WITHIN_S, state="suspect", answers=False)
         hedged = (await metrics(cluster.port))["dynamo_hedges_total"]
         for _ in range(READS):
-            assert isinstance(await n1.ask(get(b"k")), GetDone)
+            assert isinstance(await n1.ask(get(b"k")), GetResponse)
         found = await metrics(cluster.port)
         assert found["dynamo_hedges_total"] == hedged, "nobody asked n3 and waited"
         assert found["dynamo_suspicions_total"] >= 1

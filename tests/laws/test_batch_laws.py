@@ -9,8 +9,8 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 from kernel_cluster import CART, SESSION, KernelCluster
 
-from dynamo.messages import GET, PUT, Failed, Get, GetDone, Message, Put, PutDone
-from dynamo.messages_batches import BATCH_GET, BATCH_PUT, BatchDone, BatchGet, BatchPut
+from dynamo.messages import GET, PUT, Failed, Get, GetResponse, Message, Put, PutResponse
+from dynamo.messages_batches import BATCH_GET, BATCH_PUT, BatchGet, BatchPut, BatchResponse
 from dynamo.types import OperationId, TableId
 
 KEYS = [b"", *(b"key-%d" % number for number in range(8))]
@@ -92,12 +92,12 @@ def test_a_batch_is_its_single_operations(
         told = ask(
             batched, at, BatchPut(BATCH_PUT, 200 + number, 300, 0, table, together, 0, strict)
         )
-        assert isinstance(told, BatchDone)
+        assert isinstance(told, BatchResponse)
         answers = [*told.answers]
         assert [*map(plain, answers)] == [*map(plain, expected)]
-        assert all(isinstance(answer, PutDone | Failed) for answer in answers)
+        assert all(isinstance(answer, PutResponse | Failed) for answer in answers)
         for (key, *_), answer in zip(made, answers, strict=True):
-            if isinstance(answer, PutDone):
+            if isinstance(answer, PutResponse):
                 contexts[key] = answer.context
     at = next(node for node in NODES if node not in dead)
     gets = [Get(GET, 300 + place, 300, 0, table, key, b"", 0) for place, key in enumerate(KEYS)]
@@ -105,7 +105,7 @@ def test_a_batch_is_its_single_operations(
     read = ask(batched, at, BatchGet(BATCH_GET, 400, 300, 0, table, items, 0))
     found = [*read.answers]
     assert [*map(plain, found)] == [*map(plain, singles(alone, at, gets))]
-    assert all(isinstance(answer, GetDone | Failed) for answer in found)
+    assert all(isinstance(answer, GetResponse | Failed) for answer in found)
     for node in NODES:
         if node not in dead:
             for key in KEYS:

@@ -16,9 +16,9 @@ from hypothesis import strategies as st
 from dynamo.changes import (
     NOTHING_TOLD,
     Cursor,
+    MemberChanges,
     Missing,
     Owning,
-    Told,
     advanced,
     decode_cursor,
     encode_cursor,
@@ -105,17 +105,17 @@ class World:
                 self.step(Repair(source, to))
 
     def follow(self, reached: set[NodeId], limit: int) -> None:
-        told: dict[NodeId, Told] = {}
+        told: dict[NodeId, MemberChanges] = {}
         items: set[int] = set()
         for name in reached:
             actor, position = number_in(self.cursor, name)
             order = self.order[name]
             if not actor or position < self.first[name]:
-                told[name] = Told(Actor(f"{name}/a"), len(order), 0, False)
+                told[name] = MemberChanges(Actor(f"{name}/a"), len(order), 0, False)
                 continue
             upto = min(position + limit, len(order))
             items |= set(order[position:upto])
-            told[name] = Told(actor, upto, len(order) - upto, True)
+            told[name] = MemberChanges(actor, upto, len(order) - upto, True)
         next_ = advanced(self.cursor, told, NODES, OWNING)
         if isinstance(next_, Missing):
             assert self.cursor.numbers
@@ -157,14 +157,14 @@ def test_every_write_is_told_when_all_have_it(steps: list[Any]) -> None:
 
 
 def test_without_anybody_who_goes_on_the_cursor_is_too_old() -> None:
-    lost = {name: Told(Actor(f"{name}/b"), 5, 0, False) for name in NODES}
+    lost = {name: MemberChanges(Actor(f"{name}/b"), 5, 0, False) for name in NODES}
     cursor = Cursor({Actor(f"{name}/a"): 7 for name in NODES}, 1, 1)
     assert advanced(cursor, lost, NODES, OWNING) is Missing.TOO_OLD
     del lost[NODES[2]]
     assert advanced(cursor, lost, NODES, OWNING) is Missing.UNREACHED
-    went_on = {**lost, NODES[2]: Told(Actor("n3/a"), 9, 1, True)}
+    went_on = {**lost, NODES[2]: MemberChanges(Actor("n3/a"), 9, 1, True)}
     assert advanced(cursor, went_on, NODES, OWNING) == ({"n3/a": 9}, 1, 1, 2)
-    at_end = {**lost, NODES[2]: Told(Actor("n3/a"), 10, 0, True)}
+    at_end = {**lost, NODES[2]: MemberChanges(Actor("n3/a"), 10, 0, True)}
     assert advanced(cursor, at_end, NODES, OWNING) == (
         *({"n1/b": 5, "n2/b": 5, "n3/a": 10}, 1, 1, 0),
     )
@@ -196,7 +196,7 @@ def test_after_a_change_of_owners_as_many_as_hold_an_item_must_not_be_gone() -> 
     cursor = Cursor({Actor(f"n{number}/a"): 7 for number in range(1, 7)}, 1, 1)
     owning = OWNING._replace(epoch=5)
     members = [NodeId(f"n{number}") for number in range(3, 7)]
-    told = {name: Told(Actor(f"{name}/a"), 9, 1, True) for name in members}
+    told = {name: MemberChanges(Actor(f"{name}/a"), 9, 1, True) for name in members}
     after = advanced(cursor, told, members, owning)
     assert isinstance(after, Cursor)
     assert after[1:] == (5, 1, 2)

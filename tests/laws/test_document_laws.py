@@ -19,10 +19,10 @@ from dynamo.siblings.codec import decode_record, encode_record
 from dynamo.siblings.record import (
     NOTHING,
     UNSEEN,
+    CausalContext,
     Record,
-    Seen,
+    RetryWindow,
     Value,
-    Window,
     merge,
     operation_id,
     seen_by_reader,
@@ -31,7 +31,7 @@ from dynamo.siblings.record import (
 )
 from dynamo.types import Actor, Stamp
 
-WINDOW = Window(64, 10_000)
+WINDOW = RetryWindow(64, 10_000)
 REPLICAS = 3
 LIKES, TAGS, NAME, BEST, HELD = (("likes",), ("tags",), ("name",), ("best",), ("held",))
 
@@ -118,7 +118,7 @@ class Model:
         return found
 
     def _write(
-        self, at: int, changes: list[Change], seen: Seen, removes: list[frozenset[int]]
+        self, at: int, changes: list[Change], seen: CausalContext, removes: list[frozenset[int]]
     ) -> None:
         first = self.operations + 1
         self.operations += len(changes)

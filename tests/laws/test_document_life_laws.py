@@ -21,8 +21,8 @@ from dynamo.siblings.expiry import ending_together, extended, judged_at
 from dynamo.siblings.record import (
     NOTHING,
     Record,
+    RetryWindow,
     Value,
-    Window,
     merge,
     operation_id,
     seen_by_reader,
@@ -30,7 +30,7 @@ from dynamo.siblings.record import (
 )
 from dynamo.types import Actor, Stamp
 
-WINDOW = Window(64, 10_000)
+WINDOW = RetryWindow(64, 10_000)
 REPLICAS = 3
 TTL_MS = 10
 SKEW_MS = 4

@@ -18,15 +18,15 @@ from dynamo.siblings.record import (
     NOTHING,
     UNSEEN,
     Record,
+    RetryWindow,
     Value,
-    Window,
     merge,
     operation_id,
     written,
 )
 from dynamo.types import Actor, Stamp
 
-WINDOW = Window(64, 10_000)
+WINDOW = RetryWindow(64, 10_000)
 
 Entries = list[tuple[str, int, list[str]]]
 """(id, counter, values newest first), as the published cases write a clock."""

@@ -15,8 +15,8 @@ from dynamo.siblings.record import (
     NOTHING,
     UNSEEN,
     Record,
+    RetryWindow,
     Value,
-    Window,
     fate,
     merge,
     operation_id,
@@ -26,7 +26,7 @@ from dynamo.siblings.record import (
 )
 from dynamo.types import Actor, OperationId, Stamp
 
-WINDOW = Window(64, 10_000)
+WINDOW = RetryWindow(64, 10_000)
 REPLICAS = 3
 
 

@@ -14,8 +14,8 @@ from dynamo.siblings.record import (
     UNSEEN,
     ConflictRule,
     Record,
+    RetryWindow,
     Value,
-    Window,
     merge,
     operation_id,
     seen_by_reader,
@@ -25,7 +25,7 @@ from dynamo.siblings.record import (
 from dynamo.types import Actor, ItemKey, Stamp
 
 ITEM = ItemKey(b"\0\0\0\0\0\1key\0\1")
-WINDOWS = [Window(64, 10_000), Window(3, 10_000), Window(64, 1)]
+WINDOWS = [RetryWindow(64, 10_000), RetryWindow(3, 10_000), RetryWindow(64, 1)]
 steps = st.lists(
     st.tuples(st.integers(0, 2), st.integers(0, 2), st.booleans(), st.sampled_from("wwdm")),
     max_size=40,

@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 
 from dynamo.repair.hints import Hint
 from dynamo.siblings.codec import decode_record
-from dynamo.siblings.record import NOTHING, Record, Window, merge
+from dynamo.siblings.record import NOTHING, Record, RetryWindow, merge
 from dynamo.types import ItemKey, NodeId
 
-WINDOW = Window(64, 10_000)
+WINDOW = RetryWindow(64, 10_000)
 Place = tuple[NodeId, ItemKey]
 
 places = st.tuples(st.sampled_from([N1, N2]), st.sampled_from([key_of(b"a"), key_of(b"b")]))

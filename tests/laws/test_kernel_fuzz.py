@@ -17,7 +17,7 @@ from kernel_world import CART, SESSION, WALL_MS, KernelWorld, sent
 
 from dynamo.history import NO_GAPS, History
 from dynamo.keys import item_key
-from dynamo.messages import _KINDS, GetDone, Message, PutDone, Send
+from dynamo.messages import _KINDS, GetResponse, Message, PutResponse, Send
 from dynamo.siblings.codec import CONTEXT_FORMAT, DIGEST_BYTES, encode_record
 from dynamo.siblings.record import Record, Value, operation_id
 from dynamo.types import Actor, NodeId, PartitionId, Stamp, TableId
@@ -201,7 +201,7 @@ def test_no_peer_brings_the_kernel_down_or_answers_what_it_was_not_asked(
     )
     for frame in sends:
         effects = world.hear(unasked, *frame)
-        assert not sent(answers_to(effects, CLIENT), PutDone)
+        assert not sent(answers_to(effects, CLIENT), PutResponse)
         world.persist()
     ended(world)
 
@@ -217,9 +217,9 @@ def test_after_anything_from_peers_and_clients_honest_clients_are_served(
         world.persist()
     ended(world)
     fresh = b"a key that nobody has touched"
-    assert sent(world.hear(CLIENT, world.get(next(_untouched(world)), r=1)), GetDone, CLIENT)
+    assert sent(world.hear(CLIENT, world.get(next(_untouched(world)), r=1)), GetResponse, CLIENT)
     world.hear(CLIENT, world.put(next(_untouched(world)), fresh, w=1))
-    assert sent(world.persist(), PutDone, CLIENT)
+    assert sent(world.persist(), PutResponse, CLIENT)
 
 
 def _untouched(world: KernelWorld) -> Any:

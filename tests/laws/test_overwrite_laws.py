@@ -13,8 +13,8 @@ from dynamo.siblings.record import (
     NOTHING,
     UNSEEN,
     Record,
+    RetryWindow,
     Value,
-    Window,
     fate,
     forgotten,
     operation_id,
@@ -26,7 +26,7 @@ from dynamo.siblings.record import (
 from dynamo.types import Actor, ItemKey, Stamp
 
 ITEM = ItemKey(b"some item")
-WINDOW = Window(64, 1000)
+WINDOW = RetryWindow(64, 1000)
 STEPS = st.tuples(st.sampled_from("cab"), st.integers(-20, 200), st.integers(0, 9))
 """Who coordinates, how many ms later, and 0 for a fence instead of a write."""
 
@@ -42,11 +42,11 @@ FIRST = written(NOTHING, UNSEEN, value_of("b", 1, 5000), "siblings", WINDOW)
 @pytest.mark.slow
 @given(
     st.lists(STEPS, min_size=30, max_size=80),
-    st.builds(Window, st.sampled_from([1, 12, 20, 64]), st.sampled_from([1, 1000, 100_000])),
+    st.builds(RetryWindow, st.sampled_from([1, 12, 20, 64]), st.sampled_from([1, 1000, 100_000])),
     st.sampled_from(["siblings", "lww"]),
 )
 def test_both_make_the_same_bytes(
-    steps: list[tuple[str, int, int]], window: Window, rule: ConflictRule
+    steps: list[tuple[str, int, int]], window: RetryWindow, rule: ConflictRule
 ) -> None:
     record, wall_ms, tried = FIRST, 5000, [FIRST.values[0].operation]
     for counter, (actor, later_ms, kind) in enumerate(steps, 2):

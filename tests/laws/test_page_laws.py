@@ -7,13 +7,13 @@ from records import record
 from dynamo.coordination.pages import Answer, merged_page, shown
 from dynamo.keys import item_key
 from dynamo.siblings.codec import decode_record
-from dynamo.siblings.record import NOTHING, Window, merge, siblings
-from dynamo.spans import Span
+from dynamo.siblings.record import NOTHING, RetryWindow, merge, siblings
+from dynamo.spans import KeyRange
 from dynamo.types import ItemKey, NodeId, PartitionId, TableId
 
-WINDOW = Window(64, 10_000)
+WINDOW = RetryWindow(64, 10_000)
 KEYS = [item_key(PartitionId(1), TableId(1), b"shelf", b"%02d" % n) for n in range(12)]
-ALL = Span(ItemKey(KEYS[0][:-2]), ItemKey(KEYS[0][:-3] + b"\x02"))
+ALL = KeyRange(ItemKey(KEYS[0][:-2]), ItemKey(KEYS[0][:-3] + b"\x02"))
 RECORDS = st.builds(
     lambda counter, actor, gone: record(counter, None if gone else b"%d" % counter, actor),  # type: ignore[arg-type]
     *(st.integers(1, 3), st.sampled_from(["n1/a", "n2/a"]), st.booleans()),
@@ -21,7 +21,7 @@ RECORDS = st.builds(
 REPLICAS = st.lists(st.dictionaries(st.sampled_from(KEYS), RECORDS), min_size=1, max_size=4)
 
 
-def answer(held: dict[ItemKey, bytes], span: Span, most: int) -> Answer:
+def answer(held: dict[ItemKey, bytes], span: KeyRange, most: int) -> Answer:
     inside = [key for key in held if span.after < key < span.until]
     inside.sort(reverse=span.reverse)
     items = tuple((key, held[key]) for key in inside[:most])

@@ -10,16 +10,16 @@ from dynamo.siblings.patch import is_patch, patch_of, patched
 from dynamo.siblings.record import (
     NOTHING,
     UNSEEN,
+    CausalContext,
     Record,
-    Seen,
+    RetryWindow,
     Value,
-    Window,
     operation_id,
     written,
 )
 from dynamo.types import Actor, Stamp
 
-WINDOW = Window(64, 10_000)
+WINDOW = RetryWindow(64, 10_000)
 
 
 def of_entries(writers: list[int], replaced: int = 0) -> Record:
@@ -29,7 +29,7 @@ def of_entries(writers: list[int], replaced: int = 0) -> Record:
         stamp, operation = Stamp(number << 20), operations[number]
         value = Value(Actor(f"n{writer}/abcdefg"), number, stamp, operation, b"value %d" % number)
         last = number == len(writers) and replaced
-        seen = Seen(UNSEEN.history, 0, (operations[replaced],)) if last else UNSEEN
+        seen = CausalContext(UNSEEN.history, 0, (operations[replaced],)) if last else UNSEEN
         record = written(record, seen, value, "crdt", WINDOW)
     return record
 

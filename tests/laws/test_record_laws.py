@@ -17,10 +17,10 @@ from dynamo.siblings.record import (
     NOTHING,
     UNSEEN,
     VOID,
+    CausalContext,
     Record,
-    Seen,
+    RetryWindow,
     Value,
-    Window,
     fate,
     merge,
     operation_id,
@@ -33,7 +33,7 @@ from dynamo.siblings.record import (
 )
 from dynamo.types import Actor, ItemKey, Stamp
 
-WINDOW = Window(64, 10_000)
+WINDOW = RetryWindow(64, 10_000)
 REPLICAS = 3
 ITEM = ItemKey(b"\0\0\0\0\0\1key\0\1")
 
@@ -44,7 +44,7 @@ class Model:
     def __init__(self, rule: str) -> None:
         self.rule = rule
         self.records = [NOTHING] * REPLICAS
-        self.contexts: list[Seen] = [UNSEEN]
+        self.contexts: list[CausalContext] = [UNSEEN]
         self.counters = [0] * REPLICAS
         self.operations = 0
         self.stamp = 1000 << 16

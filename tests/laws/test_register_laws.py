@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.paxos.acceptor import NO_BALLOT, UNTOUCHED, Acceptor, Ballot
-from dynamo.paxos.ballot_round import Electorate, Round
+from dynamo.paxos.ballot_round import Round, VoterSet
 from dynamo.paxos.register import (
     ANY_VERSION,
     Change,
@@ -20,10 +20,10 @@ from dynamo.paxos.register import (
     decode_register,
     encode_register,
 )
-from dynamo.siblings.record import Window, operation_id
+from dynamo.siblings.record import RetryWindow, operation_id
 from dynamo.types import NodeId
 
-WINDOW = Window(operations_max=400, retry_window_ms=10_000)
+WINDOW = RetryWindow(operations_max=400, retry_window_ms=10_000)
 STEPS, BEGIN, LOST = 400, 0.03, 0.05
 
 
@@ -82,7 +82,7 @@ class Proposer:
 class World:
     def __init__(self, owners: int, proposers: int, forgetful: bool) -> None:
         nodes = tuple(NodeId(f"n{number}") for number in range(owners))
-        self.electorate = Electorate([nodes])
+        self.electorate = VoterSet([nodes])
         self.acceptors = dict.fromkeys(nodes, UNTOUCHED)
         self.proposers = [Proposer(number, self) for number in range(proposers)]
         self.under_way: list[Callable[[], None]] = []

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from dynamo.errors import InvalidRequest
 from dynamo.keys import item_key, parse_item_key
-from dynamo.spans import Walk, encode_cursor, query_of, scan_of
+from dynamo.spans import RangeScan, encode_cursor, query_of, scan_of
 from dynamo.types import ItemKey, PartitionId, TableId
 
 PARTITION, TABLE = PartitionId(5), TableId(3)
@@ -17,10 +17,10 @@ SORT_KEYS = st.lists(PIECES, max_size=LONGEST).map(b"".join)
 KEYS = st.lists(PIECES, min_size=1, max_size=3).map(b"".join)
 
 
-def seen(walk: Walk, held: list[ItemKey], page: int) -> list[ItemKey]:
+def seen(walk: RangeScan, held: list[ItemKey], page: int) -> list[ItemKey]:
     """All that a reader is given who leaves after each page and comes back with a cursor."""
     found: list[ItemKey] = []
-    left: Walk | None = walk
+    left: RangeScan | None = walk
     while left is not None:
         after, until, reverse = span = left.span
         inside = sorted((key for key in held if after < key < until), reverse=reverse)

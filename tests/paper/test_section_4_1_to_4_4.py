@@ -17,10 +17,10 @@ from dynamo.siblings.codec import opened_context
 from dynamo.siblings.record import (
     NOTHING,
     UNSEEN,
+    CausalContext,
     Record,
-    Seen,
+    RetryWindow,
     Value,
-    Window,
     merge,
     operation_id,
     seen_by_reader,
@@ -29,7 +29,7 @@ from dynamo.siblings.record import (
 )
 from dynamo.types import Actor, NodeId, PartitionId, Stamp, Token
 
-WINDOW = Window(64, 10_000)
+WINDOW = RetryWindow(64, 10_000)
 KEY = b"alice"
 
 
@@ -194,7 +194,7 @@ class Figure3:
         self.both = merge(self.d3, self.d4, "siblings", WINDOW)
         self.d5 = self.write("Sx", self.d2, seen_by_reader(self.both), "D5")
 
-    def write(self, at: str, record: Record, seen: Seen, name: str) -> Record:
+    def write(self, at: str, record: Record, seen: CausalContext, name: str) -> Record:
         self.counters[at] += 1
         operation = operation_id(1000 << 16, 1, sum(self.counters.values()))
         dot = Actor(at), self.counters[at]

@@ -11,18 +11,18 @@ import pytest
 from kernel_cluster import CART, CLIENT, KernelCluster, done
 
 from dynamo.config import PRESETS, builtin
-from dynamo.coordination.reading import Read
+from dynamo.coordination.reading import QuorumRead
 from dynamo.errors import Code
 from dynamo.messages import (
-    ASK_CLUSTER,
+    CLUSTER_REQUEST,
     GET,
     REPLICA_GET,
-    AskCluster,
-    ClusterIs,
+    ClusterRequest,
+    ClusterResponse,
     Failed,
     Get,
-    GetDone,
-    PutDone,
+    GetResponse,
+    PutResponse,
     ReplicaGet,
     ReplicaRecord,
     failure_of,
@@ -30,7 +30,7 @@ from dynamo.messages import (
 from dynamo.ring.placement import plan, slots_of
 from dynamo.ring.ring import Member, Ring
 from dynamo.siblings.codec import encode_record
-from dynamo.siblings.record import Window
+from dynamo.siblings.record import RetryWindow
 from dynamo.types import NodeId, PartitionId
 
 KEY = b"alice"
@@ -82,7 +82,7 @@ def test_4_5_a_put_is_answered_once_w_nodes_have_it(w: int) -> None:
         assert (id in cluster.answers) == (number > w)
         cluster.machines[cluster.config.node(name).name].disk_stopped = False
         cluster.settle()
-    assert isinstance(cluster.answers[id], PutDone)
+    assert isinstance(cluster.answers[id], PutResponse)
 
 
 @pytest.mark.parametrize("r", [1, 2, 3])
@@ -96,7 +96,7 @@ def test_4_5_a_get_is_answered_once_r_nodes_have_answered(r: int) -> None:
     assert (77 in cluster.answers) == (r == 1)
     cluster.release()
     answer = cluster.answers[77]
-    assert isinstance(answer, GetDone)
+    assert isinstance(answer, GetResponse)
     assert answer.payloads == (b"v",)
 
 
@@ -111,9 +111,9 @@ def test_4_5_with_r_plus_w_above_n_a_read_sees_the_write_whoever_is_asked(
     for name in names[w:]:
         cluster.hold(names[0], name)
     done(cluster.put(names[0], KEY, b"v"))
-    window = Window(64, 10_000)
+    window = RetryWindow(64, 10_000)
     for asked in combinations(names, r):
-        read = Read(r)
+        read = QuorumRead(r)
         for node in asked:
             read.ask(node)
             read.answer(node, encode_record(cluster.record(node, KEY)))
@@ -136,7 +136,7 @@ def test_4_5_the_slowest_node_decides_only_if_all_are_needed() -> None:
     assert id not in cluster.answers
     start_disks(cluster)
     cluster.settle()
-    assert isinstance(cluster.answers[id], PutDone)
+    assert isinstance(cluster.answers[id], PutResponse)
 
 
 def test_4_5_the_coordinators_clock_and_value_travel_to_the_others() -> None:
@@ -246,7 +246,7 @@ def test_6_1_a_buffered_write_is_not_acknowledged_before_it_is_on_disk() -> None
     assert not cluster.answers
     start_disks(cluster)
     cluster.settle()
-    assert all(isinstance(cluster.answers[id], PutDone) for id in ids)
+    assert all(isinstance(cluster.answers[id], PutResponse) for id in ids)
 
 
 def test_6_1_no_acknowledged_write_is_lost_when_all_nodes_crash_at_once() -> None:
@@ -328,8 +328,8 @@ def traffic(cluster: KernelCluster, *questions: tuple[str, Get | ReplicaGet]) ->
 def test_6_4_clients_learn_the_ring_from_any_node() -> None:
     cluster = KernelCluster()
     for number, name in enumerate(cluster.machines):
-        cluster.hear(name, AskCluster(ASK_CLUSTER, 95 + number), CLIENT)
+        cluster.hear(name, ClusterRequest(CLUSTER_REQUEST, 95 + number), CLIENT)
         cluster.settle()
         answer = cluster.answers[95 + number]
-        assert isinstance(answer, ClusterIs)
+        assert isinstance(answer, ClusterResponse)
         assert Ring.from_value(answer.ring) == cluster.ring

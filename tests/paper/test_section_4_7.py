@@ -3,7 +3,7 @@
 from exchange_world import ExchangeWorld
 
 from dynamo.merkle.tree import LEAVES, ROOT, leaf_of
-from dynamo.messages_exchange import CompareNodes, ItemsAre, ListItems, NodesDiffer
+from dynamo.messages_exchange import CompareNodes, ListItems, ListItemsResponse, NodesDiffer
 
 KEYS = [b"key-%d" % number for number in range(400)]
 
@@ -41,7 +41,9 @@ def test_4_7_each_branch_is_checked_without_the_whole_tree_or_data_set() -> None
     world.pass_until_in_sync()
     told = [node for _, _, m in world.heard if isinstance(m, NodesDiffer) for node in m.nodes]
     assert 0 < len(told) < 12, "a path from the root, seen twice"
-    listed = [key for _, _, m in world.heard if isinstance(m, ItemsAre) for key, _ in m.items]
+    listed = [
+        key for _, _, m in world.heard if isinstance(m, ListItemsResponse) for key, _ in m.items
+    ]
     assert world.key(KEYS[3]) in listed
     assert len(listed) < len(KEYS) / 10
 

@@ -20,7 +20,7 @@ LONG_MS = 10_000
 
 def owners(cluster: BrainCluster) -> list[set[NodeId]]:
     """Of each partition."""
-    ring: Ring = cluster.brains[N1].topology.ring
+    ring: Ring = cluster.cores[N1].topology.ring
     return [set(ring.preference_list(number, N)) for number in range(ring.partitions)]
 
 

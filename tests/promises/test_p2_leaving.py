@@ -3,7 +3,7 @@
 from brain_cluster import BrainCluster, place_of
 
 from dynamo.membership.change import LEAVER_PATIENCE_MS
-from dynamo.messages import PUT_DONE
+from dynamo.messages import PUT_RESPONSE
 from dynamo.types import NodeId
 
 KEY = b"alice"
@@ -15,7 +15,7 @@ class Parting:
     def __init__(self, away: int = 2) -> None:
         self.cluster = BrainCluster(5, 32)
         partition, self.item = self.cluster.key_of(KEY)
-        ring = self.cluster.brains[NodeId("n1")].topology.ring
+        ring = self.cluster.cores[NodeId("n1")].topology.ring
         self.owners = ring.preference_list(partition, 3)
         self.fallbacks = ring.fallbacks(partition, 3)
         self.away = self.owners[away]
@@ -26,10 +26,10 @@ class Parting:
         """With all copies that can be had."""
         put = self.cluster.put_message(KEY, value)
         answer = self.cluster.ask(self.owners[0], put._replace(w=3))
-        assert answer.kind == PUT_DONE, answer
+        assert answer.kind == PUT_RESPONSE, answer
 
     def hints(self, name: NodeId) -> int:
-        return self.cluster.brains[name].kernel.hints.count()
+        return self.cluster.cores[name].kernel.hints.count()
 
     def order_to_leave(self, name: NodeId) -> None:
         answer = self.cluster.order(self.owners[0], "leave", name)
@@ -38,7 +38,7 @@ class Parting:
 
     @property
     def epoch(self) -> int:
-        return self.cluster.brains[self.owners[0]].topology.epoch
+        return self.cluster.cores[self.owners[0]].topology.epoch
 
 
 def test_who_leaves_stays_until_its_hints_are_handed_over() -> None:
@@ -48,7 +48,7 @@ def test_who_leaves_stays_until_its_hints_are_handed_over() -> None:
     world.order_to_leave(keeper)
     world.cluster.pass_ms(5000)
     assert world.epoch == 2, "the change is under way"
-    waiting = world.cluster.brains[world.owners[0]].kernel.status()["change"]["waiting"]
+    waiting = world.cluster.cores[world.owners[0]].kernel.status()["change"]["waiting"]
     assert waiting[f"{keeper} leaves and hands over its hints"] == 1
     world.cluster.start(world.away)
     world.cluster.settle()
@@ -99,14 +99,14 @@ def test_who_leaves_waits_for_no_dead_owner_that_leaves_with_it() -> None:
     world = Parting()
     keeper, newcomer = world.fallbacks[0], NodeId("n6")
     world.order_to_leave(keeper)
-    world.cluster.start(newcomer, world.cluster.brains[keeper].topology)
+    world.cluster.start(newcomer, world.cluster.cores[keeper].topology)
     dead = (world.away, newcomer, "", "", 1.0, *place_of(newcomer))
     answer = world.cluster.order(world.owners[0], "replace", *dead)
     assert answer is not None
     assert answer.verdict == "won", answer
     world.cluster.pass_ms(5000)
     assert world.epoch == 4
-    final = world.cluster.brains[world.owners[0]].topology.ring
+    final = world.cluster.cores[world.owners[0]].topology.ring
     assert {keeper, world.away}.isdisjoint(member.node for member in final.members)
     partition, _ = world.cluster.key_of(KEY)
     for owner in final.preference_list(partition, 3):

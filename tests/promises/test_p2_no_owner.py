@@ -10,7 +10,7 @@ from kernel_cluster import CART, SESSION, KernelCluster, done, gaps_in, small
 
 from dynamo.coordination.outcomes import APPLIED, NOT_APPLIED
 from dynamo.errors import Code
-from dynamo.messages import GET, PUT, Failed, Get, GetDone, Put
+from dynamo.messages import GET, PUT, Failed, Get, GetResponse, Put
 from dynamo.repair.hints import hint_key
 from dynamo.siblings.codec import decode_record, encode_record
 from dynamo.siblings.record import NOTHING
@@ -65,7 +65,7 @@ def test_a_write_goes_on_and_reaches_all_owners_when_they_are_back() -> None:
     cluster = world.cluster
     done(cluster.put(world.one, KEY, b"apples"))
     assert (world.kept(world.one), world.kept(world.other)) == (1, 1)
-    assert cluster.machines[world.one].meters.coordinated_away == 1
+    assert cluster.machines[world.one].metrics.coordinated_away == 1
     world.heal()
     assert world.held() == [[b"apples"]] * 3
 
@@ -124,7 +124,7 @@ def test_an_owner_that_can_be_reached_coordinates() -> None:
     cluster = world.cluster
     cluster.start(world.owners[2])
     done(cluster.put(world.one, KEY, b"apples"))
-    assert cluster.machines[world.one].meters.coordinated_away == 0
+    assert cluster.machines[world.one].metrics.coordinated_away == 0
     assert cluster.record(world.owners[2], KEY).values
 
 
@@ -274,7 +274,7 @@ def test_concurrent_writes_at_both_become_siblings() -> None:
     cluster.hear(world.one, Get(GET, 902, 0, 0, CART, KEY, b"", 2))
     cluster.settle()
     read = cluster.answers[902]
-    assert isinstance(read, GetDone)
+    assert isinstance(read, GetResponse)
     assert sorted(read.payloads) == [b"one", b"other", b"third"]
     world.heal()
     assert world.held() == [[b"one", b"other", b"third"]] * 3

@@ -3,7 +3,7 @@
 from brain_cluster import CART, N1, N2, N3, N4, WALL_MS, BrainCluster, written_cluster
 
 from dynamo.errors import Code
-from dynamo.messages import FAILED, PUT, PUT_DONE, Put
+from dynamo.messages import FAILED, PUT, PUT_RESPONSE, Put
 from dynamo.ring.ring import Ring
 from dynamo.siblings.record import operation_id
 from dynamo.types import ItemKey, NodeId, OperationId
@@ -18,7 +18,7 @@ class Five:
     def __init__(self) -> None:
         self.cluster = cluster = BrainCluster(5, 32)
         cluster.pass_ms(2000)
-        ring = cluster.brains[N1].topology.ring
+        ring = cluster.cores[N1].topology.ring
         self.key = next(key for key in KEYS if N1 not in self.owners_in(ring, key))
         self.owners = self.owners_in(ring, self.key)
 
@@ -40,16 +40,16 @@ def test_a_stand_in_that_becomes_an_owner_has_not_seen_what_it_wrote_as_one() ->
     cluster = world.cluster
     for owner in world.owners:
         cluster.stop(owner)
-    assert world.put(N1, b"first") == PUT_DONE
+    assert world.put(N1, b"first") == PUT_RESPONSE
     for owner in world.owners:
         cluster.start(owner)
     cluster.settle()
     joining = _change_that_gives_it(world)
     assert joining, "some change makes n1 an owner"
-    assert world.put(N1, b"second") == PUT_DONE
+    assert world.put(N1, b"second") == PUT_RESPONSE
     cluster.pass_ms(2 * LONG_MS)
     for node in (N1, *world.owners):
-        if node in world.owners_in(cluster.brains[N1].topology.ring, world.key):
+        if node in world.owners_in(cluster.cores[N1].topology.ring, world.key):
             assert sorted(cluster.read(node, world.key)) == [b"first", b"second"], node
 
 
@@ -58,7 +58,7 @@ def _change_that_gives_it(world: Five) -> bool:
     cluster = world.cluster
     for owner in world.owners:
         cluster.order(N1, "leave", owner)
-        target = cluster.brains[N1].topology.target
+        target = cluster.cores[N1].topology.target
         if target is not None and N1 in world.owners_in(target, world.key):
             return True
         cluster.order(N1, "cancel")
@@ -73,7 +73,7 @@ def test_who_is_no_member_keeps_nothing_for_owners() -> None:
     for _ in range(2):  # what its own start may have denied is not the reason
         assert world.put(stranger, b"lost", w=1) == FAILED
         world.cluster.pass_ms(2000)
-    assert world.cluster.brains[stranger].kernel.hints.count() == 0
+    assert world.cluster.cores[stranger].kernel.hints.count() == 0
     told = world.cluster.answers[max(world.cluster.answers)]
     assert (Code(told.code), told.unknown) == (Code.NOT_SERVING, False)
 
@@ -92,8 +92,8 @@ def test_who_drops_records_drops_the_fences_in_them() -> None:
 
 
 def _may_deny(cluster: BrainCluster, node: NodeId, item: ItemKey, operation: OperationId) -> bool:
-    return cluster.brains[node].kernel.scope.denied.may_cover(item, operation, 0)
+    return cluster.cores[node].kernel.scope.denied.may_cover(item, operation, 0)
 
 
 def _dropped(cluster: BrainCluster, node: NodeId) -> int:
-    return cluster.brains[node].kernel.scope.meters.strays_dropped
+    return cluster.cores[node].kernel.scope.metrics.strays_dropped

@@ -11,7 +11,7 @@ from dynamo.coordination.peers import SILENT_AFTER_MS
 from dynamo.coordination.puts import GAPS_MAX
 from dynamo.errors import Code
 from dynamo.history import NO_GAPS, History
-from dynamo.messages import GET, HINT_PUT, Failed, Get, HintPut, PutDone
+from dynamo.messages import GET, HINT_PUT, Failed, Get, HintPut, PutResponse
 from dynamo.siblings.codec import encode_record
 from dynamo.siblings.record import Record, Value
 from dynamo.types import NodeId, Stamp
@@ -160,7 +160,7 @@ def test_a_stand_in_is_asked_when_the_link_to_an_owner_is_lost_on_the_way() -> N
     assert put not in cluster.answers
     cluster.crash(owners[1])
     cluster.settle()
-    assert isinstance(cluster.answers[put], PutDone), "the first fallback made it two"
+    assert isinstance(cluster.answers[put], PutResponse), "the first fallback made it two"
     assert hints(cluster) == {fallbacks[0]: {owners[1]: 1}}
 
 
@@ -173,11 +173,11 @@ def test_a_silent_owner_is_stood_in_for() -> None:
         cluster.hold(owner, owners[0])
     put = cluster.begin_put(owners[0], KEY, NEW, settle=True)
     cluster.pass_ms(SILENT_AFTER_MS + 250)
-    assert isinstance(cluster.answers[put], PutDone)
+    assert isinstance(cluster.answers[put], PutResponse)
     assert cluster.sent["HintPut"] == 2
     cluster.pass_ms(500)
     second = cluster.begin_put(owners[0], KEY, OLD, settle=True)
-    assert isinstance(cluster.answers[second], PutDone), "silence is known by now"
+    assert isinstance(cluster.answers[second], PutResponse), "silence is known by now"
     cluster.release()
     cluster.pass_ms(6000)
     assert hints(cluster) == {}
@@ -193,7 +193,7 @@ def test_a_silent_stand_in_is_stood_in_for_as_well() -> None:
         cluster.hold(owners[0], node)
     put = cluster.begin_put(owners[0], KEY, NEW, settle=True)
     cluster.pass_ms(3 * SILENT_AFTER_MS)
-    assert isinstance(cluster.answers[put], PutDone)
+    assert isinstance(cluster.answers[put], PutResponse)
     cluster.release()
     cluster.pass_ms(6000)
     assert hints(cluster) == {}
@@ -219,7 +219,7 @@ def test_a_full_fallback_passes_to_the_next() -> None:
     cluster.crash(owners[2])
     done(cluster.put(owners[0], KEY, NEW, w=3))
     assert hints(cluster) == {fallbacks[1]: {owners[2]: 1}}
-    assert cluster.machines[fallbacks[0]].meters.hints_refused == 1
+    assert cluster.machines[fallbacks[0]].metrics.hints_refused == 1
 
 
 def test_a_write_that_w_nodes_took_is_never_refused_for_hints() -> None:
@@ -251,7 +251,7 @@ def test_an_owner_and_its_stand_in_are_one_copy() -> None:
     assert put not in cluster.answers, "two slots of three"
     cluster.machines[fallbacks[1]].disk_stopped = False
     cluster.settle()
-    assert isinstance(cluster.answers[put], PutDone)
+    assert isinstance(cluster.answers[put], PutResponse)
 
 
 def test_no_hint_leaves_before_the_coordinators_own_copy_is_durable() -> None:

@@ -11,7 +11,7 @@ from dynamo.types import NodeId
 
 def replaced(cluster: BrainCluster, by: NodeId, former: NodeId, newcomer: NodeId) -> None:
     """One node takes the place of another, which is stopped for good."""
-    cluster.start(newcomer, cluster.brains[by].topology)
+    cluster.start(newcomer, cluster.cores[by].topology)
     answer = cluster.order(by, "replace", former, newcomer, "", "", 1.0, *place_of(newcomer))
     assert answer is not None
     assert answer.verdict == "won"
@@ -21,12 +21,12 @@ def replaced(cluster: BrainCluster, by: NodeId, former: NodeId, newcomer: NodeId
 
 def comes_back(cluster: BrainCluster) -> None:
     """n1 learns who the members are, and serves."""
-    assert cluster.brains[N1].topology.members == (N1, N2, N3)
+    assert cluster.cores[N1].topology.members == (N1, N2, N3)
     cluster.pass_ms(6000)
-    assert cluster.brains[N1].topology == cluster.brains[N5].topology
-    assert cluster.brains[N1].topology.members == (N1, N4, N5)
-    assert cluster.brains[N1].council.is_voter
-    assert not cluster.brains[N1].kernel.missing_partitions()
+    assert cluster.cores[N1].topology == cluster.cores[N5].topology
+    assert cluster.cores[N1].topology.members == (N1, N4, N5)
+    assert cluster.cores[N1].reconfiguration.is_voter
+    assert not cluster.cores[N1].kernel.missing_partitions()
     for key in KEYS:
         assert cluster.read(N1, key) == (b"old",)
 

@@ -9,7 +9,7 @@ from itertools import permutations
 import pytest
 from kernel_cluster import BIRTH_MS, SESSION, KernelCluster, done, gaps_in
 
-from dynamo.messages import Failed, PutDone
+from dynamo.messages import Failed, PutResponse
 from dynamo_client.clock import ClusterClock
 
 KEY = b"alice"
@@ -56,7 +56,7 @@ def test_a_hundred_crashes_of_coordinators_leave_a_context_no_larger_than_a_few(
         forgotten = cluster.begin_put(name, KEY, b"forgotten", cluster.get(other, KEY).context)
         cluster.machines[cluster.config.node(name).name].disk_stopped = True
         cluster.settle()
-        assert isinstance(cluster.answers[forgotten], PutDone), "two others hold it"
+        assert isinstance(cluster.answers[forgotten], PutResponse), "two others hold it"
         cluster.crash(name)
         cluster.start(name)
         assert cluster.values(other, KEY) == [b"forgotten"]
@@ -259,7 +259,7 @@ class LwwClient:
         item = (SESSION, KEY, b"")
         operation = self.clock.operation(self.cluster.now_ms, 0, item)
         answer = self.cluster.put(name, KEY, value, context, operation, table=SESSION)
-        assert isinstance(answer, PutDone), answer
+        assert isinstance(answer, PutResponse), answer
         self.clock.wrote(item, answer.stamp, self.cluster.now_ms)
         return answer.context
 

@@ -17,7 +17,7 @@ from dynamo.errors import Code
 from dynamo.history import History
 from dynamo.messages import PUT, Failed, Put, ReplicaPut
 from dynamo.siblings.codec import CONTEXT_BYTES_MAX, decode_shown, encode_context, encode_record
-from dynamo.siblings.record import Seen, operation_id
+from dynamo.siblings.record import CausalContext, operation_id
 from dynamo.types import Actor, ItemKey, OperationId
 
 KEY = b"post"
@@ -294,5 +294,5 @@ def test_what_has_grown_too_large_by_merging_can_be_made_smaller() -> None:
 def test_who_has_read_the_largest_document_can_remove_from_it() -> None:
     operations = [operation_id(number, 1, number) for number in range(1, ENTRIES_MAX + 1)]
     history = History({Actor(f"node-{i}/0123456789"): 1 << 40 for i in range(9)}, {})
-    context = encode_context(ItemKey(b""), Seen(history, 1 << 60, tuple(operations)))
+    context = encode_context(ItemKey(b""), CausalContext(history, 1 << 60, tuple(operations)))
     assert len(context) < CONTEXT_BYTES_MAX

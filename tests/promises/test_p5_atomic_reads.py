@@ -9,7 +9,7 @@ from brain_cluster import KEYS, N1, joining_cluster
 from kernel_cluster import CART, SESSION, KernelCluster
 
 from dynamo.errors import Code
-from dynamo.messages import FAILED, GET, GET_DONE, Get
+from dynamo.messages import FAILED, GET, GET_RESPONSE, Get
 from dynamo.types import NodeId, TableId
 
 KEY = b"alice"
@@ -44,7 +44,7 @@ def blocking(cluster: KernelCluster, at: str, r: int = 0) -> list[bytes] | None:
     answer = cluster.answers.get(cluster.begin_get(at, KEY, r, blocking_repair=True))
     if answer is None:
         return None
-    assert answer.kind == GET_DONE, answer
+    assert answer.kind == GET_RESPONSE, answer
     return sorted(answer.payloads)
 
 
@@ -207,9 +207,9 @@ def test_the_last_write_wins_once_it_was_shown() -> None:
 
 def test_while_owners_change_w_of_either_side_hold_it() -> None:
     cluster = joining_cluster()
-    rings = cluster.brains[N1].kernel.scope.rings
+    rings = cluster.cores[N1].kernel.scope.rings
     key = next(key for key in KEYS if rings.extra(cluster.key_of(key)[0], 3))
-    others = [node for node in cluster.brains if node != N1]
+    others = [node for node in cluster.cores if node != N1]
     for node in others:
         cluster.hold(node)
     assert cluster.put(N1, key, b"new") is None

@@ -56,23 +56,23 @@ def join_without_the_intact_copy(*change: str) -> BrainCluster:
 
 def test_a_transfer_waits_for_the_only_intact_copy() -> None:
     cluster = join_without_the_intact_copy("join")
-    assert cluster.brains[N4].topology.is_joint
+    assert cluster.cores[N4].topology.is_joint
     assert len(cluster.stores[N1].damaged_keys) == 8, "n3 and n4 have nothing to repair them with"
-    assert any("n1: corrupt" in why for why in cluster.brains[N4].council.lacking().values())
+    assert any("n1: corrupt" in why for why in cluster.cores[N4].reconfiguration.lacking().values())
     cluster.start(N2)
     cluster.pass_ms(8000, step_ms=100)
-    assert not cluster.brains[N4].topology.is_joint
+    assert not cluster.cores[N4].topology.is_joint
     for key in KEYS[:8]:
         assert cluster.read(N4, key) == (b"acknowledged",)
 
 
 def test_an_operator_can_give_up_the_unreachable_source() -> None:
     cluster = join_without_the_intact_copy("replace", N2)
-    assert cluster.brains[N4].topology.is_joint
+    assert cluster.cores[N4].topology.is_joint
     cluster.order(N3, "force", N2)
     cluster.pass_ms(15_000, step_ms=100)
-    assert N2 not in cluster.brains[N3].topology.members
-    assert not any(brain.kernel.missing() for brain in cluster.brains.values())
+    assert N2 not in cluster.cores[N3].topology.members
+    assert not any(core.kernel.missing() for core in cluster.cores.values())
 
 
 @pytest.mark.parametrize("first_release", [False, True])
@@ -83,6 +83,6 @@ def test_a_rebuild_ends_when_every_source_was_read(first_release: bool) -> None:
     (item,) = corrupt(cluster, [b"key"])
     cluster.lose_disk(N3)
     cluster.pass_ms(30_000, step_ms=250)
-    assert not cluster.brains[N3].kernel.missing()
+    assert not cluster.cores[N3].kernel.missing()
     assert cluster.stores[N1].get(item)
     assert cluster.read(N3, b"key") == (b"value",)

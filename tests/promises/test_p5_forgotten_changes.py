@@ -11,7 +11,7 @@ import pytest
 from brain_cluster import CART, CLIENT, KEYS, N1, N2, N3, N4, BrainCluster
 
 from dynamo.errors import Code
-from dynamo.messages import FAILED, GET_DONE, PUT_DONE, Received
+from dynamo.messages import FAILED, GET_RESPONSE, PUT_RESPONSE, Received
 from dynamo.messages_batches import BATCH_PUT, BatchPut
 from dynamo.ports import UNSURE
 
@@ -48,7 +48,7 @@ def test_a_strict_write_does_not_count_it() -> None:
         assert is_unsure(cluster.ask(N1, again)), "nor when it has the record already"
         assert cluster.put(N3, key, b"new").code == Code.NOT_SERVING
     reads = [cluster.get(N2, key) for key in KEYS]
-    assert {read.payloads for read in reads if read.kind == GET_DONE} == {(b"old",)}
+    assert {read.payloads for read in reads if read.kind == GET_RESPONSE} == {(b"old",)}
 
 
 def test_nor_does_a_strict_batch() -> None:
@@ -72,7 +72,7 @@ def test_what_it_took_in_before_it_heard_of_the_newer_ring_does_not_count_after(
     put = cluster.put_message(KEYS[0], b"new")
     cluster.feed(N1, Received(CLIENT, (tuple(put),)))
     cluster.deliver()
-    word = cluster.brains[N2].council.told_of_epoch()
+    word = cluster.cores[N2].reconfiguration.told_of_epoch()
     cluster.feed(N3, Received(N2, (tuple(word),)))
     cluster.settle()
     assert cluster.epochs()[N3] > 1
@@ -81,13 +81,13 @@ def test_what_it_took_in_before_it_heard_of_the_newer_ring_does_not_count_after(
 
 def test_it_becomes_sure_by_itself_once_half_of_the_voters_are_reached() -> None:
     cluster = with_forgetful_n3()
-    assert not cluster.brains[N3].council.is_sure
+    assert not cluster.cores[N3].reconfiguration.is_sure
     cluster.part()
     cluster.pass_ms(3000)
     assert len(set(cluster.epochs().values())) == 1
-    assert all(brain.council.is_sure for brain in cluster.brains.values())
+    assert all(core.reconfiguration.is_sure for core in cluster.cores.values())
     for key in KEYS:
-        assert cluster.put(N3, key, b"new").kind == PUT_DONE
+        assert cluster.put(N3, key, b"new").kind == PUT_RESPONSE
         assert b"new" in cluster.read(N2, key)
 
 
@@ -97,18 +97,18 @@ def test_it_needs_no_vote_to_be_sure() -> None:
     cluster.lose_disk(N2)
     cluster.pass_ms(1000)
     assert cluster.epochs() == {N1: 1, N2: 1}
-    assert cluster.brains[N2].council.is_sure
-    assert cluster.put(N1, KEYS[0], b"new").kind == PUT_DONE
+    assert cluster.cores[N2].reconfiguration.is_sure
+    assert cluster.put(N1, KEYS[0], b"new").kind == PUT_RESPONSE
 
 
 @pytest.mark.parametrize("founding", [1, 3])
 def test_a_first_start_is_sure_at_once(founding: int) -> None:
     cluster = BrainCluster(founding)
-    cluster.part(*cluster.brains)
-    assert all(brain.council.is_sure for brain in cluster.brains.values())
+    cluster.part(*cluster.cores)
+    assert all(core.reconfiguration.is_sure for core in cluster.cores.values())
 
 
 def test_a_node_that_is_alone_asks_nobody() -> None:
     cluster = BrainCluster(founding=1, sloppy=False)
     cluster.lose_disk(N1)
-    assert cluster.put(N1, KEYS[0], b"new").kind == PUT_DONE
+    assert cluster.put(N1, KEYS[0], b"new").kind == PUT_RESPONSE

@@ -19,7 +19,7 @@ def test_two_who_missed_the_end_of_a_change_do_not_wait_for_each_other() -> None
     cluster.hold(N1)  # who would end the change
     cluster.pass_ms(500)
     cluster.release(N1)
-    while cluster.brains[N1].council.lacking():
+    while cluster.cores[N1].reconfiguration.lacking():
         cluster.pass_ms(10)
     cluster.part(N4, N5)
     cluster.pass_ms(500)
@@ -27,7 +27,7 @@ def test_two_who_missed_the_end_of_a_change_do_not_wait_for_each_other() -> None
     assert [*cluster.epochs().values()] == [4, 4, 4, 2, 2]
     cluster.part()
     cluster.pass_ms(8000, 100)
-    assert [brain.kernel.missing_partitions() for brain in cluster.brains.values()] == [0] * 5
+    assert [core.kernel.missing_partitions() for core in cluster.cores.values()] == [0] * 5
     assert all(cluster.read(N5, key) == (b"old",) for key in KEYS)
 
 
@@ -37,9 +37,9 @@ def test_after_a_lost_disk_nothing_counts_that_a_larger_n_had_brought() -> None:
     assert cluster.order(N1, "drop table", "ledger") is not None  # for strong ones all is copied
     assert cluster.order(N1, *WIDER) is not None
     cluster.pass_ms(8000, 20)
-    assert not cluster.brains[N1].config.tables[0].extra
+    assert not cluster.cores[N1].config.tables[0].extra
     cluster.stop(N4)  # one of the four sources that it needs
     cluster.lose_disk(N5)
     cluster.pass_ms(500)
-    assert cluster.brains[N5].config.tables[0].n == 5
-    assert cluster.brains[N5].kernel.missing_partitions() == 32
+    assert cluster.cores[N5].config.tables[0].n == 5
+    assert cluster.cores[N5].kernel.missing_partitions() == 32

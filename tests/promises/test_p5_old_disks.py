@@ -14,8 +14,8 @@ from dynamo.messages import (
     REPLICA_GET,
     REPLICA_STORED,
     Failed,
-    GetDone,
-    PutDone,
+    GetResponse,
+    PutResponse,
     ReplicaGet,
     ReplicaPut,
     ReplicaRecord,
@@ -72,5 +72,5 @@ def test_a_first_start_and_a_node_without_peers_wait_for_nobody(nodes: int, epoc
     assert isinstance(replica_get(world, key), ReplicaRecord)
     if nodes == 1:
         world.hear(CLIENT, world.put(key))
-        assert sent(world.persist(), PutDone)
-        assert sent(world.hear(CLIENT, world.get(key)), GetDone)
+        assert sent(world.persist(), PutResponse)
+        assert sent(world.hear(CLIENT, world.get(key)), GetResponse)

@@ -6,7 +6,7 @@ import pytest
 from brain_cluster import BrainCluster, is_ring_error
 
 from dynamo.membership.plan import Change, Join, Leave, plan_of
-from dynamo.messages import GET_DONE, PUT_DONE
+from dynamo.messages import GET_RESPONSE, PUT_RESPONSE
 from dynamo.ring.ring import Member, Ring
 from dynamo.types import NodeId
 
@@ -35,7 +35,7 @@ class Life:
         for _ in range(TRIES_MAX):
             put = put._replace(id=cluster.next_id())
             answer = cluster.ask(self._member(), put)
-            if answer is not None and answer.kind == PUT_DONE:
+            if answer is not None and answer.kind == PUT_RESPONSE:
                 self.values[key], self.contexts[key] = value, answer.context
                 return
             assert is_ring_error(answer, True) or is_ring_error(answer, False), answer
@@ -46,7 +46,7 @@ class Life:
         """A read that must show the last write, and nothing else."""
         answer = self.cluster.get(self._member(), key)
         assert answer is not None
-        assert answer.kind == GET_DONE, answer
+        assert answer.kind == GET_RESPONSE, answer
         assert answer.payloads == (self.values[key],)
 
     def work(self) -> None:
@@ -60,20 +60,20 @@ class Life:
     def change(self, change: Change) -> None:
         """Carry a change out under load; exactly the planner's copies are moved."""
         cluster = self.cluster
-        brain = cluster.brains[self._member()]
-        before = brain.topology
+        core = cluster.cores[self._member()]
+        before = core.topology
         planned = plan_of(change, before.ring)
         if isinstance(change, Join):
             cluster.add(change.member.node)
-            answer = cluster.join(brain.topology.members[0], change.member.node)
+            answer = cluster.join(core.topology.members[0], change.member.node)
         else:
             assert isinstance(change, Leave)
-            answer = cluster.order(brain.topology.members[0], "leave", change.node)
+            answer = cluster.order(core.topology.members[0], "leave", change.node)
         assert answer is not None
         assert answer.verdict == "won"
         gained = [
             node.kernel.status().get("transfers", {"of": 0})["of"]
-            for node in cluster.brains.values()
+            for node in cluster.cores.values()
         ]
         assert sum(gained) == planned.copies == fewest_copies(change, before.ring)
         while any(epoch < before.epoch + 2 for epoch in cluster.epochs().values()):
@@ -84,11 +84,11 @@ class Life:
             cluster.stop(change.node)
 
     def _member(self) -> NodeId:
-        members = self.cluster.brains[NodeId(self._anyone())].topology.members
-        return self.random.choice([node for node in members if node in self.cluster.brains])
+        members = self.cluster.cores[NodeId(self._anyone())].topology.members
+        return self.random.choice([node for node in members if node in self.cluster.cores])
 
     def _anyone(self) -> str:
-        return next(iter(self.cluster.brains))
+        return next(iter(self.cluster.cores))
 
 
 def fewest_copies(change: Change, ring: Ring) -> int:
@@ -107,7 +107,7 @@ def test_three_members_become_six_and_three_again_under_load() -> None:
         life.change(Join(Member(name, name, "", 1.0)))
     for name in ("n2", "n5", "n1"):
         life.change(Leave(NodeId(name)))
-    assert life.cluster.brains[NodeId("n3")].topology.members == ("n3", "n4", "n6")
+    assert life.cluster.cores[NodeId("n3")].topology.members == ("n3", "n4", "n6")
     for key in sorted(life.values):
         life.get(key)
 
@@ -128,5 +128,5 @@ def test_a_write_that_the_change_interrupts_is_asked_for_again_and_applied_once(
     assert answer is not None
     assert answer.verdict == "won"
     assert is_ring_error(cluster.answers[put.id], unknown=True)
-    assert cluster.ask(n3, put._replace(id=cluster.next_id())).kind == PUT_DONE
+    assert cluster.ask(n3, put._replace(id=cluster.next_id())).kind == PUT_RESPONSE
     assert sorted(cluster.read(n1, b"key")) == [b"new", b"old"]

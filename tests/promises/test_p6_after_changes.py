@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from brain_cluster import KEYS, N1, N2, N3, N4, BrainCluster
 
-from dynamo.messages import HINT_PUT, PUT_DONE, HintPut, Received
-from dynamo.messages_exchange import ASK_LEFT
-from dynamo.repair.exchange import Exchange
+from dynamo.messages import HINT_PUT, PUT_RESPONSE, HintPut, Received
+from dynamo.messages_exchange import GC_SAFETY_REQUEST
+from dynamo.repair.exchange import AntiEntropy
 from dynamo.repair.handoff import Handoff
-from dynamo.repair.strays import Strays
+from dynamo.repair.strays import FormerOwnerHandoff
 from dynamo.siblings.codec import decode_record, encode_record
 from dynamo.siblings.record import NOTHING, Value
 from dynamo.types import Instant, ItemKey, NodeId, PartitionId, Stamp
@@ -50,7 +50,7 @@ class Deleted:
     def put(self, by: NodeId, key: bytes, value: bytes | None, context: bytes) -> None:
         message = self.cluster.put_message(key, value, context)  # type: ignore[arg-type]
         answer = self.cluster.ask(by, message)
-        assert answer.kind == PUT_DONE
+        assert answer.kind == PUT_RESPONSE
 
     def context(self, by: NodeId, key: bytes) -> bytes:
         context: bytes = self.cluster.get(by, key).context
@@ -63,11 +63,11 @@ class Deleted:
         return self.cluster.key_of(key)[0]
 
     def owners(self, key: bytes) -> tuple[NodeId, ...]:
-        ring = self.cluster.brains[N2].topology.ring
+        ring = self.cluster.cores[N2].topology.ring
         return ring.preference_list(self.cluster.key_of(key)[0], 3)
 
     def bystander(self, key: bytes) -> NodeId:
-        (other,) = set(self.cluster.brains[N2].topology.members) - set(self.owners(key))
+        (other,) = set(self.cluster.cores[N2].topology.members) - set(self.owners(key))
         return other
 
     def left(self) -> dict[bytes, list[NodeId]]:
@@ -111,7 +111,7 @@ def test_a_former_owner_that_is_away_holds_them_up_and_brings_nothing_back() -> 
 
 def _composed(world: Deleted, node: NodeId, key: bytes) -> bytes:
     """A record that a node wrote under a dot of its own while it was an owner."""
-    identity = world.cluster.brains[node].kernel.scope.identity
+    identity = world.cluster.cores[node].kernel.scope.identity
     dot = identity.next_dot(world.cluster.key_of(key)[0])
     history = NOTHING.history.with_dot(dot.actor, dot.counter, 0)
     operation = world.cluster.put_message(key, b"").operation
@@ -129,7 +129,7 @@ def test_what_is_left_with_a_former_owner_holds_up_its_partition(
     world, key = Deleted(), SOME[0]
     stray = world.bystander(key)
     with monkeypatch.context() as patched:
-        patched.setattr(Strays, "advance", _never)
+        patched.setattr(FormerOwnerHandoff, "advance", _never)
         world.cluster.stores[stray].put(world.item(key), _composed(world, stray, key), None)
         world.delete(by=N1 if stray != N1 else N2)
         world.cluster.pass_ms(LONG_MS)
@@ -183,10 +183,10 @@ def test_what_one_owner_alone_was_handed_is_not_stale_for_the_others(
     world, key = Deleted(), SOME[0]
     bystander, owner = world.bystander(key), world.owners(key)[1]
     with monkeypatch.context() as patched:
-        patched.setattr(Exchange, "advance", _never)
+        patched.setattr(AntiEntropy, "advance", _never)
         record = _composed(world, bystander, key)
         world.delete(by=N1 if bystander != N1 else N2)
-        assert world.cluster.brains[owner].kernel._replica.absorb(world.item(key), record)
+        assert world.cluster.cores[owner].kernel._replica.absorb(world.item(key), record)
         beside = next(k for k in KEYS if k != key and world.place(k) == world.place(key))
         world.cluster.written(world.owners(key)[0], beside, b"a tombstone that waits")
         world.put(owner, beside, None, world.context(owner, beside))
@@ -216,7 +216,7 @@ def test_who_joins_again_writes_under_another_name_and_nothing_of_it_is_stale() 
     """All dots of its former life are taken to be known."""
     world = Deleted()
     cluster = world.cluster
-    actor = cluster.brains[N4].kernel.scope.identity.actor
+    actor = cluster.cores[N4].kernel.scope.identity.actor
     assert cluster.order(N2, "leave", N4) is not None
     cluster.pass_ms(4000)
     world.delete()
@@ -224,7 +224,7 @@ def test_who_joins_again_writes_under_another_name_and_nothing_of_it_is_stale() 
     assert cluster.join(N2, N4) is not None
     cluster.pass_ms(4000)
     assert set(cluster.epochs().values()) == {7}
-    assert cluster.brains[N4].kernel.scope.identity.actor != actor
+    assert cluster.cores[N4].kernel.scope.identity.actor != actor
     mine = [key for key in SOME if N4 in world.owners(key)]
     for key in mine:
         cluster.written(N4, key, b"new")
@@ -239,17 +239,17 @@ def test_who_goes_by_another_ring_says_nothing() -> None:
     partition, _ = world.cluster.key_of(key)
     bystander, owner = world.bystander(key), world.owners(key)[0]
     for epoch, answered in ((2, 0), (3, 1)):
-        asked = (ASK_LEFT, 77 + epoch, epoch, ((partition, 3, ("n9/x",)),))
+        asked = (GC_SAFETY_REQUEST, 77 + epoch, epoch, ((partition, 3, ("n9/x",)),))
         told = _said_to(world, bystander, owner, asked)
         assert len(told.places) == answered
-    asked = (ASK_LEFT, 99, 3, ((partition, 3, ("n1/a",)),))
+    asked = (GC_SAFETY_REQUEST, 99, 3, ((partition, 3, ("n1/a",)),))
     told = _said_to(world, owner, bystander, asked)
     assert told.places == ((partition, 3, {}),), "of an owner's dots its records tell"
 
 
 def _said_to(world: Deleted, at: NodeId, source: NodeId, message: Any) -> Any:
     now = Instant(world.cluster.now_ms, 1_700_000_000_000)
-    (effect,) = world.cluster.brains[at].handle(Received(source, (message,)), now)
+    (effect,) = world.cluster.cores[at].handle(Received(source, (message,)), now)
     return effect.message  # type: ignore[union-attr]
 
 

@@ -83,7 +83,7 @@ def test_a_tombstone_stays_for_its_age_and_goes_by_itself_at_all_owners(table: T
     cluster.pass_ms(2 * HOUR_MS)
     assert all(removed(cluster, key, table) for key in KEYS)
     assert all(cluster.values("n1", key, table=table) == [] for key in KEYS)
-    assert cluster.machines[NodeId("n1")].meters.tombstones_removed >= len(KEYS)
+    assert cluster.machines[NodeId("n1")].metrics.tombstones_removed >= len(KEYS)
     assert cluster.kernel("n1").status()["tombstones_waiting"] == 0
 
 

@@ -13,7 +13,7 @@ from kernel_cluster import BIRTH_MS, KernelCluster, done, small
 from dynamo.crdt.documents import plain
 from dynamo.crdt.entries import Entry, Kind, Removal, packed_as_one
 from dynamo.messages import Failed
-from dynamo.messages_expiry import TouchDone
+from dynamo.messages_expiry import TouchResponse
 from dynamo.repair import governor
 from dynamo.siblings.codec import decode_shown
 from dynamo.types import NodeId
@@ -57,7 +57,7 @@ def cart(cluster: KernelCluster, at: str = "n1", r: int = 0) -> Any:
 
 def touch(cluster: KernelCluster, at: str, ttl_ms: int = 0) -> None:
     answer = cluster.touch(at, KEY, ttl_ms)
-    assert isinstance(answer, TouchDone)
+    assert isinstance(answer, TouchResponse)
     assert answer.found
 
 
@@ -191,7 +191,7 @@ def test_no_touch_is_taken_while_another_node_may_begin_a_new_cart(cluster: Kern
     (end_ms,) = cluster.record("n1", KEY).expiries.values()
     cluster.pass_ms(end_ms - 300 - BIRTH_MS - cluster.now_ms)
     answer = cluster.touch("n3", KEY, 0)
-    assert isinstance(answer, TouchDone)
+    assert isinstance(answer, TouchResponse)
     assert not answer.found
     add(cluster, "n1", "pears")
     assert all(cart(cluster, node) == {"pears": 1} for node in NODES)

@@ -11,7 +11,7 @@ from kernel_cluster import CART, SESSION, KernelCluster, done, small
 from dynamo.errors import Code
 from dynamo.messages import REPLICA_PUT, Failed, ReplicaPut
 from dynamo.messages_batches import BATCH_GET, BATCH_PUT, BatchGet, BatchPut
-from dynamo.messages_expiry import FOREVER_MS, TouchDone
+from dynamo.messages_expiry import FOREVER_MS, TouchResponse
 from dynamo.ports import MEMORY_FULL
 from dynamo.repair import governor
 from dynamo.siblings.codec import encode_record
@@ -49,7 +49,7 @@ def new_cluster(
 
 
 def touched(answer: object) -> bool:
-    assert isinstance(answer, TouchDone), answer
+    assert isinstance(answer, TouchResponse), answer
     return answer.found
 
 
@@ -71,7 +71,7 @@ def test_a_value_ends_and_then_its_last_trace_goes(table: TableId) -> None:
     cluster.pass_ms(10 * MINUTE_MS)
     for node in NODES:
         assert all(v.payload is None for v in cluster.record(node, KEY, table).values)
-    assert sum(machine.meters.values_expired for machine in cluster.machines.values()) == 1
+    assert sum(machine.metrics.values_expired for machine in cluster.machines.values()) == 1
     cluster.pass_ms(2 * HOUR_MS)
     assert is_gone(cluster, KEY, table)
     assert cluster.values("n2", b"bob", table=table) == [b"pears"]

@@ -14,7 +14,7 @@ import pytest
 from test_p7_strong import LEDGER, Ledger, told
 
 from dynamo.messages import Tick
-from dynamo.messages_strong import STRONG_GET, AskAccept, StrongGet
+from dynamo.messages_strong import STRONG_GET, AcceptRequest, StrongGet
 from dynamo.paxos.register import ANY_VERSION, NO_VALUE, Verdict
 from dynamo.paxos.strong import GRAIN_MS
 from dynamo.types import NodeId
@@ -100,7 +100,7 @@ class FarLedger(Ledger):
 
     def _deliver(self) -> bool:
         for source, to, message in self.wires:
-            if isinstance(message, AskAccept):
+            if isinstance(message, AcceptRequest):
                 self.proposed.add((str(source), message.id))
             way_ms = self.ways_ms.get(frozenset((str(source), str(to))), 0.0)
             self.under_way.append((self.now_ms + way_ms, (source, to, message)))

@@ -16,9 +16,9 @@ from dynamo.messages import Failed
 from dynamo.messages_strong import (
     STRONG_GET,
     STRONG_PUT,
-    StrongDone,
     StrongGet,
     StrongPut,
+    StrongResponse,
 )
 from dynamo.paxos.register import ANY_VERSION, NEVER, NO_VALUE, Verdict
 from dynamo.types import OperationId, TableId
@@ -70,7 +70,7 @@ class Ledger(KernelCluster):
 
 
 def told(answer: Any) -> tuple[Any, ...]:
-    assert isinstance(answer, StrongDone), answer
+    assert isinstance(answer, StrongResponse), answer
     return Verdict(answer.verdict), answer.version, answer.payload
 
 

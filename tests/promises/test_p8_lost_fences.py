@@ -7,14 +7,16 @@ from quiet_run import QuietRun
 from dynamo.coordination.outcomes import NOT_APPLIED
 from dynamo.errors import Code
 from dynamo.hlc import LOGICAL_BITS
-from dynamo.messages import ASK_OUTCOME, PUT, AskOutcome, Failed, Put, PutDone
+from dynamo.messages import OUTCOME_REQUEST, PUT, Failed, OutcomeRequest, Put, PutResponse
 from dynamo.messages_batches import BATCH_PUT, BatchPut
 from dynamo.siblings.record import operation_id
 from dynamo.testing.calls import Calls
 
 
-def inquiry(put: Put) -> AskOutcome:
-    return AskOutcome(ASK_OUTCOME, put.id + 10_000, 0, 0, put.table, put.key, b"", put.operation)
+def inquiry(put: Put) -> OutcomeRequest:
+    return OutcomeRequest(
+        OUTCOME_REQUEST, put.id + 10_000, 0, 0, put.table, put.key, b"", put.operation
+    )
 
 
 def fenced_put(cluster: BrainCluster, key: bytes) -> Put:
@@ -27,7 +29,7 @@ def lose_disk(cluster: BrainCluster) -> None:
     """Leave n1 connected on an empty disk, with no partition copied yet."""
     cluster.lose_disk(N1)
     cluster.settle()
-    assert cluster.brains[N1].kernel.missing_partitions() == cluster.partitions
+    assert cluster.cores[N1].kernel.missing_partitions() == cluster.partitions
 
 
 @pytest.fixture
@@ -53,7 +55,7 @@ def test_a_rolled_back_node_rejects_it_before_meeting_a_peer() -> None:
         if machine.name in machine.owners(run.cluster.item(CART, key))
     )
 
-    def ask(request: Put | AskOutcome) -> object:
+    def ask(request: Put | OutcomeRequest) -> object:
         calls.call(machine.name, request, answers.append, 1000)
         run.pass_until(lambda: bool(answers))
         return answers.pop()
@@ -66,7 +68,7 @@ def test_a_rolled_back_node_rejects_it_before_meeting_a_peer() -> None:
     run.world.run_until(run.world.now + 2000)
     assert isinstance(ask(put), Failed)
     fresh = operation_id(machine.clock.wall_ms() << LOGICAL_BITS, 1, 2)
-    assert isinstance(ask(put._replace(id=2, operation=fresh)), PutDone)
+    assert isinstance(ask(put._replace(id=2, operation=fresh)), PutResponse)
 
 
 def test_a_rebuilding_node_rejects_it(cluster: BrainCluster) -> None:
@@ -90,7 +92,7 @@ def test_a_joining_node_rejects_it(cluster: BrainCluster) -> None:
     puts = [fenced_put(cluster, key) for key in KEYS]
     cluster.add(N4)
     cluster.join(N2, N4)
-    assert cluster.brains[N4].topology.is_joint
+    assert cluster.cores[N4].topology.is_joint
     for put in puts:
         assert isinstance(cluster.ask(N4, put), Failed)
         assert cluster.read(N2, put.key) == ()
@@ -101,7 +103,7 @@ def test_other_writes_succeed_through_every_node_during_a_rebuild() -> None:
     four = BrainCluster(4)
     four.lose_disk(N1)
     four.settle()
-    for node in four.brains:
+    for node in four.cores:
         for key in KEYS:
             four.written(node, key, b"value")
 

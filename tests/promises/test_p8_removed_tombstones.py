@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 import pytest
 from brain_cluster import CART, KEYS, N1, N2, N3, N4, N5, BrainCluster
 
-from dynamo.messages import ASK_OUTCOME, PUT_DONE, AskOutcome
-from dynamo.repair.exchange import Exchange
+from dynamo.messages import OUTCOME_REQUEST, PUT_RESPONSE, OutcomeRequest
+from dynamo.repair.exchange import AntiEntropy
 from dynamo.testing.planted import RARE, planted
 from dynamo.types import NodeId, OperationId
 
@@ -30,7 +30,7 @@ class Gone:
             self.cluster.written(N1, key, b"old")
             context = self.cluster.get(N2, key).context
             put = self.cluster.put_message(key, b"", context)._replace(payload=None)
-            assert self.cluster.ask(N2, put).kind == PUT_DONE
+            assert self.cluster.ask(N2, put).kind == PUT_RESPONSE
             self.deletes[key] = put.operation
         self.cluster.pass_ms(LONG_MS, 100)
         assert not any(
@@ -40,15 +40,17 @@ class Gone:
         )
 
     def outcome(self, by: NodeId, key: bytes, operation: OperationId) -> str:
-        asked = AskOutcome(ASK_OUTCOME, self.cluster.next_id(), 0, 0, CART, key, b"", operation)
+        asked = OutcomeRequest(
+            OUTCOME_REQUEST, self.cluster.next_id(), 0, 0, CART, key, b"", operation
+        )
         state: str = self.cluster.ask(by, asked).state
         return state
 
     def owned(self, by: NodeId) -> Iterator[bytes]:
-        brain = self.cluster.brains[by]
-        n = brain.config.tables[0].n
+        core = self.cluster.cores[by]
+        n = core.config.tables[0].n
         for key in SOME:
-            if by in brain.topology.ring.preference_list(self.cluster.key_of(key)[0], n):
+            if by in core.topology.ring.preference_list(self.cluster.key_of(key)[0], n):
                 yield key
 
     def denied(self, by: NodeId) -> list[bytes]:
@@ -81,7 +83,7 @@ def _lost(world: Gone) -> NodeId:
     for node in (N1, N2, N3):
         world.cluster.lose_disk(node)
         world.cluster.pass_ms(2000)
-        assert not world.cluster.brains[node].kernel.missing()
+        assert not world.cluster.cores[node].kernel.missing()
     return N3
 
 
@@ -91,7 +93,7 @@ def test_who_copied_a_partition_denies_nothing_that_went_with_its_tombstones(
 ) -> None:
     world = Gone()
     with monkeypatch.context() as patched:
-        patched.setattr(Exchange, "advance", lambda *_: [])
+        patched.setattr(AntiEntropy, "advance", lambda *_: [])
         by = copied(world)
         assert world.denied(by) == [], "the copy alone tells it"
     world.cluster.stop(by)
@@ -112,7 +114,7 @@ def test_a_larger_n_brings_owners_that_deny_nothing_either() -> None:
     world = Gone(5, 32)
     assert world.cluster.order(N1, "alter table", "cart", {"n": 5, "r": 3, "w": 3}) is not None
     for settled in (False, True):
-        assert (world.cluster.brains[N1].config.tables[0].extra == 0) == settled
-        assert [world.denied(by) for by in world.cluster.brains] == [[]] * 5
+        assert (world.cluster.cores[N1].config.tables[0].extra == 0) == settled
+        assert [world.denied(by) for by in world.cluster.cores] == [[]] * 5
         world.cluster.pass_ms(2 * LONG_MS, 100)
-    assert all(world.denies_what_never_was(by) for by in world.cluster.brains)
+    assert all(world.denies_what_never_was(by) for by in world.cluster.cores)

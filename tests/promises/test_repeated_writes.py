@@ -16,7 +16,7 @@ from dynamo.paxos.register import ANY_VERSION, EMPTY, NEVER, Change, Verdict, de
 from dynamo.protocol import PROTOCOL_MIN
 from dynamo.siblings.codec import decode_shown
 from dynamo.siblings.idempotency import keyed_operation
-from dynamo.siblings.record import RETRIED_MAX, Window, operation_id, operation_stamp
+from dynamo.siblings.record import RETRIED_MAX, RetryWindow, operation_id, operation_stamp
 from dynamo.types import OperationId, TableId
 
 LWW, CRDT, STRONG = TableId(2), TableId(3), TableId(4)
@@ -153,7 +153,7 @@ def test_a_key_is_remembered_for_the_documented_window(cluster: KernelCluster) -
 
 
 def test_a_register_remembers_keys_for_the_documented_window() -> None:
-    window, register = Window(64, 10_000), EMPTY
+    window, register = RetryWindow(64, 10_000), EMPTY
     for number in range(1, RETRIED_MAX + 2):
         stamp = number * 1000 << 16
         for operation in (keyed_operation(stamp, b"%d" % number), operation_id(stamp, 1, number)):

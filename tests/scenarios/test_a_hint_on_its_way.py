@@ -2,7 +2,7 @@
 
 from kernel_cluster import KernelCluster, done
 
-from dynamo.messages import PutDone
+from dynamo.messages import PutResponse
 from dynamo.types import NodeId
 
 KEY = b"cart of alice"
@@ -87,7 +87,7 @@ def test_the_only_coordinator_loses_its_disk_and_the_stand_in_has_the_write() ->
     cluster.crash(b)
     cluster.crash(c)
     put = cluster.begin_put(a, KEY, b"precious", settle=True)
-    assert isinstance(cluster.answers[put], PutDone)
+    assert isinstance(cluster.answers[put], PutResponse)
     cluster.lose_disk(a)
     for node in (b, c, a):
         cluster.start(node)

@@ -12,13 +12,13 @@ from records import record
 from dynamo.coordination.decisions import STRAYS
 from dynamo.coordination.outcomes import APPLIED, NOT_APPLIED, UNKNOWN
 from dynamo.messages import (
-    ASK_OUTCOME,
     HINT_PUT,
+    OUTCOME_REQUEST,
     REPLICA_GET,
     REPLICA_PUT,
-    AskOutcome,
     Event,
     HintPut,
+    OutcomeRequest,
     Received,
     ReplicaPut,
 )
@@ -39,14 +39,14 @@ class Moved:
         self.cluster = cluster = written_cluster()
         cluster.join(N2, N4)
         cluster.pass_ms(5000)
-        assert cluster.brains[N2].topology.epoch == 3, "the change has ended"
+        assert cluster.cores[N2].topology.epoch == 3, "the change has ended"
         keys = (b"item %d" % number for number in range(1000))
         self.key = next(key for key in keys if N1 not in self._owners(key))
         self.owners, self.item = self._owners(self.key), cluster.key_of(self.key)[1]
 
     def _owners(self, key: bytes) -> tuple[NodeId, ...]:
         partition: PartitionId = self.cluster.key_of(key)[0]
-        return self.cluster.brains[N2].topology.ring.preference_list(partition, 3)
+        return self.cluster.cores[N2].topology.ring.preference_list(partition, 3)
 
     def keep(self, node: NodeId) -> None:
         """A partial write, of which no owner has heard, is left on a disk."""
@@ -56,12 +56,12 @@ class Moved:
         """It is left as a hint, which waits to be handed over."""
         hint = HintPut(HINT_PUT, 1 << 40, self.item, PARTIAL, b"", owner)
         self.cluster.feed(node, Received(N1, (tuple(hint),), 0.0))
-        assert self.cluster.brains[node].kernel.hints.count() == 1
+        assert self.cluster.cores[node].kernel.hints.count() == 1
 
     def outcome(self, operation: OperationId = OPERATION, epoch: int = 3) -> str:
         """What an owner says."""
         id = self.cluster.next_id()
-        ask = AskOutcome(ASK_OUTCOME, id, 0, epoch, CART, self.key, b"", operation)
+        ask = OutcomeRequest(OUTCOME_REQUEST, id, 0, epoch, CART, self.key, b"", operation)
         answer = self.cluster.ask(self.owners[0], ask)
         if answer is None:
             self.cluster.pass_ms(2000)
@@ -128,12 +128,12 @@ def test_a_hint_that_was_on_its_way_is_found_when_all_are_asked_again() -> None:
 
 def test_who_has_not_said_to_hold_the_epoch_is_not_believed() -> None:
     world = Moved()
-    others = [node for node in world.cluster.brains if node not in world.owners]
+    others = [node for node in world.cluster.cores if node not in world.owners]
     for doubtful in (*others, world.owners[1]):
-        council = world.cluster.brains[world.owners[0]].council
-        council.lost(doubtful, "another link", 0.0)
+        reconfiguration = world.cluster.cores[world.owners[0]].reconfiguration
+        reconfiguration.lost(doubtful, "another link", 0.0)
         assert world.outcome() == UNKNOWN, doubtful
-        council._heard[doubtful] = 3
+        reconfiguration._heard[doubtful] = 3
     assert world.outcome() == NOT_APPLIED
 
 
@@ -142,7 +142,7 @@ def test_a_strict_table_on_its_first_ring_asks_all_members_as_well() -> None:
     cluster = BrainCluster(4, sloppy=False)
     asked = next(key for key in (b"%d" % n for n in range(99)) if N1 not in owners_of(cluster, key))
     owner = owners_of(cluster, asked)[0]
-    ask = AskOutcome(ASK_OUTCOME, cluster.next_id(), 0, 1, CART, asked, b"", OPERATION)
+    ask = OutcomeRequest(OUTCOME_REQUEST, cluster.next_id(), 0, 1, CART, asked, b"", OPERATION)
     cluster.stop(N1)
     answer = cluster.ask(owner, ask)
     if answer is None:
@@ -155,7 +155,7 @@ def test_a_strict_table_on_its_first_ring_asks_all_members_as_well() -> None:
 
 
 def owners_of(cluster: BrainCluster, key: bytes) -> tuple[NodeId, ...]:
-    return cluster.brains[N2].topology.ring.preference_list(cluster.key_of(key)[0], 3)
+    return cluster.cores[N2].topology.ring.preference_list(cluster.key_of(key)[0], 3)
 
 
 def test_who_was_no_member_for_a_time_brings_nothing_back() -> None:
@@ -166,14 +166,14 @@ def test_who_was_no_member_for_a_time_brings_nothing_back() -> None:
     cluster.stop(N1)
     assert cluster.order(N2, "leave", N1) is not None
     cluster.pass_ms(8000)
-    assert cluster.brains[N2].topology.epoch == 5
+    assert cluster.cores[N2].topology.epoch == 5
     assert world.outcome(epoch=5) == NOT_APPLIED, "all members say so"
     cluster.start(N1)
     cluster.settle()
     assert cluster.stores[N1].get(world.item) == PARTIAL
     assert cluster.join(N2, N1) is not None
     cluster.pass_ms(8000)
-    assert cluster.brains[N1].topology.epoch == cluster.brains[N2].topology.epoch == 7
+    assert cluster.cores[N1].topology.epoch == cluster.cores[N2].topology.epoch == 7
     for store in cluster.stores.values():
         held = store.get(world.item)
         assert held is None or fate(decode_record(held), OPERATION) == VOID
@@ -187,14 +187,14 @@ def test_who_was_told_at_its_start_that_it_is_a_member_was_one() -> None:
     cluster.add(N4)
     cluster.settle()
     cluster.stores[N4].put(cluster.key_of(b"item")[1], PARTIAL, None)
-    before = cluster.brains[N4].kernel.scope.identity.actor
+    before = cluster.cores[N4].kernel.scope.identity.actor
     cluster.stop(N4)
     assert cluster.order(N2, "cancel") is not None
     assert cluster.join(N2, N4) is not None
     cluster.start(N4)
     cluster.settle()
-    assert cluster.brains[N4].topology.since(N4) == cluster.brains[N2].topology.epoch
-    assert cluster.brains[N4].kernel.scope.identity.actor != before
+    assert cluster.cores[N4].topology.since(N4) == cluster.cores[N2].topology.epoch
+    assert cluster.cores[N4].kernel.scope.identity.actor != before
     assert cluster.stores[N4].get(cluster.key_of(b"item")[1]) is None
 
 
@@ -204,8 +204,8 @@ def test_who_is_no_member_any_more_can_put_nothing() -> None:
     cluster, item, owner = world.cluster, world.item, world.owners[0]
     assert cluster.order(N2, "leave", N1) is not None
     cluster.pass_ms(8000)
-    assert cluster.brains[owner].topology.epoch == 5
-    assert N1 in cluster.brains[owner].kernel.scope.peers.up, "the link is still there"
+    assert cluster.cores[owner].topology.epoch == 5
+    assert N1 in cluster.cores[owner].kernel.scope.peers.up, "the link is still there"
     for message in (
         ReplicaPut(REPLICA_PUT, 9 << 3 | STRAYS, item, PARTIAL, b""),
         HintPut(HINT_PUT, 9, item, PARTIAL, b"", world.owners[1]),
@@ -213,4 +213,4 @@ def test_who_is_no_member_any_more_can_put_nothing() -> None:
         cluster.feed(owner, Received(N1, (tuple(message),)))
         cluster.settle()
     assert cluster.stores[owner].get(item) is None
-    assert not cluster.brains[owner].kernel.hints.count()
+    assert not cluster.cores[owner].kernel.hints.count()

@@ -57,7 +57,7 @@ def test_a_pause_is_noticed_and_denied() -> None:
     town.run(4_000)
     town.resume("n4")
     town.run(1_000)
-    assert town.nodes[NodeId("n4")].meters.refutations == 1
+    assert town.nodes[NodeId("n4")].metrics.refutations == 1
     assert told(
         town,
         """

@@ -9,7 +9,7 @@ Issue basho/riak_kv#679 and its family: with a lost disk, with a deleted key, wi
 import pytest
 from kernel_cluster import KernelCluster, done
 
-from dynamo.messages import PutDone
+from dynamo.messages import PutResponse
 
 KEY = b"cart of alice"
 
@@ -19,7 +19,7 @@ def ship_and_forget(cluster: KernelCluster, value: bytes | None, *, lose_disk: b
     context = cluster.get("n1", KEY).context if value is None else None
     cluster.machines[cluster.config.node("n1").name].disk_stopped = True
     id = cluster.begin_put("n1", KEY, value, context, settle=True)
-    assert isinstance(cluster.answers[id], PutDone), "n2 and n3 are W"
+    assert isinstance(cluster.answers[id], PutResponse), "n2 and n3 are W"
     if lose_disk:
         cluster.lose_disk("n1")
     else:

@@ -7,7 +7,7 @@ from itertools import count
 
 from kernel_cluster import CART, CLIENT, KernelCluster, done
 
-from dynamo.messages import ASK_OUTCOME, AskOutcome, OutcomeDone, Persisted, PutDone
+from dynamo.messages import OUTCOME_REQUEST, OutcomeRequest, OutcomeResponse, Persisted, PutResponse
 from dynamo.types import NodeId, OperationId
 
 KEY = b"cart of alice"
@@ -17,14 +17,14 @@ _IDS = count(1000)
 def ask(cluster: KernelCluster, at: str, operation: OperationId) -> int:
     """Begin a question; its messages wait on the wires."""
     id = next(_IDS)
-    cluster.hear(at, AskOutcome(ASK_OUTCOME, id, 0, 0, CART, KEY, b"", operation), CLIENT)
+    cluster.hear(at, OutcomeRequest(OUTCOME_REQUEST, id, 0, 0, CART, KEY, b"", operation), CLIENT)
     return id
 
 
 def state(cluster: KernelCluster, id: int) -> str:
     """The answer to a question."""
     answer = cluster.answers[id]
-    assert isinstance(answer, OutcomeDone), answer
+    assert isinstance(answer, OutcomeResponse), answer
     return answer.state
 
 
@@ -47,7 +47,7 @@ def test_an_acknowledgement_to_an_earlier_start_counts_for_no_later_write() -> N
     assert later not in cluster.answers, "only n1 holds it"
     slow.disk_stopped = False
     cluster.settle()
-    assert isinstance(cluster.answers[later], PutDone)
+    assert isinstance(cluster.answers[later], PutResponse)
 
 
 def test_a_fence_does_not_cover_a_write_that_began_while_the_owners_were_asked() -> None:

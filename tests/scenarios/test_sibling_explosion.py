@@ -10,7 +10,7 @@ from kernel_cluster import KernelCluster, done
 
 from dynamo.siblings.codec import decode_record
 from dynamo.siblings.record import siblings
-from dynamo.testing.scenario import Scenario, Shape
+from dynamo.testing.scenario import Scenario, ScenarioConfig
 from dynamo.testing.workload import Mix
 
 KEY = b"cart of alice"
@@ -45,7 +45,7 @@ def test_two_writers_that_alternate_with_contexts_one_round_old() -> None:
 def test_many_writers_under_faults_leave_one_sibling_each() -> None:
     """Ten clients that never read, on a cluster that crashes: besides one value for each, only
     writes whose fate their client never learned may stand."""
-    shape = Shape(operations=600, clients=10, keys=4, mix=PUTS_ONLY)
+    shape = ScenarioConfig(operations=600, clients=10, keys=4, mix=PUTS_ONLY)
     scenario = Scenario(7, shape)
     assert not scenario.run().violation
     for history in scenario.histories:

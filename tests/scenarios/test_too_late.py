@@ -13,15 +13,15 @@ from brain_cluster import CLIENT, BrainCluster
 
 from dynamo.errors import Code
 from dynamo.messages import (
-    ASK_OUTCOME,
     GET,
+    OUTCOME_REQUEST,
     PUT,
-    AskOutcome,
     Disconnect,
     Failed,
     Get,
+    OutcomeRequest,
     Put,
-    PutDone,
+    PutResponse,
     Received,
 )
 from dynamo.types import Instant, NodeId, TableId
@@ -49,13 +49,13 @@ def test_a_put_beyond_its_deadline_is_refused_and_leaves_no_trace() -> None:
     assert isinstance(answer, Failed)
     assert (answer.code, answer.unknown) == (Code.DEADLINE_EXCEEDED, False)
     assert cluster.read(N1, KEY) == (b"old",)
-    assert cluster.brains[N1].kernel.scope.meters.too_late == 1
+    assert cluster.cores[N1].kernel.scope.metrics.too_late == 1
 
 
 def test_without_a_deadline_of_its_own_the_configured_one_counts() -> None:
     cluster = BrainCluster()
     configured_ms = cluster.config.timing.request_timeout_ms
-    assert isinstance(arrives(cluster, put(cluster, 0), configured_ms - 1), PutDone)
+    assert isinstance(arrives(cluster, put(cluster, 0), configured_ms - 1), PutResponse)
     assert isinstance(arrives(cluster, put(cluster, 0), configured_ms), Failed)
 
 
@@ -79,7 +79,7 @@ def test_reads_and_questions_that_nobody_waits_for_are_refused_too() -> None:
     operation = put(cluster, 0).operation
     for message in (
         Get(GET, cluster.next_id(), 50, 0, CART, KEY, b"", 0),
-        AskOutcome(ASK_OUTCOME, cluster.next_id(), 50, 0, CART, KEY, b"", operation),
+        OutcomeRequest(OUTCOME_REQUEST, cluster.next_id(), 50, 0, CART, KEY, b"", operation),
     ):
         answer = arrives(cluster, message, age_ms=51)
         assert isinstance(answer, Failed)
@@ -88,7 +88,7 @@ def test_reads_and_questions_that_nobody_waits_for_are_refused_too() -> None:
 
 def test_what_waited_and_is_no_request_is_taken_as_it_is() -> None:
     """Acknowledgements, hellos, garbage: each for whom it concerns."""
-    brain = BrainCluster().brains[N1]
+    core = BrainCluster().cores[N1]
     for raw in ((), (PUT,), (PUT, "x", 5), (PUT, 1, None), (10_000, 1, 1)):
-        (effect,) = brain.handle(Received(CLIENT, (raw,), 10_000.0), Instant(0.0, 0))
+        (effect,) = core.handle(Received(CLIENT, (raw,), 10_000.0), Instant(0.0, 0))
         assert isinstance(effect, Disconnect)

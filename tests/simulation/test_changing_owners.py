@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.testing.scenario import TIMING, Scenario, Shape
+from dynamo.testing.scenario import TIMING, Scenario, ScenarioConfig
 
 KINDS = ("leave", "join", "lost disk", "lost disk", "partition", "crash", "pause")
 RARE = replace(TIMING, exchange_interval_ms=5000)
 """Anti-entropy comes too late to cover what hints and copying leave out."""
-SHAPE = Shape(nodes=5, keys=40, tracks=5, kinds=KINDS, timing=RARE)
+SHAPE = ScenarioConfig(nodes=5, keys=40, tracks=5, kinds=KINDS, timing=RARE)
 
 
 @pytest.mark.slow

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.testing.scenario import Scenario, Shape
+from dynamo.testing.scenario import Scenario, ScenarioConfig
 
-SHAPE = Shape(operations=500)
+SHAPE = ScenarioConfig(operations=500)
 ROOT = Path(__file__).parents[2]
 
 TRACE = """

@@ -3,10 +3,10 @@
 import pytest
 
 from dynamo.testing.replays import REPLAYED
-from dynamo.testing.scenario import Scenario, Shape
+from dynamo.testing.scenario import Scenario, ScenarioConfig
 
 KINDS = ("damaged value", "damaged value", "full disk", "partition", "one-way", "loss", "slow disk")
-SHAPE = Shape(nodes=3, tracks=4, keys=60, kinds=KINDS, spares=0)
+SHAPE = ScenarioConfig(nodes=3, tracks=4, keys=60, kinds=KINDS, spares=0)
 SEEDS, CHUNK = 10, 5
 
 
@@ -21,7 +21,7 @@ def test_what_was_acknowledged_outlives_a_damaged_value(first: int) -> None:
     assert damages, "some values were damaged"
 
 
-ROLLBACKS = Shape(
+ROLLBACKS = ScenarioConfig(
     operations=600,
     clients=3,
     nodes=3,
@@ -29,7 +29,7 @@ ROLLBACKS = Shape(
     kinds=("old image", "old image", "restart", "crash", "partition", "delay"),
     replays=True,
 )
-CORRUPT_TRANSFERS = Shape(
+CORRUPT_TRANSFERS = ScenarioConfig(
     nodes=3,
     keys=120,
     kinds=("damaged value", "damaged value", "join", "leave", "partition"),
@@ -40,7 +40,9 @@ CORRUPT_TRANSFERS = Shape(
 @pytest.mark.slow
 @pytest.mark.parametrize("runs", [1, pytest.param(20, marks=pytest.mark.long)])
 @pytest.mark.parametrize("shape", [ROLLBACKS, CORRUPT_TRANSFERS], ids=["rollback", "corruption"])
-def test_guarantees_hold_with_silent_data_loss_and_late_writes(shape: Shape, runs: int) -> None:
+def test_guarantees_hold_with_silent_data_loss_and_late_writes(
+    shape: ScenarioConfig, runs: int
+) -> None:
     exercised = 0
     for seed in range(200):
         result = Scenario(seed, shape).run()

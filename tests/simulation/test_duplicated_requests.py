@@ -2,10 +2,10 @@
 
 import pytest
 
-from dynamo.testing.scenario import Scenario, Shape
+from dynamo.testing.scenario import Scenario, ScenarioConfig
 from dynamo.testing.strong_scenario import StrongScenario, strong_shape
 
-SHAPE = Shape(operations=300, clients=4, keys=8, documents=6, duplicates=0.4)
+SHAPE = ScenarioConfig(operations=300, clients=4, keys=8, documents=6, duplicates=0.4)
 SEEDS = [0, *[pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 20)]]
 
 

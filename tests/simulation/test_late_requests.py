@@ -4,13 +4,13 @@ import math
 
 import pytest
 
-from dynamo import brain
+from dynamo import core
 from dynamo.config import Limits
 from dynamo.testing.planted import BUGS, planted
-from dynamo.testing.scenario import Scenario, Shape
+from dynamo.testing.scenario import Scenario, ScenarioConfig
 
 SEED = 19
-SHAPE = Shape(
+SHAPE = ScenarioConfig(
     nodes=3,
     keys=4,
     tracks=6,
@@ -33,7 +33,7 @@ def test_a_replaced_value_does_not_come_back_by_an_attempt_that_waited(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     if not ages_are_used:
-        monkeypatch.setattr(brain, "OLD_MS", math.inf)
+        monkeypatch.setattr(core, "OLD_MS", math.inf)
     unmarked = BUGS["retry taken for a first attempt"]
     with planted(unmarked if not retries_are_marked else unmarked._replace(patches=())):
         violation = Scenario(SEED, SHAPE).run().violation

@@ -15,7 +15,7 @@ from simulated_loop import AS_OVER_TCP, Simulation
 
 from dynamo.config import TableConfig
 from dynamo.siblings import sessions
-from dynamo.testing.scenario import TABLES, Shape
+from dynamo.testing.scenario import TABLES, ScenarioConfig
 from dynamo.types import TableId
 from dynamo_client import Conflict, Database, OutcomeUnknown, Unavailable, backups
 from dynamo_client.links import RECONNECT_MS_MAX
@@ -24,7 +24,9 @@ pytestmark = pytest.mark.slow
 
 LEDGER = TableConfig("ledger", TableId(5), conflict_rule="strong")
 LEASES = replace(LEDGER, name="leases", id=TableId(6))
-SHAPE = Shape(nodes=4, spares=1, tables=(*TABLES, LEDGER, LEASES), kinds=AS_OVER_TCP, tracks=2)
+SHAPE = ScenarioConfig(
+    nodes=4, spares=1, tables=(*TABLES, LEDGER, LEASES), kinds=AS_OVER_TCP, tracks=2
+)
 SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 30))]
 KEYS = [b"k%d" % number for number in range(6)]
 

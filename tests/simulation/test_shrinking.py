@@ -3,14 +3,14 @@
 import pytest
 
 from dynamo.testing.planted import BUGS, planted
-from dynamo.testing.scenario import Scenario, Shape
+from dynamo.testing.scenario import Scenario, ScenarioConfig
 from dynamo.testing.shrink import shrink, transcript
 from dynamo.testing.swarm import drawn
 
 OPERATIONS_MAX, FAULTS_MAX = 30, 4
 
 
-def traced(seed: int, shape: Shape) -> tuple[list[str], Scenario]:
+def traced(seed: int, shape: ScenarioConfig) -> tuple[list[str], Scenario]:
     lines: list[str] = []
     scenario = Scenario(seed, shape, lines.append)
     assert not scenario.run().violation
@@ -20,7 +20,7 @@ def traced(seed: int, shape: Shape) -> tuple[list[str], Scenario]:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [3])
 def test_a_script_repeats_the_run_that_it_was_written_from(seed: int) -> None:
-    shape = drawn(seed, Shape(operations=400))
+    shape = drawn(seed, ScenarioConfig(operations=400))
     lines, scenario = traced(seed, shape)
     again, repeated = traced(seed, shape._replace(script=scenario.script()))
     assert repeated.script() == scenario.script()
@@ -49,4 +49,4 @@ def test_a_failure_is_shortened_to_what_it_needs(name: str) -> None:
 
 @pytest.mark.slow
 def test_a_run_that_does_not_fail_is_not_shortened() -> None:
-    assert shrink(1, Shape(operations=100)) is None
+    assert shrink(1, ScenarioConfig(operations=100)) is None

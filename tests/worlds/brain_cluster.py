@@ -1,6 +1,6 @@
 """Whole nodes whose ring changes, joined by hand: no threads, no sockets, time when the test says.
 
-    client ─ Put, Get, AskChange ─▶ brain n1 ─▶ wires ─▶ brain n2, n3, later n4
+    client ─ Put, Get, AdminRequest ─▶ brain n1 ─▶ wires ─▶ brain n2, n3, later n4
 
 Whatever is sent is delivered by `settle`, in order, except to nodes that are held; whatever is
 written is durable by then. Links are there between members as each side sees them.
@@ -11,7 +11,7 @@ from dataclasses import replace
 from itertools import combinations, count
 from typing import Any
 
-from dynamo.brain import Brain, JoinsAnew, founders, recalled
+from dynamo.brain import NodeCore, RejoinRequired, build_initial_topology, load_membership
 from dynamo.config import ClusterConfig, NodeConfig, builtin
 from dynamo.coordination.identity import Identity
 from dynamo.errors import Code
@@ -22,9 +22,9 @@ from dynamo.membership.upgrade import BOOTSTRAP_PROTOCOL
 from dynamo.messages import (
     FAILED,
     GET,
-    GET_DONE,
+    GET_RESPONSE,
     PUT,
-    PUT_DONE,
+    PUT_RESPONSE,
     Broadcast,
     Event,
     Get,
@@ -37,8 +37,8 @@ from dynamo.messages import (
     Source,
     Tick,
 )
-from dynamo.messages_members import ASK_CHANGE, CHANGE_IS, AskChange, ChangeIs
-from dynamo.meters import Meters
+from dynamo.messages_members import ADMIN_REQUEST, ADMIN_RESPONSE, AdminRequest, AdminResponse
+from dynamo.meters import Metrics
 from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.repair.rebuild import MISSING, decode_partitions, encode_partitions
 from dynamo.ring.hashing import partition_of, token_of
@@ -84,8 +84,8 @@ class BrainCluster:
         )
         members = [Member(node.name, node.name, "", 1.0) for node in self.config.nodes]
         ring = plan(members, partitions, 3).ring
-        self.first = founders(ring, self.config)
-        self.brains: dict[NodeId, Brain] = {}
+        self.first = build_initial_topology(ring, self.config)
+        self.cores: dict[NodeId, NodeCore] = {}
         self.stores: dict[NodeId, MemoryEngine] = {}
         self.starts: dict[NodeId, int] = {}
         self._lives: dict[NodeId, str] = {}
@@ -105,21 +105,23 @@ class BrainCluster:
 
     def add(self, name: NodeId) -> None:
         """A new node is started; it knows what n1 knows."""
-        self.start(name, self.brains[NodeId("n1")].topology)
+        self.start(name, self.cores[NodeId("n1")].topology)
 
     def start(self, name: NodeId, first: Topology | None = None) -> None:
         """Start a node, or start it again on what its store holds."""
         fresh = name not in self.stores
         store = self.stores.setdefault(name, MemoryEngine())
         self.starts[name] = self.starts.get(name, 0) + 1
-        known = recalled(store.get_meta, first or self.first, founder=fresh and first is None)
+        known = load_membership(
+            store.get_meta, first or self.first, founder=fresh and first is None
+        )
         store.put_meta(STATE, known.state.encoded())
         identity = Identity(name, self._lives.get(name, "a"), self.starts[name], 0, self.partitions)
         missing = (
             frozenset[PartitionId]() if fresh else decode_partitions(store.get_meta(MISSING) or b"")
         )
         config = self._config_of(name)
-        self.brains[name] = Brain(config, identity, store, Meters(), known, missing)
+        self.cores[name] = NodeCore(config, identity, store, Metrics(), known, missing)
         if name in self.old_release:
             store.put_meta(BOOTSTRAP_PROTOCOL, b"")
 
@@ -135,12 +137,12 @@ class BrainCluster:
 
     def stop(self, name: NodeId) -> None:
         """The node is gone; its store stays."""
-        del self.brains[name]
+        del self.cores[name]
         for one, other in sorted(self.links):
             if name in (one, other):
                 self.links.discard((one, other))
-        for other, brain in self.brains.items():
-            if name in brain.kernel.scope.peers.up:
+        for other, core in self.cores.items():
+            if name in core.kernel.scope.peers.up:
                 self.feed(other, PeerDown(name, "stopped"))
 
     def _config_of(self, name: NodeId) -> ClusterConfig:
@@ -153,14 +155,14 @@ class BrainCluster:
 
     def feed(self, name: NodeId, event: Event) -> None:
         """Something happens at a node."""
-        brain = self.brains[name]
+        core = self.cores[name]
         try:
-            effects = brain.handle(event, Instant(self.now_ms, WALL_MS + int(self.now_ms)))
-        except JoinsAnew:
-            self.lose_disk(name, self.brains[N1].topology)
+            effects = core.handle(event, Instant(self.now_ms, WALL_MS + int(self.now_ms)))
+        except RejoinRequired:
+            self.lose_disk(name, self.cores[N1].topology)
             return
-        brain.kernel.validate()
-        brain.kernel.validate_background()
+        core.kernel.validate()
+        core.kernel.validate_background()
         for effect in effects:
             if isinstance(effect, Send):
                 self._send(name, effect.to, effect.message)
@@ -187,7 +189,7 @@ class BrainCluster:
             to, sender, message = self._wires.popleft()
             if to in self.held:
                 self.held[to].append((to, sender, message))
-            elif to in self.brains:
+            elif to in self.cores:
                 self.feed(to, Received(sender, (message,)))
 
     def hold(self, name: NodeId) -> None:
@@ -217,19 +219,19 @@ class BrainCluster:
         until_ms = self.now_ms + ms
         while self.now_ms < until_ms:
             self.now_ms = min(self.now_ms + step_ms, until_ms)
-            for name in list(self.brains):
+            for name in list(self.cores):
                 self.feed(name, Tick())
             self.settle()
 
     def _link(self) -> bool:
         """Open the links that one side wants and both allow."""
         opened = False
-        for one, other in combinations(sorted(self.brains), 2):
+        for one, other in combinations(sorted(self.cores), 2):
             if (one, other) in self.links or self._are_parted(one, other):
                 continue
-            sides = [(self.brains[one], other), (self.brains[other], one)]
+            sides = [(self.cores[one], other), (self.cores[other], one)]
             if any(there in here.topology.members for here, there in sides) and all(
-                here.admits(there, self.brains[there].topology.epoch) for here, there in sides
+                here.admits(there, self.cores[there].topology.epoch) for here, there in sides
             ):
                 self.links.add((one, other))
                 protocol = PROTOCOL_MIN if self.old_release & {one, other} else PROTOCOL_MAX
@@ -240,7 +242,7 @@ class BrainCluster:
 
     def _sync(self) -> bool:
         synced = False
-        for name in list(self.brains):
+        for name in list(self.cores):
             store = self.stores[name]
             while (group := store.take_group()) is not None:
                 self.feed(name, Persisted(store.synced(group)))
@@ -279,31 +281,33 @@ class BrainCluster:
 
     def written(self, node: NodeId, key: bytes, value: bytes) -> None:
         """A write that must succeed."""
-        assert self.put(node, key, value).kind == PUT_DONE
+        assert self.put(node, key, value).kind == PUT_RESPONSE
 
     def read(self, node: NodeId, key: bytes) -> tuple[bytes, ...]:
         """A read that must succeed."""
         answer = self.get(node, key)
-        assert answer.kind == GET_DONE, answer
+        assert answer.kind == GET_RESPONSE, answer
         payloads: tuple[bytes, ...] = answer.payloads
         return payloads
 
-    def order(self, node: NodeId, action: str, *fields: Any, epoch: int = 0) -> ChangeIs | None:
+    def order(
+        self, node: NodeId, action: str, *fields: Any, epoch: int = 0
+    ) -> AdminResponse | None:
         """A client orders a change of members; the answer, if it is decided already."""
-        epoch = epoch or self.brains[node].topology.epoch
+        epoch = epoch or self.cores[node].topology.epoch
         id = next(self._ids)
-        message = AskChange(ASK_CHANGE, id, action, epoch, fields)
+        message = AdminRequest(ADMIN_REQUEST, id, action, epoch, fields)
         answer = self.ask(node, message)
-        assert answer is None or answer.kind == CHANGE_IS
+        assert answer is None or answer.kind == ADMIN_RESPONSE
         return answer
 
-    def join(self, by: NodeId, newcomer: NodeId) -> ChangeIs | None:
+    def join(self, by: NodeId, newcomer: NodeId) -> AdminResponse | None:
         """Have a node join that was added."""
         return self.order(by, "join", newcomer, "", "", 1.0, *place_of(newcomer))
 
     def epochs(self) -> dict[NodeId, int]:
         """Which epoch each node serves."""
-        return {name: brain.kernel.scope.ring.epoch for name, brain in self.brains.items()}
+        return {name: core.kernel.scope.ring.epoch for name, core in self.cores.items()}
 
     def key_of(self, key: bytes) -> tuple[PartitionId, ItemKey]:
         """Where an item lives."""

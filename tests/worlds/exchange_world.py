@@ -1,4 +1,4 @@
-"""Owners that compare: store, trees and `Exchange` of each, joined by hand; nothing else of a node.
+"""Owners that compare: store, trees and `AntiEntropy` of each, joined by hand; nothing else of a node.
 
     world.put("n1", b"k", 2) ─▶ store of n1          pass_ms ─▶ slices, questions, answers, pushes
 
@@ -23,20 +23,20 @@ from dynamo.messages import (
     Source,
     parse,
 )
-from dynamo.meters import Meters
-from dynamo.repair.exchange import Exchange
+from dynamo.meters import Metrics
+from dynamo.repair.exchange import AntiEntropy
 from dynamo.repair.knowledge import knowledge
 from dynamo.replica.replica import Replica
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member, Ring
-from dynamo.siblings.record import Window
+from dynamo.siblings.record import RetryWindow
 from dynamo.storage.memory_engine import MemoryEngine
 from dynamo.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.wire.frames import pack_message
 
 TICK_MS = 5.0
 TIMING = replace(PRESETS["test"], exchange_interval_ms=3000)
-WINDOW = Window(64, 10_000)
+WINDOW = RetryWindow(64, 10_000)
 
 
 class OneWriter:
@@ -56,19 +56,19 @@ class Owner:
     def __init__(
         self, name: NodeId, ring: Ring, tables: tuple[TableConfig, ...], first: int
     ) -> None:
-        self.name, self.engine, self.meters = name, MemoryEngine(), Meters()
+        self.name, self.engine, self.metrics = name, MemoryEngine(), Metrics()
         self.ready = {PartitionId(partition) for partition in range(ring.partitions)}
         known = knowledge(self.engine, ring, OneWriter(name), tables)
         self.trees = known.trees
         by_id = {table.id: table for table in tables}
         replica = Replica(
-            *(self.trees, by_id, WINDOW, self.ready, self.meters, lambda _, history: history),
+            *(self.trees, by_id, WINDOW, self.ready, self.metrics, lambda _, history: history),
             known.settled,
         )
         self.replica = replica
         ids = count(first)
-        self.exchange = Exchange(
-            known, TIMING, self.ready, replica.absorb, lambda: next(ids), self.meters
+        self.exchange = AntiEntropy(
+            known, TIMING, self.ready, replica.absorb, lambda: next(ids), self.metrics
         )
         self.handlers = self.exchange.handlers()
         self.up: set[NodeId] = set()

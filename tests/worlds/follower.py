@@ -5,8 +5,8 @@ from typing import Any
 from kernel_cluster import CART, KernelCluster
 
 from dynamo.keys import parse_item_key
-from dynamo.messages import GetDone
-from dynamo.messages_streams import WATCH, Watch, WatchDone
+from dynamo.messages import GetResponse
+from dynamo.messages_streams import WATCH, Watch, WatchResponse
 from dynamo.types import TableId
 
 
@@ -22,13 +22,13 @@ class Follower:
     def page(self, at: str, wait_ms: int = 0) -> list[bytes]:
         """The keys that a page tells; the cursor is behind it once all are read."""
         answer = self.ask(at, wait_ms)
-        assert isinstance(answer, WatchDone), answer
+        assert isinstance(answer, WatchResponse), answer
         keys = [parse_item_key(key)[2] for key in answer.keys]
         for key in keys:
             id = self.cluster.begin_get(at, key, blocking_repair=True)
             self.cluster.pass_ms(20)
             found = self.cluster.answers[id]
-            assert isinstance(found, GetDone), found
+            assert isinstance(found, GetResponse), found
             self.shown[key] = sorted(found.payloads)
         self.cursor = answer.cursor
         return keys

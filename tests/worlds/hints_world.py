@@ -7,12 +7,12 @@ from dynamo.errors import CorruptData
 from dynamo.history import NO_GAPS, History
 from dynamo.keys import item_key
 from dynamo.messages import HINT_PUT, REPLICA_GET, HintPut, ReplicaGet, Send
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.repair.hints import Hints
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Member, Ring
 from dynamo.siblings.codec import encode_record
-from dynamo.siblings.record import Record, Value, Window, operation_id
+from dynamo.siblings.record import Record, RetryWindow, Value, operation_id
 from dynamo.storage.memory_engine import MemoryEngine
 from dynamo.types import Actor, Instant, ItemKey, NodeId, PartitionId, Stamp, TableId
 
@@ -42,7 +42,7 @@ class HintsWorld:
 
     def __init__(self, bytes_max: int = 1 << 20) -> None:
         self.store = MemoryEngine()
-        self.meters = Meters()
+        self.metrics = Metrics()
         self.bytes_max = bytes_max
         self.refusal: str | None = None
         self.rings = Rings(RING)
@@ -55,10 +55,10 @@ class HintsWorld:
 
     def opened(self) -> Hints:
         """As after a start."""
-        window = Window(64, 10_000)
+        window = RetryWindow(64, 10_000)
         return Hints(
             *(N3, self.rings, self.store, self.tables, window),
-            *(self.bytes_max, self.meters, self.dropped.append),
+            *(self.bytes_max, self.metrics, self.dropped.append),
         )
 
     def keep(

@@ -1,6 +1,6 @@
 """A few whole kernels joined by hand: no threads, no sockets, time only when the test says so.
 
-    client ─ Put, Get, AskOutcome ─▶ kernel n1 ─▶ wires ─▶ kernel n2, n3
+    client ─ Put, Get, OutcomeRequest ─▶ kernel n1 ─▶ wires ─▶ kernel n2, n3
                                         │ store: the real log engine over a simulated disk
 
 Whatever is sent is delivered by `settle`, in order, except on wires that the test has cut or holds
@@ -18,22 +18,22 @@ from dynamo.errors import Code
 from dynamo.kernel import Kernel
 from dynamo.keys import item_key
 from dynamo.messages import (
-    ASK_OUTCOME,
     GET,
+    OUTCOME_REQUEST,
     PUT,
     REPLICA_STORED,
-    AskOutcome,
     Broadcast,
     Event,
     Get,
-    GetDone,
+    GetResponse,
     Message,
-    OutcomeDone,
+    OutcomeRequest,
+    OutcomeResponse,
     PeerDown,
     PeerUp,
     Persisted,
     Put,
-    PutDone,
+    PutResponse,
     Received,
     ReplicaStored,
     Send,
@@ -41,8 +41,8 @@ from dynamo.messages import (
     Tick,
 )
 from dynamo.messages_expiry import TOUCH, Touch
-from dynamo.meters import Meters
-from dynamo.repair.boot import FORGOT, IDENTITY, ROLLED_BACK, Boot, Found, boot
+from dynamo.meters import Metrics
+from dynamo.repair.boot import FORGOT, IDENTITY, ROLLED_BACK, Boot, DiskState, boot
 from dynamo.repair.rebuild import MISSING
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.placement import plan
@@ -82,7 +82,7 @@ class Machine:
         self.engine: LogEngine | None = None
         self.kernel: Kernel | None = None
         self.boot: Boot | None = None
-        self.meters = Meters()
+        self.metrics = Metrics()
 
 
 class KernelCluster:
@@ -164,10 +164,10 @@ class KernelCluster:
         self.settle()
         return self.answers.get(id)
 
-    def get(self, at: str, key: bytes, r: int = 0, *, table: TableId = CART) -> GetDone:
+    def get(self, at: str, key: bytes, r: int = 0, *, table: TableId = CART) -> GetResponse:
         """The answer of a server-driven read."""
         answer = self.answers[self.begin_get(at, key, r, table=table)]
-        assert isinstance(answer, GetDone), answer
+        assert isinstance(answer, GetResponse), answer
         return answer
 
     def begin_get(
@@ -193,10 +193,10 @@ class KernelCluster:
     def outcome(self, at: str, key: bytes, operation: OperationId) -> str:
         """What became of an operation."""
         id = next(self._ids)
-        self.hear(at, AskOutcome(ASK_OUTCOME, id, 0, 0, CART, key, b"", operation))
+        self.hear(at, OutcomeRequest(OUTCOME_REQUEST, id, 0, 0, CART, key, b"", operation))
         self.settle()
         answer = self.answers[id]
-        assert isinstance(answer, OutcomeDone), answer
+        assert isinstance(answer, OutcomeResponse), answer
         return answer.state
 
     def next_id(self) -> int:
@@ -318,7 +318,7 @@ class KernelCluster:
         machine = self.machines[name]
         engine = machine.engine = LogEngine(machine.files, machine.table, OPTIONS)
         recovery = engine.open()
-        found = Found(
+        found = DiskState(
             recovery.fresh,
             recovery.clean and not engine.get_meta(FORGOT),
             recovery.damaged,
@@ -334,7 +334,7 @@ class KernelCluster:
             name, made.incarnation, made.epoch, made.unclean_epoch, self.ring.partitions
         )
         machine.kernel = Kernel(
-            self.config, self.ring, identity, engine, machine.meters, made.missing
+            self.config, self.ring, identity, engine, machine.metrics, made.missing
         )
 
     def _link(self, name: NodeId) -> None:
@@ -387,7 +387,7 @@ class KernelCluster:
 
 def done(answer: Any) -> bytes:
     """The context of a put that must have succeeded."""
-    assert isinstance(answer, PutDone), answer
+    assert isinstance(answer, PutResponse), answer
     return answer.context
 
 

@@ -26,7 +26,7 @@ from dynamo.messages import (
     Source,
     Tick,
 )
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member, Ring
@@ -63,9 +63,9 @@ class KernelWorld:
         options = EngineOptions(durability="memory", memory_bytes_max=memory_bytes_max)
         self.store = MemoryEngine(options)
         self.identity = Identity(self.me, "a", epoch, 0, self.ring.partitions)
-        self.meters = Meters()
+        self.metrics = Metrics()
         mine = frozenset(self.ring.primaries_of(self.me, 3)) if rebuilding else frozenset()
-        self.kernel = Kernel(self.config, self.ring, self.identity, self.store, self.meters, mine)
+        self.kernel = Kernel(self.config, self.ring, self.identity, self.store, self.metrics, mine)
         self.now_ms = 1000.0
         self._ids = count(1)
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from dynamo.testing.history import BLIND
-from dynamo.testing.scenario import Scenario, Shape
+from dynamo.testing.scenario import Scenario, ScenarioConfig
 
 STEP_MS = 50.0
 
@@ -12,7 +12,7 @@ class QuietRun:
     """A scenario's cluster, for tests that befall it with one fault at a time."""
 
     def __init__(self, seed: int) -> None:
-        self.scenario = Scenario(seed, Shape(operations=0, spares=0))
+        self.scenario = Scenario(seed, ScenarioConfig(operations=0, spares=0))
         self.cluster, self.world = self.scenario.cluster, self.scenario.world
         for machine in self.cluster.machines.values():
             machine.start()

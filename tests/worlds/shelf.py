@@ -6,9 +6,9 @@ from kernel_cluster import CART, KernelCluster
 
 from dynamo.errors import Code
 from dynamo.keys import parse_item_key
-from dynamo.messages import PUT, Failed, Put, PutDone
-from dynamo.messages_query import QUERY, Query, QueryDone
-from dynamo.spans import Walk, query_of, scan_of
+from dynamo.messages import PUT, Failed, Put, PutResponse
+from dynamo.messages_query import QUERY, Query, QueryResponse
+from dynamo.spans import RangeScan, query_of, scan_of
 from dynamo.types import ItemKey, TableId
 
 SHELF = b"shelf"
@@ -31,7 +31,7 @@ class Shelf:
         self.cluster.hear(at, Put(PUT, id, 0, 0, *item))
         self.cluster.settle()
         answer = self.cluster.answers[id]
-        assert isinstance(answer, PutDone), answer
+        assert isinstance(answer, PutResponse), answer
         return answer.context
 
     def fill(self, at: str, count: int) -> list[bytes]:
@@ -41,45 +41,47 @@ class Shelf:
             self.put(at, name, b"value " + name)
         return names
 
-    def walk(self, **wanted: Any) -> Walk:
+    def walk(self, **wanted: Any) -> RangeScan:
         """A query of the shelf."""
         most = self.cluster.config.limits.sort_key_bytes_max
         return query_of(self.partition, self.table, SHELF, **wanted, sort_key_bytes_max=most)
 
-    def everything(self) -> Walk:
+    def everything(self) -> RangeScan:
         """A scan of the table."""
         return scan_of(self.table, self.cluster.ring.partitions)
 
-    def ask(self, at: str, walk: Walk, limit: int = 100, **fields: int) -> int:
+    def ask(self, at: str, walk: RangeScan, limit: int = 100, **fields: int) -> int:
         """Ask for a page; the request's id. Nothing is delivered yet."""
         self._last_id = id = self._last_id + 1
         query = Query(QUERY, id, 0, 0, *walk.span, limit, 0)
         self.cluster.hear(at, query._replace(**fields))
         return id
 
-    def answer(self, at: str, walk: Walk, limit: int = 100, **fields: int) -> Any:
+    def answer(self, at: str, walk: RangeScan, limit: int = 100, **fields: int) -> Any:
         """What a client is told in the end."""
         id = self.ask(at, walk, limit, **fields)
         self.cluster.settle()
         return self.cluster.answers[id]
 
-    def page(self, at: str, walk: Walk, limit: int = 100) -> QueryDone:
+    def page(self, at: str, walk: RangeScan, limit: int = 100) -> QueryResponse:
         """A page that must come."""
         answer = self.answer(at, walk, limit)
-        assert isinstance(answer, QueryDone), answer
+        assert isinstance(answer, QueryResponse), answer
         return answer
 
-    def read(self, at: str, walk: Walk, limit: int = 100) -> list[tuple[bytes, tuple[bytes, ...]]]:
+    def read(
+        self, at: str, walk: RangeScan, limit: int = 100
+    ) -> list[tuple[bytes, tuple[bytes, ...]]]:
         """All that is left of a walk, in as many pages as it takes: sort keys and siblings."""
         found: list[tuple[bytes, tuple[bytes, ...]]] = []
-        left: Walk | None = walk
+        left: RangeScan | None = walk
         while left is not None:
             _, _, items, upto, _ = self.page(at, left, limit)
             found += [(sort_key_of(key), values) for key, values, _ in items]
             left = left.behind(upto)
         return found
 
-    def names(self, at: str, walk: Walk | None = None, limit: int = 100) -> list[bytes]:
+    def names(self, at: str, walk: RangeScan | None = None, limit: int = 100) -> list[bytes]:
         """The sort keys alone."""
         return [name for name, _ in self.read(at, walk or self.walk(), limit)]
 

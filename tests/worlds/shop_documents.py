@@ -15,8 +15,8 @@ from dynamo.siblings.codec import decode_context, encode_context
 from dynamo.siblings.record import (
     NOTHING,
     Record,
+    RetryWindow,
     Value,
-    Window,
     merge,
     operation_id,
     seen_by_reader,
@@ -26,7 +26,7 @@ from dynamo.types import Actor, ItemKey, Stamp
 from dynamo_client import MSGPACK, Item
 from dynamo_client.documents import Map, plain
 
-WINDOW = Window(64, 10_000)
+WINDOW = RetryWindow(64, 10_000)
 _SIDES = count(1)
 
 

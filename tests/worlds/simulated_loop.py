@@ -16,7 +16,7 @@ import pytest
 from dynamo.testing.cluster import Cluster
 from dynamo.testing.faults import KINDS, Faults
 from dynamo.testing.network import DIALER, Connection, Messages
-from dynamo.testing.scenario import STEP_MS, Shape, config_of
+from dynamo.testing.scenario import STEP_MS, ScenarioConfig, config_of
 from dynamo.testing.world import World
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits
 from dynamo_client import Database, connect
@@ -33,7 +33,7 @@ AS_OVER_TCP = tuple(kind for kind in KINDS if kind not in ("duplication", "reord
 class Simulation:
     """One seed's cluster, and its faults."""
 
-    def __init__(self, seed: int, shape: Shape, *, begins_ms: float = 0.0) -> None:
+    def __init__(self, seed: int, shape: ScenarioConfig, *, begins_ms: float = 0.0) -> None:
         self.world = World(seed)
         self.world.run_until(begins_ms)
         self._until_ms = begins_ms + shape.limit_ms

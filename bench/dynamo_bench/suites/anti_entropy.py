@@ -19,8 +19,8 @@ from dynamo.history import History
 from dynamo.kernel import Kernel
 from dynamo.keys import item_key
 from dynamo.messages import Broadcast, Effect, Event, PeerUp, Received, Send, Tick
-from dynamo.messages_exchange import ASK_EXCHANGE
-from dynamo.meters import Meters
+from dynamo.messages_exchange import ANTI_ENTROPY_REQUEST
+from dynamo.meters import Metrics
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
@@ -65,7 +65,7 @@ class Owners:
         ring = plan(members, config.partitions, 3).ring
         self.engines = {node.name: MemoryEngine() for node in config.nodes}
         self._kernels = {
-            name: Kernel(config, ring, Identity(name, "0mwp3ecrt", 1, 0, 256), engine, Meters())
+            name: Kernel(config, ring, Identity(name, "0mwp3ecrt", 1, 0, 256), engine, Metrics())
             for name, engine in self.engines.items()
         }
         self.now_ms = 1000.0
@@ -93,7 +93,7 @@ class Owners:
     def compare(self) -> None:
         """Ask all for a comparison, and let time pass until all are in sync."""
         for name in self._kernels:
-            self._todo.append((name, Received(CLIENT, ((ASK_EXCHANGE, 1),))))
+            self._todo.append((name, Received(CLIENT, ((ANTI_ENTROPY_REQUEST, 1),))))
         self._deliver_all()
         self._pass_until(
             lambda status: all(

@@ -24,12 +24,12 @@ from dynamo.messages import (
     PeerUp,
     Persisted,
     Put,
-    PutDone,
+    PutResponse,
     Received,
     Send,
 )
 from dynamo.messages_batches import BATCH_PUT, BatchPut
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
@@ -60,7 +60,9 @@ class Bench:
         self.ring = plan(members, config.partitions, 3).ring
         self.stores = {node.name: MemoryEngine() for node in config.nodes}
         self.kernels = {
-            name: Kernel(config, self.ring, Identity(name, "0mwp3ecrt", 1, 0, 256), store, Meters())
+            name: Kernel(
+                config, self.ring, Identity(name, "0mwp3ecrt", 1, 0, 256), store, Metrics()
+            )
             for name, store in self.stores.items()
         }
         self.now = Instant(1000.0, 1_700_000_000_000)
@@ -122,7 +124,7 @@ def measure(keys: int = 2000, rounds: int = 5, value_bytes: int = 1024) -> Kerne
             done = bench.request(
                 owner, Put(PUT, sequence, 1000, 1, TABLE, key, b"", context, value, operation, 0)
             )
-            assert isinstance(done, PutDone), f"{done}"
+            assert isinstance(done, PutResponse), f"{done}"
             contexts[key] = done.context
 
     def get_all() -> None:
@@ -143,7 +145,7 @@ def measure(keys: int = 2000, rounds: int = 5, value_bytes: int = 1024) -> Kerne
                 batch = BatchPut(BATCH_PUT, sequence, 1000, 1, TABLE, tuple(writes), 0)
                 done = bench.request(owner, batch)
                 for write, answer in zip(writes, done.answers, strict=True):
-                    assert isinstance(answer, PutDone), f"{answer}"
+                    assert isinstance(answer, PutResponse), f"{answer}"
                     contexts[write[0]] = answer.context
 
     for _ in range(OPERATIONS_MIN + 2):

@@ -8,10 +8,14 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from dynamo.config import TableConfig
-from dynamo.coordination.reading import Read
+from dynamo.coordination.reading import QuorumRead
 from dynamo.errors import Code, Unavailable
 from dynamo.keys import partition_of_key
-from dynamo.messages_strong import ASK_HOLDING, HOLDING, Holding
+from dynamo.messages_strong import (
+    ACCEPTOR_STATE_REQUEST,
+    ACCEPTOR_STATE_RESPONSE,
+    AcceptorStateResponse,
+)
 from dynamo.paxos.acceptor import NO_BALLOT
 from dynamo.paxos.register import decode_register
 from dynamo.protocol import PROTOCOL_10
@@ -41,7 +45,7 @@ async def read_live_values(db: Database, table: TableConfig, key: ItemKey) -> Li
         quorum = table.r + table.extra
         read = ReplicaRead(router, key, partition_of_key(key), table.n, quorum, deadline_ms)
         answer = await calls.run(read, calls.now_ms())
-        if isinstance(answer, Read):
+        if isinstance(answer, QuorumRead):
             break
         if answer.code is Code.QUORUM_NOT_REACHED:
             if calls.now_ms() < deadline_ms and "no answer" in dict(answer.causes).values():
@@ -69,11 +73,19 @@ async def read_strong_expiry(
     owners = db._opened_router().owners(partition_of_key(key), table.n)
     body = (key, db.ring().epoch, tuple(NO_BALLOT))
     requests = [
-        asyncio.create_task(db.ask(peer.node, ASK_HOLDING, HOLDING, *body, timeout_ms=PATIENCE_MS))
+        asyncio.create_task(
+            db.ask(
+                peer.node,
+                ACCEPTOR_STATE_REQUEST,
+                ACCEPTOR_STATE_RESPONSE,
+                *body,
+                timeout_ms=PATIENCE_MS,
+            )
+        )
         for peer in owners
         if peer.link is not None and peer.link.version >= PROTOCOL_10
     ]
-    answers: list[Holding] = []
+    answers: list[AcceptorStateResponse] = []
     try:
         for request in asyncio.as_completed(requests):
             with suppress(Unavailable):

@@ -54,7 +54,7 @@ def open_files_limit() -> int:
 def budget_of(node: Node) -> ConnectionBudget:
     """Return the budget of a node in this process. Raises CannotStart if the limit is too low."""
     clients_max = node.config.node(node.me).limits.clients_max
-    return plan_connections(open_files_limit(), len(node.brain.topology.members), clients_max)
+    return plan_connections(open_files_limit(), len(node.core.topology.members), clients_max)
 
 
 def plan_connections(limit: int, members: int, clients_max: int) -> ConnectionBudget:

@@ -25,7 +25,7 @@ class Discovery:
         self._configured = node.config.addresses()
         self._book = AddressBook(node.engine)
         self._random = Random()
-        node.brain.council.announced = self._book.confirmed
+        node.core.reconfiguration.announced = self._book.confirmed
 
     def wrap(self, inner: Callbacks) -> Callbacks:
         """Return callbacks that also send and learn addresses when the other side is a node."""
@@ -56,27 +56,27 @@ class Discovery:
 
     def forget_former_members(self) -> None:
         """Drop the addresses of nodes that are not in the current ring."""
-        self._book.retain(self._node.brain.topology.members)
+        self._book.retain(self._node.core.topology.members)
 
     def _candidates(self, peer: NodeId) -> list[Address]:
         # A protocol 9 node ignores `expects`: dialing it by mistake would replace its working link.
         taken = {
             address
-            for member, address in self._node.brain.members().items()
+            for member, address in self._node.core.members().items()
             if member != peer and self._node.is_linked(member)
         }
         candidates = self._book.candidates(peer, self._configured, self._ring_addresses())
         return [address for address in candidates if address not in taken]
 
     def _ring_addresses(self) -> dict[NodeId, Address]:
-        return {name: (host, port) for name, host, port in self._node.brain.topology.addresses}
+        return {name: (host, port) for name, host, port in self._node.core.topology.addresses}
 
     def _add_addresses(self, hello: Hello) -> Hello:
         me = self._node.me
         configured = self._ring_addresses() | self._configured
         members = [
             (member, address)
-            for member in self._node.brain.topology.members
+            for member in self._node.core.topology.members
             if member != me
             for address in self._book.known(member, configured)
         ]
@@ -84,7 +84,7 @@ class Discovery:
         return hello._replace(address=self._configured[me], members=fit_members(members))
 
     def _learn(self, hello: Hello, *, is_accepted: bool) -> None:
-        peer, members = NodeId(hello.name), self._node.brain.members()
+        peer, members = NodeId(hello.name), self._node.core.members()
         if is_accepted:
             self._book.confirm(peer, hello.address)
             address = self._book.confirmed.get(peer)

@@ -17,7 +17,7 @@ CONDEMNED = "damaged"
 _STAGING = "quarantining"
 _STORE_NAME = re.compile(r"(damaged|recovered)-[0-9]+")
 _REJOINED = re.compile(r"is a member since epoch \d+, and was one before")
-"""The message of `JoinsAnew`. Markers of every release hold it, so it is a storage value."""
+"""The message of `RejoinRequired`. Markers of every release hold it, so it is a storage value."""
 
 
 def confirm_marker(root: Path) -> str | None:

@@ -8,11 +8,11 @@ from dynamo.limits import Limits
 from dynamo.paxos.acceptor import Acceptor
 from dynamo.repair.hints import is_hint_key, parse_hint_key
 from dynamo.siblings.codec import decode_record, encode_record
-from dynamo.siblings.record import Window, merge
+from dynamo.siblings.record import RetryWindow, merge
 from dynamo.storage.port import Engine
 from dynamo.types import ItemKey, PartitionId
 
-_WINDOW = Window(Limits().operations_max, Limits().retry_window_ms)
+_WINDOW = RetryWindow(Limits().operations_max, Limits().retry_window_ms)
 
 
 def merge_records(

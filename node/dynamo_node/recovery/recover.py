@@ -11,7 +11,7 @@ from typing import NamedTuple
 from dynamo.errors import StorageFailed
 from dynamo.membership.epochs import State
 from dynamo.membership.paxos import Acceptor
-from dynamo.repair.boot import IDENTITY, Found, boot
+from dynamo.repair.boot import IDENTITY, DiskState, boot
 from dynamo.storage.offline import Findings, OfflineStore, read_store, verify_store
 from dynamo.storage.opening import open_engine
 from dynamo.storage.port import Engine, EngineOptions
@@ -129,7 +129,7 @@ class _Merger:
 
     def _start_incarnation(self, old: NodeMetadata) -> NodeMetadata:
         """Make the empty store a lost disk first, in case the recovery is interrupted."""
-        found = Found(
+        found = DiskState(
             fresh=False, clean=False, damaged=True, identity=None, missing=None, rolled_back=False
         )
         identity = boot(found, (), False, time.time_ns() // 1_000_000).meta()[IDENTITY]

@@ -19,7 +19,7 @@ from dynamo.messages import (
     ReplicaPut,
     Send,
 )
-from dynamo.messages_members import CLIENT_EPOCH, EPOCH_WORD, ClientEpoch, EpochWord
+from dynamo.messages_members import CLIENT_EPOCH, EPOCH_MESSAGE, ClientEpoch, EpochMessage
 from dynamo.ports import BEHIND
 from dynamo.repair.hints import Hint
 from dynamo.types import Instant
@@ -45,12 +45,12 @@ def test_the_first_word_on_a_link_is_by_which_epoch_a_node_asks() -> None:
     _, item = cluster.key_of(KEYS[0])
     record = cluster.stores[N1].get(item)
     assert record is not None
-    cluster.brains[N1].kernel.hints.take(Hint(N2, item, record), b"", None)
+    cluster.cores[N1].kernel.hints.take(Hint(N2, item, record), b"", None)
     cluster.feed(N1, PeerDown(N2, "cut"))
     now = Instant(cluster.now_ms, 0)
-    effects = cluster.brains[N1].handle(PeerUp(N2), now)
+    effects = cluster.cores[N1].handle(PeerUp(N2), now)
     said = [effect.message for effect in effects if isinstance(effect, Send) and effect.to == N2]
-    assert isinstance(said[0], EpochWord)
+    assert isinstance(said[0], EpochMessage)
     assert any(isinstance(message, ReplicaPut) for message in said)
 
 
@@ -91,20 +91,20 @@ def test_the_end_of_a_change_bars_nobody_who_knew_its_beginning() -> None:
 def test_what_a_stranger_said_counts_from_the_epoch_that_names_it(was_member: bool) -> None:
     """It may know that epoch first, and does not say twice that it holds it."""
     cluster = joining_cluster()
-    brain = cluster.brains[N1]
-    joining = brain.topology
+    core = cluster.cores[N1]
+    joining = core.topology
     assert joining.target is not None
     without = cancelled(joining, {})
     again = joint(without, joining.target, "join n4 again")
 
     def told(word: Decided | Holds) -> None:
-        message = EpochWord(EPOCH_WORD, *as_fields(word))
-        brain.handle(Received(N4, (tuple(message),)), Instant(cluster.now_ms, 0))
+        message = EpochMessage(EPOCH_MESSAGE, *as_fields(word))
+        core.handle(Received(N4, (tuple(message),)), Instant(cluster.now_ms, 0))
 
     words = [Holds(again.epoch), Decided(without.epoch, without.encoded())]
     for word in words if was_member else reversed(words):
         told(word)
-    assert brain.council.is_barred(N4), "whatever it says, it is no member"
+    assert core.reconfiguration.is_barred(N4), "whatever it says, it is no member"
     told(Decided(again.epoch, again.encoded()))
-    assert brain.council.holds(N4)
-    assert not brain.council.is_barred(N4)
+    assert core.reconfiguration.holds(N4)
+    assert not core.reconfiguration.is_barred(N4)

@@ -15,19 +15,19 @@ from dynamo.errors import Code
 from dynamo.history import NO_GAPS, History
 from dynamo.keys import partition_bounds
 from dynamo.messages import (
-    ASK_REPAIR,
+    REPAIR_REQUEST,
     REPLICA_GET,
     REPLICA_PAGE,
     REPLICA_PUT,
     REPLICA_RECORD,
     REPLICA_SCAN,
     REPLICA_STORED,
-    AskRepair,
     Failed,
     Get,
-    GetDone,
+    GetResponse,
     PeerUp,
-    PutDone,
+    PutResponse,
+    RepairRequest,
     ReplicaGet,
     ReplicaPage,
     ReplicaPut,
@@ -75,7 +75,7 @@ def test_operations_of_all_clients() -> None:
         assert Code(refused.code) is Code.OVERLOADED
         assert (refused.unknown, refused.retry_after_ms > 0) == (False, True)
     assert world.kernel.in_flight() == 5
-    assert world.meters.overloaded == 2
+    assert world.metrics.overloaded == 2
     world.pass_ms(2000)
     assert codes(world.hear(OTHER, world.get(b"key")), OTHER) == [], "there is room again"
 
@@ -94,7 +94,7 @@ def test_forwards() -> None:
         Code.OVERLOADED,
         Code.OVERLOADED,
     ]
-    assert (world.kernel.in_flight(), world.meters.overloaded) == (4, 2)
+    assert (world.kernel.in_flight(), world.metrics.overloaded) == (4, 2)
     assert codes(world.pass_ms(2000)) == [Code.DEADLINE_EXCEEDED] * 4
     assert world.kernel.in_flight() == 0
 
@@ -122,7 +122,7 @@ def test_puts_that_settle(monkeypatch: pytest.MonkeyPatch) -> None:
         shipped = sent(world.hear(CLIENT, world.put(b"%d" % number)), ReplicaPut, N2)
         world.persist()
         (put,) = shipped
-        assert sent(world.hear(N2, ReplicaStored(REPLICA_STORED, (put.id,), True)), PutDone)
+        assert sent(world.hear(N2, ReplicaStored(REPLICA_STORED, (put.id,), True)), PutResponse)
         world.kernel.validate()
     assert world.kernel.in_flight() == 0
     world.hear(N3, ReplicaStored(REPLICA_STORED, tuple(range(200)), True))
@@ -132,9 +132,9 @@ def test_repairs_that_wait() -> None:
     world = linked(KernelWorld(config=with_limits(builtin(), repairs_queued_max=5)))
     keys = [world.place(b"%d" % number)[1] for number in range(20)]
     for key in (*keys, *keys[:5]):
-        world.hear(CLIENT, AskRepair(ASK_REPAIR, key))
+        world.hear(CLIENT, RepairRequest(REPAIR_REQUEST, key))
     assert world.kernel.status()["repairs_queued"] == 5
-    assert world.meters.repairs_dropped == 15, "those that wait already are no more"
+    assert world.metrics.repairs_dropped == 15, "those that wait already are no more"
 
 
 def test_repairs_that_run(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -142,7 +142,7 @@ def test_repairs_that_run(monkeypatch: pytest.MonkeyPatch) -> None:
     world = linked(KernelWorld())
     keys = [world.place(b"%d" % number)[1] for number in range(10)]
     for key in keys:
-        world.hear(CLIENT, AskRepair(ASK_REPAIR, key))
+        world.hear(CLIENT, RepairRequest(REPAIR_REQUEST, key))
     asked = {get.id for get in sent(world.pass_ms(500), ReplicaGet)}
     assert (len(asked), world.kernel.status()["repairs_queued"]) == (3, 7)
     for id in asked:
@@ -207,15 +207,15 @@ def test_siblings(few_siblings: KernelWorld) -> None:
         assert codes(effects) == []
     for effects in blind_puts(world, 3):
         assert codes(effects) == [Code.TOO_MANY_SIBLINGS]
-    assert world.meters.too_many_siblings == 3
+    assert world.metrics.too_many_siblings == 3
     key = world.place(b"key")[1]
     world.hear(N2, ReplicaPut(REPLICA_PUT, 1, key, stored(b"another"), b""))
     world.persist()
-    (read,) = sent(world.hear(CLIENT, world.get(b"key", r=1)), GetDone)
+    (read,) = sent(world.hear(CLIENT, world.get(b"key", r=1)), GetResponse)
     assert len(read.payloads) == 5, "a merge is never refused"
     delete = world.put(b"key", None, context=read.context, w=1)
     world.hear(CLIENT, delete)
-    assert sent(world.persist(), PutDone), "nor is a delete"
+    assert sent(world.persist(), PutResponse), "nor is a delete"
 
 
 def test_operations_of_a_record(few_siblings: KernelWorld) -> None:
@@ -225,7 +225,7 @@ def test_operations_of_a_record(few_siblings: KernelWorld) -> None:
         world.now_ms += 1000
         put = world.put(b"key", b"%d" % number, context=context, w=1) if number else first
         world.hear(CLIENT, put)
-        (done,) = sent(world.persist(), PutDone)
+        (done,) = sent(world.persist(), PutResponse)
         context = done.context
     held = world.store.get(world.place(b"key")[1])
     assert held is not None
@@ -256,7 +256,7 @@ def test_a_full_store() -> None:
         N2,
     )
     assert refused.cause == "memory full"
-    assert sent(world.hear(CLIENT, world.get(b"0", r=1)), GetDone)
+    assert sent(world.hear(CLIENT, world.get(b"0", r=1)), GetResponse)
     assert sent(world.hear(N2, ReplicaGet(REPLICA_GET, 1, key, None)), ReplicaRecord)
 
 
@@ -270,22 +270,22 @@ def test_a_full_disk_takes_deletes_from_coordinators(monkeypatch: pytest.MonkeyP
     gone = encode_record(Record(History({Actor("n2/a"): 2}, NO_GAPS), 0, {}, ()))
     world.hear(N2, ReplicaPut(REPLICA_PUT, 2, key, gone, b""))
     assert sent(world.persist(), ReplicaStored, N2)
-    assert world.meters.replica_put_failed.count == 1
+    assert world.metrics.replica_put_failed.count == 1
     assert codes(world.hear(CLIENT, world.put(b"key"))) == [Code.OVERLOADED]
     world.hear(CLIENT, world.put(b"key", None, w=1))
-    assert sent(world.persist(), PutDone)
+    assert sent(world.persist(), PutResponse)
 
 
 def test_every_operation_is_counted_in_its_meter() -> None:
     world = linked(KernelWorld())
-    meters = world.meters
+    metrics = world.metrics
     key = world.place(b"key")[1]
     world.hear(N2, ReplicaPut(REPLICA_PUT, 1, key, stored(), b""))
     world.now_ms += 7
     world.persist()
     world.hear(N2, ReplicaGet(REPLICA_GET, 1, key, None))
-    assert (meters.replica_put_ok.count, meters.replica_put_ok.sum) == (1, 7.0)
-    assert meters.replica_get_ok.count == 1
+    assert (metrics.replica_put_ok.count, metrics.replica_put_ok.sum) == (1, 7.0)
+    assert metrics.replica_get_ok.count == 1
     rebuilding = linked(KernelWorld(rebuilding=True))
     rebuilding.hear(N2, ReplicaGet(REPLICA_GET, 1, key, None))
-    assert rebuilding.meters.replica_get_failed.count == 1
+    assert rebuilding.metrics.replica_get_failed.count == 1

@@ -25,7 +25,7 @@ from dynamo.messages import (
     Received,
     ReplicaPut,
 )
-from dynamo.messages_members import EPOCH_WORD, ClientEpoch, EpochWord
+from dynamo.messages_members import EPOCH_MESSAGE, ClientEpoch, EpochMessage
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
 from dynamo.types import Actor, ItemKey
@@ -35,7 +35,7 @@ FOURTH = Member(N4, "n4", "", 1.0)
 
 def moving_key(cluster: BrainCluster) -> bytes:
     """A key whose partition n4 gains."""
-    rings = cluster.brains[N1].kernel.scope.rings
+    rings = cluster.cores[N1].kernel.scope.rings
     return next(key for key in KEYS if rings.extra(cluster.key_of(key)[0], 3))
 
 
@@ -44,7 +44,7 @@ def test_a_node_joins_and_everything_is_readable_through_it() -> None:
     assert set(cluster.epochs().values()) == {2}
     cluster.pass_ms(2000)
     assert set(cluster.epochs().values()) == {3}
-    ring = cluster.brains[N4].topology.ring
+    ring = cluster.cores[N4].topology.ring
     assert [member.node for member in ring.members] == [N1, N2, N3, N4]
     assert len(ring.primaries_of(N4, 3)) == 12
     for key in KEYS:
@@ -74,7 +74,7 @@ def test_a_member_leaves_and_is_a_stranger_then() -> None:
     assert answer.verdict == "won"
     cluster.pass_ms(2000)
     assert set(cluster.epochs().values()) == {5}
-    assert cluster.brains[N1].topology.members == (N1, N3, N4)
+    assert cluster.cores[N1].topology.members == (N1, N3, N4)
     for key in KEYS:
         assert cluster.read(N1, key) == (b"old",)
     # Who has left holds no partition; what it is asked it passes on to an owner.
@@ -88,13 +88,13 @@ def test_who_was_held_suspect_and_has_left_is_held_no_more() -> None:
     cluster.pass_ms(2000)
     cluster.order(N1, "leave", N2)
     for name in (N1, N3, N4):
-        kernel = cluster.brains[name].kernel
+        kernel = cluster.cores[name].kernel
         kernel.scope.peers.held.add(N2)
-        kernel.lookout._detector._watches[N2].held_until_ms = float("inf")
+        kernel.swim._detector._watches[N2].held_until_ms = float("inf")
     cluster.pass_ms(2000)
     assert set(cluster.epochs().values()) == {5}
     for name in (N1, N3, N4):
-        assert not cluster.brains[name].kernel.scope.peers.held
+        assert not cluster.cores[name].kernel.scope.peers.held
 
 
 def test_what_a_node_thinks_of_the_others_outlives_a_change() -> None:
@@ -102,15 +102,15 @@ def test_what_a_node_thinks_of_the_others_outlives_a_change() -> None:
     cluster.pass_ms(1000)
     cluster.stop(N3)
     cluster.pass_ms(8000)
-    before = cluster.brains[N1].kernel.status()["members"]
+    before = cluster.cores[N1].kernel.status()["members"]
     assert before[N3]["state"] == "dead"
     answer = cluster.join(N2, N4)
     assert answer is not None
     assert answer.verdict == "won"
-    after = cluster.brains[N1].kernel.status()["members"]
+    after = cluster.cores[N1].kernel.status()["members"]
     assert after[N3] == before[N3]
     cluster.pass_ms(100)
-    after = cluster.brains[N1].kernel.status()["members"]
+    after = cluster.cores[N1].kernel.status()["members"]
     assert after[N4]["state"] == "alive", "and a newcomer is watched from now on"
 
 
@@ -132,13 +132,13 @@ def test_what_is_under_way_when_a_ring_comes_is_to_be_asked_again() -> None:
     cluster.hold(N3)
     put = cluster.put(N1, KEYS[0], b"waits for an acknowledgement")
     assert put is None
-    topology_before = cluster.brains[N1].topology
+    topology_before = cluster.cores[N1].topology
     # The others decide without n1 having heard of it; then it hears of the epoch.
     waiting = {name: cluster.held.pop(name) for name in (N2, N3)}
     answer = cluster.join(N2, N4)
     assert answer is not None
     assert answer.verdict == "won"
-    assert cluster.brains[N1].topology.epoch == topology_before.epoch + 1
+    assert cluster.cores[N1].topology.epoch == topology_before.epoch + 1
     (told,) = [word for word in cluster.answers.values() if is_ring_error(word, unknown=True)]
     assert told.id == max(id for id in cluster.answers if id < answer.id)
     assert waiting
@@ -173,16 +173,16 @@ def test_of_two_joins_ordered_at_once_one_wins_and_the_other_is_told() -> None:
     told = [word for word in cluster.answers.values() if hasattr(word, "verdict")]
     assert sorted(word.verdict for word in told) == ["lost", "won"]
     assert len({word.text.partition(": ")[2] for word in told}) == 1
-    assert len(cluster.brains[N1].topology.members) == 4
+    assert len(cluster.cores[N1].topology.members) == 4
 
 
 def test_a_newcomer_that_starts_again_goes_on_where_it_was() -> None:
     cluster = joining_cluster()
-    transfers = cluster.brains[N4].kernel.status()["transfers"]
+    transfers = cluster.cores[N4].kernel.status()["transfers"]
     cluster.pass_ms(1)
     cluster.stop(N4)
     cluster.start(N4, cluster.first)
-    again = cluster.brains[N4].kernel.status()["transfers"]
+    again = cluster.cores[N4].kernel.status()["transfers"]
     assert again["copied"] >= transfers["copied"]
     assert again["of"] == 12
     cluster.settle()
@@ -194,12 +194,12 @@ def test_a_newcomer_that_starts_again_goes_on_where_it_was() -> None:
 
 def strays(cluster: BrainCluster) -> int:
     """Records that nodes hold of items that they do not own."""
-    ring = cluster.brains[N1].topology.ring
+    ring = cluster.cores[N1].topology.ring
     return sum(
         cluster.stores[name].get(item) is not None
         for key in KEYS
         for partition, item in (cluster.key_of(key),)
-        for name in cluster.brains
+        for name in cluster.cores
         if name not in ring.preference_list(partition, 3)
     )
 
@@ -209,8 +209,8 @@ def test_former_owners_drop_what_they_own_no_more() -> None:
     cluster.pass_ms(5000)
     assert set(cluster.epochs().values()) == {3}
     assert strays(cluster) == 0
-    meters = [cluster.brains[name].kernel.scope.meters for name in (N1, N2, N3)]
-    assert sum(each.strays_dropped for each in meters) > 20
+    metrics = [cluster.cores[name].kernel.scope.metrics for name in (N1, N2, N3)]
+    assert sum(each.strays_dropped for each in metrics) > 20
     for key in KEYS:
         assert cluster.read(N1, key) == (b"old",)
 
@@ -220,7 +220,7 @@ def test_what_only_a_former_owner_holds_comes_to_the_present_owners() -> None:
     cluster = joining_cluster()
     cluster.pass_ms(1000)
     assert set(cluster.epochs().values()) == {3}
-    ring = cluster.brains[N1].topology.ring
+    ring = cluster.cores[N1].topology.ring
     orphan, item = next(
         (key, cluster.key_of(key)[1])
         for key in (b"orphan-%d" % number for number in range(100))
@@ -239,10 +239,10 @@ def test_what_only_a_former_owner_holds_comes_to_the_present_owners() -> None:
 
 def test_a_change_waits_for_a_newcomer_that_is_away_says_so_and_can_be_cancelled() -> None:
     cluster = written_cluster()
-    del cluster.brains[N4]
+    del cluster.cores[N4]
     assert cluster.join(N1, N4) is not None
     cluster.pass_ms(2000)
-    change = cluster.brains[N1].kernel.status()["change"]
+    change = cluster.cores[N1].kernel.status()["change"]
     assert change["partitions"] == 12
     assert change["ready"] == 0
     assert [*change["waiting"]] == ["n4 has not reported that it holds epoch 2"]
@@ -250,7 +250,7 @@ def test_a_change_waits_for_a_newcomer_that_is_away_says_so_and_can_be_cancelled
     assert answer is not None
     assert answer.verdict == "won"
     assert cluster.epochs() == {N1: 3, N2: 3, N3: 3}
-    assert cluster.brains[N1].topology.members == (N1, N2, N3)
+    assert cluster.cores[N1].topology.members == (N1, N2, N3)
     cluster.written(N1, KEYS[0], b"goes on")
 
 
@@ -264,7 +264,7 @@ def test_a_forced_end_is_a_ring_without_proof_and_what_was_not_copied_is_rebuilt
     cluster.pass_ms(100)
     # Nothing was heard of n4 before the end was forced; now it has asked for its vote.
     assert cluster.epochs() == {N1: 4 + FORCED_STEP, N4: 4 + FORCED_STEP}
-    assert [voter.node for voter in cluster.brains[N1].topology.voters] == [N1, N4]
+    assert [voter.node for voter in cluster.cores[N1].topology.voters] == [N1, N4]
 
 
 @pytest.mark.parametrize(
@@ -273,7 +273,7 @@ def test_a_forced_end_is_a_ring_without_proof_and_what_was_not_copied_is_rebuilt
 def test_a_key_that_is_damaged_itself_is_repaired_by_nobody_and_stops_nothing(key: bytes) -> None:
     """Of no table, or of no partition: a flipped byte in a key of LMDB."""
     cluster = written_cluster()
-    repairs = cluster.brains[N1].kernel._repairs
+    repairs = cluster.cores[N1].kernel._repairs
     repairs.request(ItemKey(key), cluster.now_ms)
     cluster.pass_ms(1000)
     assert repairs.queued() == 0
@@ -286,12 +286,12 @@ def test_a_lost_disk_takes_no_vote_along() -> None:
         cluster.lose_disk(name)
         cluster.pass_ms(3000)
         cluster.settle()
-        assert cluster.brains[name].kernel.missing_partitions() == 0
-    topologies = {cluster.brains[name].topology for name in (N1, N2, N3)}
+        assert cluster.cores[name].kernel.missing_partitions() == 0
+    topologies = {cluster.cores[name].topology for name in (N1, N2, N3)}
     (topology,) = topologies
     assert topology.epoch == 4
     assert [voter.incarnation for voter in topology.voters] == ["b", "b", "b"]
-    rings = cluster.brains[N1].kernel.scope.rings
+    rings = cluster.cores[N1].kernel.scope.rings
     assert rings.never_changed, "tombstones still go, for nobody else ever held anything"
     answer = cluster.join(N1, N4)
     assert answer is not None
@@ -302,14 +302,14 @@ def test_a_lost_disk_takes_no_vote_along() -> None:
 
 def test_a_new_life_with_another_cluster_yml_takes_over_the_ring_that_is_in_force() -> None:
     cluster = written_cluster()
-    ring = cluster.brains[N1].topology.ring
+    ring = cluster.cores[N1].topology.ring
     members = [m._replace(weight=3.0 if m.node == N2 else 1.0) for m in (*ring.members, FOURTH)]
     edited = founding(plan(members, ring.partitions, 3).ring)
     assert edited.ring.owners != ring.owners
     cluster.lose_disk(N2, edited)
     cluster.pass_ms(6000)
-    topology = cluster.brains[N2].topology
-    assert topology == cluster.brains[N1].topology
+    topology = cluster.cores[N2].topology
+    assert topology == cluster.cores[N1].topology
     assert topology.ring == ring.at(topology.epoch)
     assert topology.voters[1] == ("n2", "b")
     for key in KEYS:
@@ -321,21 +321,21 @@ def test_no_reader_is_refused_for_lost_disks_alone() -> None:
     for name in (N1, N2):
         cluster.lose_disk(name)
         cluster.pass_ms(3000)
-    assert cluster.brains[N3].topology.epoch == 3
-    assert not any(cluster.brains[name].council.is_barred(CLIENT) for name in (N1, N2, N3))
+    assert cluster.cores[N3].topology.epoch == 3
+    assert not any(cluster.cores[name].reconfiguration.is_barred(CLIENT) for name in (N1, N2, N3))
 
 
 def test_what_is_vouched_for_is_durable_in_the_next_ring_too() -> None:
     """A settled vector that no sync has reached yet when an epoch is adopted (P6)."""
     cluster = written_cluster()
-    kernel = cluster.brains[N1].kernel
+    kernel = cluster.cores[N1].kernel
     name = next(iter(kernel._known.trees.names()))
     kernel._known.settled.take(name, {Actor("n9/a"): 7})
-    topology = sworn_in(kernel._tenure.council.topology, Voter(N2, "b"))  # type: ignore[union-attr]
-    word = EpochWord(EPOCH_WORD, *as_fields(Decided(topology.epoch, topology.encoded())))
+    topology = sworn_in(kernel._tenure.reconfiguration.topology, Voter(N2, "b"))  # type: ignore[union-attr]
+    word = EpochMessage(EPOCH_MESSAGE, *as_fields(Decided(topology.epoch, topology.encoded())))
     cluster.feed(N1, Received(N2, (tuple(word),)))
-    settled = cluster.brains[N1].kernel._known.settled
-    assert cluster.brains[N1].kernel is not kernel
+    settled = cluster.cores[N1].kernel._known.settled
+    assert cluster.cores[N1].kernel is not kernel
     assert settled.taken(name) == {"n9/a": 7}
     assert settled.durable(name) == {}
     cluster.settle()
@@ -344,14 +344,14 @@ def test_what_is_vouched_for_is_durable_in_the_next_ring_too() -> None:
 
 def test_a_disk_lost_while_a_newcomer_is_waited_for_takes_no_vote_along_either() -> None:
     cluster = written_cluster()
-    del cluster.brains[N4]
+    del cluster.cores[N4]
     assert cluster.join(N1, N4) is not None
     for name in (N2, N3):
         cluster.lose_disk(name)
         cluster.pass_ms(3000)
         cluster.settle()
     assert cluster.epochs() == {N1: 4, N2: 4, N3: 4}
-    assert cluster.brains[N1].topology.change.startswith("join n4")
+    assert cluster.cores[N1].topology.change.startswith("join n4")
     answer = cluster.order(N3, "cancel")
     assert answer is not None
     assert answer.verdict == "won"
@@ -367,37 +367,37 @@ def test_where_most_voters_lost_their_disks_at_once_an_operator_takes_their_vote
     assert answer is not None
     assert answer.text == "epoch 1001 is decided: forced: founded"
     cluster.pass_ms(3000)
-    assert cluster.brains[N1].topology.epoch == 1002
-    assert [voter.node for voter in cluster.brains[N1].topology.voters] == [N1, N2]
+    assert cluster.cores[N1].topology.epoch == 1002
+    assert [voter.node for voter in cluster.cores[N1].topology.voters] == [N1, N2]
 
 
 def test_where_more_disks_were_lost_than_w_allows_what_is_left_counts_once_they_are_given_up() -> (
     None
 ):
     cluster = written_cluster()
-    del cluster.brains[N4]
+    del cluster.cores[N4]
     for name in (N2, N3):
         cluster.lose_disk(name)
     cluster.pass_ms(9000)
-    assert all(cluster.brains[name].kernel.missing_partitions() for name in (N2, N3))
+    assert all(cluster.cores[name].kernel.missing_partitions() for name in (N2, N3))
     assert cluster.order(N1, "force", N2, N3) is not None
     cluster.pass_ms(9000)
     cluster.settle()
-    assert [voter.node for voter in cluster.brains[N3].topology.voters] == [N1, N2, N3]
+    assert [voter.node for voter in cluster.cores[N3].topology.voters] == [N1, N2, N3]
     for name in (N2, N3):
-        assert not cluster.brains[name].kernel.missing_partitions()
+        assert not cluster.cores[name].kernel.missing_partitions()
         assert [cluster.read(name, key) for key in KEYS] == [(b"old",)] * len(KEYS)
     cluster.lose_disk(N2)
     cluster.stop(N3)
     cluster.pass_ms(9000)
-    assert cluster.brains[N2].kernel.missing_partitions(), "another loss has not been given up"
+    assert cluster.cores[N2].kernel.missing_partitions(), "another loss has not been given up"
 
 
 def test_who_was_called_lost_and_is_not_gets_its_vote_again() -> None:
     cluster = written_cluster()
     assert cluster.order(N2, "force", N1, N2, N3) is not None
     cluster.pass_ms(3000)
-    topology = cluster.brains[N2].topology
+    topology = cluster.cores[N2].topology
     assert topology.epoch == 1 + FORCED_STEP + 2, "n1 and n3, one after the other"
     assert [voter.node for voter in topology.voters] == [N1, N2, N3]
 

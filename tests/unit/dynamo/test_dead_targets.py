@@ -14,13 +14,13 @@ from brain_cluster import (
     written_cluster,
 )
 
-from dynamo.messages_members import ChangeIs
+from dynamo.messages_members import AdminResponse
 from dynamo.types import NodeId
 
 COPY_MS = 2000.0
 
 
-def replaced(cluster: BrainCluster, dead: NodeId, newcomer: NodeId) -> ChangeIs:
+def replaced(cluster: BrainCluster, dead: NodeId, newcomer: NodeId) -> AdminResponse:
     """An operator's `member commit replace`, decided."""
     answer = cluster.order(N1, "replace", dead, newcomer, "", "", 1.0, *place_of(newcomer))
     assert answer is not None
@@ -28,7 +28,7 @@ def replaced(cluster: BrainCluster, dead: NodeId, newcomer: NodeId) -> ChangeIs:
 
 
 def copied(cluster: BrainCluster, node: NodeId) -> dict[str, int]:
-    told: dict[str, int] = cluster.brains[node].kernel.status()["transfers"]
+    told: dict[str, int] = cluster.cores[node].kernel.status()["transfers"]
     return told
 
 
@@ -44,7 +44,7 @@ def test_another_node_takes_the_place_of_a_newcomer_that_died() -> None:
     answer = replaced(cluster, N4, N5)
     assert (answer.verdict, answer.epoch) == ("won", 3)
     assert answer.text == "epoch 3 is decided: join n5 (host n5, weight 1)"
-    topology = cluster.brains[N1].topology
+    topology = cluster.cores[N1].topology
     assert topology.is_joint
     assert topology.members == (N1, N2, N3, N5)
     assert [at[0] for at in topology.addresses] == [N1, N2, N3, N5], "and no trace of n4"
@@ -70,8 +70,8 @@ def test_what_was_copied_for_the_former_target_is_copied_again() -> None:
     assert copied(cluster, N2)["copied"] == 0
     cluster.stop(N3)
     cluster.pass_ms(COPY_MS)
-    assert cluster.brains[N2].topology.members == (N2, N4, N5)
-    assert not cluster.brains[N2].topology.is_joint
+    assert cluster.cores[N2].topology.members == (N2, N4, N5)
+    assert not cluster.cores[N2].topology.is_joint
 
 
 def test_a_member_that_dies_while_another_joins_is_replaced_by_the_same_change() -> None:
@@ -80,7 +80,7 @@ def test_a_member_that_dies_while_another_joins_is_replaced_by_the_same_change()
     cluster.add(N5)
     assert replaced(cluster, N3, N5).verdict == "won"
     cluster.pass_ms(COPY_MS)
-    assert cluster.brains[N1].topology.members == (N1, N2, N4, N5)
+    assert cluster.cores[N1].topology.members == (N1, N2, N4, N5)
     for key in KEYS:
         assert cluster.read(N5, key) == (b"old",)
 
@@ -94,8 +94,8 @@ def test_a_replacement_that_knows_the_founders_alone_copies_from_who_joined_sinc
     assert replaced(cluster, N3, N5).verdict == "won"
     cluster.start(N5, cluster.first)
     cluster.settle()
-    assert cluster.brains[N5].council.holds(N4)
-    assert not cluster.brains[N5].council.is_barred(N4), "nor does it refuse what n4 asks"
+    assert cluster.cores[N5].reconfiguration.holds(N4)
+    assert not cluster.cores[N5].reconfiguration.is_barred(N4), "nor does it refuse what n4 asks"
     cluster.pass_ms(COPY_MS)
     assert cluster.epochs() == dict.fromkeys((N1, N2, N4, N5), 5)
     for key in KEYS:
@@ -127,7 +127,7 @@ def test_a_replaced_newcomer_that_is_not_dead_is_a_stranger_and_may_join_as_some
     former = cluster.stores[N4]
     assert cluster.join(N1, N4) is not None
     cluster.pass_ms(COPY_MS)
-    assert cluster.brains[N1].topology.members == (N1, N2, N3, N4, N5)
+    assert cluster.cores[N1].topology.members == (N1, N2, N3, N4, N5)
     assert cluster.stores[N4] is not former, "with an empty store"
     for key in KEYS:
         assert cluster.read(N4, key) == (b"old",)

@@ -10,8 +10,8 @@ from dynamo.errors import Code, CorruptData
 from dynamo.history import NO_GAPS, History
 from dynamo.keys import item_key_bytes_max
 from dynamo.messages import (
-    ASK_OUTCOME,
-    ASK_REPAIR,
+    OUTCOME_REQUEST,
+    REPAIR_REQUEST,
     REPLICA_GET,
     REPLICA_PAGE,
     REPLICA_PUT,
@@ -19,14 +19,14 @@ from dynamo.messages import (
     REPLICA_SAME,
     REPLICA_SCAN,
     REPLICA_STORED,
-    AskOutcome,
-    AskRepair,
     Disconnect,
     Failed,
-    GetDone,
+    GetResponse,
+    OutcomeRequest,
     PeerUp,
     Put,
-    PutDone,
+    PutResponse,
+    RepairRequest,
     ReplicaGet,
     ReplicaPage,
     ReplicaPut,
@@ -66,13 +66,13 @@ def context(vector: dict[str, int], table: TableId = CART) -> bytes:
     return body + mmh3.mmh3_32_digest(body)
 
 
-def finish(world: KernelWorld, message: Put) -> PutDone:
+def finish(world: KernelWorld, message: Put) -> PutResponse:
     """The put, durable here and acknowledged by n2."""
     effects = world.hear(CLIENT, message)
     (shipped,) = sent(effects, ReplicaPut, N2)
-    done = sent(world.persist(), PutDone, CLIENT)
+    done = sent(world.persist(), PutResponse, CLIENT)
     stored = ReplicaStored(REPLICA_STORED, (shipped.id,), True)
-    done += sent(world.hear(N2, stored), PutDone, CLIENT)
+    done += sent(world.hear(N2, stored), PutResponse, CLIENT)
     (answer,) = done
     return answer
 
@@ -126,7 +126,7 @@ def test_a_read_quorum_outside_1_to_n_is_refused(world: KernelWorld, r: int) -> 
 @pytest.mark.parametrize("operation", [b"", b"x" * 4096, operation_id((1 << 63) - 1, 1, 1)])
 def test_no_outcome_of_what_is_no_operation(world: KernelWorld, operation: bytes) -> None:
     """Records remember ids: a long one, or one from the future, would stay in them for ever."""
-    ask = AskOutcome(ASK_OUTCOME, 1, 0, 0, CART, b"key", b"", operation)  # type: ignore[arg-type]
+    ask = OutcomeRequest(OUTCOME_REQUEST, 1, 0, 0, CART, b"key", b"", operation)  # type: ignore[arg-type]
     assert failure(world, ask).code == Code.INVALID_REQUEST
 
 
@@ -170,7 +170,7 @@ def test_a_repair_is_not_asked_for_keys_that_cannot_be(world: KernelWorld) -> No
     key = world.place(b"key")[1]
     for size, cut_off in ((most, False), (most + 1, True)):
         long = ItemKey(key.ljust(size, b"x"))
-        effects = world.hear(CLIENT, AskRepair(ASK_REPAIR, long))
+        effects = world.hear(CLIENT, RepairRequest(REPAIR_REQUEST, long))
         assert bool(effects) is cut_off
 
 
@@ -178,7 +178,7 @@ def test_same_as_nothing_is_no_answer(world: KernelWorld) -> None:
     (asked,) = sent(world.hear(CLIENT, world.get(b"key")), ReplicaGet)
     for node in (N2, N3):
         effects = world.hear(node, ReplicaSame(REPLICA_SAME, asked.id))
-        assert not sent(effects, GetDone)
+        assert not sent(effects, GetResponse)
 
 
 # forged contexts and damaged records
@@ -195,7 +195,7 @@ def test_a_forged_dot_of_another_node_breaks_nothing_there(world: KernelWorld) -
     finish(world, world.put(b"key", b"two", context=first.context))
     finish(world, world.put(b"elsewhere"))
     assert world.identity.issued(world.place(b"elsewhere")[0]) < forged, "only this item suffers"
-    get = sent(world.hear(CLIENT, world.get(b"key", r=1)), GetDone, CLIENT)
+    get = sent(world.hear(CLIENT, world.get(b"key", r=1)), GetResponse, CLIENT)
     assert [done.payloads for done in get] == [(b"two",)]
 
 
@@ -234,7 +234,7 @@ def test_records_of_a_dropped_table_are_carried_along_by_a_rebuild() -> None:
                 assert not [e for e in effects if isinstance(e, Disconnect)]
                 pages += 1
     assert pages
-    assert world.meters.rebuilt_records
+    assert world.metrics.rebuilt_records
 
 
 def _scans_of(world: KernelWorld, peer: NodeId) -> list[tuple[NodeId, ReplicaScan]]:
@@ -283,14 +283,14 @@ def test_a_damaged_record_is_repaired_by_whatever_meets_it(
         asked = sent(world.hear(CLIENT, world.get(b"key")), ReplicaGet)
         for node in (N2, N3):
             answer = ReplicaRecord(REPLICA_RECORD, asked[0].id, sound)
-            done = sent(world.hear(node, answer), GetDone, CLIENT)
+            done = sent(world.hear(node, answer), GetResponse, CLIENT)
         assert done[0].payloads == (b"value",)
     repair = sent(world.pass_ms(500), ReplicaGet)
     for node in (N2, N3):
         world.hear(node, ReplicaRecord(REPLICA_RECORD, repair[0].id, sound))
     assert not damage.keys, "the record was written anew"
-    assert world.meters.corrupt_records + world.meters.read_repairs >= 1
-    got = sent(world.hear(CLIENT, world.get(b"key", r=1)), GetDone, CLIENT)
+    assert world.metrics.corrupt_records + world.metrics.read_repairs >= 1
+    got = sent(world.hear(CLIENT, world.get(b"key", r=1)), GetResponse, CLIENT)
     assert got[0].payloads == (b"value",)
 
 

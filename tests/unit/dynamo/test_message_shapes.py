@@ -27,22 +27,22 @@ SAMPLES: list[Any] = [
     m.Put(m.PUT, 1, 1000, 1, 1, b"k", b"", None, b"v", b"o" * 20, 0),  # type: ignore[arg-type]
     m.Put(m.PUT, 1, 1000, 1, 1, b"k", b"", b"c", None, b"o" * 20, 2),  # type: ignore[arg-type]
     m.Get(m.GET, 2, 0, 0, 1, b"k", b"s", 3),  # type: ignore[arg-type]
-    m.AskOutcome(m.ASK_OUTCOME, 3, 0, 0, 1, b"k", b"", b"o" * 20),  # type: ignore[arg-type]
-    m.AskRepair(m.ASK_REPAIR, KEY),  # type: ignore[arg-type]
-    m.AskCluster(m.ASK_CLUSTER, 4),
-    m.AskStatus(m.ASK_STATUS, 5),
+    m.OutcomeRequest(m.OUTCOME_REQUEST, 3, 0, 0, 1, b"k", b"", b"o" * 20),  # type: ignore[arg-type]
+    m.RepairRequest(m.REPAIR_REQUEST, KEY),  # type: ignore[arg-type]
+    m.ClusterRequest(m.CLUSTER_REQUEST, 4),
+    m.StatusRequest(m.STATUS_REQUEST, 5),
     m.CompactRequest(m.COMPACT_REQUEST, 5),
     m.ReplicaPut(m.REPLICA_PUT, 6, KEY, b"record", b""),  # type: ignore[arg-type]
     m.ReplicaGet(m.REPLICA_GET, 7, KEY, None),  # type: ignore[arg-type]
     m.ReplicaGet(m.REPLICA_GET, 7, KEY, b"digest"),  # type: ignore[arg-type]
     m.ReplicaScan(m.REPLICA_SCAN, 8, 65535, b""),  # type: ignore[arg-type]
     m.HintPut(m.HINT_PUT, 8, KEY, b"record", b"", "n2"),  # type: ignore[arg-type]
-    m.PutDone(m.PUT_DONE, 9, b"c", 5),  # type: ignore[arg-type]
-    m.GetDone(m.GET_DONE, 10, (b"a", b"b"), b"c", 5),  # type: ignore[arg-type]
+    m.PutResponse(m.PUT_RESPONSE, 9, b"c", 5),  # type: ignore[arg-type]
+    m.GetResponse(m.GET_RESPONSE, 10, (b"a", b"b"), b"c", 5),  # type: ignore[arg-type]
     m.Failed(m.FAILED, 11, 1, "why", 2, 1, 3, (("n1", "gone"),), True, 0),
-    m.OutcomeDone(m.OUTCOME_DONE, 12, "applied"),
-    m.ClusterIs(m.CLUSTER_IS, 13, (1,), (), (), {"n1": ("h", 1)}, 5, ()),
-    m.StatusIs(m.STATUS_IS, 14, {}),
+    m.OutcomeResponse(m.OUTCOME_RESPONSE, 12, "applied"),
+    m.ClusterResponse(m.CLUSTER_RESPONSE, 13, (1,), (), (), {"n1": ("h", 1)}, 5, ()),
+    m.StatusResponse(m.STATUS_RESPONSE, 14, {}),
     m.ReplicaStored(m.REPLICA_STORED, (1, 2), True),
     m.ReplicaMerged(m.REPLICA_MERGED, 15, b"record"),
     m.ReplicaSame(m.REPLICA_SAME, 16),
@@ -55,12 +55,12 @@ SAMPLES: list[Any] = [
     x.CompareNodes(x.COMPARE_NODES, 20, ((65535, 3, 1056, (1 << 64) - 1),), FLOORS),  # type: ignore[arg-type]
     x.NodesDiffer(x.NODES_DIFFER, 20, False, ((1, 3, 0, bytes(256)), (1, 3, 40, b"")), FLOORS),  # type: ignore[arg-type]
     x.ListItems(x.LIST_ITEMS, 21, 7, 3, b"\x00\x01", b"", b"\x00\x08"),  # type: ignore[arg-type]
-    x.ItemsAre(x.ITEMS_ARE, 21, ((KEY, 5),), KEY, {"n1/a": 5}),  # type: ignore[arg-type]
+    x.ListItemsResponse(x.LIST_ITEMS_RESPONSE, 21, ((KEY, 5),), KEY, {"n1/a": 5}),  # type: ignore[arg-type]
     x.ReadItems(x.READ_ITEMS, 22, (KEY, KEY)),  # type: ignore[arg-type]
-    x.AskExchange(x.ASK_EXCHANGE, 23),
+    x.AntiEntropyRequest(x.ANTI_ENTROPY_REQUEST, 23),
     b.BatchPut(b.BATCH_PUT, 1, 9, 1, 1, ((b"k", b"", None, b"v", b"o", False, 0),), 0),  # type: ignore[arg-type]
     b.BatchGet(b.BATCH_GET, 1, 9, 1, 1, ((b"k", b""),), 0),  # type: ignore[arg-type]
-    b.BatchDone(b.BATCH_DONE, 1, ((m.PUT_DONE, 1, b"c", 5),)),
+    b.BatchResponse(b.BATCH_RESPONSE, 1, ((m.PUT_RESPONSE, 1, b"c", 5),)),
     b.ReplicaGets(b.REPLICA_GETS, 1, 1, (KEY, KEY)),  # type: ignore[arg-type]
     b.ReplicaPuts(b.REPLICA_PUTS, 1, ((KEY, b"record", b""),)),  # type: ignore[arg-type]
     b.ReplicaPutsStored(b.REPLICA_PUTS_STORED, 1, True, (0,), (1,)),
@@ -68,41 +68,41 @@ SAMPLES: list[Any] = [
     d.Probe(d.PROBE, 20, 3, 1),
     d.ProbeFor(d.PROBE_FOR, 21, "n3"),  # type: ignore[arg-type]
     d.GossipPush(d.GOSSIP_PUSH, 1, 1 << 63, (("n3", 3, 1),)),  # type: ignore[arg-type]
-    d.ProbeDone(d.PROBE_DONE, 22, 3),
+    d.ProbeResponse(d.PROBE_RESPONSE, 22, 3),
     d.ProbedFor(d.PROBED_FOR, 23, "n3", 3),  # type: ignore[arg-type]
     d.GossipPull(d.GOSSIP_PULL, 1, 0, (), 5),
     p.StrongPut(p.STRONG_PUT, 1, 0, 0, 9, b"k", b"", -1, None, b"o" * 20, True, 0),  # type: ignore[arg-type]
     p.StrongPut(p.STRONG_PUT, 1, 0, 0, 9, b"k", b"", 0, b"v", b"o" * 20, False, 9000),  # type: ignore[arg-type]
     p.StrongGet(p.STRONG_GET, 2, 0, 0, 9, b"k", b""),  # type: ignore[arg-type]
     p.StrongTouch(p.STRONG_TOUCH, 2, 0, 0, 9, b"k", b"", -1, 9000),  # type: ignore[arg-type]
-    p.StrongDone(p.STRONG_DONE, 1, 1, 5, None, True),
-    p.StrongDone(p.STRONG_DONE, 1, 2, 5, b"v", False),
-    p.AskPromise(p.ASK_PROMISE, 3, KEY, (1, 2, "n1/a 1")),  # type: ignore[arg-type]
-    p.AskAccept(p.ASK_ACCEPT, 4, KEY, (1, 2, "n1/a 1"), b"value", 3),  # type: ignore[arg-type]
-    p.AskHolding(p.ASK_HOLDING, 5, KEY, 1, (0, 0, "")),  # type: ignore[arg-type]
-    p.Holding(p.HOLDING, 5, (1, 2, "n1/a 1"), None),
-    p.Holding(p.HOLDING, 5, (1, 2, "n1/a 1"), b"value"),
+    p.StrongResponse(p.STRONG_RESPONSE, 1, 1, 5, None, True),
+    p.StrongResponse(p.STRONG_RESPONSE, 1, 2, 5, b"v", False),
+    p.PrepareRequest(p.PREPARE_REQUEST, 3, KEY, (1, 2, "n1/a 1")),  # type: ignore[arg-type]
+    p.AcceptRequest(p.ACCEPT_REQUEST, 4, KEY, (1, 2, "n1/a 1"), b"value", 3),  # type: ignore[arg-type]
+    p.AcceptorStateRequest(p.ACCEPTOR_STATE_REQUEST, 5, KEY, 1, (0, 0, "")),  # type: ignore[arg-type]
+    p.AcceptorStateResponse(p.ACCEPTOR_STATE_RESPONSE, 5, (1, 2, "n1/a 1"), None),
+    p.AcceptorStateResponse(p.ACCEPTOR_STATE_RESPONSE, 5, (1, 2, "n1/a 1"), b"value"),
     p.Accepted(p.ACCEPTED, 4),
-    p.Outbid(p.OUTBID, 4, 7),
-    c.EpochWord(c.EPOCH_WORD, 0, (1, (1, "n1", "a"))),
+    p.BallotRejected(p.BALLOT_REJECTED, 4, 7),
+    c.EpochMessage(c.EPOCH_MESSAGE, 0, (1, (1, "n1", "a"))),
     c.EpochReport(c.EPOCH_REPORT, 2, "a", (("copies from n1", b"\x00\x07\x00\x08"),), 3, False),
     c.ClientEpoch(c.CLIENT_EPOCH, 2),
-    c.AskChange(c.ASK_CHANGE, 24, "leave", 1, ("n1",)),
-    c.ChangeIs(c.CHANGE_IS, 24, "won", 2, "epoch 2 is decided: leave n1"),
-    c.AskTopology(c.ASK_TOPOLOGY, 25),
+    c.AdminRequest(c.ADMIN_REQUEST, 24, "leave", 1, ("n1",)),
+    c.AdminResponse(c.ADMIN_RESPONSE, 24, "won", 2, "epoch 2 is decided: leave n1"),
+    c.TopologyRequest(c.TOPOLOGY_REQUEST, 25),
     c.ProtocolState(c.PROTOCOL_STATE, 9, 10),
     c.NewEpoch(c.NEW_EPOCH, 0, 7),
-    c.TopologyIs(c.TOPOLOGY_IS, 25, b"topology"),
+    c.TopologyResponse(c.TOPOLOGY_RESPONSE, 25, b"topology"),
     e.Touch(e.TOUCH, 26, 0, 0, 1, b"k", b"", 60_000, 2),  # type: ignore[arg-type]
-    e.TouchDone(e.TOUCH_DONE, 26, True),
-    x.AskTaken(x.ASK_TAKEN, 24, ((1, 3, 5, {"n1/a": 9}, {}),)),  # type: ignore[arg-type]
-    x.TakenIs(x.TAKEN_IS, 24, ((1, 3, 0, {"n1/a": 9}, {"n1/a": 7}),)),  # type: ignore[arg-type]
+    e.TouchResponse(e.TOUCH_RESPONSE, 26, True),
+    x.StableVectorRequest(x.STABLE_VECTOR_REQUEST, 24, ((1, 3, 5, {"n1/a": 9}, {}),)),  # type: ignore[arg-type]
+    x.StableVectorResponse(x.STABLE_VECTOR_RESPONSE, 24, ((1, 3, 0, {"n1/a": 9}, {"n1/a": 7}),)),  # type: ignore[arg-type]
     q.Query(q.QUERY, 26, 1000, 1, KEY[:6], KEY, True, 10, 0),  # type: ignore[arg-type]
     q.QueryKeys(q.QUERY_KEYS, 26, 1000, 1, KEY[:6], KEY, True, 10),  # type: ignore[arg-type]
-    q.QueryDone(q.QUERY_DONE, 26, ((KEY, (b"a", b"b"), b"c"),), KEY, 5),  # type: ignore[arg-type]
+    q.QueryResponse(q.QUERY_RESPONSE, 26, ((KEY, (b"a", b"b"), b"c"),), KEY, 5),  # type: ignore[arg-type]
     q.RegisterQuery(q.REGISTER_QUERY, 27, KEY[:6], KEY, False, 10, b"", 1),  # type: ignore[arg-type]
     q.ReplicaQuery(q.REPLICA_QUERY, 27, KEY[:6], KEY, False, 10, b""),  # type: ignore[arg-type]
-    q.ReplicaSpan(q.REPLICA_SPAN, 27, ((KEY, b"record"),), True),  # type: ignore[arg-type]
+    q.ReplicaRange(q.REPLICA_RANGE, 27, ((KEY, b"record"),), True),  # type: ignore[arg-type]
     s.BeginSnapshot(s.BEGIN_SNAPSHOT, 28),
     s.SnapshotBegun(s.SNAPSHOT_BEGUN, 28, 1, "n1/a", 0, ("n2",)),  # type: ignore[arg-type]
     s.ReadSnapshot(s.READ_SNAPSHOT, 29, b"", KEY),  # type: ignore[arg-type]
@@ -111,19 +111,21 @@ SAMPLES: list[Any] = [
     s.PutRestored(s.PUT_RESTORED, 31, 1, ((KEY, b"record"),)),  # type: ignore[arg-type]
     s.EndRestore(s.END_RESTORE, 32),
     s.Restored(s.RESTORED, 32, True),
-    s.AskDigests(s.ASK_DIGESTS, 33),
-    s.DigestsAre(s.DIGESTS_ARE, 33, ((7, 3, 1 << 63),), 0),
+    s.DigestsRequest(s.DIGESTS_REQUEST, 33),
+    s.DigestsResponse(s.DIGESTS_RESPONSE, 33, ((7, 3, 1 << 63),), 0),
     w.Watch(w.WATCH, 28, 1000, 1, b""),  # type: ignore[arg-type]
-    w.WatchDone(w.WATCH_DONE, 28, (KEY,), b"cursor", 3),  # type: ignore[arg-type]
-    w.AskChanges(w.ASK_CHANGES, 29, 1, "n1/a", 1 << 40, 100),  # type: ignore[arg-type]
-    w.ChangesAre(w.CHANGES_ARE, 29, (KEY,), "n1/a", 1 << 40, 3, True),  # type: ignore[arg-type]
-    w.ChangesAre(w.CHANGES_ARE, 29, (KEY,), "n1/a", 1, 3, True, ((1, 2, "n1"),)),  # type: ignore[arg-type]
+    w.WatchResponse(w.WATCH_RESPONSE, 28, (KEY,), b"cursor", 3),  # type: ignore[arg-type]
+    w.ChangesRequest(w.CHANGES_REQUEST, 29, 1, "n1/a", 1 << 40, 100),  # type: ignore[arg-type]
+    w.ChangesResponse(w.CHANGES_RESPONSE, 29, (KEY,), "n1/a", 1 << 40, 3, True),  # type: ignore[arg-type]
+    w.ChangesResponse(w.CHANGES_RESPONSE, 29, (KEY,), "n1/a", 1, 3, True, ((1, 2, "n1"),)),  # type: ignore[arg-type]
     v.StrongVersions(v.STRONG_VERSIONS, 30, 0, 0, 9, b"k", b"", b"", (0, 0, ""), (1, 2, "n1")),  # type: ignore[arg-type]
-    v.VersionsDone(v.VERSIONS_DONE, 30, ((1, b"v"), (2, None)), (1, 2, "n1"), False),
-    v.AskVersions(v.ASK_VERSIONS, 31, KEY, 1, "n1/a", 1 << 40, (0, 0, "")),  # type: ignore[arg-type]
-    v.VersionsAre(v.VERSIONS_ARE, 31, (1, 3, "n1"), (1, 4, "n1"), (LINK,), True, False),
-    x.AskLeft(x.ASK_LEFT, 25, 3, ((1, 3, ("n1/a",)),)),  # type: ignore[arg-type]
-    x.LeftIs(x.LEFT_IS, 25, ((1, 3, {"n1/a": 9}),)),  # type: ignore[arg-type]
+    v.VersionsResponse(v.VERSIONS_RESPONSE, 30, ((1, b"v"), (2, None)), (1, 2, "n1"), False),
+    v.ReplicaVersionsRequest(v.REPLICA_VERSIONS_REQUEST, 31, KEY, 1, "n1/a", 1 << 40, (0, 0, "")),  # type: ignore[arg-type]
+    v.ReplicaVersionsResponse(
+        v.REPLICA_VERSIONS_RESPONSE, 31, (1, 3, "n1"), (1, 4, "n1"), (LINK,), True, False
+    ),
+    x.GcSafetyRequest(x.GC_SAFETY_REQUEST, 25, 3, ((1, 3, ("n1/a",)),)),  # type: ignore[arg-type]
+    x.GcSafetyResponse(x.GC_SAFETY_RESPONSE, 25, ((1, 3, {"n1/a": 9}),)),  # type: ignore[arg-type]
 ]
 IDS = [f"{type(sample).__name__}-{number}" for number, sample in enumerate(SAMPLES)]
 WRONG: list[Any] = [None, 1, -1, 1.5, True, "text", b"bytes", (), (1,), ("x",), {}, {"a": 1}]
@@ -180,7 +182,7 @@ def test_every_kind_has_a_sample_and_a_parser() -> None:
         (None,),
         ({}, 1),
         ((), 1),
-        (m.ASK_REPAIR, b"short"),
+        (m.REPAIR_REQUEST, b"short"),
         (m.REPLICA_PUT, 1, b"short", b"record", b""),
         (m.REPLICA_GET, 1, b"", None),
         (m.REPLICA_SCAN, 1, -1, b""),
@@ -210,30 +212,30 @@ def test_every_kind_has_a_sample_and_a_parser() -> None:
         (x.LIST_ITEMS, 1, -1, 3, b"", b"", b""),
         (x.LIST_ITEMS, 1, 1, 3, b"\x00", b"", b""),
         (x.LIST_ITEMS, 1, 1, 3, bytes(2050), b"", b""),
-        (x.ITEMS_ARE, 1, ((KEY, b"hash"),), b"", {}),
-        (x.ITEMS_ARE, 1, ((b"short", 5),), b"", {}),
-        (x.ITEMS_ARE, 1, (KEY,), b"", {}),
-        (x.ITEMS_ARE, 1, (), b"", {"n1/a": -1}),
-        (x.ITEMS_ARE, 1, (), b"", {b"n1/a": 1}),
+        (x.LIST_ITEMS_RESPONSE, 1, ((KEY, b"hash"),), b"", {}),
+        (x.LIST_ITEMS_RESPONSE, 1, ((b"short", 5),), b"", {}),
+        (x.LIST_ITEMS_RESPONSE, 1, (KEY,), b"", {}),
+        (x.LIST_ITEMS_RESPONSE, 1, (), b"", {"n1/a": -1}),
+        (x.LIST_ITEMS_RESPONSE, 1, (), b"", {b"n1/a": 1}),
         (m.REPLICA_PAGE, 1, (), True, True, ((1, 3),)),
         (m.REPLICA_PAGE, 1, (), True, True, ((1 << 16, 3, 5),)),
         (m.REPLICA_PAGE, 1, (), True, True, ((1, 3, -1),)),
         (x.COMPARE_NODES, 1, (), (5,)),
         (x.COMPARE_NODES, 1, (), ((1, 3, 5),) * (x.NODES_AT_ONCE_MAX + 1)),
         (x.NODES_DIFFER, 1, False, (), ((1, 3, b""),)),
-        (x.ASK_TAKEN, 1, ((1, 3, 5, {}),)),
-        (x.ASK_TAKEN, 1, ((1, 3, 1 << 64, {}, {}),)),
-        (x.ASK_TAKEN, 1, ((1 << 16, 3, 5, {}, {}),)),
-        (x.ASK_TAKEN, 1, ((1, 3, 5, {"n1/a": "9"}, {}),)),
-        (x.ASK_TAKEN, 1, ((1, 3, 5, {}, {5: 9}),)),
-        (x.ASK_TAKEN, 1, ((1, 3, 5, {}, {}),) * (x.CLAIMS_AT_ONCE_MAX + 1)),
-        (x.ASK_LEFT, 1, 3, ((1, 3, ()),) * (x.PLACES_AT_ONCE_MAX + 1)),
-        (x.ASK_LEFT, 1, 3, ((1, 3, (4,)),)),
-        (x.ASK_LEFT, 1, 3, ((1 << 16, 3, ()),)),
-        (x.LEFT_IS, 1, ((1, 3, {}),) * (x.PLACES_AT_ONCE_MAX + 1)),
-        (x.LEFT_IS, 1, ((1, 3, {"a": -1}),)),
-        (x.LEFT_IS, 1, ((1, 3),)),
-        (x.TAKEN_IS, 1, (5,)),
+        (x.STABLE_VECTOR_REQUEST, 1, ((1, 3, 5, {}),)),
+        (x.STABLE_VECTOR_REQUEST, 1, ((1, 3, 1 << 64, {}, {}),)),
+        (x.STABLE_VECTOR_REQUEST, 1, ((1 << 16, 3, 5, {}, {}),)),
+        (x.STABLE_VECTOR_REQUEST, 1, ((1, 3, 5, {"n1/a": "9"}, {}),)),
+        (x.STABLE_VECTOR_REQUEST, 1, ((1, 3, 5, {}, {5: 9}),)),
+        (x.STABLE_VECTOR_REQUEST, 1, ((1, 3, 5, {}, {}),) * (x.CLAIMS_AT_ONCE_MAX + 1)),
+        (x.GC_SAFETY_REQUEST, 1, 3, ((1, 3, ()),) * (x.PLACES_AT_ONCE_MAX + 1)),
+        (x.GC_SAFETY_REQUEST, 1, 3, ((1, 3, (4,)),)),
+        (x.GC_SAFETY_REQUEST, 1, 3, ((1 << 16, 3, ()),)),
+        (x.GC_SAFETY_RESPONSE, 1, ((1, 3, {}),) * (x.PLACES_AT_ONCE_MAX + 1)),
+        (x.GC_SAFETY_RESPONSE, 1, ((1, 3, {"a": -1}),)),
+        (x.GC_SAFETY_RESPONSE, 1, ((1, 3),)),
+        (x.STABLE_VECTOR_RESPONSE, 1, (5,)),
         (x.READ_ITEMS, 1, (b"short",)),
         (x.READ_ITEMS, 1, (5,)),
         (x.READ_ITEMS, 1, (KEY,) * (x.KEYS_AT_ONCE_MAX + 1)),
@@ -243,20 +245,28 @@ def test_every_kind_has_a_sample_and_a_parser() -> None:
         (c.EPOCH_REPORT, 2, "a", ("why",)),
         (c.CLIENT_EPOCH, -1),
         (c.CLIENT_EPOCH, 1 << 62),
-        (w.WATCH_DONE, 1, (KEY,), b"", 0, ((1, 2, "n1"), (1, 2, "n1"))),
-        (w.CHANGES_ARE, 1, (KEY,), "n1/a", 0, 0, True, ((1, 2, 3),)),
-        (v.VERSIONS_DONE, 1, ((1,),), (1, 2, "n1"), False),
-        (v.VERSIONS_DONE, 1, (), (1, 2), False),
+        (w.WATCH_RESPONSE, 1, (KEY,), b"", 0, ((1, 2, "n1"), (1, 2, "n1"))),
+        (w.CHANGES_RESPONSE, 1, (KEY,), "n1/a", 0, 0, True, ((1, 2, 3),)),
+        (v.VERSIONS_RESPONSE, 1, ((1,),), (1, 2, "n1"), False),
+        (v.VERSIONS_RESPONSE, 1, (), (1, 2), False),
         (v.STRONG_VERSIONS, 1, 0, 0, 9, b"k", b"", b"", (0, -1, ""), (1, 2, "n1")),
-        (v.ASK_VERSIONS, 1, KEY, 1, "n1/a", -1, (0, 0, "")),
-        (v.VERSIONS_ARE, 1, (1, 2, "n1"), (1, 3, "n1"), (LINK[:4],), True, False),
-        (v.VERSIONS_ARE, 1, (1, 2, "n1"), (1, 3, "n1"), ((*LINK[:3], (5,), LINK[4]),), True, False),
-        (m.GET_DONE, 1, (b"a", None), b"c", 5),
-        (m.GET_DONE, 1, ("a",), b"c", 5),
+        (v.REPLICA_VERSIONS_REQUEST, 1, KEY, 1, "n1/a", -1, (0, 0, "")),
+        (v.REPLICA_VERSIONS_RESPONSE, 1, (1, 2, "n1"), (1, 3, "n1"), (LINK[:4],), True, False),
+        (
+            v.REPLICA_VERSIONS_RESPONSE,
+            1,
+            (1, 2, "n1"),
+            (1, 3, "n1"),
+            ((*LINK[:3], (5,), LINK[4]),),
+            True,
+            False,
+        ),
+        (m.GET_RESPONSE, 1, (b"a", None), b"c", 5),
+        (m.GET_RESPONSE, 1, ("a",), b"c", 5),
         (d.PROBE, 1, -1, 0),
         (d.PROBE, 1, 1 << 62, 0),
         (d.PROBE, 1, 0, 4),
-        (d.PROBE_DONE, 1, -1),
+        (d.PROBE_RESPONSE, 1, -1),
         (d.PROBED_FOR, 1, "n3", 1 << 62),
         (d.GOSSIP_PUSH, 1, 0, ("n3",)),
         (d.GOSSIP_PUSH, 1, 0, (("n3", 1),)),

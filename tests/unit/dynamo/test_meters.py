@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.meters import LATENCY_BOUNDS_MS, OPERATIONS, Histogram, LatencyHistogram, Meters
+from dynamo.meters import LATENCY_BOUNDS_MS, OPERATIONS, Histogram, LatencyHistogram, Metrics
 
 
 def test_latency_bounds_span_a_tenth_of_a_millisecond_to_ten_seconds() -> None:
@@ -39,15 +39,15 @@ def test_unordered_bounds_are_our_mistake() -> None:
 
 
 def test_every_operation_and_outcome_has_its_own_histogram() -> None:
-    meters = Meters()
-    listed = list(meters.operations())
+    metrics = Metrics()
+    listed = list(metrics.operations())
     assert [(operation, outcome) for operation, outcome, _ in listed] == list(OPERATIONS)
     assert len({id(histogram) for _, _, histogram in listed}) == len(OPERATIONS)
-    meters.put_unknown.observe(3)
-    counts = {(operation, outcome): h.count for operation, outcome, h in meters.operations()}
+    metrics.put_unknown.observe(3)
+    counts = {(operation, outcome): h.count for operation, outcome, h in metrics.operations()}
     assert [pair for pair, count in counts.items() if count] == [("put", "unknown")]
 
 
 def test_a_misspelt_meter_is_an_error_and_not_a_new_number() -> None:
     with pytest.raises(AttributeError):
-        Meters().hedge = 1  # type: ignore[attr-defined]
+        Metrics().hedge = 1  # type: ignore[attr-defined]

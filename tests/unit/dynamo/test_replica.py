@@ -30,8 +30,8 @@ from dynamo.siblings.record import (
     NOTHING,
     UNSEEN,
     Record,
+    RetryWindow,
     Value,
-    Window,
     operation_id,
     seen_by_reader,
     voided,
@@ -40,7 +40,7 @@ from dynamo.siblings.record import (
 from dynamo.types import Actor, Instant, ItemKey, NodeId, PartitionId, Stamp, TableId
 
 KEY = b"alice"
-WINDOW = Window(64, 10_000)
+WINDOW = RetryWindow(64, 10_000)
 N2 = NodeId("n2")
 
 

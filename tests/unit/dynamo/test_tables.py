@@ -18,7 +18,7 @@ from brain_cluster import (
 from dynamo.config import TableConfig, builtin
 from dynamo.errors import Code
 from dynamo.keys import item_key, register_key, table_of_key
-from dynamo.messages import FAILED, GET_DONE, PUT_DONE, Put, Received
+from dynamo.messages import FAILED, GET_RESPONSE, PUT_RESPONSE, Put, Received
 from dynamo.messages_members import CLIENT_EPOCH, NEW_EPOCH
 from dynamo.types import ItemKey, NodeId, PartitionId, TableId
 
@@ -36,7 +36,7 @@ def ordered(cluster: BrainCluster, node: NodeId, action: str, name: str, **optio
 
 def table(cluster: BrainCluster, node: NodeId, name: str) -> TableConfig:
     """As it is in force at a node."""
-    found = cluster.brains[node].config.table(name)
+    found = cluster.cores[node].config.table(name)
     assert found is not None, name
     return found
 
@@ -66,7 +66,7 @@ def test_a_table_is_there_for_everybody_at_once_and_its_id_is_its_own() -> None:
     for node in (N1, N2, N3):
         orders = table(cluster, node, "orders")
         assert (orders.id, orders.n, orders.r, orders.w) == (NEW, 3, 2, 2)
-    assert put_in(cluster, N1, NEW, b"k", b"v").kind == PUT_DONE
+    assert put_in(cluster, N1, NEW, b"k", b"v").kind == PUT_RESPONSE
     assert get_from(cluster, N3, NEW, b"k").payloads == (b"v",)
     assert ordered(cluster, N1, "drop", "orders") == "won"
     assert ordered(cluster, N1, "create", "orders") == "won"
@@ -101,7 +101,7 @@ def test_who_has_not_heard_of_a_new_table_makes_nobody_fail() -> None:
     assert answer is None
     cluster.release(N2)
     assert cluster.epochs() == {N1: 2, N2: 2, N3: 1}
-    assert put_in(cluster, N1, NEW, b"k", b"v").kind == PUT_DONE
+    assert put_in(cluster, N1, NEW, b"k", b"v").kind == PUT_RESPONSE
     behind = put_in(cluster, N3, NEW, b"k", b"v")
     assert behind is None or behind.code in (Code.UNKNOWN_TABLE, Code.WRONG_RING)
     cluster.release(N3)
@@ -139,10 +139,10 @@ def test_hints_of_a_dropped_table_go_as_well() -> None:
     cluster.stop(N3)
     for key in KEYS:
         cluster.written(N1, key, b"v")
-    assert any(brain.kernel.hints.count() for brain in cluster.brains.values())
+    assert any(core.kernel.hints.count() for core in cluster.cores.values())
     assert ordered(cluster, N1, "drop", "cart") == "won"
     cluster.pass_ms(3000)
-    assert not any(brain.kernel.hints.count() for brain in cluster.brains.values())
+    assert not any(core.kernel.hints.count() for core in cluster.cores.values())
 
 
 def test_the_stricter_of_both_is_in_force_until_all_owners_are_in_sync() -> None:
@@ -155,7 +155,7 @@ def test_the_stricter_of_both_is_in_force_until_all_owners_are_in_sync() -> None
     assert (settling.r, settling.w) == (2, 3)
     cluster.pass_ms(10_000)
     assert table(cluster, N1, "cart") == settling, "n3 is away"
-    assert cluster.brains[N1].kernel.status()["tables_wait_for"] == [
+    assert cluster.cores[N1].kernel.status()["tables_wait_for"] == [
         "n3 has not reported that it holds epoch 2"
     ]
     cluster.start(N3)
@@ -185,7 +185,7 @@ def test_a_larger_n_is_filled_before_it_counts() -> None:
     assert ordered(cluster, N1, "alter", "cart", n=5, r=3, w=3) == "won"
     now = table(cluster, N1, "cart")
     assert (now.n, now.r + now.extra, now.w + now.extra) == (5, 4, 4)
-    for node in cluster.brains:
+    for node in cluster.cores:
         for key in KEYS[:5]:
             assert get_from(cluster, node, CART, key).payloads == (b"old",)
             assert get_from(cluster, node, CART, key, r=2).payloads == (b"old",)
@@ -193,7 +193,7 @@ def test_a_larger_n_is_filled_before_it_counts() -> None:
     cluster.pass_ms(20_000)
     assert table(cluster, N1, "cart").extra == 0
     assert rows_of(cluster, CART) == 5 * len(KEYS)
-    for node in cluster.brains:
+    for node in cluster.cores:
         for key in KEYS[1:]:
             assert get_from(cluster, node, CART, key, r=1).payloads == (b"old",)
 
@@ -208,18 +208,18 @@ def test_a_smaller_n_leaves_nothing_where_it_is_not_owned_any_more() -> None:
     assert rows_of(cluster, CART) == len(KEYS)
     for key in KEYS:
         answer = cluster.get(N4, key)
-        assert answer.kind == GET_DONE
+        assert answer.kind == GET_RESPONSE
         assert answer.payloads == (b"old",)
 
 
 def test_a_node_that_lost_its_disk_takes_over_the_tables_in_force() -> None:
     cluster = written_cluster()
     assert ordered(cluster, N1, "create", "orders") == "won"
-    assert put_in(cluster, N1, NEW, b"k", b"v").kind == PUT_DONE
+    assert put_in(cluster, N1, NEW, b"k", b"v").kind == PUT_RESPONSE
     assert ordered(cluster, N1, "drop", "session") == "won"
     cluster.lose_disk(N2)
     cluster.pass_ms(5000)
-    assert cluster.brains[N2].topology == cluster.brains[N1].topology
+    assert cluster.cores[N2].topology == cluster.cores[N1].topology
     assert get_from(cluster, N2, NEW, b"k").payloads == (b"v",)
     refused = [word for word in cluster.answers.values() if is_ring_error(word, unknown=False)]
     assert not refused
@@ -234,7 +234,7 @@ def test_what_was_vouched_for_does_not_hold_for_a_table_that_joins_others_of_its
         cluster.written(N1, key, b"old")
         context = put_in(cluster, N1, wide, key, b"to be removed").context
         gone = cluster.put_message(key, b"", context)._replace(table=wide, payload=None)
-        assert cluster.ask(N1, gone).kind == PUT_DONE
+        assert cluster.ask(N1, gone).kind == PUT_RESPONSE
     cluster.pass_ms(20_000, 100)
     assert rows_of(cluster, wide) == 0, "all owners have vouched for these dots"
     assert ordered(cluster, N1, "alter", "cart", n=5, r=3, w=3) == "won"

@@ -7,16 +7,16 @@ import pytest
 from dynamo.errors import Code, Failure, Overloaded
 from dynamo.messages import (
     GET,
-    GET_DONE,
+    GET_RESPONSE,
     PUT,
-    PUT_DONE,
+    PUT_RESPONSE,
     Get,
-    GetDone,
+    GetResponse,
     Put,
-    PutDone,
+    PutResponse,
     failed,
 )
-from dynamo.messages_strong import STRONG_DONE, STRONG_PUT, StrongDone
+from dynamo.messages_strong import STRONG_PUT, STRONG_RESPONSE, StrongResponse
 from dynamo.paxos.register import Verdict
 from dynamo.types import Stamp, TableId
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message
@@ -38,11 +38,13 @@ class Node:
         for message in messages:
             if message[0] == GET:
                 Get(*message)
-                link.send(tuple(GetDone(GET_DONE, message[1], (b"value",), b"context", Stamp(1))))
+                link.send(
+                    tuple(GetResponse(GET_RESPONSE, message[1], (b"value",), b"context", Stamp(1)))
+                )
                 continue
             if message[0] == PUT:
                 assert Put(*message).context == b"context"
-                link.send(tuple(PutDone(PUT_DONE, message[1], b"next", Stamp(1))))
+                link.send(tuple(PutResponse(PUT_RESPONSE, message[1], b"next", Stamp(1))))
                 continue
             kind, id, _, _, table, key, sort_key, expected, value, *_ = message
             assert (kind, table, key, sort_key, expected) == (STRONG_PUT, 7, b"k", b"", -1)
@@ -50,7 +52,9 @@ class Node:
             if value == b"no":
                 link.send(tuple(failed(id, Failure(Code.OVERLOADED))))
             else:
-                link.send(tuple(StrongDone(STRONG_DONE, id, Verdict.APPLIED, 1, None, True)))
+                link.send(
+                    tuple(StrongResponse(STRONG_RESPONSE, id, Verdict.APPLIED, 1, None, True))
+                )
 
 
 async def test_every_node_is_a_coordinator_in_turn() -> None:

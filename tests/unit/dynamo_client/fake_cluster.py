@@ -31,7 +31,7 @@ from dynamo.messages import (
     Tick,
     failed,
 )
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.ring import Member, Ring, partition_of, plan, token_of
 from dynamo.storage.memory_engine import MemoryEngine
 from dynamo.types import Instant, NodeId, TableId
@@ -89,7 +89,7 @@ class FakeNode:
         self.engine = MemoryEngine()
         ring = cluster.ring
         identity = Identity(name, cluster.life, 1, 0, ring.partitions)
-        self.kernel = Kernel(cluster.config, ring, identity, self.engine, Meters())
+        self.kernel = Kernel(cluster.config, ring, identity, self.engine, Metrics())
         callbacks = Callbacks(self._hello, self._opened, self._received, self._lost)
         self._set = LinkSet(callbacks)
         self.port = 0

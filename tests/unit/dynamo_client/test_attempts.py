@@ -4,7 +4,7 @@ import pytest
 
 from dynamo.errors import Code, Failure
 from dynamo.types import NodeId
-from dynamo_client.attempts import Attempts, Step
+from dynamo_client.attempts import Attempts, RetryStep
 from dynamo_client.budget import Budget
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
@@ -21,20 +21,20 @@ def write(*asked: NodeId) -> Attempts:
 @pytest.mark.parametrize(
     ("code", "others", "step"),
     [
-        (Code.OVERLOADED, [N2], Step.ELSEWHERE),
-        (Code.OVERLOADED, [], Step.LATER),
-        (Code.NOT_SERVING, [N2], Step.ELSEWHERE),
-        (Code.NOT_SERVING, [], Step.LATER),
-        (Code.WRONG_RING, [], Step.LATER),
-        (Code.CORRUPT_DATA, [N2], Step.ELSEWHERE),
-        (Code.CORRUPT_DATA, [], Step.END),
-        (Code.QUORUM_NOT_REACHED, [N2], Step.END),
-        (Code.DEADLINE_EXCEEDED, [N2], Step.END),
-        (Code.TOO_MANY_SIBLINGS, [N2], Step.END),
-        (Code.WRITE_TOO_OLD, [N2], Step.END),
+        (Code.OVERLOADED, [N2], RetryStep.ELSEWHERE),
+        (Code.OVERLOADED, [], RetryStep.LATER),
+        (Code.NOT_SERVING, [N2], RetryStep.ELSEWHERE),
+        (Code.NOT_SERVING, [], RetryStep.LATER),
+        (Code.WRONG_RING, [], RetryStep.LATER),
+        (Code.CORRUPT_DATA, [N2], RetryStep.ELSEWHERE),
+        (Code.CORRUPT_DATA, [], RetryStep.END),
+        (Code.QUORUM_NOT_REACHED, [N2], RetryStep.END),
+        (Code.DEADLINE_EXCEEDED, [N2], RetryStep.END),
+        (Code.TOO_MANY_SIBLINGS, [N2], RetryStep.END),
+        (Code.WRITE_TOO_OLD, [N2], RetryStep.END),
     ],
 )
-def test_a_refusal(code: Code, others: list[NodeId], step: Step) -> None:
+def test_a_refusal(code: Code, others: list[NodeId], step: RetryStep) -> None:
     attempts = write(N1)
     assert attempts.refused(N1, Failure(code), others) is step
     assert not attempts.is_open
@@ -42,8 +42,8 @@ def test_a_refusal(code: Code, others: list[NodeId], step: Step) -> None:
 
 def test_a_quorum_that_another_could_reach_is_asked_of_the_other() -> None:
     failure = Failure(Code.QUORUM_NOT_REACHED, causes=(("n2", "unreachable"),))
-    assert write(N1).refused(N1, failure, [N2]) is Step.ELSEWHERE
-    assert write(N1).refused(N1, failure, [N3]) is Step.END
+    assert write(N1).refused(N1, failure, [N2]) is RetryStep.ELSEWHERE
+    assert write(N1).refused(N1, failure, [N3]) is RetryStep.END
 
 
 def test_a_node_silent_since_an_earlier_round_is_lost_as_any_other() -> None:
@@ -51,14 +51,14 @@ def test_a_node_silent_since_an_earlier_round_is_lost_as_any_other() -> None:
     attempts.refused(N2, Failure(Code.OVERLOADED), [])
     attempts.tried.clear()
     attempts.sent(N2)
-    assert attempts.lost(N1, "killed") is Step.ELSEWHERE
+    assert attempts.lost(N1, "killed") is RetryStep.ELSEWHERE
     assert (attempts.pending, attempts.tried) == ([N2], [N2])
 
 
 def test_a_lost_link_goes_elsewhere_and_leaves_a_writes_fate_open() -> None:
     attempts = write(N1)
-    assert attempts.lost(N1, "killed") is Step.ELSEWHERE
-    assert attempts.lost(N2, "killed") is Step.WAIT
+    assert attempts.lost(N1, "killed") is RetryStep.ELSEWHERE
+    assert attempts.lost(N2, "killed") is RetryStep.WAIT
     assert attempts.is_open
     verdict = attempts.verdict(Failure(Code.DEADLINE_EXCEEDED))
     assert verdict.unknown
@@ -67,9 +67,9 @@ def test_a_lost_link_goes_elsewhere_and_leaves_a_writes_fate_open() -> None:
 
 def test_an_unanswered_attempt_keeps_an_end_waiting_and_the_fate_open() -> None:
     attempts = write(N1, N2)
-    assert attempts.refused(N2, Failure(Code.TOO_MANY_SIBLINGS), []) is Step.WAIT
+    assert attempts.refused(N2, Failure(Code.TOO_MANY_SIBLINGS), []) is RetryStep.WAIT
     assert attempts.is_open
-    assert attempts.refused(N1, Failure(Code.TOO_MANY_SIBLINGS), []) is Step.END
+    assert attempts.refused(N1, Failure(Code.TOO_MANY_SIBLINGS), []) is RetryStep.END
     assert not attempts.verdict(None).unknown
 
 

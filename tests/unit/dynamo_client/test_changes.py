@@ -7,11 +7,11 @@ import pytest
 from dynamo.errors import Code, Failure
 from dynamo.history import NO_GAPS, History
 from dynamo.keys import item_key
-from dynamo.messages_query import QUERY_DONE, QueryDone
-from dynamo.messages_streams import WATCH_DONE, WatchDone
+from dynamo.messages_query import QUERY_RESPONSE, QueryResponse
+from dynamo.messages_streams import WATCH_RESPONSE, WatchResponse
 from dynamo.siblings.codec import encode_context
-from dynamo.siblings.record import Seen
-from dynamo.spans import Span, Walk, scan_of
+from dynamo.siblings.record import CausalContext
+from dynamo.spans import KeyRange, RangeScan, scan_of
 from dynamo.types import Actor, ItemKey, NodeId, PartitionId, Stamp, TableId
 from dynamo_client import CannotDecode, Unavailable, changes
 from dynamo_client.changes import Asking, Changes
@@ -35,25 +35,25 @@ class Nodes:
         self.failures = 0
         self.asked: list[bytes] = []
 
-    async def changed(self, cursor: bytes, tried: list[NodeId], waits: bool) -> WatchDone:
+    async def changed(self, cursor: bytes, tried: list[NodeId], waits: bool) -> WatchResponse:
         self._fail()
         self.asked.append(cursor)
         number = int(cursor or b"-1") + 1
         told = self.pages[number - 1] if number else []
-        return WatchDone(WATCH_DONE, 1, tuple(map(key, told)), b"%d" % number, 7)
+        return WatchResponse(WATCH_RESPONSE, 1, tuple(map(key, told)), b"%d" % number, 7)
 
     async def current(self, place: ItemKey) -> Item:
         self._fail()
         name = place[6:-2]
         history = History({Actor("n1/a"): self.values[name] + 1}, NO_GAPS)
         value = b"%d" % self.values[name] if self.values[name] else b"no json"
-        return Item([value], encode_context(place, Seen(history, 0, ())))
+        return Item([value], encode_context(place, CausalContext(history, 0, ())))
 
-    async def page(self, span: Span, limit: int) -> QueryDone:
+    async def page(self, span: KeyRange, limit: int) -> QueryResponse:
         self._fail()
         name = self.existing.pop(0)
         items, upto = ((key(name), (b"1",), b""),), key(name) if self.existing else ItemKey(b"")
-        return QueryDone(QUERY_DONE, 1, items, upto, Stamp(0))
+        return QueryResponse(QUERY_RESPONSE, 1, items, upto, Stamp(0))
 
     def _fail(self) -> None:
         self.failures -= 1
@@ -61,7 +61,10 @@ class Nodes:
             raise FAILURE.error()
 
     def follow(
-        self, cursor: bytes | None = b"0", existing: Walk | None = None, patience_ms: float = 1000
+        self,
+        cursor: bytes | None = b"0",
+        existing: RangeScan | None = None,
+        patience_ms: float = 1000,
     ) -> Changes:
         asking = Asking(self.changed, changes.newest(self.current), self.page)
         return Changes(asking, partial(all_decoded, JSON), cursor, existing, patience_ms)

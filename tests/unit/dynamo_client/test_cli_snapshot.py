@@ -13,7 +13,7 @@ from cluster_thread import ClusterThread, cluster_thread
 from typer.testing import CliRunner
 
 from dynamo.errors import Code, Failure, InvalidRequest
-from dynamo.messages_snapshot import ASK_DIGESTS, END_RESTORE
+from dynamo.messages_snapshot import DIGESTS_REQUEST, END_RESTORE
 from dynamo.types import NodeId
 from dynamo_client import Database, snapshot_files, sync
 from dynamo_client.cli import app
@@ -85,7 +85,7 @@ def test_a_node_that_is_away_when_all_is_compared_is_waited_for(
     ask, away = Database.ask, ["n2", "n3"]
 
     async def starts_again(db: Database, node: NodeId, kind: int, *rest: Any, **more: Any) -> Any:
-        if kind == ASK_DIGESTS and node in away:
+        if kind == DIGESTS_REQUEST and node in away:
             away.remove(node)
             raise Failure(Code.NOT_SERVING, "not linked").error()
         return await ask(db, node, kind, *rest, **more)

@@ -21,7 +21,7 @@ from fake_cluster import (
 )
 
 from dynamo.errors import Code, Failure
-from dynamo.messages import ASK_CLUSTER, PUT, PUT_DONE, failed
+from dynamo.messages import CLUSTER_REQUEST, PUT, PUT_RESPONSE, failed
 from dynamo.wire import Link
 from dynamo_client import (
     Database,
@@ -114,12 +114,12 @@ async def test_a_node_that_cannot_is_passed_over(
 
 
 async def test_another_ring_is_learned_once_for_all(db: Database, cluster: FakeCluster) -> None:
-    asked = len(cluster.requests(ASK_CLUSTER))
+    asked = len(cluster.requests(CLUSTER_REQUEST))
     for node in cluster.nodes.values():
         node.rule(PUT, refuse(Failure(Code.WRONG_RING)), times=2)
     cart = db.table("cart")
     await asyncio.gather(*(cart.put(f"k{number}", number) for number in range(6)))
-    assert asked < len(cluster.requests(ASK_CLUSTER)) <= asked + 3
+    assert asked < len(cluster.requests(CLUSTER_REQUEST)) <= asked + 3
 
 
 async def test_busy_everywhere_is_tried_again_after_a_pause(
@@ -370,7 +370,7 @@ async def test_without_owners_one_member_after_the_other_is_asked(
         owners = owners_of(cluster, CART, b"alice")
         others = [node for node in cluster.nodes.values() if node not in owners]
         others[refusing].rule(PUT, refuse(failure))
-        others[1 - refusing].rule(PUT, reply(PUT_DONE, b"", 1))
+        others[1 - refusing].rule(PUT, reply(PUT_RESPONSE, b"", 1))
         for owner in owners:
             await owner.stop()
         await noticed(db, *owners)
@@ -399,7 +399,7 @@ async def test_an_open_write_that_others_refuse_waits_for_its_owners(failure: Fa
             await asyncio.sleep(0)
         first.clear()
         assert not writing.done()
-        first.rule(PUT, reply(PUT_DONE, b"", 1))
+        first.rule(PUT, reply(PUT_RESPONSE, b"", 1))
         await first.start(port)
         await writing
         assert marks(cluster) == [False, True, True, True]
@@ -411,7 +411,7 @@ async def test_who_is_ahead_of_all_nodes_learns_the_clock_anew(
 ) -> None:
     await linked(db)
     pass_minutes(db, 60)
-    cart, before = db.table("cart"), len(cluster.requests(ASK_CLUSTER))
+    cart, before = db.table("cart"), len(cluster.requests(CLUSTER_REQUEST))
     if in_batch:
         (told,) = await cart.batch_put([("k", 1)], timeout_ms=150)
         assert isinstance(told, Unavailable)
@@ -420,4 +420,4 @@ async def test_who_is_ahead_of_all_nodes_learns_the_clock_anew(
             await cart.put("k", 1, timeout_ms=150)
     await cart.put("k", 2)
     assert (await cart.get("k")).values == [2]
-    assert len(cluster.requests(ASK_CLUSTER)) == before + len(cluster.nodes), "each one once"
+    assert len(cluster.requests(CLUSTER_REQUEST)) == before + len(cluster.nodes), "each one once"

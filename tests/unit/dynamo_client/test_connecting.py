@@ -7,7 +7,7 @@ import pytest
 from fake_cluster import FakeCluster, fake_cluster, reply, silent
 
 from dynamo.errors import WrongCluster
-from dynamo.messages import ASK_CLUSTER, CLUSTER_IS, PUT, REPLICA_GET
+from dynamo.messages import CLUSTER_REQUEST, CLUSTER_RESPONSE, PUT, REPLICA_GET
 from dynamo.wire import Callbacks, Hello, LinkSet
 from dynamo_client import InvalidRequest, NoNodeAnswered, ProtocolViolation, connect
 from dynamo_client.seeds import Seed, parse_seeds
@@ -45,7 +45,7 @@ async def test_a_name_that_nobody_knows_is_told() -> None:
 
 async def test_a_node_that_never_answers_is_told_in_time() -> None:
     async with fake_cluster(1) as cluster:
-        cluster["n1"].rule(ASK_CLUSTER, silent)
+        cluster["n1"].rule(CLUSTER_REQUEST, silent)
         with pytest.raises(NoNodeAnswered, match="in time"):
             async with connect(cluster.seeds, connect_timeout_ms=50):
                 pass
@@ -98,7 +98,7 @@ async def test_another_cluster_is_refused() -> None:
 
 async def test_a_cluster_described_in_a_wrong_way_is_told() -> None:
     async with fake_cluster(1) as cluster:
-        cluster["n1"].rule(ASK_CLUSTER, reply(CLUSTER_IS, (1, 2), (), (), {}, 0, ()))
+        cluster["n1"].rule(CLUSTER_REQUEST, reply(CLUSTER_RESPONSE, (1, 2), (), (), {}, 0, ()))
         with pytest.raises((NoNodeAnswered, ProtocolViolation), match="wrong way"):
             async with connect(cluster.seeds):
                 pass

@@ -8,7 +8,7 @@ import pytest
 from fake_cluster import FakeCluster, Rule, fake_cluster, hang_up, lost_answer, silent
 
 from dynamo.crdt.entries import CHANGES_MAX
-from dynamo.messages import ASK_OUTCOME, PUT
+from dynamo.messages import OUTCOME_REQUEST, PUT
 from dynamo_client import (
     CannotEncode,
     Database,
@@ -117,7 +117,7 @@ async def test_a_count_that_nobody_can_tell_of_is_unknown_and_not_repeated(
 ) -> None:
     for node in cluster.nodes.values():
         node.rule(PUT, silent)
-        node.rule(ASK_OUTCOME, silent)
+        node.rule(OUTCOME_REQUEST, silent)
     with pytest.raises(OutcomeUnknown) as unknown:
         await db.table("document").counter("post", timeout_ms=200).add()
     assert len(cluster.requests(PUT)) == 1

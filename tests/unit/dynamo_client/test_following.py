@@ -4,7 +4,7 @@ import asyncio
 
 from fake_cluster import fake_cluster, linked, reply
 
-from dynamo.messages_streams import WATCH, WATCH_DONE
+from dynamo.messages_streams import WATCH, WATCH_RESPONSE
 from dynamo_client import connect
 
 
@@ -14,7 +14,7 @@ async def test_a_node_that_is_cut_off_holds_no_change_back() -> None:
         changes = db.table("cart").watch()
         await changes.begin()
         (asked,) = [node for node in cluster.nodes.values() if node.requests(WATCH)]
-        asked.rule(WATCH, reply(WATCH_DONE, (), changes.cursor, 0))
+        asked.rule(WATCH, reply(WATCH_RESPONSE, (), changes.cursor, 0))
         await db.table("cart").put("alice", "apples")
         async with asyncio.timeout(5):
             change = await anext(changes)

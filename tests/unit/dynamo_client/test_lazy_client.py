@@ -8,7 +8,7 @@ from cluster_thread import cluster_thread
 from fake_cluster import fake_cluster
 
 from dynamo.errors import DeadlineExceeded
-from dynamo.messages import ASK_CLUSTER
+from dynamo.messages import CLUSTER_REQUEST
 from dynamo.messages_strong import STRONG_PUT
 from dynamo_client import Client, NoNodeAnswered, StrongTable, Table, UnknownTable, sync
 from dynamo_client.lazy.tables import LazyStrongTable, LazyTable
@@ -50,7 +50,7 @@ async def test_first_requests_share_a_connection_even_if_one_is_cancelled() -> N
         await asyncio.sleep(0)
         first.cancel()
         await asyncio.gather(*others)
-        assert len(cluster.requests(ASK_CLUSTER)) == 1
+        assert len(cluster.requests(CLUSTER_REQUEST)) == 1
         with pytest.raises(UnknownTable):
             await client.table("missing").get("key")
         await client.close()

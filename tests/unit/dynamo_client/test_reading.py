@@ -16,9 +16,9 @@ from fake_cluster import (
 )
 
 from dynamo.messages import (
-    ASK_REPAIR,
     DIGEST_ONLY,
     GET,
+    REPAIR_REQUEST,
     REPLICA_DIGEST,
     REPLICA_GET,
     REPLICA_REFUSED,
@@ -120,7 +120,7 @@ async def test_a_replica_of_another_digest_is_asked_for_its_record(
     asked = len(cluster.requests(REPLICA_GET))
     assert asked in (4, 5), "n2 again; or the other two, if n2 was asked for its record"
     assert in_flight(db) == 0
-    while not cluster.requests(ASK_REPAIR):
+    while not cluster.requests(REPAIR_REQUEST):
         await asyncio.sleep(0)
 
 

@@ -7,7 +7,7 @@ import pytest
 from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, owners_of, refuse, silent
 
 from dynamo.errors import Code, Failure
-from dynamo.messages import ASK_CLUSTER, PUT, REPLICA_GET, REPLICA_REFUSED, Received
+from dynamo.messages import CLUSTER_REQUEST, PUT, REPLICA_GET, REPLICA_REFUSED, Received
 from dynamo.messages_members import CLIENT_EPOCH
 from dynamo.ports import BEHIND
 from dynamo.ring import Ring, plan
@@ -118,7 +118,7 @@ async def test_who_waits_for_the_ring_is_not_in_the_way_of_the_question_for_it(
 
     for node in cluster.nodes.values():
         node.rule(PUT, refuse(changed))
-        node.rule(ASK_CLUSTER, asked_for_the_ring)
+        node.rule(CLUSTER_REQUEST, asked_for_the_ring)
     await db.table("cart").put("alice", 1, timeout_ms=2000)
 
 

@@ -12,14 +12,14 @@ from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, QuorumNotReached
 from dynamo.history import NO_GAPS, History
 from dynamo.siblings.codec import encode_context
-from dynamo.siblings.record import Seen
+from dynamo.siblings.record import CausalContext
 from dynamo.siblings.sessions import (
     NEVER,
     SESSION_AGE_S,
     SESSION_ITEMS_MAX,
     TOKEN_BYTES_MAX,
     TOKEN_ITEMS_MAX,
-    Memory,
+    SessionState,
 )
 from dynamo.types import Actor, ItemKey, PartitionId, TableId
 from dynamo_client.codecs import RAW
@@ -38,7 +38,7 @@ GONE = b"gone"
 def context(counter: int, actor: str = "x") -> bytes:
     """Of somebody who has seen all dots of an actor up to this one."""
     history = History({Actor(actor): counter} if counter else {}, NO_GAPS)
-    return encode_context(ItemKey(b"alice"), Seen(history, 0, ()))
+    return encode_context(ItemKey(b"alice"), CausalContext(history, 0, ()))
 
 
 def item(key: int) -> tuple[int, bytes, bytes]:
@@ -85,7 +85,7 @@ class Replicas:
         return True
 
 
-def over(replicas: Replicas, memory: Memory) -> SessionOperations:
+def over(replicas: Replicas, memory: SessionState) -> SessionOperations:
     return SessionOperations(replicas, memory)  # type: ignore[arg-type]
 
 
@@ -95,7 +95,7 @@ async def read(operations: SessionOperations, r: Any = None) -> Item:
 
 async def test_a_read_that_shows_the_own_write_is_given_at_once() -> None:
     replicas = Replicas(context(5), context(5))
-    session = over(replicas, Memory(time.time))
+    session = over(replicas, SessionState(time.time))
     await session.put(OF, b"alice", b"", b"v", None, None, SOON)
     assert (await read(session)).context == context(5)
     assert replicas.asked == [None], "at the caller's own R"
@@ -103,7 +103,7 @@ async def test_a_read_that_shows_the_own_write_is_given_at_once() -> None:
 
 async def test_an_older_one_is_asked_again_where_every_acknowledged_write_is() -> None:
     replicas = Replicas(context(5), context(4), b"", context(6), context(6))
-    session = over(replicas, Memory(time.time))
+    session = over(replicas, SessionState(time.time))
     await session.put(OF, b"alice", b"", b"v", None, None, SOON)
     assert (await read(session, 1)).context == context(6)
     assert replicas.asked == [1, 2, 3]
@@ -112,7 +112,7 @@ async def test_an_older_one_is_asked_again_where_every_acknowledged_write_is() -
 async def test_a_count_of_which_only_the_outcome_is_known_is_read_where_it_must_be() -> None:
     """Nobody has told a context then (`Operations.put`)."""
     replicas = Replicas(b"", context(5))
-    session = over(replicas, Memory(time.time))
+    session = over(replicas, SessionState(time.time))
     await session.put(OF, b"alice", b"", b"v", None, None, SOON)
     await read(session, 1)
     assert replicas.asked == [2]
@@ -120,14 +120,14 @@ async def test_a_count_of_which_only_the_outcome_is_known_is_read_where_it_must_
 
 async def test_reads_never_go_backwards() -> None:
     replicas = Replicas(context(7), context(6), context(7), context(7))
-    session = over(replicas, Memory(time.time))
+    session = over(replicas, SessionState(time.time))
     await read(session)
     assert (await read(session)).context == context(7)
     assert replicas.asked == [None, None, 2]
 
 
 async def test_what_two_writers_did_is_all_remembered() -> None:
-    memory = Memory(time.time)
+    memory = SessionState(time.time)
     memory.note(KEY, context(3, "x"))
     memory.note(KEY, context(4, "y"))
     seen = memory.seen(KEY)
@@ -137,26 +137,26 @@ async def test_what_two_writers_did_is_all_remembered() -> None:
 
 async def test_if_nobody_shows_it_in_time_the_reader_is_told() -> None:
     replicas = Replicas(context(5), context(4), context(4))
-    session = over(replicas, Memory(time.time))
+    session = over(replicas, SessionState(time.time))
     await session.put(OF, b"alice", b"", b"v", None, None, SOON)
     with pytest.raises(QuorumNotReached, match="show what this session has seen"):
         await asyncio.wait_for(read(session), 5)
 
 
 def test_a_token_that_was_altered_is_refused() -> None:
-    memory = Memory(time.time)
+    memory = SessionState(time.time)
     memory.note(KEY, context(5))
     token = memory.token()
     for place in range(len(token)):
         with pytest.raises(InvalidRequest):
-            Memory(time.time, token[:place] + bytes([token[place] ^ 1]) + token[place + 1 :])
+            SessionState(time.time, token[:place] + bytes([token[place] ^ 1]) + token[place + 1 :])
 
 
 async def test_a_token_carries_it_into_another_process() -> None:
-    memory = Memory(time.time)
+    memory = SessionState(time.time)
     memory.note(KEY, context(5))
     replicas = Replicas(context(4), context(5), context(5))
-    session = over(replicas, Memory(time.time, memory.token()))
+    session = over(replicas, SessionState(time.time, memory.token()))
     assert (await read(session)).context == context(5)
     assert replicas.asked == [None, 2]
 
@@ -173,11 +173,11 @@ async def test_a_token_carries_it_into_another_process() -> None:
 )
 def test_what_is_no_token_is_refused(token: bytes) -> None:
     with pytest.raises(InvalidRequest, match="what `token"):
-        Memory(time.time, token)
+        SessionState(time.time, token)
 
 
 async def test_beyond_the_bound_the_oldest_is_forgotten_and_read_at_a_quorum() -> None:
-    memory = Memory(time.time)
+    memory = SessionState(time.time)
     memory.note(KEY, context(5))
     for number in range(SESSION_ITEMS_MAX):
         memory.note(item(number), context(1))
@@ -189,28 +189,29 @@ async def test_beyond_the_bound_the_oldest_is_forgotten_and_read_at_a_quorum() -
 
 
 def test_a_token_holds_the_newest_and_says_that_there_were_more() -> None:
-    memory = Memory(time.time)
+    memory = SessionState(time.time)
     for number in range(TOKEN_ITEMS_MAX + 1):
         memory.note(item(number), context(1))
-    restored = Memory(time.time, memory.token())
+    restored = SessionState(time.time, memory.token())
     assert restored.seen(item(0)) is None
     assert restored.seen(item(TOKEN_ITEMS_MAX)) is not None
 
 
 def test_a_token_is_bounded_in_bytes_too() -> None:
-    memory = Memory(time.time)
+    memory = SessionState(time.time)
     for number in range(TOKEN_ITEMS_MAX):
         memory.note((1, b"k" * 1024, b"%d" % number), context(1, "a" * 1000))
     token = memory.token()
     assert len(token) <= TOKEN_BYTES_MAX
     assert (
-        Memory(time.time, token).seen((1, b"k" * 1024, b"%d" % (TOKEN_ITEMS_MAX - 1))) is not None
+        SessionState(time.time, token).seen((1, b"k" * 1024, b"%d" % (TOKEN_ITEMS_MAX - 1)))
+        is not None
     )
 
 
 def test_what_is_old_is_forgotten() -> None:
     clock = [0.0]
-    memory = Memory(clock=lambda: clock[0])
+    memory = SessionState(clock=lambda: clock[0])
     memory.note(KEY, context(5))
     clock[0] = SESSION_AGE_S / 2
     memory.note(item(1), context(1))
@@ -220,11 +221,11 @@ def test_what_is_old_is_forgotten() -> None:
 
 
 def test_of_an_item_that_was_never_seen_nothing_is_asked() -> None:
-    assert Memory(time.time).seen(KEY) is NEVER
+    assert SessionState(time.time).seen(KEY) is NEVER
 
 
 async def test_a_wrong_quorum_is_for_the_read_to_refuse() -> None:
-    memory = Memory(time.time)
+    memory = SessionState(time.time)
     for number in range(SESSION_ITEMS_MAX + 1):
         memory.note(item(number), context(1))
     replicas = Replicas(b"", b"", b"")
@@ -235,14 +236,14 @@ async def test_a_wrong_quorum_is_for_the_read_to_refuse() -> None:
 
 async def test_a_deletion_that_was_seen_is_not_undone_by_a_replica_that_missed_it() -> None:
     replicas = Replicas(context(6), context(5), GONE + context(6), context(6))
-    session = over(replicas, Memory(time.time))
+    session = over(replicas, SessionState(time.time))
     await session.put(OF, b"alice", b"", REMOVED, None, None, SOON)
     assert not (await read(session)).found
     assert replicas.asked == [None, 2]
 
 
 async def test_a_deletion_that_all_owners_have_forgotten_is_still_a_deletion() -> None:
-    memory = Memory(time.time)
+    memory = SessionState(time.time)
     memory.note(KEY, context(6), gone=True)
     replicas = Replicas(GONE, context(1, "y"), context(1, "y"), context(1, "y"), context(1, "y"))
     session = over(replicas, memory)
@@ -259,7 +260,7 @@ async def test_what_was_touched_lives_though_the_first_replica_has_missed_it(
     was_read: bool,
 ) -> None:
     replicas = Replicas(context(5), GONE + context(5), context(5), context(5))
-    session = over(replicas, Memory(time.time))
+    session = over(replicas, SessionState(time.time))
     if was_read:
         await read(session)
     else:
@@ -271,7 +272,7 @@ async def test_what_was_touched_lives_though_the_first_replica_has_missed_it(
 
 async def test_what_has_ended_for_a_quorum_has_ended() -> None:
     replicas = Replicas(context(5), *[GONE + context(5)] * 4)
-    session = over(replicas, Memory(time.time))
+    session = over(replicas, SessionState(time.time))
     assert (await read(session)).found
     assert not (await read(session)).found
     assert not (await read(session)).found
@@ -279,7 +280,7 @@ async def test_what_has_ended_for_a_quorum_has_ended() -> None:
 
 
 async def test_if_not_all_owners_answer_fewer_are_asked_again() -> None:
-    memory = Memory(time.time)
+    memory = SessionState(time.time)
     memory.note(KEY, context(6))
     away = Failure(Code.QUORUM_NOT_REACHED).error()
     replicas = Replicas(context(5), context(5), away, context(6), context(6))
@@ -288,31 +289,31 @@ async def test_if_not_all_owners_answer_fewer_are_asked_again() -> None:
 
 
 def test_a_token_keeps_when_it_was_seen() -> None:
-    memory = Memory(clock=lambda: 1000.0)
+    memory = SessionState(clock=lambda: 1000.0)
     memory.note(KEY, context(5), gone=True)
-    later = Memory(token=memory.token(), clock=lambda: 1000.0 + SESSION_AGE_S - 1)
+    later = SessionState(token=memory.token(), clock=lambda: 1000.0 + SESSION_AGE_S - 1)
     assert later.seen(KEY) == memory.seen(KEY)
-    assert Memory(token=later.token(), clock=lambda: 1000.0 + SESSION_AGE_S).seen(KEY) is None
+    assert SessionState(token=later.token(), clock=lambda: 1000.0 + SESSION_AGE_S).seen(KEY) is None
 
 
 def test_a_context_that_nobody_accepts_is_forgotten_and_the_write_stands() -> None:
-    memory = Memory(time.time)
+    memory = SessionState(time.time)
     memory.note(KEY, b"longer than any" * 10_000)
     assert memory.seen(KEY) is None, "read at a quorum"
 
 
 async def test_what_a_delete_with_an_old_context_has_left_must_still_be_shown() -> None:
-    memory = Memory(time.time)
+    memory = SessionState(time.time)
     memory.wrote(KEY, context(6))
     memory.wrote(KEY, context(5), gone=True)
     assert (await read(over(Replicas(GONE, context(6)), memory))).found
 
 
 async def test_a_write_after_a_deletion_that_all_owners_have_forgotten_is_read() -> None:
-    memory = Memory(time.time)
+    memory = SessionState(time.time)
     memory.note(KEY, context(6), gone=True)
     memory.wrote(KEY, context(2, "y"))
     replicas = Replicas(GONE, context(2, "y"), context(1, "y"), *[context(2, "y")] * 3)
-    session = over(replicas, Memory(time.time, memory.token()))
+    session = over(replicas, SessionState(time.time, memory.token()))
     assert (await read(session)).context == context(2, "y")
     assert replicas.asked == [None, 2, 3, 2, 3], "once all owners show it, and nothing older"

@@ -16,7 +16,7 @@ from fake_cluster import (
 )
 
 from dynamo.messages import Received
-from dynamo.messages_strong import STRONG_DONE, STRONG_PUT, StrongPut
+from dynamo.messages_strong import STRONG_PUT, STRONG_RESPONSE, StrongPut
 from dynamo.paxos.register import Verdict
 from dynamo.wire import Link
 from dynamo_client import (
@@ -144,7 +144,7 @@ def conflict_late(node: FakeNode, link: Link, message: Raw) -> None:
     if StrongPut(*message).retried:
         node.feed_later(Received(node.number(link), (message,)))
         return
-    answer = (STRONG_DONE, message[1], int(Verdict.CONFLICT), 1, b"\x05", False)
+    answer = (STRONG_RESPONSE, message[1], int(Verdict.CONFLICT), 1, b"\x05", False)
     asyncio.get_running_loop().call_later(0.1, link.send, answer)
 
 

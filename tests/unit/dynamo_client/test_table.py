@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 from fake_cluster import FakeCluster, fake_cluster, pass_minutes
 
-from dynamo.messages import ASK_REPAIR, GET, PUT, REPLICA_GET
+from dynamo.messages import GET, PUT, REPAIR_REQUEST, REPLICA_GET
 from dynamo.types import ItemKey
 from dynamo_client import (
     JSON,
@@ -147,7 +147,7 @@ async def test_replicas_that_differ_are_named_to_an_owner(
     item = await cart.get("alice", r=3)
     assert item.values == [1]
     await cart.get("alice", r=3)
-    assert cluster.requests(ASK_REPAIR)
+    assert cluster.requests(REPAIR_REQUEST)
 
 
 async def test_codecs(db: Database) -> None:

@@ -44,7 +44,7 @@ from dynamo_client import (
 )
 from dynamo_client.calls import Calls
 from dynamo_client.codecs import JSON, RAW
-from dynamo_client.portions import Asker, Room
+from dynamo_client.portions import Asker, InFlightLimit
 
 KEYS = [f"key-{number}" for number in range(40)]
 
@@ -317,7 +317,7 @@ async def test_a_session_reads_its_own_batches(db: Database, cluster: FakeCluste
 
 
 async def test_who_finds_no_room_waits_in_order() -> None:
-    room = Room(3)
+    room = InFlightLimit(3)
     await room.enter(2, 1.0)
     with pytest.raises(TimeoutError):
         await room.enter(2, 0.01)

@@ -17,7 +17,7 @@ from fake_cluster import FakeCluster, fake_cluster, reply, silent
 
 from dynamo.errors import InvalidRequest
 from dynamo.messages import REPLICA_GET, REPLICA_REFUSED
-from dynamo.messages_strong import ASK_HOLDING
+from dynamo.messages_strong import ACCEPTOR_STATE_REQUEST
 from dynamo.siblings.ends import NEVER
 from dynamo_client import MSGPACK, Database, connect, row_files
 from dynamo_client.backups import export_table, import_table
@@ -166,7 +166,9 @@ async def test_expired_rows_are_skipped_unless_ttl_is_ignored(db: Database, file
     assert (await db.table("cart").get("k")).value == 1
 
 
-@pytest.mark.parametrize(("name", "kind"), [("cart", REPLICA_GET), ("ledger", ASK_HOLDING)])
+@pytest.mark.parametrize(
+    ("name", "kind"), [("cart", REPLICA_GET), ("ledger", ACCEPTOR_STATE_REQUEST)]
+)
 async def test_unreadable_expiries_are_reported(
     cluster: FakeCluster,
     db: Database,

@@ -15,7 +15,7 @@ import sys
 from typing import NoReturn
 
 from dynamo_node.directory import HasLeft
-from dynamo_node.lifeline import Lifeline
+from dynamo_node.lifeline import ReadinessSocket
 
 
 def end(status: int) -> NoReturn:
@@ -24,7 +24,7 @@ def end(status: int) -> NoReturn:
 
 
 def main() -> None:
-    lifeline, behaviour = Lifeline(int(sys.argv[1])), sys.argv[2]
+    lifeline, behaviour = ReadinessSocket(int(sys.argv[1])), sys.argv[2]
     if behaviour == "fail":
         print("no disk today")
         end(1)

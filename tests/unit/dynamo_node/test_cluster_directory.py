@@ -10,7 +10,7 @@ import pytest
 
 from dynamo.config import ClusterConfig, ConfigError, builtin
 from dynamo.types import TableId
-from dynamo_node.announcer import Announcer
+from dynamo_node.announcer import StatusReporter
 from dynamo_node.cluster_directory import ClusterDirectory
 from dynamo_node.config_file import load
 from dynamo_node.directory import CannotStart, cluster_id, locked, node_directory
@@ -153,7 +153,7 @@ def test_the_ready_file_and_the_greeting(
     directory, ready = ClusterDirectory(tmp_path / "data"), tmp_path / "ready.json"
     config = directory.adopt(builtin(2, port=8000))
     ready.write_text("of an earlier run", encoding="ascii")
-    announcer = Announcer(config, directory, ready)
+    announcer = StatusReporter(config, directory, ready)
     announcer.prepare()
     assert not ready.exists()
     announcer.all_serve({"n1": 11, "n2": 12})
@@ -181,7 +181,7 @@ def test_the_ready_file_and_the_greeting(
 
 def test_a_ready_file_that_cannot_be_written_is_refused_early(tmp_path: Path) -> None:
     directory = ClusterDirectory(tmp_path)
-    announcer = Announcer(directory.adopt(builtin(1)), directory, tmp_path / "no" / "ready")
+    announcer = StatusReporter(directory.adopt(builtin(1)), directory, tmp_path / "no" / "ready")
     with pytest.raises(CannotStart, match="is no directory"):
         announcer.prepare()
 
@@ -191,7 +191,7 @@ def test_a_node_that_comes_back_is_worth_a_word(
 ) -> None:
     directory = ClusterDirectory(tmp_path)
     config = directory.adopt(builtin(1))
-    announcer = Announcer(config, directory, None)
+    announcer = StatusReporter(config, directory, None)
     announcer.serves(config.node("n1"), {"n1": "127.0.0.1:7400"})
     announcer.all_serve({"n1": 11})
     assert capsys.readouterr().err == ""
@@ -204,7 +204,7 @@ def test_the_greeting_names_who_joined_and_who_left(
 ) -> None:
     directory = ClusterDirectory(tmp_path)
     config = directory.adopt(builtin(2))
-    announcer = Announcer(config, directory, None)
+    announcer = StatusReporter(config, directory, None)
     announcer.serves(config.node("n1"), {"n1": "127.0.0.1:7400", "n4": "127.0.0.1:7403"})
     announcer.all_serve({"n1": 11, "n2": 12})
     lines = capsys.readouterr().out.splitlines()
@@ -219,7 +219,7 @@ def test_lines_of_nodes_have_their_names(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     directory = ClusterDirectory(tmp_path)
-    announcer = Announcer(directory.adopt(builtin(1)), directory, None)
+    announcer = StatusReporter(directory.adopt(builtin(1)), directory, None)
     announcer.line("n1", '{"event": "[bold]not markup[/bold]"} ' + "x" * 200)
     announcer.say("a word")
     lines = capsys.readouterr().err.splitlines()

@@ -9,8 +9,8 @@ import pytest
 from dynamo.config import ClusterConfig, builtin
 from dynamo.errors import CorruptData
 from dynamo.membership.epochs import STATE
-from dynamo.messages import PUT, Put, PutDone
-from dynamo.messages_strong import STRONG_PUT, StrongDone, StrongPut
+from dynamo.messages import PUT, Put, PutResponse
+from dynamo.messages_strong import STRONG_PUT, StrongPut, StrongResponse
 from dynamo.paxos.acceptors import FENCE
 from dynamo.siblings.record import operation_id
 from dynamo.storage.checkpoint import _state_name
@@ -54,7 +54,7 @@ async def put(node: Node, number: int) -> None:
     operation = operation_id(1 << 16, 1, number)
     key = b"key %d" % number
     message = Put(PUT, 0, 0, 0, TableId(1), key, b"", None, bytes(4000), operation, 0)
-    assert isinstance(await node.call(message, 5000), PutDone)
+    assert isinstance(await node.call(message, 5000), PutResponse)
 
 
 @pytest.mark.slow
@@ -106,7 +106,7 @@ async def test_a_state_of_its_own_that_is_damaged_makes_it_a_lost_disk(
         before = node.hello(None).incarnation
         operation = operation_id(1 << 16, 1, 1)
         change = StrongPut(STRONG_PUT, 0, 0, 0, TableId(8), b"k", b"", -1, b"v", operation)
-        assert isinstance(await node.call(change, 5000), StrongDone)
+        assert isinstance(await node.call(change, 5000), StrongResponse)
     table = LmdbTable(f"{root}/table")
     table.write([], {_state_name(name): b"damaged"})
     table.close()

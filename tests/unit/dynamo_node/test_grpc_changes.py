@@ -7,8 +7,8 @@ import pytest
 from dynamo.config import builtin
 from dynamo.errors import Code, Failure
 from dynamo.keys import item_key
-from dynamo.messages import GET_DONE, Get, GetDone
-from dynamo.messages_streams import WATCH_DONE, Watch, WatchDone
+from dynamo.messages import GET_RESPONSE, Get, GetResponse
+from dynamo.messages_streams import WATCH_RESPONSE, Watch, WatchResponse
 from dynamo.types import ItemKey, PartitionId, Stamp
 from dynamo_node import grpc_changes
 from dynamo_node.door import Answer, Request
@@ -29,7 +29,7 @@ class CutOff:
     async def ask(self, request: Request, time_ms: int) -> Answer | Failure:
         await asyncio.sleep(0)
         if isinstance(request, Watch):
-            return WatchDone(WATCH_DONE, 0, self.keys, b"end", 0)
+            return WatchResponse(WATCH_RESPONSE, 0, self.keys, b"end", 0)
         return Failure(Code.QUORUM_NOT_REACHED)
 
     async def write(self, page: kv_pb2.ChangesPage) -> None:
@@ -49,12 +49,12 @@ class Stream:
         if isinstance(request, Watch):
             if request.cursor == b"end":
                 return self.failures.pop()
-            return WatchDone(WATCH_DONE, 0, KEYS if request.cursor else (), b"end", 5)
+            return WatchResponse(WATCH_RESPONSE, 0, KEYS if request.cursor else (), b"end", 5)
         assert isinstance(request, Get)
         assert (request.r, request.blocking_repair) == (2, True)
         if len(self.failures) > 1:
             return self.failures.pop()
-        return GetDone(GET_DONE, 0, (b"value",), b"seen", Stamp(0))
+        return GetResponse(GET_RESPONSE, 0, (b"value",), b"seen", Stamp(0))
 
     async def write(self, page: kv_pb2.ChangesPage) -> None:
         self.pages.append(page)

@@ -16,32 +16,32 @@ from grpc_status import rpc_status
 from dynamo.config import TableConfig
 from dynamo.errors import GRPC_STATUS, Code, Failure
 from dynamo.messages import (
-    GET_DONE,
-    OUTCOME_DONE,
-    PUT_DONE,
-    AskOutcome,
+    GET_RESPONSE,
+    OUTCOME_RESPONSE,
+    PUT_RESPONSE,
     Get,
-    GetDone,
-    OutcomeDone,
+    GetResponse,
+    OutcomeRequest,
+    OutcomeResponse,
     Put,
-    PutDone,
+    PutResponse,
     failed,
 )
-from dynamo.messages_expiry import FOREVER_MS, TOUCH_DONE, Touch, TouchDone
+from dynamo.messages_expiry import FOREVER_MS, TOUCH_RESPONSE, Touch, TouchResponse
 from dynamo.siblings.operation_token import decode_operation, encode_operation
 from dynamo.siblings.record import operation_id, operation_stamp
 from dynamo.types import Stamp, TableId
 from dynamo_client import NoNodeAnswered, connect
 from dynamo_node.directory import CannotStart
 from dynamo_node.door import Answer, Request
-from dynamo_node.grpc_edge import SERVICE, GrpcEdge, GrpcOptions, start_grpc
+from dynamo_node.grpc_edge import SERVICE, GrpcOptions, GrpcServer, start_grpc
 from dynamo_node.grpc_service import DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, OperationIds
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 CART = TableConfig("cart", TableId(7))
 MINE = encode_operation(7, b"k", b"s", operation_id(5 << 16, 1, 1))
-STORED = PutDone(PUT_DONE, 0, b"seen", Stamp(9 << 16))
-NOTHING_FOUND = GetDone(GET_DONE, 0, (), b"none", Stamp(0))
+STORED = PutResponse(PUT_RESPONSE, 0, b"seen", Stamp(9 << 16))
+NOTHING_FOUND = GetResponse(GET_RESPONSE, 0, (), b"none", Stamp(0))
 
 
 class ScriptedDoor:
@@ -67,7 +67,7 @@ class ScriptedDoor:
 class Client:
     """Stubs of one channel to an edge."""
 
-    def __init__(self, edge: GrpcEdge) -> None:
+    def __init__(self, edge: GrpcServer) -> None:
         options = [("grpc.max_send_message_length", -1), ("grpc.max_receive_message_length", -1)]
         self.channel = grpc.aio.insecure_channel(f"127.0.0.1:{edge.port}", options=options)
         self.kv: Any = kv_pb2_grpc.KVStub(self.channel)
@@ -80,7 +80,7 @@ def door() -> ScriptedDoor:
 
 
 @pytest_asyncio.fixture
-async def edge(door: ScriptedDoor) -> AsyncIterator[GrpcEdge]:
+async def edge(door: ScriptedDoor) -> AsyncIterator[GrpcServer]:
     edge = await start_grpc(door, "127.0.0.1", 0, options=GrpcOptions(calls_max=2))
     await edge.set_serving(True)
     yield edge
@@ -88,7 +88,7 @@ async def edge(door: ScriptedDoor) -> AsyncIterator[GrpcEdge]:
 
 
 @pytest_asyncio.fixture
-async def client(edge: GrpcEdge) -> AsyncIterator[Client]:
+async def client(edge: GrpcServer) -> AsyncIterator[Client]:
     client = Client(edge)
     yield client
     await client.channel.close()
@@ -106,7 +106,7 @@ async def failure_of(call: Any) -> tuple[grpc.StatusCode, kv_pb2.FailureInfo, li
 
 
 async def test_get_asks_the_door_and_renders_siblings(door: ScriptedDoor, client: Client) -> None:
-    door.answer = GetDone(GET_DONE, 0, (b"one", b""), b"seen", Stamp(0))
+    door.answer = GetResponse(GET_RESPONSE, 0, (b"one", b""), b"seen", Stamp(0))
     request = kv_pb2.GetRequest(table="cart", key=b"k", sort_key=b"s", r=3)
     response = await client.kv.Get(request)
     assert (response.found, list(response.values), response.context) == (
@@ -155,7 +155,7 @@ async def test_values_may_end_and_be_touched(door: ScriptedDoor, client: Client)
     for named, ttl_ms in (({}, 0), ({"ttl_ms": 0}, FOREVER_MS), ({"ttl_ms": 60_000}, 60_000)):
         door.answer = STORED
         await client.kv.Put(kv_pb2.PutRequest(**item, **named))
-        door.answer = TouchDone(TOUCH_DONE, 0, bool(ttl_ms))
+        door.answer = TouchResponse(TOUCH_RESPONSE, 0, bool(ttl_ms))
         touched = await client.kv.Touch(kv_pb2.TouchRequest(**item, **named))
         assert touched.found == bool(ttl_ms)
         put, touch = (message for message, _ in door.asked[-2:])
@@ -212,11 +212,11 @@ def test_ids_stay_above_the_stamps_that_were_seen() -> None:
 async def test_outcome_finds_the_item_in_the_id(
     door: ScriptedDoor, client: Client, state: str, outcome: int
 ) -> None:
-    door.answer = OutcomeDone(OUTCOME_DONE, 0, state)
+    door.answer = OutcomeResponse(OUTCOME_RESPONSE, 0, state)
     response = await client.kv.GetOutcome(kv_pb2.GetOutcomeRequest(operation_id=MINE))
     assert response.outcome == outcome
     message = door.asked[0][0]
-    assert isinstance(message, AskOutcome)
+    assert isinstance(message, OutcomeRequest)
     assert (message.table, message.key, message.sort_key) == (7, b"k", b"s")
 
 
@@ -321,7 +321,7 @@ async def test_a_node_that_does_not_answer_leaves_a_write_unknown(
 async def test_the_largest_record_passes_and_more_is_refused(
     door: ScriptedDoor, client: Client
 ) -> None:
-    door.answer = GetDone(GET_DONE, 0, (bytes(9 << 20),), b"", Stamp(0))
+    door.answer = GetResponse(GET_RESPONSE, 0, (bytes(9 << 20),), b"", Stamp(0))
     response = await client.kv.Get(kv_pb2.GetRequest(table="cart", key=b"k"))
     assert len(response.values[0]) == 9 << 20
     huge = kv_pb2.PutRequest(table="cart", key=b"k", value=bytes(25 << 20))
@@ -349,7 +349,7 @@ async def _get(client: Client, request: kv_pb2.GetRequest) -> Any:
 
 
 @pytest.mark.parametrize("name", ["", SERVICE])
-async def test_health_follows_the_node(edge: GrpcEdge, client: Client, name: str) -> None:
+async def test_health_follows_the_node(edge: GrpcServer, client: Client, name: str) -> None:
     ask = health_pb2.HealthCheckRequest(service=name)
     seen = [(await client.health.Check(ask)).status]
     await edge.set_serving(False)
@@ -369,7 +369,7 @@ async def test_reflection_lists_the_services(client: Client) -> None:
 
 
 async def test_stop_lets_a_call_finish_and_does_not_wait_for_watchers(
-    door: ScriptedDoor, edge: GrpcEdge, client: Client
+    door: ScriptedDoor, edge: GrpcServer, client: Client
 ) -> None:
     watcher = client.health.Watch(health_pb2.HealthCheckRequest(service=""))
     await watcher.read()
@@ -387,7 +387,7 @@ async def test_stop_lets_a_call_finish_and_does_not_wait_for_watchers(
         await stopping
 
 
-async def test_two_may_stop_an_edge_at_once(edge: GrpcEdge, client: Client) -> None:
+async def test_two_may_stop_an_edge_at_once(edge: GrpcServer, client: Client) -> None:
     await client.kv.Get(kv_pb2.GetRequest(table="cart", key=b"k"))
     await asyncio.gather(edge.stop(0), edge.stop(0), edge.stop(1))
     with pytest.raises(grpc.aio.AioRpcError, match="UNAVAILABLE"):
@@ -395,7 +395,7 @@ async def test_two_may_stop_an_edge_at_once(edge: GrpcEdge, client: Client) -> N
 
 
 async def test_a_call_beyond_the_grace_is_cut_off(
-    door: ScriptedDoor, edge: GrpcEdge, client: Client
+    door: ScriptedDoor, edge: GrpcServer, client: Client
 ) -> None:
     door.may_answer.clear()
     call = asyncio.ensure_future(_get(client, kv_pb2.GetRequest(table="cart", key=b"k")))
@@ -405,7 +405,9 @@ async def test_a_call_beyond_the_grace_is_cut_off(
         await call
 
 
-async def test_a_port_in_use_is_refused_and_not_shared(edge: GrpcEdge, door: ScriptedDoor) -> None:
+async def test_a_port_in_use_is_refused_and_not_shared(
+    edge: GrpcServer, door: ScriptedDoor
+) -> None:
     with pytest.raises(CannotStart, match=f"127.0.0.1:{edge.port}"):
         await start_grpc(door, "127.0.0.1", edge.port)
 
@@ -416,7 +418,7 @@ def test_the_failure_codes_of_the_api_are_those_of_the_product() -> None:
     assert published == {f"FAILURE_CODE_{code.name}": code.value for code in Code}
 
 
-async def test_a_client_of_the_store_is_told_at_once_where_it_is(edge: GrpcEdge) -> None:
+async def test_a_client_of_the_store_is_told_at_once_where_it_is(edge: GrpcServer) -> None:
     with pytest.raises(
         NoNodeAnswered, match=f"speaks HTTP/2.* frames are on port {edge.port - 100}"
     ):

@@ -14,7 +14,7 @@ from dynamo.config import ClusterConfig, TableConfig, builtin
 from dynamo.errors import Code, Failure
 from dynamo.keys import item_key
 from dynamo.messages import failed
-from dynamo.messages_query import QUERY_DONE, Query, QueryDone
+from dynamo.messages_query import QUERY_RESPONSE, Query, QueryResponse
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.types import ItemKey, Stamp
 from dynamo_node.door import Answer, Request
@@ -48,7 +48,7 @@ class Shelf:
         some = inside[: min(2, message.limit)]
         upto = some[-1] if len(inside) > len(some) else ItemKey(b"")
         items = tuple((key, (b"value",), b"seen") for key in some)
-        return QueryDone(QUERY_DONE, 0, items, upto, Stamp(0))
+        return QueryResponse(QUERY_RESPONSE, 0, items, upto, Stamp(0))
 
     def table_by_name(self, name: str) -> TableConfig | None:
         return CART if name == "cart" else None

@@ -11,7 +11,7 @@ import pytest_asyncio
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure
 from dynamo.messages import failed
-from dynamo.messages_strong import STRONG_DONE, StrongDone, StrongPut, StrongTouch
+from dynamo.messages_strong import STRONG_RESPONSE, StrongPut, StrongResponse, StrongTouch
 from dynamo.paxos.register import ANY_VERSION, NEVER, NO_VALUE, Verdict
 from dynamo.siblings.operation_token import encode_operation
 from dynamo.types import TableId
@@ -25,7 +25,7 @@ LEDGER = TableConfig("ledger", TableId(7), conflict_rule="strong")
 class ScriptedDoor:
     def __init__(self) -> None:
         self.asked: list[Any] = []
-        self.answer: Answer = StrongDone(STRONG_DONE, 0, Verdict.APPLIED, 3, None, True)
+        self.answer: Answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.APPLIED, 3, None, True)
 
     async def call(self, message: Request, deadline_ms: int) -> Answer:
         self.asked.append(message)
@@ -49,10 +49,10 @@ async def stub(door: ScriptedDoor) -> AsyncIterator[Any]:
 
 
 async def test_get_shows_value_and_version(door: ScriptedDoor, stub: Any) -> None:
-    door.answer = StrongDone(STRONG_DONE, 0, Verdict.READ, 3, b"", True)
+    door.answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.READ, 3, b"", True)
     item = await stub.Get(strong_pb2.StrongGetRequest(table="ledger", key=b"k"))
     assert (item.HasField("value"), item.value, item.version) == (True, b"", 3)
-    door.answer = StrongDone(STRONG_DONE, 0, Verdict.READ, 0, None, True)
+    door.answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.READ, 0, None, True)
     item = await stub.Get(strong_pb2.StrongGetRequest(table="ledger", key=b"k"))
     assert (item.HasField("value"), item.version) == (False, 0)
 
@@ -79,7 +79,7 @@ async def test_put_asks_for_what_was_said(
 async def test_a_conflict_is_no_error_and_shows_what_is_there(
     door: ScriptedDoor, stub: Any
 ) -> None:
-    door.answer = StrongDone(STRONG_DONE, 0, Verdict.CONFLICT, 4, b"there", True)
+    door.answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.CONFLICT, 4, b"there", True)
     done = await stub.Put(strong_pb2.StrongPutRequest(table="ledger", key=b"k", if_version=3))
     assert (done.applied, done.there.version, done.there.value) == (False, 4, b"there")
 
@@ -90,7 +90,7 @@ async def test_touch_asks_for_what_was_said(door: ScriptedDoor, stub: Any) -> No
     (asked,) = door.asked
     assert isinstance(asked, StrongTouch)
     assert (asked.expected, asked.ttl_ms) == (3, 9000)
-    door.answer = StrongDone(STRONG_DONE, 0, Verdict.CONFLICT, 4, b"there", True)
+    door.answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.CONFLICT, 4, b"there", True)
     done = await stub.Touch(request)
     assert (done.applied, done.there.version, done.there.value) == (False, 4, b"there")
 

@@ -6,23 +6,33 @@ import pytest
 
 from dynamo.keys import item_key
 from dynamo.messages import (
-    GET_DONE,
+    GET_RESPONSE,
     REPLICA_MERGED,
     REPLICA_PAGE,
     REPLICA_RECORD,
     REPLICA_REFUSED,
-    GetDone,
+    GetResponse,
     ReplicaMerged,
     ReplicaPage,
     ReplicaRecord,
     ReplicaRefused,
 )
-from dynamo.messages_batches import BATCH_DONE, REPLICA_RECORDS, BatchDone, ReplicaRecords
-from dynamo.messages_query import QUERY_DONE, REPLICA_SPAN, QueryDone, ReplicaSpan
+from dynamo.messages_batches import BATCH_RESPONSE, REPLICA_RECORDS, BatchResponse, ReplicaRecords
+from dynamo.messages_query import QUERY_RESPONSE, REPLICA_RANGE, QueryResponse, ReplicaRange
 from dynamo.messages_snapshot import SNAPSHOT_PAGE, SnapshotPage
-from dynamo.messages_streams import CHANGES_ARE, WATCH_DONE, ChangesAre, WatchDone
-from dynamo.messages_strong import HOLDING, STRONG_DONE, Holding, StrongDone
-from dynamo.messages_versions import VERSIONS_ARE, VERSIONS_DONE, VersionsAre, VersionsDone
+from dynamo.messages_streams import CHANGES_RESPONSE, WATCH_RESPONSE, ChangesResponse, WatchResponse
+from dynamo.messages_strong import (
+    ACCEPTOR_STATE_RESPONSE,
+    STRONG_RESPONSE,
+    AcceptorStateResponse,
+    StrongResponse,
+)
+from dynamo.messages_versions import (
+    REPLICA_VERSIONS_RESPONSE,
+    VERSIONS_RESPONSE,
+    ReplicaVersionsResponse,
+    VersionsResponse,
+)
 from dynamo.types import PartitionId, Stamp, TableId
 from dynamo_node.node import weight_of
 
@@ -35,27 +45,37 @@ RECORDS = ((KEY, LARGE), (KEY, LARGE))
 @pytest.mark.parametrize(
     ("answer", "parts"),
     [
-        (GetDone(GET_DONE, 1, (LARGE, LARGE), b"", Stamp(0)), 2),
-        (QueryDone(QUERY_DONE, 1, ((KEY, (LARGE, LARGE), b""), (KEY, (LARGE,), b"")), KEY, 0), 3),
+        (GetResponse(GET_RESPONSE, 1, (LARGE, LARGE), b"", Stamp(0)), 2),
+        (
+            QueryResponse(
+                QUERY_RESPONSE, 1, ((KEY, (LARGE, LARGE), b""), (KEY, (LARGE,), b"")), KEY, 0
+            ),
+            3,
+        ),
         (ReplicaRecord(REPLICA_RECORD, 1, LARGE), 1),
         (ReplicaMerged(REPLICA_MERGED, 1, LARGE), 1),
         (ReplicaPage(REPLICA_PAGE, 1, RECORDS, True, True), 2),
-        (ReplicaSpan(REPLICA_SPAN, 1, RECORDS, False), 2),
+        (ReplicaRange(REPLICA_RANGE, 1, RECORDS, False), 2),
         (SnapshotPage(SNAPSHOT_PAGE, 1, RECORDS, True, 0), 2),
-        (ChangesAre(CHANGES_ARE, 1, (LARGE, LARGE), "n1/a", 7, 0, True), 2),
-        (WatchDone(WATCH_DONE, 1, (LARGE, LARGE), b"", 0), 2),
-        (BatchDone(BATCH_DONE, 1, (GetDone(GET_DONE, 1, (LARGE,), b"", Stamp(0)),) * 2), 2),
-        (ReplicaRecords(REPLICA_RECORDS, 1, (LARGE, None, LARGE), ()), 2),
-        (StrongDone(STRONG_DONE, 1, 1, 1, LARGE, True), 1),
-        (Holding(HOLDING, 1, (1, 1, "n1"), LARGE), 1),
+        (ChangesResponse(CHANGES_RESPONSE, 1, (LARGE, LARGE), "n1/a", 7, 0, True), 2),
+        (WatchResponse(WATCH_RESPONSE, 1, (LARGE, LARGE), b"", 0), 2),
         (
-            VersionsAre(
-                *(VERSIONS_ARE, 1, BALLOT, BALLOT),
+            BatchResponse(
+                BATCH_RESPONSE, 1, (GetResponse(GET_RESPONSE, 1, (LARGE,), b"", Stamp(0)),) * 2
+            ),
+            2,
+        ),
+        (ReplicaRecords(REPLICA_RECORDS, 1, (LARGE, None, LARGE), ()), 2),
+        (StrongResponse(STRONG_RESPONSE, 1, 1, 1, LARGE, True), 1),
+        (AcceptorStateResponse(ACCEPTOR_STATE_RESPONSE, 1, (1, 1, "n1"), LARGE), 1),
+        (
+            ReplicaVersionsResponse(
+                *(REPLICA_VERSIONS_RESPONSE, 1, BALLOT, BALLOT),
                 *(((BALLOT, 3, LARGE, (LARGE,), BALLOT),), True, False),
             ),
             2,
         ),
-        (VersionsDone(VERSIONS_DONE, 1, ((1, LARGE), (2, None)), BALLOT, False), 1),
+        (VersionsResponse(VERSIONS_RESPONSE, 1, ((1, LARGE), (2, None)), BALLOT, False), 1),
         (ReplicaRefused(REPLICA_REFUSED, 1, "no"), 0),
     ],
     ids=lambda value: type(value).__name__,

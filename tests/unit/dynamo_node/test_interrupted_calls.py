@@ -7,7 +7,7 @@ import pytest
 from dynamo.config import builtin
 from dynamo.errors import Code, Failure
 from dynamo.messages import GET, PUT, Get, Put, failed
-from dynamo.messages_batches import BATCH_DONE, BatchDone
+from dynamo.messages_batches import BATCH_RESPONSE, BatchResponse
 from dynamo.siblings.record import operation_id
 from dynamo.types import TableId
 from dynamo_node.grpc_batches import Batches
@@ -52,7 +52,7 @@ async def test_at_the_deadline_the_ring_is_the_reason() -> None:
 
 
 async def test_an_item_of_a_batch_stays_open_too() -> None:
-    node = Asked(BatchDone(BATCH_DONE, 0, (GIVEN_UP,)), FULL)  # type: ignore[arg-type]
+    node = Asked(BatchResponse(BATCH_RESPONSE, 0, (GIVEN_UP,)), FULL)  # type: ignore[arg-type]
     request = kv_pb2.BatchPutRequest(writes=[kv_pb2.BatchWrite(key=b"key", value=b"v")])
     table = builtin(1).tables[0]
     response, _ = await Batches(node).put(table, request, [("token", OPERATION)], 1000)

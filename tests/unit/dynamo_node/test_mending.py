@@ -1,22 +1,22 @@
 """The alarm on hints and repairs: it comes, it goes, and little traffic is no alarm."""
 
-from dynamo.meters import Meters
-from dynamo_node.mending import MENDED_MIN, WINDOW_S, Mending
+from dynamo.meters import Metrics
+from dynamo_node.mending import MENDED_MIN, WINDOW_S, RepairRate
 
 
 class World:
     """Meters, and a clock that is turned by hand."""
 
     def __init__(self) -> None:
-        self.meters, self.now_s = Meters(), 100.0
-        self.mending = Mending(self.meters, lambda: self.now_s)
+        self.metrics, self.now_s = Metrics(), 100.0
+        self.mending = RepairRate(self.metrics, lambda: self.now_s)
 
     def second(self, served: int, mended: int) -> tuple[float, bool]:
         """One second of load, and what is told after it."""
         self.now_s += 1
         for _ in range(served):
-            self.meters.replica_put_ok.count_instant()
-        self.meters.hints_kept += mended
+            self.metrics.replica_put_ok.count_instant()
+        self.metrics.hints_kept += mended
         return self.mending.lately()
 
 

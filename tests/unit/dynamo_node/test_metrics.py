@@ -13,7 +13,7 @@ import pytest_asyncio
 from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
-from dynamo.meters import JOURNEY_BOUNDS_MS, Histogram, Meters
+from dynamo.meters import JOURNEY_BOUNDS_MS, Histogram, Metrics
 from dynamo.types import NodeId
 from dynamo_client import NoNodeAnswered, connect
 from dynamo_node.directory import CannotStart
@@ -31,9 +31,9 @@ DOCUMENT = Path(__file__).resolve().parents[3] / "docs" / "metrics.md"
 NOTHING = Sources()
 
 
-def scraped(meters: Meters, sources: Sources = NOTHING) -> dict[tuple[str, ...], float]:
+def scraped(metrics: Metrics, sources: Sources = NOTHING) -> dict[tuple[str, ...], float]:
     """{(sample, label values…): value} of one scrape."""
-    text = generate_latest(registry_of(meters, sources)).decode()
+    text = generate_latest(registry_of(metrics, sources)).decode()
     return {
         (sample.name, *(sample.labels[label] for label in sorted(sample.labels))): sample.value
         for family in text_string_to_metric_families(text)
@@ -42,10 +42,10 @@ def scraped(meters: Meters, sources: Sources = NOTHING) -> dict[tuple[str, ...],
 
 
 def test_an_operation_is_counted_in_seconds_and_cumulatively() -> None:
-    meters = Meters()
+    metrics = Metrics()
     for ms in (0.05, 3.0, 400.0, 20_000.0):
-        meters.put_unknown.observe(ms)
-    seen = scraped(meters)
+        metrics.put_unknown.observe(ms)
+    seen = scraped(metrics)
     buckets = {
         key[1]: value
         for key, value in seen.items()
@@ -58,13 +58,13 @@ def test_an_operation_is_counted_in_seconds_and_cumulatively() -> None:
 
 
 def test_counters_groups_and_siblings() -> None:
-    meters = Meters()
-    meters.hedges = 3
-    meters.too_many_siblings = 2
-    meters.commit_group.observe(17)
-    meters.fsync_ms.observe(1.5)
-    meters.siblings.observe(0)
-    seen = scraped(meters)
+    metrics = Metrics()
+    metrics.hedges = 3
+    metrics.too_many_siblings = 2
+    metrics.commit_group.observe(17)
+    metrics.fsync_ms.observe(1.5)
+    metrics.siblings.observe(0)
+    seen = scraped(metrics)
     assert seen["dynamo_hedges_total",] == 3
     assert seen["dynamo_too_many_siblings_total",] == 2
     assert seen["dynamo_commit_group_writes_bucket", "16.0"] == 0
@@ -77,18 +77,18 @@ def test_states_are_read_at_the_time_of_the_scrape() -> None:
     states = [NodeState(partitions_missing=9), NodeState(partitions_missing=4)]
     engine = EngineState(memory_table_bytes=5, refusing=True, checkpoints=2, checkpoint_ms=1500)
     sources = Sources(node=lambda: states.pop(0), engine=lambda: engine)
-    registry = registry_of(Meters(), sources._replace(node=lambda: states[0]))
+    registry = registry_of(Metrics(), sources._replace(node=lambda: states[0]))
     assert b"dynamo_partitions_missing 9.0" in generate_latest(registry)
     del states[0]
     assert b"dynamo_partitions_missing 4.0" in generate_latest(registry)
-    seen = scraped(Meters(), sources)
+    seen = scraped(Metrics(), sources)
     assert (seen["dynamo_memory_table_bytes",], seen["dynamo_refusing",]) == (5, 1)
     assert (seen["dynamo_checkpoints_total",], seen["dynamo_checkpoint_seconds_total",]) == (2, 1.5)
 
 
 def test_peers_have_names_and_clients_are_one() -> None:
     links = [LinkState("n2", 10, 1, 2, 3, 4), LinkState("", 5), LinkState("", 6)]
-    seen = scraped(Meters(), Sources(links=lambda: links))
+    seen = scraped(Metrics(), Sources(links=lambda: links))
     assert seen["dynamo_link_queued_bytes", "n2"] == 10
     assert seen["dynamo_link_messages_total", "in", "n2"] == 1
     assert seen["dynamo_link_messages_total", "out", "n2"] == 2
@@ -100,7 +100,7 @@ def test_journeys_are_of_each_peer_and_in_seconds() -> None:
     journeys = Histogram(JOURNEY_BOUNDS_MS)
     for ms in (0.04, 75.0):
         journeys.observe(ms)
-    seen = scraped(Meters(), Sources(journeys=lambda: {NodeId("n2"): journeys}))
+    seen = scraped(Metrics(), Sources(journeys=lambda: {NodeId("n2"): journeys}))
     buckets = {
         key[1]: value for key, value in seen.items() if key[0].endswith("journey_seconds_bucket")
     }
@@ -114,7 +114,7 @@ def test_members_have_one_state_and_those_that_come_and_go_are_counted() -> None
         MemberState("n3", "dead", False),
         MemberState("n4", "suspect", True),
     ]
-    seen = scraped(Meters(), Sources(members=lambda: members))
+    seen = scraped(Metrics(), Sources(members=lambda: members))
     states = {key[1:]: value for key, value in seen.items() if key[0] == "dynamo_member_state"}
     assert len(states) == 12
     assert {key for key, value in states.items() if value} == {
@@ -126,7 +126,7 @@ def test_members_have_one_state_and_those_that_come_and_go_are_counted() -> None
 
 
 def test_every_metric_is_documented_and_every_documented_one_exists() -> None:
-    text = generate_latest(registry_of(Meters(), Sources())).decode()
+    text = generate_latest(registry_of(Metrics(), Sources())).decode()
     served = set(re.findall(r"^# TYPE (dynamo_\w+)", text, re.MULTILINE))
     documented = set(re.findall(r"^\| `(dynamo_\w+)", DOCUMENT.read_text(), re.MULTILINE))
     assert documented == served
@@ -137,11 +137,11 @@ class Node:
 
     def __init__(self) -> None:
         self.is_ready = True
-        self.meters = Meters()
+        self.metrics = Metrics()
         self.http: MetricsHttp
 
     async def start(self, **bounds: Any) -> MetricsHttp:
-        registry = registry_of(self.meters, Sources())
+        registry = registry_of(self.metrics, Sources())
         self.http = await start_metrics_http(
             "127.0.0.1", 0, registry, lambda: self.is_ready, **bounds
         )
@@ -169,7 +169,7 @@ async def node() -> AsyncIterator[Node]:
 
 
 async def test_metrics_are_served_as_text(node: Node) -> None:
-    node.meters.forwards = 7
+    node.metrics.forwards = 7
     status, headers, body = await node.ask(b"GET /metrics?x=1 HTTP/1.1\r\nHost: x\r\n\r\n")
     assert (status, headers["Connection"]) == (200, "close")
     assert headers["Content-Type"].startswith("text/plain; version=")
@@ -257,6 +257,6 @@ async def test_stop_cuts_off_who_is_connected(node: Node) -> None:
 
 
 async def test_a_port_in_use_is_named(node: Node) -> None:
-    registry = registry_of(Meters(), Sources())
+    registry = registry_of(Metrics(), Sources())
     with pytest.raises(CannotStart, match=f"127.0.0.1:{node.http.port}"):
         await start_metrics_http("127.0.0.1", node.http.port, registry, lambda: True)

@@ -11,13 +11,13 @@ from dynamo.config import ClusterConfig, builtin
 from dynamo.errors import Code, StorageFailed
 from dynamo.keys import item_key
 from dynamo.messages import (
-    ASK_REPAIR,
     GET,
     PUT,
+    REPAIR_REQUEST,
     Failed,
     Get,
     Put,
-    PutDone,
+    PutResponse,
     Received,
     failure_of,
 )
@@ -69,7 +69,7 @@ async def test_a_node_that_has_stopped_touches_its_store_no_more(config: Cluster
     """Links that end ask for repairs, and these come due while the store closes."""
     engine, loop = Watched(), asyncio.get_running_loop()
     async with running_node(config, "n1", bootstrap=True, engine=engine) as node:
-        node.feed(Received(1, ((ASK_REPAIR, key_of(config, b"alice")),)))
+        node.feed(Received(1, ((REPAIR_REQUEST, key_of(config, b"alice")),)))
         due_ms = node.kernel.deadline()
         assert due_ms is not None
     overdue = asyncio.Event()
@@ -92,7 +92,7 @@ async def test_a_node_that_drains_takes_nothing_new(config: ClusterConfig) -> No
             assert isinstance(answer, Failed)
             assert failure_of(answer).code is Code.NOT_SERVING
             assert not failure_of(answer).unknown
-        assert isinstance(await under_way, PutDone)
+        assert isinstance(await under_way, PutResponse)
         await draining
 
 

@@ -3,8 +3,8 @@
 from test_interrupted_calls import FULL, OPERATION, PUT_ONE, Asked
 
 from dynamo.errors import Code, Failure
-from dynamo.messages import PUT_DONE, PutDone, failed
-from dynamo.messages_batches import BATCH_DONE, BATCH_PUT, BatchDone, BatchPut
+from dynamo.messages import PUT_RESPONSE, PutResponse, failed
+from dynamo.messages_batches import BATCH_PUT, BATCH_RESPONSE, BatchPut, BatchResponse
 from dynamo.ports import MEMORY_FULL
 from dynamo_node.interrupted import asked_through
 
@@ -12,7 +12,7 @@ BUSY = failed(0, Failure(Code.OVERLOADED, MEMORY_FULL))
 REPLICA_BUSY = failed(
     0, Failure(Code.QUORUM_NOT_REACHED, causes=(("n2", MEMORY_FULL),), unknown=True)
 )
-DONE = PutDone(PUT_DONE, 0, b"context", 1)
+DONE = PutResponse(PUT_RESPONSE, 0, b"context", 1)
 
 
 async def test_a_write_is_marked_as_a_retry_once_it_may_be_applied() -> None:
@@ -28,9 +28,9 @@ async def test_the_overload_is_reported_at_the_deadline() -> None:
 async def test_only_the_overloaded_items_of_a_batch_are_sent_again() -> None:
     writes = tuple((key, b"", None, b"v", OPERATION, False, 0) for key in (b"a", b"b", b"c"))
     node = Asked(
-        BatchDone(BATCH_DONE, 0, (BUSY, DONE, REPLICA_BUSY)),
+        BatchResponse(BATCH_RESPONSE, 0, (BUSY, DONE, REPLICA_BUSY)),
         BUSY,
-        BatchDone(BATCH_DONE, 0, (DONE, FULL)),
+        BatchResponse(BATCH_RESPONSE, 0, (DONE, FULL)),
     )
     answer = await asked_through(node, BatchPut(BATCH_PUT, 0, 0, 0, 1, writes, 0), 30_000)
     assert answer.answers == (DONE, DONE, FULL._replace(unknown=True))

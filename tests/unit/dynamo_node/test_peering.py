@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import structlog
 
-from dynamo.brain import founders
+from dynamo.brain import build_initial_topology
 from dynamo.config import ClusterConfig, Shaping, builtin
 from dynamo.membership.epochs import STATE, stored_state
 from dynamo.ring.placement import plan
@@ -81,7 +81,7 @@ async def test_who_knows_nobody_that_is_left_is_found_and_told_who_the_members_a
     placed = LocalCluster(config=replace(usual, timing=timing)).config
     old = replace(placed, nodes=placed.nodes[:3])
     members = tuple(Member(name, name, "", 1.0) for name in (NodeId("n1"), NodeId("n4")))
-    present = founders(plan(members, placed.partitions, 3).ring.at(9), placed)
+    present = build_initial_topology(plan(members, placed.partitions, 3).ring.at(9), placed)
     engine = MemoryEngine()
     engine.put_meta(STATE, stored_state(None, present, founder=True).encoded())
     async with (
@@ -89,8 +89,8 @@ async def test_who_knows_nobody_that_is_left_is_found_and_told_who_the_members_a
         running_node(placed, "n4", bootstrap=False, engine=engine),
         running_node(old, "n1", bootstrap=False, engine=MemoryEngine()) as n1,
     ):
-        assert n1.brain.topology.members == ("n1", "n2", "n3")
-        while n1.brain.topology.members != ("n1", "n4"):
+        assert n1.core.topology.members == ("n1", "n2", "n3")
+        while n1.core.topology.members != ("n1", "n4"):
             await n1.members_changed.wait()
 
 
@@ -99,7 +99,7 @@ class TurnedAway:
 
     def __init__(self, *members: str) -> None:
         self.me, self.dialed = "n1", 0
-        self.brain = SimpleNamespace(topology=SimpleNamespace(members=members))
+        self.core = SimpleNamespace(topology=SimpleNamespace(members=members))
         self.knocked, self.absent = asyncio.Event(), set[NodeId]()
 
     def is_linked(self, peer: NodeId) -> bool:
@@ -140,7 +140,7 @@ async def test_who_was_away_when_it_left_is_told_so(member: str, gone: str) -> N
     timing = replace(usual.timing, reconnect_delay_ms_max=50)
     placed = LocalCluster(config=replace(usual, timing=timing)).config
     members = tuple(Member(NodeId(name), name, "", 1.0) for name in sorted({member, "n3"}))
-    present = founders(plan(members, placed.partitions, 3).ring.at(9), placed)
+    present = build_initial_topology(plan(members, placed.partitions, 3).ring.at(9), placed)
     engine = MemoryEngine()
     engine.put_meta(STATE, stored_state(None, present, founder=True).encoded())
     async with (
@@ -148,8 +148,8 @@ async def test_who_was_away_when_it_left_is_told_so(member: str, gone: str) -> N
         running_node(placed, member, bootstrap=False, engine=engine),
         running_node(placed, gone, bootstrap=True, engine=MemoryEngine()) as left,
     ):
-        assert left.brain.topology.members == ("n1", "n2", "n3", "n4")
-        while gone in left.brain.topology.members:
+        assert left.core.topology.members == ("n1", "n2", "n3", "n4")
+        while gone in left.core.topology.members:
             await left.members_changed.wait()
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import structlog
 
-from dynamo.brain import JoinsAnew
+from dynamo.brain import RejoinRequired
 from dynamo.config import ClusterConfig, ConfigError, builtin
 from dynamo.errors import StorageFailed
 from dynamo.types import NodeId
@@ -113,7 +113,7 @@ def test_the_last_message_says_why(
 def test_who_joins_again_is_started_once_more_and_founds_nothing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    daemon, starts = Daemon(JoinsAnew("n1 is a member since epoch 6")), list[bool]()
+    daemon, starts = Daemon(RejoinRequired("n1 is a member since epoch 6")), list[bool]()
 
     async def serve(config: ClusterConfig, name: str, **how: Any) -> None:
         starts.append(how["bootstrap"])

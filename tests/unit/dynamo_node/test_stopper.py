@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.config import builtin
-from dynamo_node.announcer import Announcer
+from dynamo_node.announcer import StatusReporter
 from dynamo_node.cluster_directory import ClusterDirectory
 from dynamo_node.supervisor import Supervisor
 from dynamo_node.up import SAME_SIGNAL_S, Stopper
@@ -24,7 +24,7 @@ async def test_a_copy_of_a_signal_is_no_second_signal(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     directory = ClusterDirectory(tmp_path)
-    announcer = Announcer(directory.adopt(builtin(1)), directory, None)
+    announcer = StatusReporter(directory.adopt(builtin(1)), directory, None)
     supervisor = Stops([], lambda node, fd: [], announcer, None)
     now_s = 7.0
     stop = Stopper(supervisor, announcer, lambda: now_s)

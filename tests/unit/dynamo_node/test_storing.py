@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dynamo.errors import StorageFailed
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.storage.files import DiskFull
 from dynamo.storage.memory_engine import MemoryEngine
 from dynamo.storage.port import EngineFigures
@@ -67,7 +67,7 @@ async def test_a_checkpoint_that_is_due_needs_no_write_to_begin(trouble: dict[st
     failures: list[BaseException] = []
     async with (
         asyncio.timeout(5),
-        StoreDriver(engine, lambda _: None, failures.append, Meters(), None),
+        StoreDriver(engine, lambda _: None, failures.append, Metrics(), None),
     ):
         await engine.emptied.wait()
     assert not failures
@@ -95,7 +95,7 @@ async def test_acknowledgements_are_delayed_when_the_memtable_is_nearly_full(
 ) -> None:
     monkeypatch.setattr(storing, "THROTTLE_S_MAX", 3600.0)
     engine, groups = SlowCheckpoint(percent), asyncio.Queue[list[Any]]()
-    async with StoreDriver(engine, groups.put_nowait, pytest.fail, Meters(), None) as driver:
+    async with StoreDriver(engine, groups.put_nowait, pytest.fail, Metrics(), None) as driver:
         engine.put(ItemKey(b"00k"), b"record", 1)
         driver.kick()
         assert await groups.get() == [1]
@@ -118,7 +118,7 @@ class Vanished(MemoryEngine):
 async def test_a_disk_that_cannot_be_looked_at_ends_the_store() -> None:
     """Else nobody would look again, and a node once full would stay so for ever."""
     failures: list[BaseException] = []
-    async with StoreDriver(Vanished(), lambda _: None, failures.append, Meters(), None):
+    async with StoreDriver(Vanished(), lambda _: None, failures.append, Metrics(), None):
         assert [type(failure) for failure in failures] == [StorageFailed]
 
 
@@ -128,7 +128,7 @@ async def test_a_checkpoint_that_is_put_off_again_and_again_is_told_once(
     engine = FullOfMemory(disk_is_full=3)
     async with (
         asyncio.timeout(5),
-        StoreDriver(engine, lambda _: None, lambda _: None, Meters(), None),
+        StoreDriver(engine, lambda _: None, lambda _: None, Metrics(), None),
     ):
         await engine.emptied.wait()
     assert capsys.readouterr().out.count("the checkpoint is put off") == 1
@@ -161,7 +161,7 @@ async def test_an_interval_acknowledges_before_it_syncs_and_syncs_soon_after() -
 
     async with (
         asyncio.timeout(5),
-        StoreDriver(engine, persisted, pytest.fail, Meters(), 300) as driver,
+        StoreDriver(engine, persisted, pytest.fail, Metrics(), 300) as driver,
     ):
         engine.put(ItemKey(b"00k"), b"record", 7)
         driver.kick()
@@ -178,7 +178,7 @@ async def test_an_interval_whose_sync_fails_ends_the_store_and_is_not_tried_agai
     engine = Lazy(diary, sync_fails=True)
     async with (
         asyncio.timeout(5),
-        StoreDriver(engine, lambda _: None, failed.set_result, Meters(), 1),
+        StoreDriver(engine, lambda _: None, failed.set_result, Metrics(), 1),
     ):
         assert isinstance(await failed, StorageFailed)
         assert not await asyncio.to_thread(engine.synced_again.wait, 0.02)

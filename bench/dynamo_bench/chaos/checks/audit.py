@@ -16,16 +16,16 @@ from typing import Any, NamedTuple
 
 from dynamo.keys import item_key
 from dynamo.messages import (
-    ASK_CLUSTER,
-    ASK_STATUS,
-    CLUSTER_IS,
+    CLUSTER_REQUEST,
+    CLUSTER_RESPONSE,
     REPLICA_GET,
     REPLICA_RECORD,
     REPLICA_REFUSED,
-    STATUS_IS,
-    AskCluster,
-    AskStatus,
+    STATUS_REQUEST,
+    STATUS_RESPONSE,
+    ClusterRequest,
     ReplicaGet,
+    StatusRequest,
 )
 from dynamo.messages_members import CLIENT_EPOCH
 from dynamo.ring import Ring
@@ -96,15 +96,15 @@ class Auditor:
 
     async def ring_at(self, node: str) -> Ring | None:
         """The ring that a node goes by; None: it does not say."""
-        answer = await self._ask(node, AskCluster(ASK_CLUSTER, 0))
-        if answer is None or answer[0] != CLUSTER_IS:
+        answer = await self._ask(node, ClusterRequest(CLUSTER_REQUEST, 0))
+        if answer is None or answer[0] != CLUSTER_RESPONSE:
             return None
         return Ring.from_value(answer[2])
 
     async def status_at(self, node: str) -> dict[str, Any]:
         """What a node says of itself; empty: nothing."""
-        answer = await self._ask(node, AskStatus(ASK_STATUS, 0))
-        return answer[2] if answer is not None and answer[0] == STATUS_IS else {}
+        answer = await self._ask(node, StatusRequest(STATUS_REQUEST, 0))
+        return answer[2] if answer is not None and answer[0] == STATUS_RESPONSE else {}
 
     def owners(self, place: Place) -> tuple[NodeId, ...]:
         """Who must hold a key."""
@@ -174,7 +174,9 @@ class Auditor:
         assert answer[0] == REPLICA_RECORD, f"asked for a record, not for {answer}"
         return Held(answer[2], asked, time.monotonic())
 
-    async def _ask(self, node: str, message: AskCluster | AskStatus | ReplicaGet) -> Message | None:
+    async def _ask(
+        self, node: str, message: ClusterRequest | StatusRequest | ReplicaGet
+    ) -> Message | None:
         try:
             link = await self._link(node)
         except (OSError, TimeoutError):

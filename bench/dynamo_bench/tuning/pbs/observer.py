@@ -26,7 +26,7 @@ from typing import NamedTuple, TypeAlias
 
 from dynamo.hlc import HybridClock
 from dynamo.keys import item_key
-from dynamo.messages import FAILED, GET, GET_DONE, PUT, PUT_DONE, Get, Put
+from dynamo.messages import FAILED, GET, GET_RESPONSE, PUT, PUT_RESPONSE, Get, Put
 from dynamo.messages_batches import (
     ITEMS_AT_ONCE_MAX,
     REPLICA_GETS,
@@ -210,7 +210,7 @@ class Observer:
 
     def _received(self, message: Message, sent_ms: float) -> None:
         kind = message[0]
-        if kind == PUT_DONE:
+        if kind == PUT_RESPONSE:
             written = self._puts.pop(message[1])
             if written.version < self._schedule.versions:
                 self._put(written._replace(version=written.version + 1), message[2])
@@ -224,7 +224,7 @@ class Observer:
             ):
                 if place not in refused and 1 in self._schedule.quorums[written.w]:
                     self._note(written, 1, sent_ms, self._version(record))
-        elif kind == GET_DONE:
+        elif kind == GET_RESPONSE:
             (written,), r, (began_ms,) = self._asked.pop(message[1])
             self._note(written, r, began_ms, max(map(int, message[2]), default=0))
         elif kind in (FAILED, KIND_GOODBYE):

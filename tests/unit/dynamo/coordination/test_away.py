@@ -1,6 +1,6 @@
 """When operations may have been denied on a node's word, and the slots of who owns nothing."""
 
-from dynamo.coordination.away import DENIED_MAX, Denied, alone, is_old
+from dynamo.coordination.away import DENIED_MAX, FencedKeys, alone, is_old
 from dynamo.siblings.record import operation_id
 from dynamo.types import ItemKey, NodeId, OperationId
 
@@ -14,7 +14,7 @@ def made_at(ms: int) -> OperationId:
 
 
 def test_what_was_made_before_the_start_may_have_been_denied_by_an_earlier_one() -> None:
-    denied = Denied()
+    denied = FencedKeys()
     denied.begin(10_000)
     denied.begin(90_000)
     assert denied.may_cover(KEY, made_at(10_000 + 2 * SKEW_MS), SKEW_MS)
@@ -22,7 +22,7 @@ def test_what_was_made_before_the_start_may_have_been_denied_by_an_earlier_one()
 
 
 def test_a_word_is_about_one_item() -> None:
-    denied = Denied()
+    denied = FencedKeys()
     denied.begin(10_000)
     denied.note(KEY, 20_000)
     denied.note(KEY, 30_000)
@@ -32,7 +32,7 @@ def test_a_word_is_about_one_item() -> None:
 
 
 def test_beyond_the_bound_a_word_is_taken_to_have_been_about_all() -> None:
-    denied = Denied()
+    denied = FencedKeys()
     denied.begin(10_000)
     denied.note(KEY, 20_000)
     for number in range(DENIED_MAX - 1):
@@ -46,7 +46,7 @@ def test_beyond_the_bound_a_word_is_taken_to_have_been_about_all() -> None:
 
 
 def test_a_clock_that_steps_back_takes_no_word_back() -> None:
-    denied = Denied()
+    denied = FencedKeys()
     denied.begin(10_000)
     denied.note(KEY, 30_000)
     denied.note(KEY, 20_000)

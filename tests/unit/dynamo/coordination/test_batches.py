@@ -10,16 +10,16 @@ from dynamo.config import builtin
 from dynamo.coordination import batches
 from dynamo.coordination.lateness import in_time
 from dynamo.errors import Code
-from dynamo.messages import Disconnect, Effect, Failed, GetDone, PutDone, Received, Send
+from dynamo.messages import Disconnect, Effect, Failed, GetResponse, PutResponse, Received, Send
 from dynamo.messages_batches import (
     BATCH_GET,
     BATCH_PUT,
     BYTES_AT_ONCE_TARGET,
     ITEMS_AT_ONCE_MAX,
     REPLICA_GETS,
-    BatchDone,
     BatchGet,
     BatchPut,
+    BatchResponse,
     ReplicaGets,
     ReplicaPuts,
     ReplicaRecords,
@@ -46,8 +46,8 @@ def owned(world: KernelWorld, count: int) -> list[bytes]:
 
 def written(world: KernelWorld, keys: list[bytes], value: bytes = b"v") -> list[Any]:
     """The answers to a batch that is durable here."""
-    assert not sent(world.hear(CLIENT, batch_of(world, keys, value=value)), BatchDone)
-    (done,) = sent(world.persist(), BatchDone, CLIENT)
+    assert not sent(world.hear(CLIENT, batch_of(world, keys, value=value)), BatchResponse)
+    (done,) = sent(world.persist(), BatchResponse, CLIENT)
     return [*done.answers]
 
 
@@ -62,21 +62,24 @@ def test_it_is_answered_when_all_items_are() -> None:
     effects = world.hear(CLIENT, batch_of(world, keys))
     (together,) = sent(effects, ReplicaPuts, world.peers[0])
     assert [key for key, _, _ in together.items] == [world.place(key)[1] for key in keys]
-    (done,) = sent(world.persist(), BatchDone, CLIENT)
-    assert [type(answer) for answer in done.answers] == [PutDone] * 3
+    (done,) = sent(world.persist(), BatchResponse, CLIENT)
+    assert [type(answer) for answer in done.answers] == [PutResponse] * 3
 
 
 def test_an_item_fails_alone() -> None:
     world = KernelWorld()
     world.link_all()
     good, failed = written(world, [*owned(world, 1), b""])
-    assert isinstance(good, PutDone)
+    assert isinstance(good, PutResponse)
     assert isinstance(failed, Failed)
     assert failed.code == Code.KEY_TOO_LARGE
 
 
 def test_no_items_are_answered_at_once() -> None:
-    assert sent(KernelWorld().hear(CLIENT, batch_of(KernelWorld(), [])), BatchDone)[0].answers == ()
+    assert (
+        sent(KernelWorld().hear(CLIENT, batch_of(KernelWorld(), [])), BatchResponse)[0].answers
+        == ()
+    )
 
 
 def test_the_items_of_one_client_are_bounded_and_no_one_elses() -> None:
@@ -89,7 +92,7 @@ def test_the_items_of_one_client_are_bounded_and_no_one_elses() -> None:
     assert (full.code, full.unknown) == (Code.OVERLOADED, False)
     assert full.retry_after_ms > 0
     assert not sent(world.hear(OTHER, batch_of(world, keys[2:5], id=3)), Failed)
-    assert len(sent(world.persist(), BatchDone)) == 2
+    assert len(sent(world.persist(), BatchResponse)) == 2
     assert not sent(world.hear(CLIENT, batch_of(world, keys[2:4], id=4)), Failed)
 
 
@@ -105,7 +108,7 @@ def test_one_that_comes_twice_is_answered_once() -> None:
     world.link_all()
     batch = batch_of(world, owned(world, 2))
     world.hear(CLIENT, batch, batch)
-    assert len(sent(world.persist(), BatchDone)) == 1
+    assert len(sent(world.persist(), BatchResponse)) == 1
 
 
 def test_one_that_comes_after_its_time_is_not_begun() -> None:
@@ -125,10 +128,10 @@ def test_values_that_fit_in_no_answer_are_to_be_read_alone(
     keys = owned(world, 3)
     written(world, keys, b"v" * 100)
     question = BatchGet(BATCH_GET, 5, 1000, 0, CART, tuple((key, b"") for key in keys), 1)
-    (done,) = sent(world.hear(CLIENT, question), BatchDone, CLIENT)
+    (done,) = sent(world.hear(CLIENT, question), BatchResponse, CLIENT)
     first, second, third = done.answers
-    assert isinstance(first, GetDone)
-    assert isinstance(second, GetDone)
+    assert isinstance(first, GetResponse)
+    assert isinstance(second, GetResponse)
     assert isinstance(third, Failed)
     assert third.code == Code.VALUE_TOO_LARGE
 

@@ -7,7 +7,7 @@ from kernel_cluster import BIRTH_MS, CART, CATALOG, KernelCluster, done
 
 from dynamo.config import PRESETS, builtin
 from dynamo.errors import Code, Failure
-from dynamo.messages import PUT, Failed, Put, PutDone, failure_of
+from dynamo.messages import PUT, Failed, Put, PutResponse, failure_of
 from dynamo.siblings.codec import encode_context, opened_context
 from dynamo.siblings.record import operation_id
 from dynamo.types import OperationId, TableId
@@ -87,7 +87,7 @@ def test_a_record_over_its_limit_takes_deletes_only() -> None:
     limits = replace(config.limits, value_bytes_max=1 << 10, record_bytes_max=66 << 10)
     cluster = KernelCluster(3, replace(config, limits=limits))
     contexts = []
-    while isinstance(answer := cluster.put("n1", KEY, b"v" * 1000), PutDone):
+    while isinstance(answer := cluster.put("n1", KEY, b"v" * 1000), PutResponse):
         contexts.append(answer.context)
         assert len(contexts) < 66, "66 KiB cannot hold more"
     assert refused(answer).code == Code.VALUE_TOO_LARGE

@@ -4,13 +4,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.coordination.gate import Gate
+from dynamo.coordination.gate import AdmissionControl
 from dynamo.errors import Code, Overloaded
 from dynamo.types import NodeId
 
 
 def test_at_the_nodes_bound_everybody_is_refused() -> None:
-    gate = Gate(3, 2)
+    gate = AdmissionControl(3, 2)
     assert gate.enter(1) is None
     assert gate.enter(1) is None
     assert gate.enter(2) is None
@@ -23,7 +23,7 @@ def test_at_the_nodes_bound_everybody_is_refused() -> None:
 
 
 def test_at_a_clients_bound_others_go_on() -> None:
-    gate = Gate(10, 2)
+    gate = AdmissionControl(10, 2)
     gate.enter(1)
     gate.enter(1)
     refused = gate.enter(1)
@@ -33,7 +33,7 @@ def test_at_a_clients_bound_others_go_on() -> None:
 
 
 def test_who_leaves_makes_room() -> None:
-    gate = Gate(1, 1)
+    gate = AdmissionControl(1, 1)
     gate.enter(1)
     assert gate.enter(2) is not None
     gate.leave(1)
@@ -42,13 +42,13 @@ def test_who_leaves_makes_room() -> None:
 
 def test_leaving_without_having_entered_is_our_mistake() -> None:
     with pytest.raises(KeyError):
-        Gate(1, 1).leave(5)
+        AdmissionControl(1, 1).leave(5)
 
 
 @pytest.mark.slow
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 3)), max_size=60))
 def test_it_holds_what_a_list_of_those_inside_holds(moves: list[tuple[bool, int]]) -> None:
-    gate, inside = Gate(6, 3), list[int]()
+    gate, inside = AdmissionControl(6, 3), list[int]()
     for enters, client in moves:
         if enters:
             admitted = gate.enter(client) is None

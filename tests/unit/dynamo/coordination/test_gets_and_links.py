@@ -3,7 +3,7 @@
 from kernel_cluster import CART, CLIENT, KernelCluster, done
 
 from dynamo.errors import Code
-from dynamo.messages import GET, Failed, Get, GetDone, ReplicaGet, failure_of
+from dynamo.messages import GET, Failed, Get, GetResponse, ReplicaGet, failure_of
 from dynamo.types import NodeId
 
 N1 = NodeId("n1")
@@ -23,7 +23,7 @@ def test_a_replica_that_is_lost_is_replaced_by_the_next() -> None:
     (asked,) = [to for source, to, _ in cluster.wires if source == "n1"]
     cluster.crash(str(asked))
     cluster.settle()
-    assert isinstance(cluster.answers[id], GetDone)
+    assert isinstance(cluster.answers[id], GetResponse)
 
 
 def test_both_others_lost_is_a_failure_at_once() -> None:
@@ -74,8 +74,8 @@ def test_no_hedge_is_spent_on_one_that_owes_a_word_but_in_place_of_another_such(
     cluster.hold("n2", "n1")
     waiting = len(cluster.wires)
     cluster.pass_ms(100)
-    assert cluster.machines[N1].meters.hedges == 0
+    assert cluster.machines[N1].metrics.hedges == 0
     asked = [to for _, to, message in list(cluster.wires)[waiting:] if type(message) is ReplicaGet]
     assert asked == [], "n2 is slow, but n3 does not answer at all"
     cluster.pass_ms(200)
-    assert cluster.machines[N1].meters.hedges == 1, "now n2 owes a word as well"
+    assert cluster.machines[N1].metrics.hedges == 1, "now n2 owes a word as well"

@@ -11,15 +11,15 @@ from dynamo.messages import (
     Failed,
     HintPut,
     PeerDown,
-    PutDone,
+    PutResponse,
     ReplicaPut,
     ReplicaStored,
 )
 from dynamo.messages_batches import (
     BATCH_PUT,
     REPLICA_PUTS_STORED,
-    BatchDone,
     BatchPut,
+    BatchResponse,
     ReplicaPuts,
     ReplicaPutsStored,
 )
@@ -52,29 +52,29 @@ def stored(
 
 def answers(effects: Any) -> list[Any]:
     """What the client is told in the end."""
-    (done,) = sent(effects, BatchDone, CLIENT)
+    (done,) = sent(effects, BatchResponse, CLIENT)
     return list(done.answers)
 
 
 def test_it_is_answered_at_w_of_distinct_nodes() -> None:
     world = KernelWorld()
     together = begun(world, 3)
-    assert not sent(world.hear(N2, stored(together)), BatchDone)
-    assert not sent(world.hear(N2, stored(together)), BatchDone), "the same node again"
-    assert [type(answer) for answer in answers(world.persist())] == [PutDone] * 3
+    assert not sent(world.hear(N2, stored(together)), BatchResponse)
+    assert not sent(world.hear(N2, stored(together)), BatchResponse), "the same node again"
+    assert [type(answer) for answer in answers(world.persist())] == [PutResponse] * 3
     assert not world.hear(N3, stored(together))
 
 
 def test_a_refused_item_goes_on_alone_and_the_others_are_not_held_up() -> None:
     world = KernelWorld()
     together = begun(world, 3)
-    assert not sent(world.persist(), BatchDone)
+    assert not sent(world.persist(), BatchResponse)
     effects = world.hear(N2, stored(together, refused=(1,)))
     (alone,) = sent(effects, ReplicaPut, N3)
     assert alone.key == together.items[1][0]
     world.persist()
     told = answers(world.hear(N3, ReplicaStored(REPLICA_STORED, (alone.id,), True)))
-    assert [type(answer) for answer in told] == [PutDone] * 3
+    assert [type(answer) for answer in told] == [PutResponse] * 3
 
 
 def test_what_replicas_have_otherwise_is_repaired() -> None:
@@ -102,7 +102,9 @@ def test_of_three_nodes_two_go_on_together() -> None:
     together = begun(world, 2)
     world.persist()
     assert not world.feed(PeerDown(N3, "killed"))
-    assert [type(answer) for answer in answers(world.hear(N2, stored(together)))] == [PutDone] * 2
+    assert [type(answer) for answer in answers(world.hear(N2, stored(together)))] == [
+        PutResponse
+    ] * 2
     world.kernel.scope.peers.silent.add(N3)  # as the detector soon finds
     world.now_ms += 10
     stamp = (WALL_MS + int(world.now_ms)) << 16

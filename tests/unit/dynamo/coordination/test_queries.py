@@ -10,8 +10,8 @@ from dynamo.coordination.queries import PAGE_BYTES_MAX
 from dynamo.errors import Code
 from dynamo.keys import item_key
 from dynamo.messages import Send
-from dynamo.messages_query import REPLICA_QUERY, ReplicaQuery, ReplicaSpan
-from dynamo.replica.span_reader import SPAN_BYTES_MAX, SPAN_ITEMS_MAX, SpanReader
+from dynamo.messages_query import REPLICA_QUERY, ReplicaQuery, ReplicaRange
+from dynamo.replica.span_reader import SPAN_BYTES_MAX, SPAN_ITEMS_MAX, RangeReader
 from dynamo.siblings.codec import decode_record
 from dynamo.spans import query_of
 from dynamo.storage.memory_engine import MemoryEngine
@@ -45,14 +45,14 @@ def test_pages_have_bounds_and_go_on_at_any_node(shelf: Shelf) -> None:
 
 def test_a_replicas_answer_has_a_bound_in_number_and_in_bytes() -> None:
     store = MemoryEngine()
-    reader = SpanReader(store, {PartitionId(1)}, lambda key: True, [])
+    reader = RangeReader(store, {PartitionId(1)}, lambda key: True, [])
     keys = [item_key(PartitionId(1), CART, SHELF, b"%03d" % n) for n in range(2 * SPAN_ITEMS_MAX)]
     asked = ReplicaQuery(REPLICA_QUERY, 5, ItemKey(keys[0][:6]), keys[-1], False, 1 << 20, b"")
 
-    def answer() -> ReplicaSpan:
+    def answer() -> ReplicaRange:
         (effect,) = reader.answer(NodeId("n2"), asked, Instant(0.0, 0))
         assert isinstance(effect, Send)
-        assert isinstance(effect.message, ReplicaSpan)
+        assert isinstance(effect.message, ReplicaRange)
         return effect.message
 
     for key in keys:
@@ -116,7 +116,7 @@ def test_what_one_replica_missed_is_shown_and_repaired(shelf: Shelf) -> None:
     cluster.start("n1")
     assert shelf.names("n1") == names
     cluster.pass_ms(300)
-    assert cluster.machines[NodeId("n1")].meters.read_repairs == 3
+    assert cluster.machines[NodeId("n1")].metrics.read_repairs == 3
     engine = cluster.machines[NodeId("n1")].engine
     assert engine is not None
     span = shelf.walk().span
@@ -205,9 +205,9 @@ def test_a_damaged_record_is_not_a_deleted_one(shelf: Shelf) -> None:
     lost = item_key(shelf.partition, CART, SHELF, names[2])
     engine.damaged_keys[lost] = None
     assert shelf.names("n1", shelf.walk(stop=names[2]), limit=1) == names[:2]
-    refused = shelf.cluster.sent["ReplicaSpan"]
+    refused = shelf.cluster.sent["ReplicaRange"]
     assert shelf.names("n1") == names
-    assert shelf.cluster.sent["ReplicaSpan"] > refused, "the others were asked for all they have"
+    assert shelf.cluster.sent["ReplicaRange"] > refused, "the others were asked for all they have"
 
 
 @pytest.mark.parametrize(

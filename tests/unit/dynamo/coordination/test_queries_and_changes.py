@@ -19,26 +19,26 @@ from brain_cluster import (
 
 from dynamo.keys import parse_item_key
 from dynamo.messages import Send
-from dynamo.messages_query import QUERY, Query, QueryDone
-from dynamo.spans import Walk, encode_cursor, scan_of
+from dynamo.messages_query import QUERY, Query, QueryResponse
+from dynamo.spans import RangeScan, encode_cursor, scan_of
 from dynamo.types import Instant, NodeId
 
 
-def asked(cluster: BrainCluster, walk: Walk) -> Query:
+def asked(cluster: BrainCluster, walk: RangeScan) -> Query:
     return Query(QUERY, cluster.next_id(), 0, 0, *walk.span, 2, 0)
 
 
 def read_on(
-    cluster: BrainCluster, node: NodeId, walk: Walk, pages: int
-) -> tuple[list[bytes], Walk | None]:
+    cluster: BrainCluster, node: NodeId, walk: RangeScan, pages: int
+) -> tuple[list[bytes], RangeScan | None]:
     """The keys of so many pages, and what is left."""
     found: list[bytes] = []
-    left: Walk | None = walk
+    left: RangeScan | None = walk
     for _ in range(pages):
         if left is None:
             break
         answer: Any = cluster.ask(node, asked(cluster, left))
-        assert isinstance(answer, QueryDone), answer
+        assert isinstance(answer, QueryResponse), answer
         found += [parse_item_key(key)[2] for key, *_ in answer.items]
         left = left.behind(answer.upto)
         left = left and scan_of(CART, PARTITIONS).resumed(encode_cursor(left.span.edge))
@@ -50,11 +50,11 @@ def test_a_scan_goes_on_through_a_change_of_members() -> None:
     found, left = read_on(cluster, N1, scan_of(CART, PARTITIONS), 8)
     assert left is not None
     cluster.join(N2, N4)
-    assert {cluster.brains[node].topology.epoch for node in (N1, N2)} == {2}
+    assert {cluster.cores[node].topology.epoch for node in (N1, N2)} == {2}
     some, left = read_on(cluster, N2, left, 4)
     assert left is not None
     cluster.pass_ms(20_000)
-    assert not cluster.brains[N4].topology.is_joint
+    assert not cluster.cores[N4].topology.is_joint
     rest, left = read_on(cluster, N4, left, 100)
     assert left is None
     assert sorted(found + some + rest) == sorted(KEYS)
@@ -62,7 +62,7 @@ def test_a_scan_goes_on_through_a_change_of_members() -> None:
 
 def test_an_owner_that_has_not_copied_yet_does_not_count() -> None:
     cluster = joining_cluster()
-    for node in cluster.brains:
+    for node in cluster.cores:
         found, _ = read_on(cluster, node, scan_of(CART, PARTITIONS), 100)
         assert sorted(found) == sorted(KEYS), node
 
@@ -73,7 +73,7 @@ def test_a_page_under_way_is_given_up_with_its_ring() -> None:
     cluster.hold(N3)
     query = asked(cluster, scan_of(CART, PARTITIONS))
     assert cluster.ask(N1, query) is None
-    kernel = cluster.brains[N1].kernel
+    kernel = cluster.cores[N1].kernel
     (answer,) = kernel.give_up(Instant(cluster.now_ms, WALL_MS))
     assert isinstance(answer, Send)
     assert is_ring_error(answer.message, unknown=False)

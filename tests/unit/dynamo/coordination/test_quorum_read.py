@@ -2,22 +2,22 @@
 
 import pytest
 
-from dynamo.coordination.reading import Read
+from dynamo.coordination.reading import QuorumRead
 from dynamo.errors import CorruptData
 from dynamo.siblings.codec import DIGEST_BYTES, encode_record
 from dynamo.siblings.record import (
     NOTHING,
     UNSEEN,
     Record,
+    RetryWindow,
     Value,
-    Window,
     operation_id,
     seen_by_reader,
     written,
 )
 from dynamo.types import Actor, NodeId, Stamp
 
-WINDOW = Window(64, 10_000)
+WINDOW = RetryWindow(64, 10_000)
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
@@ -34,8 +34,8 @@ NEW = wrote(OLD, "a", 2)
 BESIDE = wrote(OLD, "b", 1)
 
 
-def asked(needed: int, *nodes: NodeId) -> Read:
-    read = Read(needed)
+def asked(needed: int, *nodes: NodeId) -> QuorumRead:
+    read = QuorumRead(needed)
     for node in nodes:
         read.ask(node)
     return read

@@ -1,17 +1,22 @@
 """Compositions are remembered within bounds, and only for the very bytes that the store holds."""
 
-from dynamo.coordination.recent import RECENT_MAX, RECENT_RECORD_BYTES_MAX, Composition, Recent
+from dynamo.coordination.recent import (
+    RECENT_MAX,
+    RECENT_RECORD_BYTES_MAX,
+    CachedRecord,
+    RecordCache,
+)
 from dynamo.siblings.record import NOTHING, UNSEEN
 from dynamo.types import ItemKey
 
 
-def composition(data: bytes) -> Composition:
+def composition(data: bytes) -> CachedRecord:
     """One with these bytes; the rest does not matter here."""
-    return Composition(data, NOTHING, UNSEEN, b"")
+    return CachedRecord(data, NOTHING, UNSEEN, b"")
 
 
 def test_it_is_bounded_in_number_and_in_bytes() -> None:
-    recent = Recent()
+    recent = RecordCache()
     for number in range(RECENT_MAX + 10):
         recent.remember(ItemKey(b"key-%d" % number), composition(b"record"))
     assert len(recent) == RECENT_MAX
@@ -22,7 +27,7 @@ def test_it_is_bounded_in_number_and_in_bytes() -> None:
 
 
 def test_other_bytes_of_the_store_are_not_found() -> None:
-    recent, key = Recent(), ItemKey(b"key")
+    recent, key = RecordCache(), ItemKey(b"key")
     data = bytes(bytearray(b"a record"))
     recent.remember(key, composition(data))
     assert recent.find(key, data) is not None

@@ -11,7 +11,7 @@ from dynamo.changes import Cursor, encode_cursor, sealed
 from dynamo.coordination import watches
 from dynamo.errors import Code
 from dynamo.messages import Failed
-from dynamo.messages_streams import WATCH, ChangesAre, Watch, WatchDone
+from dynamo.messages_streams import WATCH, ChangesResponse, Watch, WatchResponse
 from dynamo.replica import change_reader
 from dynamo.storage import changed_keys
 from dynamo.types import Actor, TableId
@@ -128,7 +128,7 @@ def test_what_a_stand_in_has_taken_is_told_when_an_owner_has_it() -> None:
         cluster.crash(node)
     put(cluster, owners[2], b"a")
     answer = follower.ask(others[-1])
-    assert isinstance(answer, WatchDone)
+    assert isinstance(answer, WatchResponse)
     follower.cursor = answer.cursor  # it was told, but one owner is no quorum
     for node in away:
         cluster.start(node)
@@ -188,11 +188,11 @@ def test_only_so_many_wait_at_a_member(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(change_reader, "WAITING_MAX", 1)
     cluster.sent.clear()
     first, second = follower.begin("n1", 1000), follower.begin("n2", 1000)
-    assert cluster.sent[ChangesAre.__name__] == 2  # its own is not sent
+    assert cluster.sent[ChangesResponse.__name__] == 2  # its own is not sent
     cluster.pass_ms(900)
     assert not {first, second} & cluster.answers.keys()  # else it would ask again at once
     cluster.pass_ms(300)
-    assert isinstance(cluster.answers[second], WatchDone)
+    assert isinstance(cluster.answers[second], WatchResponse)
 
 
 def test_those_who_wait_at_one_place_are_looked_at_as_one(monkeypatch: pytest.MonkeyPatch) -> None:

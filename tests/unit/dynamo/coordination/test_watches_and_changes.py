@@ -6,7 +6,7 @@ from brain_cluster import CART, KEYS, N1, N2, N3, N4, N5, BrainCluster, written_
 
 from dynamo.errors import Code
 from dynamo.keys import parse_item_key
-from dynamo.messages_streams import WATCH, Watch, WatchDone
+from dynamo.messages_streams import WATCH, Watch, WatchResponse
 from dynamo.types import NodeId
 
 N6 = NodeId("n6")
@@ -23,7 +23,7 @@ def ask(cluster: BrainCluster, at: NodeId, cursor: bytes) -> Any:
 def page(cluster: BrainCluster, at: NodeId, cursor: bytes) -> tuple[list[bytes], bytes]:
     """The keys behind a cursor, and the next one."""
     answer = ask(cluster, at, cursor)
-    assert isinstance(answer, WatchDone), answer
+    assert isinstance(answer, WatchResponse), answer
     return [parse_item_key(key)[2] for key in answer.keys], answer.cursor
 
 
@@ -36,13 +36,13 @@ def test_changes_are_told_through_changes_of_members() -> None:
     told, cursor = page(cluster, N3, cursor)
     assert sorted(told) == [b"before", b"meanwhile"]
     cluster.pass_ms(20_000)
-    assert not cluster.brains[N4].topology.is_joint
+    assert not cluster.cores[N4].topology.is_joint
     told, cursor = page(cluster, N4, cursor)
     assert told == []
     cluster.written(N4, b"after", b"new")
     cluster.order(N2, "leave", N1)
     cluster.pass_ms(20_000)
-    assert N1 not in cluster.brains[N4].topology.members
+    assert N1 not in cluster.cores[N4].topology.members
     cluster.written(N3, KEYS[0], b"new")
     told, cursor = page(cluster, N4, cursor)
     assert sorted(told) == [b"after", KEYS[0]]
@@ -54,7 +54,7 @@ def test_a_page_under_way_is_asked_for_again_by_the_new_ring() -> None:
     id = cluster.next_id()
     assert cluster.ask(N1, Watch(WATCH, id, 60_000, CART, cursor)) is None
     cluster.join(N2, N4)
-    assert not isinstance(cluster.answers[id], WatchDone)
+    assert not isinstance(cluster.answers[id], WatchResponse)
     cluster.written(N1, b"new", b"new")
     assert page(cluster, N1, cursor)[0] == [b"new"]
 
@@ -67,7 +67,7 @@ def test_a_cursor_is_too_old_once_all_who_had_a_write_have_left() -> None:
     for leaving in (N1, N2, N3):
         cluster.order(N4, "leave", leaving)
         cluster.pass_ms(20_000, 200)
-        assert leaving not in cluster.brains[N4].topology.members
+        assert leaving not in cluster.cores[N4].topology.members
         cluster.stop(leaving)
     assert ask(cluster, N4, cursor).code == Code.CURSOR_TOO_OLD
 
@@ -80,8 +80,8 @@ def test_a_cursor_is_too_old_once_all_owners_are_others() -> None:
         cluster.add(newcomer)
         cluster.join(N1, newcomer)
         cluster.pass_ms(20_000, 200)
-        assert not cluster.brains[newcomer].topology.is_joint
-    ring = cluster.brains[N1].topology.ring
+        assert not cluster.cores[newcomer].topology.is_joint
+    ring = cluster.cores[N1].topology.ring
     key = next(
         key
         for key in (b"%d" % number for number in range(1000))

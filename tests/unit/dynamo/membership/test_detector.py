@@ -1,21 +1,21 @@
 """What a peer is blamed for, what excuses it, and who is told."""
 
 from dynamo.limits import Timing
-from dynamo.membership.claims import ALIVE, DEAD, LEFT, SUSPECT, Claim, Claims
+from dynamo.membership.claims import ALIVE, DEAD, LEFT, SUSPECT, MemberState, MemberStates
 from dynamo.membership.detector import ERRANDS_MAX, QUESTIONS_PER_LOOK, RELAYS, Detector
-from dynamo.membership.dice import Dice
+from dynamo.membership.dice import SeededRng
 from dynamo.membership.watch import Signs
 from dynamo.messages import Send
 from dynamo.messages_detection import (
-    PROBE_DONE,
     PROBE_FOR,
+    PROBE_RESPONSE,
     PROBED_FOR,
     Probe,
     ProbedFor,
-    ProbeDone,
     ProbeFor,
+    ProbeResponse,
 )
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.types import NodeId
 
 N1, N2, N3, N4, N5, N6 = (NodeId(f"n{number}") for number in range(1, 7))
@@ -34,10 +34,12 @@ class Eye:
     """The detector of n1, its peers played by the test; by default all but n2 talk all the time."""
 
     def __init__(self, quiet: NodeId = N2) -> None:
-        self.claims = Claims([N1, *PEERS])
+        self.claims = MemberStates([N1, *PEERS])
         self.signs = Signs(set(), set(), set())
-        self.meters = Meters()
-        self.detector = Detector(N1, self.claims, self.signs, TIMING, Dice(1), self.meters, 100)
+        self.metrics = Metrics()
+        self.detector = Detector(
+            N1, self.claims, self.signs, TIMING, SeededRng(1), self.metrics, 100
+        )
         self.quiet = {quiet}
         self.now_ms = 1000.0
         for peer in PEERS:
@@ -67,7 +69,7 @@ class Eye:
         assert isinstance(probe.message, Probe)
         peer = NodeId(str(probe.to))
         self.word(peer)
-        done = ProbeDone(PROBE_DONE, probe.message.id, 1)
+        done = ProbeResponse(PROBE_RESPONSE, probe.message.id, 1)
         self.detector.answered(peer, done, self.now_ms)
 
     def make_patient(self) -> None:
@@ -92,7 +94,7 @@ def test_who_talks_is_never_asked() -> None:
     eye = Eye()
     eye.quiet.clear()
     assert eye.pass_ms(5000) == []
-    assert eye.meters.probes == 0
+    assert eye.metrics.probes == 0
 
 
 def test_who_is_silent_for_an_interval_is_asked_once() -> None:
@@ -115,7 +117,7 @@ def test_who_does_not_answer_within_its_patience_is_suspect_and_others_ask_for_u
     relays = [effect.to for effect in errands(sent)]
     assert len(relays) == len(set(relays)) == RELAYS
     assert N2 not in relays
-    assert eye.meters.suspicions == 1
+    assert eye.metrics.suspicions == 1
     assert eye.claims.of(N2).status == ALIVE, "nobody is told yet"
 
 
@@ -177,17 +179,17 @@ def test_the_question_tells_the_suspicion_and_the_answer_refutes_it() -> None:
     told = sent[-1].message
     assert isinstance(told, Probe)
     assert told.status == SUSPECT
-    subject_claims = Claims([N1, N2])
-    meters = Meters()
+    subject_claims = MemberStates([N1, N2])
+    metrics = Metrics()
     signs = Signs(set(), set(), set())
-    subject = Detector(N2, subject_claims, signs, TIMING, Dice(2), meters)
+    subject = Detector(N2, subject_claims, signs, TIMING, SeededRng(2), metrics)
     (answer,) = subject.probed(N1, told)
-    assert meters.refutations == 1
-    assert isinstance(answer.message, ProbeDone)
+    assert metrics.refutations == 1
+    assert isinstance(answer.message, ProbeResponse)
     eye.word(N2)
     eye.detector.answered(N2, answer.message, eye.now_ms)
     eye.pass_ms(LOOK_MS)
-    assert eye.claims.of(N2) == Claim(told.incarnation + 1, ALIVE)
+    assert eye.claims.of(N2) == MemberState(told.incarnation + 1, ALIVE)
     assert eye.state() == ("alive", True)
 
 
@@ -219,7 +221,7 @@ def test_a_link_that_is_replaced_at_once_is_no_fault() -> None:
     eye.detector.linked(N2, eye.now_ms)
     eye.pass_ms(2 * LOOK_MS)
     assert eye.state() == ("alive", True)
-    assert eye.meters.suspicions == 0
+    assert eye.metrics.suspicions == 0
 
 
 def test_a_peer_that_was_never_linked_is_given_time() -> None:
@@ -227,7 +229,7 @@ def test_a_peer_that_was_never_linked_is_given_time() -> None:
     eye.detector.lost(N2, eye.now_ms)
     eye.pass_ms(200)
     fresh = Eye()
-    fresh.detector = Detector(N1, fresh.claims, fresh.signs, TIMING, Dice(1), fresh.meters)
+    fresh.detector = Detector(N1, fresh.claims, fresh.signs, TIMING, SeededRng(1), fresh.metrics)
     fresh.signs.words.clear()
     fresh.quiet = {N2}
     fresh.pass_ms(200)
@@ -244,7 +246,7 @@ def test_who_slept_itself_blames_nobody() -> None:
     eye.now_ms += 60_000
     eye.pass_ms(LOOK_MS)
     assert {eye.state(peer) for peer in PEERS} == {("alive", True)}
-    assert eye.meters.suspicions == 0
+    assert eye.metrics.suspicions == 0
     eye.pass_ms(800)
     assert {eye.state(peer)[0] for peer in PEERS} == {"suspect"}, "from then on as ever"
 
@@ -254,7 +256,7 @@ def test_a_rumour_is_verified_and_not_believed() -> None:
     eye.quiet.clear()
     eye.pass_ms(100)
     eye.quiet.add(N2)
-    claim = Claim(0, DEAD)
+    claim = MemberState(0, DEAD)
     eye.claims.merge(N2, claim)
     eye.detector.rumour(N2, claim, eye.now_ms)
     (probe,) = eye.pass_ms(LOOK_MS)
@@ -268,8 +270,8 @@ def test_leaving_is_believed_and_ends_only_with_a_new_start() -> None:
     eye = Eye()
     eye.quiet.clear()
     eye.pass_ms(100)
-    eye.claims.merge(N2, Claim(3, LEFT))
-    eye.detector.rumour(N2, Claim(3, LEFT), eye.now_ms)
+    eye.claims.merge(N2, MemberState(3, LEFT))
+    eye.detector.rumour(N2, MemberState(3, LEFT), eye.now_ms)
     assert eye.pass_ms(2000) == [], "its last words do not bring it back, and it is not asked"
     assert eye.state() == ("left", False)
     assert N2 in eye.signs.held
@@ -282,24 +284,24 @@ def test_leaving_is_believed_and_ends_only_with_a_new_start() -> None:
 
 def test_a_node_denies_what_is_not_so_but_not_what_was_said_of_an_earlier_life() -> None:
     eye = Eye()
-    eye.claims.merge(N1, Claim(10, ALIVE))
-    eye.detector.rumour(N1, Claim(9, DEAD), 0.0)
-    assert eye.claims.of(N1) == Claim(10, ALIVE)
-    eye.detector.rumour(N1, Claim(10, SUSPECT), 0.0)
-    assert eye.claims.of(N1) == Claim(11, ALIVE)
-    eye.detector.rumour(N1, Claim(40, LEFT), 0.0)
-    assert eye.claims.of(N1) == Claim(41, ALIVE), "an earlier disk had come that far"
-    assert eye.meters.refutations == 2
+    eye.claims.merge(N1, MemberState(10, ALIVE))
+    eye.detector.rumour(N1, MemberState(9, DEAD), 0.0)
+    assert eye.claims.of(N1) == MemberState(10, ALIVE)
+    eye.detector.rumour(N1, MemberState(10, SUSPECT), 0.0)
+    assert eye.claims.of(N1) == MemberState(11, ALIVE)
+    eye.detector.rumour(N1, MemberState(40, LEFT), 0.0)
+    assert eye.claims.of(N1) == MemberState(41, ALIVE), "an earlier disk had come that far"
+    assert eye.metrics.refutations == 2
     eye.detector.validate()
 
 
 def test_who_leaves_does_not_deny_it() -> None:
     eye = Eye()
-    eye.claims.merge(N1, Claim(10, ALIVE))
+    eye.claims.merge(N1, MemberState(10, ALIVE))
     eye.detector.leave()
-    eye.detector.rumour(N1, Claim(10, LEFT), 0.0)
-    assert eye.claims.of(N1) == Claim(10, LEFT)
-    assert eye.meters.refutations == 0
+    eye.detector.rumour(N1, MemberState(10, LEFT), 0.0)
+    assert eye.claims.of(N1) == MemberState(10, LEFT)
+    assert eye.metrics.refutations == 0
     eye.detector.validate()
 
 
@@ -308,7 +310,7 @@ def test_who_asks_for_another_is_told_when_it_answers() -> None:
     (probe,) = eye.detector.asked_for(N3, ProbeFor(PROBE_FOR, 7, N2))
     assert probe.to == N2
     assert isinstance(probe.message, Probe)
-    done = ProbeDone(PROBE_DONE, probe.message.id, 4)
+    done = ProbeResponse(PROBE_RESPONSE, probe.message.id, 4)
     assert eye.detector.answered(N2, done, 0.0) == [Send(N3, ProbedFor(PROBED_FOR, 7, N2, 4))]
     assert eye.detector.answered(N2, done, 0.0) == [], "once"
 
@@ -333,7 +335,7 @@ def test_errands_are_bounded() -> None:
     answers = []
     for probe in sent:
         assert isinstance(probe.message, Probe)
-        done = ProbeDone(PROBE_DONE, probe.message.id, 1)
+        done = ProbeResponse(PROBE_RESPONSE, probe.message.id, 1)
         answers += eye.detector.answered(N2, done, 0.0)
     assert len(answers) == ERRANDS_MAX, "the oldest were given up"
 
@@ -365,15 +367,15 @@ def test_who_comes_and_goes_is_held_suspect_for_longer_each_time_within_a_bound(
     assert held[2] > 400.0
     assert held[3] > 1.5 * held[2]
     assert held[-1] <= TIMING.hold_ms_max + LOOK_MS
-    assert eye.meters.flaps == 6
+    assert eye.metrics.flaps == 6
     eye.now_ms += 300_000
     come_and_go(eye)
     assert held_for(eye) == 0.0, "after five quiet minutes it is forgiven"
 
 
 def test_a_single_node_has_nobody_to_look_after() -> None:
-    claims, signs = Claims([N1]), Signs(set(), set(), set())
-    alone = Detector(N1, claims, signs, TIMING, Dice(1), Meters())
+    claims, signs = MemberStates([N1]), Signs(set(), set(), set())
+    alone = Detector(N1, claims, signs, TIMING, SeededRng(1), Metrics())
     assert alone.deadline() is None
     assert alone.advance(5.0) == []
 
@@ -382,8 +384,8 @@ def test_new_members_are_watched_and_old_ones_are_not() -> None:
     eye = Eye()
     eye.make_patient()
     eye.pass_ms(400)
-    eye.claims.merge(N4, Claim(3, LEFT))
-    eye.detector.rumour(N4, Claim(3, LEFT), eye.now_ms)
+    eye.claims.merge(N4, MemberState(3, LEFT))
+    eye.detector.rumour(N4, MemberState(3, LEFT), eye.now_ms)
     assert (eye.signs.silent, eye.signs.held) == ({N2}, {N4})
     eye.claims.keep([N1, N3, NodeId("n7")])
     eye.quiet.clear()
@@ -396,7 +398,7 @@ def test_new_members_are_watched_and_old_ones_are_not() -> None:
 def test_in_a_large_cluster_the_silent_are_asked_in_turn_the_longest_silent_first() -> None:
     peers = [NodeId(f"p{number:02}") for number in range(3 * QUESTIONS_PER_LOOK)]
     detector = Detector(
-        N1, Claims([N1, *peers]), Signs(set(), set(), set()), TIMING, Dice(1), Meters()
+        N1, MemberStates([N1, *peers]), Signs(set(), set(), set()), TIMING, SeededRng(1), Metrics()
     )
     for peer in peers:
         detector.linked(peer, 1000.0)

@@ -5,8 +5,8 @@ from math import log2
 import pytest
 from msgpack import packb
 
-from dynamo.membership.claims import ALIVE, DEAD, SUSPECT, Claim, Claims
-from dynamo.membership.dice import Dice
+from dynamo.membership.claims import ALIVE, DEAD, SUSPECT, MemberState, MemberStates
+from dynamo.membership.dice import SeededRng
 from dynamo.membership.gossip import NEWS_BYTES_MAX, Gossip
 from dynamo.messages_detection import GOSSIP_PUSH, GossipPull, GossipPush
 from dynamo.testing.gossip import quiet_bytes, spread
@@ -15,9 +15,9 @@ from dynamo.types import NodeId
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
-def member(name: NodeId, *others: NodeId, epoch: int = 1) -> tuple[Claims, Gossip]:
-    claims = Claims([name, *others])
-    return claims, Gossip(name, claims, epoch, Dice(1), 100.0)
+def member(name: NodeId, *others: NodeId, epoch: int = 1) -> tuple[MemberStates, Gossip]:
+    claims = MemberStates([name, *others])
+    return claims, Gossip(name, claims, epoch, SeededRng(1), 100.0)
 
 
 def push(gossip: Gossip, to: NodeId, now_ms: float) -> GossipPush:
@@ -45,7 +45,7 @@ def test_among_fewer_members_news_is_told_less_often() -> None:
     """Found by seed 2 of a swarm of joins and leaves: told as often as five members need it, a
     change was told too often for three."""
     claims, gossip = member(N1, N2, N3, NodeId("n4"), NodeId("n5"))
-    claims.merge(N2, Claim(1, ALIVE))
+    claims.merge(N2, MemberState(1, ALIVE))
     for number in range(7):
         push(gossip, NodeId("n5"), 100.0 * number)
     assert claims.news == {N2: 7}
@@ -59,18 +59,18 @@ def test_among_fewer_members_news_is_told_less_often() -> None:
 def test_both_sides_learn_from_one_exchange() -> None:
     mine, one = member(N1, N2, N3)
     theirs, other = member(N2, N1, N3)
-    mine.merge(N3, Claim(4, SUSPECT))
-    theirs.merge(N1, Claim(7, ALIVE))
+    mine.merge(N3, MemberState(4, SUSPECT))
+    theirs.merge(N1, MemberState(7, ALIVE))
     answer = pull(other, N1, push(one, N2, 0.0))
     heard = one.handle(N2, answer, 3.0)
-    assert heard.changed == [(N1, Claim(7, ALIVE))]
+    assert heard.changed == [(N1, MemberState(7, ALIVE))]
     assert heard.took_ms == 3.0
     assert mine.digest == theirs.digest
 
 
 def test_what_the_other_has_wrong_is_put_right_at_once() -> None:
     theirs, other = member(N2, N1, N3)
-    theirs.merge(N3, Claim(5, ALIVE))
+    theirs.merge(N3, MemberState(5, ALIVE))
     theirs.news.clear()
     stale = GossipPush(GOSSIP_PUSH, 1, 0, ((N3, 4, DEAD),))
     assert pull(other, N1, stale).news == ((N3, 5, ALIVE),)
@@ -79,10 +79,10 @@ def test_what_the_other_has_wrong_is_put_right_at_once() -> None:
 def test_who_missed_a_rumour_hears_it_when_the_digests_differ() -> None:
     mine, one = member(N1, N2, N3)
     theirs, other = member(N2, N1, N3)
-    theirs.merge(N3, Claim(5, DEAD))
+    theirs.merge(N3, MemberState(5, DEAD))
     theirs.news.clear()
     one.handle(N2, pull(other, N1, push(one, N2, 0.0)), 0.0)
-    assert mine.of(N3) == Claim(5, DEAD)
+    assert mine.of(N3) == MemberState(5, DEAD)
     mine.news.clear()
     last = push(one, N2, 200.0)
     one.handle(N2, pull(other, N1, last), 200.0)
@@ -91,8 +91,8 @@ def test_who_missed_a_rumour_hears_it_when_the_digests_differ() -> None:
 
 def test_the_least_told_goes_first_the_latest_of_these_and_each_so_many_times() -> None:
     claims, gossip = member(N1, N2, N3)
-    claims.merge(N2, Claim(1, SUSPECT))
-    claims.merge(N3, Claim(1, SUSPECT))
+    claims.merge(N2, MemberState(1, SUSPECT))
+    claims.merge(N3, MemberState(1, SUSPECT))
     first = push(gossip, N2, 0.0)
     assert [rumour[0] for rumour in first.news] == [N3, N2]
     told = 1
@@ -104,10 +104,10 @@ def test_the_least_told_goes_first_the_latest_of_these_and_each_so_many_times() 
 
 def test_a_message_is_bounded_whatever_happens_at_once() -> None:
     names = [NodeId(f"a-node-with-quite-a-long-name-{number:04}") for number in range(500)]
-    claims = Claims(names)
-    gossip = Gossip(names[0], claims, 1, Dice(1), 100.0)
+    claims = MemberStates(names)
+    gossip = Gossip(names[0], claims, 1, SeededRng(1), 100.0)
     for name in names:
-        claims.merge(name, Claim((1 << 62) - 2, DEAD))
+        claims.merge(name, MemberState((1 << 62) - 2, DEAD))
     seen: set[str] = set()
     for turn in range(600):
         message = push(gossip, names[1], turn * 100.0)

@@ -2,23 +2,23 @@
 
 from dynamo.limits import PRESETS
 from dynamo.membership.claims import LEFT
-from dynamo.membership.lookout import Lookout
+from dynamo.membership.lookout import SwimService
 from dynamo.membership.watch import Signs
 from dynamo.messages_detection import GOSSIP_PULL, GossipPull, GossipPush
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.types import Instant, NodeId
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 UP = {N2, N3}
 
 
-def lookout() -> Lookout:
+def swim() -> SwimService:
     signs = Signs(set(), set(), set())
-    return Lookout(N1, [N1, N2, N3], 1, 1, 5, signs, PRESETS["lan"], Meters())
+    return SwimService(N1, [N1, N2, N3], 1, 1, 5, signs, PRESETS["lan"], Metrics())
 
 
 def test_a_status_says_each_peers_state_and_since_when() -> None:
-    eyes = lookout()
+    eyes = swim()
     eyes.advance(UP, 1000.0)
     eyes.advance(UP, 3500.0)
     seen = {"state": "alive", "for_s": 2.5, "answers": True, "clock_ahead_ms": 0}
@@ -27,7 +27,7 @@ def test_a_status_says_each_peers_state_and_since_when() -> None:
 
 
 def test_last_words_go_to_all_at_once() -> None:
-    eyes = lookout()
+    eyes = swim()
     eyes.advance(UP, 1000.0)
     eyes.leave()
     due_ms = eyes.deadline()
@@ -40,7 +40,7 @@ def test_last_words_go_to_all_at_once() -> None:
 
 
 def test_an_answer_to_gossip_tells_who_has_a_newer_ring() -> None:
-    eyes = lookout()
+    eyes = swim()
     eyes.advance(UP, 1000.0)
     assert eyes.newest_ring() == (1, N1)
     answer = GossipPull(GOSSIP_PULL, 4, 0, (), 0)
@@ -50,7 +50,7 @@ def test_an_answer_to_gossip_tells_who_has_a_newer_ring() -> None:
 
 
 def test_a_status_says_how_far_each_clock_is_ahead() -> None:
-    eyes = lookout()
+    eyes = swim()
     pushed = [e for e in eyes.advance(UP, 1000.0) if isinstance(e.message, GossipPush)]
     (peer,) = [effect.to for effect in pushed]
     answer = GossipPull(GOSSIP_PULL, 1, 0, (), 50_700)
@@ -62,14 +62,14 @@ def test_a_status_says_how_far_each_clock_is_ahead() -> None:
 
 def test_alone_there_is_nothing_to_do() -> None:
     signs = Signs(set(), set(), set())
-    alone = Lookout(N1, [N1], 1, 1, 5, signs, PRESETS["lan"], Meters())
+    alone = SwimService(N1, [N1], 1, 1, 5, signs, PRESETS["lan"], Metrics())
     assert alone.deadline() is None
     assert alone.advance(set(), 1.0) == []
     assert alone.status(1.0)["members"] == {}
 
 
 def test_a_new_ring_changes_whom_it_looks_after() -> None:
-    eyes, n4 = lookout(), NodeId("n4")
+    eyes, n4 = swim(), NodeId("n4")
     eyes.advance(UP, 1000.0)
     eyes.ring_changed([N1, N3, n4], 2)
     eyes.advance({N3, n4}, 2000.0)

@@ -6,7 +6,7 @@ from dynamo.errors import InvalidRequest
 from dynamo.limits import Limits
 from dynamo.membership.table_orders import with_tables
 from dynamo.membership.topology import Topology, founding
-from dynamo.messages_members import ASK_CHANGE, AskChange
+from dynamo.messages_members import ADMIN_REQUEST, AdminRequest
 from dynamo.ring.ring import N_LIMIT, Member, Ring
 from dynamo.schema import founding_schema
 from dynamo.types import NodeId
@@ -21,7 +21,9 @@ def founded(nodes: tuple[NodeId, ...] = THREE) -> Topology:
 
 
 def ordered(topology: Topology, action: str, *fields: object) -> Topology:
-    return with_tables(AskChange(ASK_CHANGE, 1, f"{action} table", 0, fields), topology, Limits())
+    return with_tables(
+        AdminRequest(ADMIN_REQUEST, 1, f"{action} table", 0, fields), topology, Limits()
+    )
 
 
 def test_an_n_that_no_ring_can_have_is_refused_and_not_proposed() -> None:

@@ -3,11 +3,11 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.membership.patience import Patience
+from dynamo.membership.patience import AdaptiveTimeout
 
 
-def taught(*answers: float, least: float = 10.0, most: float = 1000.0) -> Patience:
-    patience = Patience(least, most)
+def taught(*answers: float, least: float = 10.0, most: float = 1000.0) -> AdaptiveTimeout:
+    patience = AdaptiveTimeout(least, most)
     for took in answers:
         patience.learn(took)
     return patience

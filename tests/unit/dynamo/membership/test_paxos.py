@@ -6,8 +6,8 @@ from dynamo.membership.paxos import (
     Accepted,
     Acceptor,
     Ballot,
+    BallotRejected,
     Decided,
-    Outbid,
     Prepare,
     Promise,
     Proposer,
@@ -27,8 +27,11 @@ def promise(voter: int, ballot: Ballot = LOW, accepted: Ballot = NO_BALLOT) -> P
 def test_an_acceptor_promises_and_takes_nothing_lower() -> None:
     promised, answer = Acceptor().prepare(Prepare(2, HIGH), VOTERS[:1])
     assert answer == Promise(2, HIGH, NO_BALLOT, b"", VOTERS[:1])
-    assert promised.prepare(Prepare(2, LOW), VOTERS[:1]) == (promised, Outbid(2, LOW, HIGH))
-    assert promised.accept(Accept(2, LOW, b"x"), VOTERS[:1]) == (promised, Outbid(2, LOW, HIGH))
+    assert promised.prepare(Prepare(2, LOW), VOTERS[:1]) == (promised, BallotRejected(2, LOW, HIGH))
+    assert promised.accept(Accept(2, LOW, b"x"), VOTERS[:1]) == (
+        promised,
+        BallotRejected(2, LOW, HIGH),
+    )
 
 
 def test_an_acceptor_repeats_what_it_accepted() -> None:

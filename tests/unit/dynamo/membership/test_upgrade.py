@@ -12,7 +12,7 @@ from dynamo.types import Instant
 
 
 def active_versions(cluster):
-    return {node.kernel.scope.protocol for node in cluster.brains.values()}
+    return {node.kernel.scope.protocol for node in cluster.cores.values()}
 
 
 def upgraded_cluster(*names):
@@ -70,7 +70,7 @@ def test_active_version_survives_restart_disk_loss_and_join():
 def test_old_peer_is_disconnected_after_finalize():
     cluster = BrainCluster()
     cluster.stop(N3)
-    effects = cluster.brains[N1].handle(PeerUp(N3, PROTOCOL_MIN), Instant(cluster.now_ms, 0))
+    effects = cluster.cores[N1].handle(PeerUp(N3, PROTOCOL_MIN), Instant(cluster.now_ms, 0))
     assert [effect.to for effect in effects if isinstance(effect, Disconnect)] == [N3]
 
 

@@ -8,37 +8,37 @@ from dynamo.membership.paxos import (
     Accept,
     Accepted,
     Ballot,
+    BallotRejected,
     Decided,
     Holds,
-    Outbid,
+    PaxosMessage,
     Prepare,
     Promise,
     Voter,
-    Word,
 )
 from dynamo.membership.words import as_fields, word_from
 from dynamo.types import NodeId
 
 BALLOT = Ballot(3, NodeId("n1"), "k2")
 VOTERS = (Voter(NodeId("n1"), "k2"), Voter(NodeId("n1"), ""))
-WORDS: list[Word] = [
+WORDS: list[PaxosMessage] = [
     Prepare(2, BALLOT),
     Promise(2, BALLOT, NO_BALLOT, b"", VOTERS),
     Accept(2, BALLOT, b"value"),
     Accepted(2, BALLOT, VOTERS),
-    Outbid(2, BALLOT, BALLOT),
+    BallotRejected(2, BALLOT, BALLOT),
     Decided(2, b"value"),
     Holds(2),
 ]
 
 
 @pytest.mark.parametrize("word", WORDS, ids=lambda word: type(word).__name__)
-def test_there_and_back(word: Word) -> None:
+def test_there_and_back(word: PaxosMessage) -> None:
     assert word_from(*as_fields(word)) == word
 
 
 @pytest.mark.parametrize("word", WORDS, ids=lambda word: type(word).__name__)
-def test_any_field_of_another_type_is_refused(word: Word) -> None:
+def test_any_field_of_another_type_is_refused(word: PaxosMessage) -> None:
     number, fields = as_fields(word)
     for place in range(len(fields)):
         broken = (*fields[:place], 1.5, *fields[place + 1 :])

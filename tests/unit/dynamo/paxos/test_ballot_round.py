@@ -1,7 +1,7 @@
 """Who is enough, and when a ballot has lost."""
 
 from dynamo.paxos.acceptor import NO_BALLOT, UNTOUCHED, Acceptor, Ballot
-from dynamo.paxos.ballot_round import Electorate, Look, Round
+from dynamo.paxos.ballot_round import ReadRound, Round, VoterSet
 from dynamo.types import NodeId
 
 N1, N2, N3, N4 = (NodeId(f"n{number}") for number in range(1, 5))
@@ -35,7 +35,7 @@ def test_a_copy_brings_the_newer_value_and_takes_no_promise_back() -> None:
 
 
 def test_while_a_partition_moves_both_sides_decide() -> None:
-    both = Electorate([(N1, N2, N3), (N1, N2, N4)])
+    both = VoterSet([(N1, N2, N3), (N1, N2, N4)])
     assert both.nodes == (N1, N2, N3, N4)
     assert not both.is_enough({N1, N3})
     assert both.is_enough({N1, N2})
@@ -43,7 +43,7 @@ def test_while_a_partition_moves_both_sides_decide() -> None:
 
 
 def test_a_round_is_decided_once_and_lost_once() -> None:
-    votes = Round(Electorate([(N1, N2, N3)]), HIGH)
+    votes = Round(VoterSet([(N1, N2, N3)]), HIGH)
     assert [votes.promised(N1, LOW, b"old"), votes.promised(N1, LOW, b"old")] == [False, False]
     assert votes.promised(N2, NO_BALLOT, b"")
     assert votes.value == b"old"
@@ -55,7 +55,7 @@ def test_a_round_is_decided_once_and_lost_once() -> None:
 
 
 def test_a_read_is_sure_of_what_a_majority_accepted_last() -> None:
-    look = Look(Electorate([(N1, N2, N3)]))
+    look = ReadRound(VoterSet([(N1, N2, N3)]))
     look.knows(LOW, b"old")
     assert look.shown(N1, LOW, None) is None
     assert look.shown(N2, HIGH, b"new") is None
@@ -64,7 +64,7 @@ def test_a_read_is_sure_of_what_a_majority_accepted_last() -> None:
 
 
 def test_a_read_of_what_differs_everywhere_stays_open_to_nobody() -> None:
-    look = Look(Electorate([(N1, N2, N3)]))
+    look = ReadRound(VoterSet([(N1, N2, N3)]))
     look.shown(N1, LOW, b"old")
     look.shown(N2, HIGH, b"new")
     look.refused(N3)
@@ -72,7 +72,7 @@ def test_a_read_of_what_differs_everywhere_stays_open_to_nobody() -> None:
 
 
 def test_a_read_waits_for_silent_ones_as_long_as_a_round_would_have_to() -> None:
-    look = Look(Electorate([(N1, N2, N3)]))
+    look = ReadRound(VoterSet([(N1, N2, N3)]))
     look.shown(N1, LOW, b"old")
     look.refused(N2)
     assert not look.could_write()
@@ -80,7 +80,7 @@ def test_a_read_waits_for_silent_ones_as_long_as_a_round_would_have_to() -> None
 
 
 def test_who_has_only_copied_shows_nothing_and_would_vote_for_a_new_value() -> None:
-    look = Look(Electorate([(N1, N2, N3)]))
+    look = ReadRound(VoterSet([(N1, N2, N3)]))
     look.shown(N1, LOW, b"old")
     look.refused(N2, votes=True)
     assert look.could_write()
@@ -89,6 +89,6 @@ def test_who_has_only_copied_shows_nothing_and_would_vote_for_a_new_value() -> N
 
 
 def test_who_leaves_out_a_value_that_the_reader_does_not_know_has_shown_nothing() -> None:
-    look = Look(Electorate([(N1,)]))
+    look = ReadRound(VoterSet([(N1,)]))
     assert look.shown(N1, HIGH, None) is None
     assert not look.is_open()

@@ -24,7 +24,7 @@ def read(cluster: BrainCluster, node: NodeId, key: bytes) -> bytes | None:
 def test_a_value_that_one_owner_accepted_and_another_copied_is_not_decided_by_that() -> None:
     cluster, key = BrainCluster(4), KEYS[0]
     place = item(cluster, key)
-    ring = cluster.brains[NodeId("n1")].topology.ring
+    ring = cluster.cores[NodeId("n1")].topology.ring
     leaving, second, third, newcomer = ring.owners[partition_of_key(place)]
     left = {
         leaving: Acceptor(TWO),
@@ -35,7 +35,7 @@ def test_a_value_that_one_owner_accepted_and_another_copied_is_not_decided_by_th
         cluster.stores[node].put(register_key(place), state.encoded(), None)
     assert cluster.order(newcomer, "leave", leaving) is not None
     cluster.pass_ms(3000)
-    assert not cluster.brains[newcomer].topology.is_joint
+    assert not cluster.cores[newcomer].topology.is_joint
     copy = Acceptor.decoded(cluster.stores[newcomer].get(register_key(place)) or b"")
     assert (copy.accepted, copy.is_vote) == (ONE, False), "it asked those two owners"
     cluster.stop(leaving)
@@ -58,15 +58,15 @@ def test_who_has_no_vote_yet_does_not_stand_for_what_its_former_life_has_accepte
     other owner alone has."""
     cluster, key = BrainCluster(5, 32), KEYS[0]
     place = item(cluster, key)
-    ring = cluster.brains[NodeId("n1")].topology.ring
+    ring = cluster.cores[NodeId("n1")].topology.ring
     leaving, second, third, newcomer, _ = ring.owners[partition_of_key(place)]
     cluster.lose_disk(third)
-    epochs = cluster.brains[third].council._epochs
+    epochs = cluster.cores[third].reconfiguration._epochs
     monkeypatch.setattr(epochs, "_unasked", lambda now_ms: [])  # nobody hears that it wants a vote
     cluster.pass_ms(5000)
-    assert not cluster.brains[third].kernel.missing_partitions()
+    assert not cluster.cores[third].kernel.missing_partitions()
     scan = ReplicaScan(REPLICA_SCAN, 1, partition_of_key(place), ItemKey(b""))
-    pages = [cluster.brains[third].kernel._replica.scan(to, scan) for to in (second, newcomer)]
+    pages = [cluster.cores[third].kernel._replica.scan(to, scan) for to in (second, newcomer)]
     counts = [page.message.whole for page in pages]  # type: ignore[union-attr]
     assert counts == [True, False], "an owner copies from both others, a newcomer from any two"
     decided = Acceptor(TWO, ONE, encode_register(Register(1, b"decided")))
@@ -76,5 +76,5 @@ def test_who_has_no_vote_yet_does_not_stand_for_what_its_former_life_has_accepte
     cluster.pass_ms(5000)
     cluster.start(leaving)
     cluster.pass_ms(5000)
-    assert not cluster.brains[second].topology.is_joint
+    assert not cluster.cores[second].topology.is_joint
     assert read(cluster, second, key) == b"decided"

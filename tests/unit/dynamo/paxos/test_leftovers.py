@@ -19,7 +19,7 @@ def holders(cluster: BrainCluster, key: bytes) -> set[NodeId]:
 
 
 def owners(cluster: BrainCluster, key: bytes) -> set[NodeId]:
-    ring = cluster.brains[N1].topology.ring
+    ring = cluster.cores[N1].topology.ring
     return set(ring.preference_list(partition_of_key(item(cluster, key)), 3))
 
 
@@ -27,7 +27,7 @@ def test_former_owners_keep_theirs_until_the_change_has_ended_and_no_longer() ->
     cluster = written()
     cluster.add(N4)
     cluster.join(N1, N4)
-    while cluster.brains[N1].topology.is_joint:
+    while cluster.cores[N1].topology.is_joint:
         for key in KEYS:
             assert holders(cluster, key) >= {N1, N3}, "the owners before still count"
         cluster.pass_ms(10, step_ms=10)

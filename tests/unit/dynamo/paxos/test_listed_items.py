@@ -6,7 +6,7 @@ from test_votes import KEYS, item, written
 from dynamo.errors import Code
 from dynamo.keys import register_key
 from dynamo.messages import Failed
-from dynamo.messages_query import QUERY, QUERY_KEYS, Query, QueryDone, QueryKeys
+from dynamo.messages_query import QUERY, QUERY_KEYS, Query, QueryKeys, QueryResponse
 from dynamo.types import ItemKey, NodeId
 
 
@@ -26,7 +26,7 @@ def test_a_majority_knows_every_item() -> None:
         cluster.stores[lacking].delete(place, None)
         for node in (N1, N2, N3):
             answer = listed(cluster, node, KEYS[0])
-            assert isinstance(answer, QueryDone)
+            assert isinstance(answer, QueryResponse)
             assert item(cluster, KEYS[0]) in [key for key, *_ in answer.items]
         cluster.stores[lacking].put(place, register, None)
 

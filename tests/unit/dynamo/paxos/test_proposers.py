@@ -8,7 +8,7 @@ from test_votes import written
 
 from dynamo.paxos import proposers
 from dynamo.paxos.acceptor import Ballot
-from dynamo.paxos.ballot_round import Electorate, Round
+from dynamo.paxos.ballot_round import Round, VoterSet
 from dynamo.paxos.clients import Request
 from dynamo.types import ItemKey, NodeId
 
@@ -18,7 +18,7 @@ def test_only_so_many_items_are_remembered(monkeypatch: Any) -> None:
     world = KernelWorld()
     strong = world.kernel._background._by_tag[10]
     leading = strong._proposers  # type: ignore[attr-defined]
-    electorate = Electorate([(NodeId("n1"),)])
+    electorate = VoterSet([(NodeId("n1"),)])
     for number in range(5):
         item = proposers._Item(ItemKey(b"%d" % number), electorate)
         item.round = Round(electorate, Ballot(1, number, "n1"))
@@ -27,7 +27,7 @@ def test_only_so_many_items_are_remembered(monkeypatch: Any) -> None:
 
 
 def test_what_was_written_is_not_kept_until_the_deadline_of_its_request() -> None:
-    strong = written().brains[N1].kernel._strong
+    strong = written().cores[N1].kernel._strong
     waiting = [then.args[0] for due in strong._timers._buckets.values() for then in due]  # type: ignore[attr-defined]
     answered = [request for request in waiting if isinstance(request, Request)]
     assert answered

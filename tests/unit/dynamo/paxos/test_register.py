@@ -14,10 +14,10 @@ from dynamo.paxos.register import (
     encode_register,
     lived_out,
 )
-from dynamo.siblings.record import Window, operation_id
+from dynamo.siblings.record import RetryWindow, operation_id
 from dynamo.types import OperationId
 
-WINDOW = Window(operations_max=12, retry_window_ms=10_000)
+WINDOW = RetryWindow(operations_max=12, retry_window_ms=10_000)
 
 
 def operation(number: int, at_ms: int = 1_000_000) -> OperationId:

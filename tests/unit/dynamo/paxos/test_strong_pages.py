@@ -13,11 +13,11 @@ from dynamo.keys import parse_item_key, partition_of_key, register_key, table_bo
 from dynamo.messages import Received
 from dynamo.messages_query import (
     NO_VOTE,
-    QUERY_DONE,
     QUERY_KEYS,
+    QUERY_RESPONSE,
     REGISTER_QUERY,
-    QueryDone,
     QueryKeys,
+    QueryResponse,
     RegisterQuery,
     strong_item,
 )
@@ -86,9 +86,9 @@ def test_protocol_9_replicas_are_asked_for_keys_only() -> None:
 
 def test_a_replica_does_not_vote_in_another_epoch() -> None:
     cluster = BrainCluster()
-    brain = cluster.brains[N1]
-    query = RegisterQuery(REGISTER_QUERY, 1, *key_range(cluster), False, 1, b"", brain.epoch + 1)
-    (response,) = brain.handle(Received(N2, [tuple(query)]), Instant(cluster.now_ms, 0))
+    core = cluster.cores[N1]
+    query = RegisterQuery(REGISTER_QUERY, 1, *key_range(cluster), False, 1, b"", core.epoch + 1)
+    (response,) = core.handle(Received(N2, [tuple(query)]), Instant(cluster.now_ms, 0))
     assert response.message.cause == BEHIND
 
 
@@ -137,7 +137,9 @@ async def test_resolved_pages_cover_every_live_item_once(limit: int, size: int) 
     rest = [strong_item(key, 1, value) if key in resolved else (key, (), b"") for key in table]
     found: list[Any] = []
     while rest:
-        page = await resolve_page(QueryDone(QUERY_DONE, 0, tuple(rest), b"", 0), limit, read)
+        page = await resolve_page(
+            QueryResponse(QUERY_RESPONSE, 0, tuple(rest), b"", 0), limit, read
+        )
         assert len(page.items) <= (limit if size == 1 else READS_AT_ONCE)
         found += page.items
         rest = [each for each in rest if page.upto and each[0] > page.upto]

@@ -8,17 +8,17 @@ from kernel_cluster import CLIENT, KernelCluster
 
 from dynamo.errors import Code
 from dynamo.messages import Failed
-from dynamo.messages_streams import WATCH, Watch, WatchDone
+from dynamo.messages_streams import WATCH, Watch, WatchResponse
 from dynamo.messages_strong import (
+    ACCEPT_REQUEST,
     ACCEPTED,
-    ASK_ACCEPT,
-    OUTBID,
+    BALLOT_REJECTED,
     STRONG_PUT,
-    AskAccept,
-    StrongDone,
+    AcceptRequest,
     StrongPut,
+    StrongResponse,
 )
-from dynamo.messages_versions import STRONG_VERSIONS, StrongVersions, VersionsDone
+from dynamo.messages_versions import STRONG_VERSIONS, StrongVersions, VersionsResponse
 from dynamo.paxos import acceptors, register
 from dynamo.paxos.acceptors import Acceptors
 from dynamo.paxos.register import ANY_VERSION, encode_register
@@ -50,14 +50,14 @@ class Followed(KernelCluster):
         """All at once."""
         ids = [self.change(at, payload) for payload in payloads]
         self.settle()
-        assert all(isinstance(self.answers[id], StrongDone) for id in ids)
+        assert all(isinstance(self.answers[id], StrongResponse) for id in ids)
 
-    def watch(self, at: str, cursor: bytes) -> WatchDone:
+    def watch(self, at: str, cursor: bytes) -> WatchResponse:
         id = next(self.numbers)
         self.hear(at, Watch(WATCH, id, 200, LEDGER, cursor))
         self.pass_ms(250)
         answer = self.answers[id]
-        assert isinstance(answer, WatchDone)
+        assert isinstance(answer, WatchResponse)
         return answer
 
     def ask(self, at: str, known: Any = NONE) -> Any:
@@ -73,7 +73,7 @@ class Followed(KernelCluster):
         told: list[tuple[int, bytes | None]] = []
         answer = self.ask(at)
         while True:
-            assert isinstance(answer, VersionsDone), answer
+            assert isinstance(answer, VersionsResponse), answer
             told += answer.versions
             if not answer.left:
                 return told
@@ -150,7 +150,7 @@ def test_only_so_many_changes_go_with_one_round(monkeypatch: pytest.MonkeyPatch)
             cluster.sent.clear()
             payloads = [b"%d" % number for number in range(3, 13)]
             cluster.changed("n1", *payloads)
-            assert cluster.sent["AskAccept"] >= 2 * 3
+            assert cluster.sent["AcceptRequest"] >= 2 * 3
             assert [payload for _, payload in cluster.told("n1")] == [b"2", *payloads]
 
 
@@ -177,14 +177,16 @@ def test_who_takes_another_value_before_the_first_is_on_disk_has_not_voted_for_t
     """It would have said that it has it, and could never show it."""
     store = MemoryEngine()
     owner = Acceptors(1, Actor("n1/a"), store, lambda _: "", [])
-    ask = owner.handlers()[AskAccept]
+    ask = owner.handlers()[AcceptRequest]
     for counter in (1, 5):
         value = encode_register(register.Register(counter))
         ballot = (1, counter, f"p{counter}")
-        asked = AskAccept(ASK_ACCEPT, counter, ItemKey(bytes(9)), ballot, value, counter + 1)
+        asked = AcceptRequest(
+            ACCEPT_REQUEST, counter, ItemKey(bytes(9)), ballot, value, counter + 1
+        )
         assert ask(NodeId("n2"), asked, Instant(0.0, 0)) == []
     group = store.take_group()
     assert group is not None
     tokens: list[Any] = store.synced(group)
     said = [send.message for token in tokens for send in token.then(0.0)]
-    assert [(message.kind, message.id) for message in said] == [(OUTBID, 1), (ACCEPTED, 5)]
+    assert [(message.kind, message.id) for message in said] == [(BALLOT_REJECTED, 1), (ACCEPTED, 5)]

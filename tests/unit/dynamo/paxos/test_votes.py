@@ -9,10 +9,10 @@ from dynamo.config import builtin
 from dynamo.keys import item_key, register_key
 from dynamo.messages import REPLICA_REFUSED, ReplicaRefused
 from dynamo.messages_strong import (
-    ASK_HOLDING,
+    ACCEPTOR_STATE_REQUEST,
     STRONG_GET,
     STRONG_PUT,
-    AskHolding,
+    AcceptorStateRequest,
     StrongGet,
     StrongPut,
 )
@@ -50,10 +50,10 @@ def accepted(cluster: BrainCluster, node: NodeId, key: bytes) -> Ballot:
 
 def vote(cluster: BrainCluster, node: str, key: bytes) -> tuple[int, object]:
     """What a node answers to a proposer of its epoch: (kind, why or ballot)."""
-    brain = cluster.brains[node]  # type: ignore[index]
-    epoch = brain.topology.epoch
-    ask = AskHolding(ASK_HOLDING, 1, item(cluster, key), epoch, (0, 0, ""))
-    (answer,) = brain.kernel._handlers[AskHolding](N1, ask, Instant(cluster.now_ms, 0))
+    core = cluster.cores[node]  # type: ignore[index]
+    epoch = core.topology.epoch
+    ask = AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, 1, item(cluster, key), epoch, (0, 0, ""))
+    (answer,) = core.kernel._handlers[AcceptorStateRequest](N1, ask, Instant(cluster.now_ms, 0))
     return answer.message.kind, answer.message[2]
 
 
@@ -66,9 +66,9 @@ def test_a_new_life_has_no_vote_until_an_epoch_names_it_and_all_is_copied_in_tha
     assert vote(cluster, N3, KEYS[0]) == (REPLICA_REFUSED, "has no vote in this epoch yet")
     cluster.release(N1)
     cluster.release(N2)
-    while cluster.brains[N3].topology.epoch == 1:
+    while cluster.cores[N3].topology.epoch == 1:
         cluster.pass_ms(1, step_ms=1)
-    kernel = cluster.brains[N3].kernel
+    kernel = cluster.cores[N3].kernel
     assert kernel.missing_partitions() == cluster.partitions, "nothing copied before counts"
     assert vote(cluster, N3, KEYS[0]) == (REPLICA_REFUSED, "rebuilding or not an owner")
     cluster.pass_ms(3000)
@@ -94,6 +94,6 @@ def test_who_syncs_at_intervals_may_forget_a_vote_and_has_none() -> None:
     nodes = tuple(replace(node, durability="interval") for node in usual.nodes)
     world = KernelWorld(config=replace(usual, nodes=nodes))
     place = item_key(PartitionId(0), LEDGER, b"k", b"")
-    ask = AskHolding(ASK_HOLDING, 1, place, 1, (0, 0, ""))
+    ask = AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, 1, place, 1, (0, 0, ""))
     (answer,) = sent(world.hear(N2, ask), ReplicaRefused)
     assert answer.cause == "does not sync what it promises"

@@ -5,11 +5,11 @@ from itertools import count, product
 import pytest
 
 from dynamo.errors import CorruptData, ProtocolViolation
-from dynamo.repair.boot import BOOT_HISTORY, IDENTITY, Found, boot, read_boot_history
+from dynamo.repair.boot import BOOT_HISTORY, IDENTITY, DiskState, boot, read_boot_history
 from dynamo.repair.lives import BOOT_HISTORY_MAX
 from dynamo.storage.memory_engine import MemoryEngine
 from dynamo.wire.handshake import TEXT_MAX, Hello, HelloDecoder, encode_hello, fit_members
-from dynamo_node.boots import Boots
+from dynamo_node.boots import PeerBoots
 
 CLOCK_MS = count(1_700_000_000_000)
 
@@ -17,7 +17,7 @@ CLOCK_MS = count(1_700_000_000_000)
 def start(disk: dict[str, bytes], *, first_release: bool = False) -> Hello:
     """Start a node and return its decoded handshake. The first release ignores the history."""
     history = None if first_release else read_boot_history(disk.get)
-    found = Found(not disk, True, False, disk.get(IDENTITY), None, False, history)
+    found = DiskState(not disk, True, False, disk.get(IDENTITY), None, False, history)
     started = boot(found, (), True, next(CLOCK_MS))
     meta = started.meta()
     if first_release:
@@ -41,7 +41,7 @@ def start(disk: dict[str, bytes], *, first_release: bool = False) -> Hello:
 @pytest.mark.parametrize("restarts", [0, 1, 5, BOOT_HISTORY_MAX])
 def test_a_rollback_is_detected_after_isolated_restarts(restarts: int, first_release: bool) -> None:
     disk: dict[str, bytes] = {}
-    peer = Boots(MemoryEngine())
+    peer = PeerBoots(MemoryEngine())
     start(disk, first_release=first_release)
     image = dict(disk)
     assert peer.remember(start(disk, first_release=first_release))
@@ -55,7 +55,7 @@ def test_a_rollback_is_detected_after_isolated_restarts(restarts: int, first_rel
 def test_no_sequence_of_upgrades_and_downgrades_looks_like_a_rollback() -> None:
     for releases, meetings in product(product([False, True], repeat=5), repeat=2):
         disk: dict[str, bytes] = {}
-        peer = Boots(MemoryEngine())
+        peer = PeerBoots(MemoryEngine())
         for first_release, meets_peer in zip(releases, meetings, strict=True):
             hello = start(disk, first_release=first_release)
             assert not meets_peer or peer.remember(hello), (releases, meetings)
@@ -71,7 +71,7 @@ def test_the_history_of_a_former_incarnation_is_ignored() -> None:
 
 def test_a_full_history_fits_in_the_handshake() -> None:
     disk: dict[str, bytes] = {}
-    peer = Boots(MemoryEngine())
+    peer = PeerBoots(MemoryEngine())
     peer.remember(start(disk))
     for _ in range(BOOT_HISTORY_MAX + 5):
         hello = start(disk)

@@ -4,7 +4,7 @@ import msgpack
 import pytest
 
 from dynamo.coordination.identity import Identity
-from dynamo.repair.boot import IDENTITY, ROLLED_BACK, Boot, Found, boot
+from dynamo.repair.boot import IDENTITY, ROLLED_BACK, Boot, DiskState, boot
 from dynamo.repair.rebuild import MISSING, decode_partitions, encode_partitions
 from dynamo.types import NodeId, PartitionId
 
@@ -12,7 +12,7 @@ MINE = tuple(PartitionId(number) for number in (0, 3, 7))
 ALL = frozenset(MINE)
 BIRTH_MS, NOW_MS = 1_700_000_000_000, 1_700_000_100_000
 
-FIRST = boot(Found(True, True, False, None, None, False), MINE, True, BIRTH_MS)
+FIRST = boot(DiskState(True, True, False, None, None, False), MINE, True, BIRTH_MS)
 
 
 def found(
@@ -22,10 +22,10 @@ def found(
     clean: bool = False,
     damaged: bool = False,
     rolled_back: bool = False,
-) -> Found:
+) -> DiskState:
     """What a store finds after that start."""
     meta = before.meta()
-    return Found(fresh, clean, damaged, meta[IDENTITY], meta[MISSING], rolled_back)
+    return DiskState(fresh, clean, damaged, meta[IDENTITY], meta[MISSING], rolled_back)
 
 
 def test_a_new_directory_at_bootstrap_counts_at_once() -> None:
@@ -34,7 +34,7 @@ def test_a_new_directory_at_bootstrap_counts_at_once() -> None:
 
 
 def test_a_new_directory_later_rebuilds_everything() -> None:
-    made = boot(Found(True, True, False, None, None, False), MINE, False, NOW_MS)
+    made = boot(DiskState(True, True, False, None, None, False), MINE, False, NOW_MS)
     assert made.incarnation > FIRST.incarnation
     assert made[1:4] == (1, 0, ALL)
 
@@ -63,13 +63,13 @@ def test_a_clean_stop_forgets_no_more_than_before() -> None:
 
 def test_a_store_without_an_identity_is_a_new_life() -> None:
     """It was cut off before its first start was durable: nothing was said under that name."""
-    made = boot(Found(False, False, False, None, None, False), MINE, False, NOW_MS)
+    made = boot(DiskState(False, False, False, None, None, False), MINE, False, NOW_MS)
     assert made[1:4] == (1, 0, ALL)
 
 
 @pytest.mark.parametrize("clean", [True, False])
 def test_an_unfinished_rebuild_goes_on(clean: bool) -> None:
-    new = boot(Found(True, True, False, None, None, False), MINE, False, NOW_MS)
+    new = boot(DiskState(True, True, False, None, None, False), MINE, False, NOW_MS)
     partly = new._replace(missing=frozenset({PartitionId(3)}))
     assert boot(found(partly, clean=clean), MINE, False, NOW_MS).missing == {PartitionId(3)}
 

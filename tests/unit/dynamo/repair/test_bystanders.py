@@ -8,14 +8,20 @@ from hints_world import N1, N2, N3, N10, RING, TABLE, damage, key_of, record_of
 from dynamo.config import TableConfig
 from dynamo.coordination.identity import Identity
 from dynamo.messages import Send
-from dynamo.messages_exchange import ASK_LEFT, LEFT_IS, PLACES_AT_ONCE_MAX, AskLeft, LeftIs
-from dynamo.meters import Meters
-from dynamo.repair.bystanders import Bystanders
+from dynamo.messages_exchange import (
+    GC_SAFETY_REQUEST,
+    GC_SAFETY_RESPONSE,
+    PLACES_AT_ONCE_MAX,
+    GcSafetyRequest,
+    GcSafetyResponse,
+)
+from dynamo.meters import Metrics
+from dynamo.repair.bystanders import GcSafetyCheck
 from dynamo.repair.hints import Hint, Hints
 from dynamo.repair.settled import FOREVER
 from dynamo.repair.trees import Trees
 from dynamo.ring.joint import Rings
-from dynamo.siblings.record import Window
+from dynamo.siblings.record import RetryWindow
 from dynamo.storage.memory_engine import MemoryEngine
 from dynamo.types import Actor, NodeId, PartitionId
 
@@ -34,17 +40,19 @@ class World:
         self.store = MemoryEngine()
         table = TableConfig("cart", TABLE, 2, 1, 2, sloppy=sloppy)
         self.trees = Trees(self.store, rings.ring, me, (table,))
-        window = Window(64, 10_000)
+        window = RetryWindow(64, 10_000)
         tables = {TABLE: table}
-        self.hints = Hints(me, rings, self.store, tables, window, 1 << 20, Meters(), lambda _: None)
+        self.hints = Hints(
+            me, rings, self.store, tables, window, 1 << 20, Metrics(), lambda _: None
+        )
         self.identity = Identity(me, "b", 2, 0, 512)
-        self.one = Bystanders(self.identity, rings, self.trees, self.hints, tables)
+        self.one = GcSafetyCheck(self.identity, rings, self.trees, self.hints, tables)
 
-    def says(self, epoch: int = 3, name: tuple[int, int] = NAME, *writers: str) -> LeftIs:
+    def says(self, epoch: int = 3, name: tuple[int, int] = NAME, *writers: str) -> GcSafetyResponse:
         """What it answers to n1."""
-        asked = AskLeft(ASK_LEFT, 9, epoch, ((*name, tuple(map(Actor, writers))),))
+        asked = GcSafetyRequest(GC_SAFETY_REQUEST, 9, epoch, ((*name, tuple(map(Actor, writers))),))
         (send,) = self.one.asked(N1, asked)
-        assert isinstance(send.message, LeftIs)
+        assert isinstance(send.message, GcSafetyResponse)
         return send.message
 
 
@@ -82,19 +90,19 @@ def test_who_cannot_tell_says_nothing(me: NodeId, epoch: int, name: tuple[int, i
 def test_while_owners_change_nobody_says_anything() -> None:
     assert World(N3, Rings(CHANGED, replace(CHANGED, owners=((N3, N2, N1, N10),) * 512))).says(
         3
-    ) == LeftIs(LEFT_IS, 9, ())
+    ) == GcSafetyResponse(GC_SAFETY_RESPONSE, 9, ())
 
 
 def test_it_is_cleared_when_all_have_said_so_since_the_last_question() -> None:
     owner = World(N1).one
     asked = owner.ask({NAME: [Actor("n3/a")]}, ALL_UP, 7)
-    question = AskLeft(ASK_LEFT, 7, 3, ((*NAME, (Actor("n3/a"),)),))
+    question = GcSafetyRequest(GC_SAFETY_REQUEST, 7, 3, ((*NAME, (Actor("n3/a"),)),))
     assert asked == [Send(N10, question), Send(N2, question), Send(N3, question)]
-    owner.told(N3, LeftIs(LEFT_IS, 7, ((*NAME, {Actor("n3/a"): 5}),)))
+    owner.told(N3, GcSafetyResponse(GC_SAFETY_RESPONSE, 7, ((*NAME, {Actor("n3/a"): 5}),)))
     assert owner.cleared() == {}
-    owner.told(N10, LeftIs(LEFT_IS, 7, ((*NAME, {Actor("n10/a"): 6}),)))
+    owner.told(N10, GcSafetyResponse(GC_SAFETY_RESPONSE, 7, ((*NAME, {Actor("n10/a"): 6}),)))
     assert owner.cleared() == {}, "the other owner may keep a hint"
-    owner.told(N2, LeftIs(LEFT_IS, 7, ((*NAME, {}),)))
+    owner.told(N2, GcSafetyResponse(GC_SAFETY_RESPONSE, 7, ((*NAME, {}),)))
     assert owner.cleared() == {NAME: {"n3/a": 5, "n10/a": 6}}
     owner.ask({NAME: []}, ALL_UP, 8)
     assert owner.cleared() == {}
@@ -103,7 +111,7 @@ def test_it_is_cleared_when_all_have_said_so_since_the_last_question() -> None:
 def test_who_is_away_is_not_asked_and_clears_nothing() -> None:
     owner = World(N1).one
     assert [send.to for send in owner.ask({NAME: []}, {N3}, 7)] == [N3]
-    owner.told(N3, LeftIs(LEFT_IS, 7, ((*NAME, {}),)))
+    owner.told(N3, GcSafetyResponse(GC_SAFETY_RESPONSE, 7, ((*NAME, {}),)))
     assert owner.cleared() == {}
 
 
@@ -140,7 +148,7 @@ def test_who_keeps_a_hint_itself_takes_nothing_for_cleared() -> None:
     world = World(N1)
     world.one.ask({NAME: []}, ALL_UP, 7)
     for node in (N2, N3, N10):
-        world.one.told(node, LeftIs(LEFT_IS, 7, ((*NAME, {}),)))
+        world.one.told(node, GcSafetyResponse(GC_SAFETY_RESPONSE, 7, ((*NAME, {}),)))
     assert world.one.cleared() == {NAME: {}}
     assert world.hints.take(Hint(N2, key_of(b"a"), record_of("x", 1)), b"", None)
     assert world.one.cleared() == {}

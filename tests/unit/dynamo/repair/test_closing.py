@@ -3,10 +3,10 @@
 from hints_world import N1, N2, N3, N10, key_of, record_of
 
 from dynamo.config import TableConfig
-from dynamo.coordination.decisions import CLOSING, TAG_MASK, Ids
+from dynamo.coordination.decisions import CLOSING, TAG_MASK, RequestIds
 from dynamo.messages import Broadcast, ReplicaGet
 from dynamo.ports import NO_HINT
-from dynamo.repair.closing import OPEN_MAX, Closing
+from dynamo.repair.closing import OPEN_MAX, GapCompaction
 from dynamo.repair.hints import READDRESSING, Everything
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Member, Ring
@@ -30,8 +30,8 @@ class World:
         self.whole: list[ItemKey] = []
         self.keeps: bytes | None = RECORD
         tables = {CART: TableConfig("cart", CART, n, 1, n, sloppy=sloppy)}
-        self.closing = Closing(
-            *(N1, rings or Rings(RING), tables, CLOSING, Ids(CLOSING, 0).next, self.up),
+        self.closing = GapCompaction(
+            *(N1, rings or Rings(RING), tables, CLOSING, RequestIds(CLOSING, 0).next, self.up),
             lambda key: Everything(self.keeps),
             lambda key, record: self.whole.append(key),
         )

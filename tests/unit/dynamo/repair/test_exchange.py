@@ -8,17 +8,17 @@ from records import record
 
 from dynamo.keys import partition_bounds
 from dynamo.merkle.tree import ROOT
-from dynamo.messages import Broadcast, ReplicaPage, ReplicaPut, StatusIs
+from dynamo.messages import Broadcast, ReplicaPage, ReplicaPut, StatusResponse
 from dynamo.messages_exchange import (
-    ASK_EXCHANGE,
+    ANTI_ENTROPY_REQUEST,
     COMPARE_NODES,
     KEYS_AT_ONCE_MAX,
     LIST_ITEMS,
     READ_ITEMS,
-    AskExchange,
+    AntiEntropyRequest,
     CompareNodes,
-    ItemsAre,
     ListItems,
+    ListItemsResponse,
     NodesDiffer,
     ReadItems,
 )
@@ -63,7 +63,7 @@ def test_what_one_lacks_the_other_gives_whoever_begins(behind: str) -> None:
         world.put(ahead, key)
     agree(linked(world))
     assert world.held(behind)[world.key(KEYS[0])] == record(2)
-    assert sum(owner.meters.keys_repaired for owner in world.owners.values()) == 22
+    assert sum(owner.metrics.keys_repaired for owner in world.owners.values()) == 22
 
 
 def test_both_may_know_what_the_other_does_not() -> None:
@@ -85,7 +85,7 @@ def test_one_key_among_many_costs_a_path_and_a_partition() -> None:
     world.put_everywhere(KEYS)
     world.put("n1", KEYS[7], 2)
     agree(linked(world))
-    assert world["n1"].meters.keys_compared + world["n2"].meters.keys_compared < 5
+    assert world["n1"].metrics.keys_compared + world["n2"].metrics.keys_compared < 5
     assert world.bytes < 3000
 
 
@@ -115,7 +115,7 @@ def test_late_writes_are_not_repaired() -> None:
     world.put("n2", KEYS[0], 2)
     agree(world)
     assert not world.sent["ListItems"]
-    assert world["n1"].meters.keys_repaired == 0
+    assert world["n1"].metrics.keys_repaired == 0
 
 
 def test_a_write_that_arrives_while_leaves_are_compared_is_not_repaired() -> None:
@@ -166,13 +166,13 @@ def test_a_pair_is_compared_once_per_interval_and_soon_after_a_repair() -> None:
     world = ExchangeWorld()
     world.put_everywhere(KEYS)
     linked(world).pass_ms(SOON_MS + 100)
-    assert sum(owner.meters.exchanges for owner in world.owners.values()) == 1
+    assert sum(owner.metrics.exchanges for owner in world.owners.values()) == 1
     world.pass_ms(3 * TIMING.exchange_interval_ms)
-    begun = sum(owner.meters.exchanges for owner in world.owners.values())
+    begun = sum(owner.metrics.exchanges for owner in world.owners.values())
     assert 3 <= begun <= 5
     world.put("n1", KEYS[0], 2)
     world.pass_ms(TIMING.exchange_interval_ms + SOON_MS + 500)
-    assert sum(owner.meters.exchanges for owner in world.owners.values()) >= begun + 2
+    assert sum(owner.metrics.exchanges for owner in world.owners.values()) >= begun + 2
 
 
 def test_repairs_that_never_end_come_later_each_time() -> None:
@@ -181,7 +181,7 @@ def test_repairs_that_never_end_come_later_each_time() -> None:
     world.put("n1", KEYS[0])
     world["n2"].engine.refusal = lambda: "memory full"  # type: ignore[method-assign]
     linked(world).pass_ms(10 * TIMING.exchange_interval_ms)
-    begun = world["n1"].meters.exchanges
+    begun = world["n1"].metrics.exchanges
     assert 8 < begun < 15
     del world["n2"].engine.refusal
     agree(world)
@@ -195,7 +195,7 @@ def test_nothing_is_compared_before_the_trees_are_grown() -> None:
     world.pass_ms(3 * SOON_MS)
     assert world["n1"].trees.ungrown() == 0
     assert world["n2"].exchange.status(world.now_ms)["trees_growing"] > 0
-    assert not world["n2"].meters.exchanges
+    assert not world["n2"].metrics.exchanges
     assert not world.sent["ListItems"], "a tree that is not grown differs from none"
     world["n2"].exchange.pace(1)
     agree(world)
@@ -267,7 +267,7 @@ def test_an_answer_that_never_comes_is_given_up() -> None:
     linked(world)
     world.silent.add(world["n2"].name)
     world.pass_ms(SOON_MS + ANSWER_TIMEOUT_MS + RETRY_MS + 100)
-    assert world["n1"].meters.exchanges == 0
+    assert world["n1"].metrics.exchanges == 0
     assert world.sent["CompareNodes"] >= 2, "and tried again"
     world.silent.clear()
     agree(world)
@@ -278,7 +278,7 @@ def test_late_and_foreign_answers_are_dropped() -> None:
     linked(world)
     peer, stranger = world["n2"].name, NodeId("n9")
     assert world.ask("n1", NodesDiffer(47, 1, False, ()), peer) == []
-    assert world.ask("n1", ItemsAre(48, 1, (), ItemKey(b""), {}), stranger) == []
+    assert world.ask("n1", ListItemsResponse(48, 1, (), ItemKey(b""), {}), stranger) == []
     assert not world["n1"].exchange.waits_for(peer, 1)
 
 
@@ -341,8 +341,8 @@ def test_a_client_that_asks_gets_a_comparison_at_once_and_sees_how_far_it_is() -
     world.put_everywhere(KEYS)
     linked(world).pass_until_in_sync()
     world.pass_ms(200)
-    (answer,) = world.ask("n1", AskExchange(ASK_EXCHANGE, 5))
-    assert isinstance(answer.message, StatusIs)
+    (answer,) = world.ask("n1", AntiEntropyRequest(ANTI_ENTROPY_REQUEST, 5))
+    assert isinstance(answer.message, StatusResponse)
     assert answer.to == 7
     assert answer.message.status["in_sync"] == {
         "n2": {"trees": 16, "in_sync": 0},
@@ -414,7 +414,7 @@ def test_a_full_store_takes_no_part() -> None:
     world.put("n2", KEYS[0], 2)
     world["n1"].engine.refusal = lambda: "memory full"  # type: ignore[method-assign]
     linked(world).pass_ms(3000)
-    assert world["n1"].meters.exchanges == 0
+    assert world["n1"].metrics.exchanges == 0
     del world["n1"].engine.refusal
     agree(world)
 

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.meters import LATENCY_BOUNDS_MS, LatencyHistogram
-from dynamo.repair.governor import SAMPLES_MIN, SLICE_MS, Governor, quantile
+from dynamo.repair.governor import SAMPLES_MIN, SLICE_MS, BackgroundThrottle, quantile
 
 CALM_MS, BUSY_MS = 4.0, 40.0
 SHARE_MIN = 1 / 32
@@ -28,7 +28,7 @@ class Foreground:
         self.puts, self.gets = LatencyHistogram(), LatencyHistogram()
         self.handoff, self.rebuild = Work(), Work()
         self.open = 0
-        self.governor = Governor(
+        self.governor = BackgroundThrottle(
             (self.puts, self.gets),
             lambda: self.open,
             {"handoff": self.handoff, "rebuild": self.rebuild},

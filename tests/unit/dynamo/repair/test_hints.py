@@ -43,7 +43,7 @@ def test_a_hint_is_acknowledged_when_it_is_durable() -> None:
     world = HintsWorld()
     assert world.keep(N1, key_of(b"a"), record_of("n2", 1)) is None
     assert world.tokens() == [Ack(N3, 4, None, True, 1000.0)]
-    assert world.meters.hints_kept == 1
+    assert world.metrics.hints_kept == 1
 
 
 def test_later_records_of_an_item_are_merged_into_its_one_hint() -> None:
@@ -102,7 +102,7 @@ def test_a_delivered_hint_goes_unless_more_was_merged_into_it() -> None:
     assert not world.hints.delivered(newer), "it is gone already"
     assert world.hints.kept() == {}
     assert world.hints.bytes_held() == 0
-    assert world.meters.hints_delivered == 1
+    assert world.metrics.hints_delivered == 1
     world.hints.validate()
 
 
@@ -122,7 +122,7 @@ def test_at_the_bound_hints_are_refused_and_counted() -> None:
     assert answers[0] is None
     assert refused
     assert {answer.cause for answer in refused} == {HINTS_FULL}
-    assert world.meters.hints_refused == len(refused)
+    assert world.metrics.hints_refused == len(refused)
     assert world.hints.bytes_held() <= 1000
     assert world.keep(N1, key_of(b"0"), record_of("a1", 1)) is None, "it grows by nothing"
     (first, *_) = world.hints.page(N1, ItemKey(b""))
@@ -259,7 +259,7 @@ def test_a_damaged_hint_is_shown_to_no_reader_and_a_later_one_takes_its_place() 
     world.keep(N1, key, later)
     assert world.hints.page(N1, ItemKey(b"")) == [Hint(N1, key, later)]
     assert world.hints.count() == 1
-    assert (world.meters.hints_lost, world.meters.corrupt_records) == (1, 1)
+    assert (world.metrics.hints_lost, world.metrics.corrupt_records) == (1, 1)
 
 
 @pytest.mark.parametrize("noticed_before_the_start", [False, True])

@@ -20,16 +20,16 @@ from dynamo.messages import (
     ReplicaStored,
 )
 from dynamo.messages_snapshot import (
-    ASK_DIGESTS,
     BEGIN_RESTORE,
     BEGIN_SNAPSHOT,
+    DIGESTS_REQUEST,
     END_RESTORE,
     PUT_RESTORED,
     READ_SNAPSHOT,
-    AskDigests,
     BeginRestore,
     BeginSnapshot,
-    DigestsAre,
+    DigestsRequest,
+    DigestsResponse,
     EndRestore,
     PutRestored,
     ReadSnapshot,
@@ -219,7 +219,7 @@ def test_a_full_store_asks_for_patience() -> None:
 
 def test_digests_tell_what_is_held(world: KernelWorld) -> None:
     def ask() -> dict[tuple[int, int], int]:
-        (told,) = sent(world.hear(7, AskDigests(ASK_DIGESTS, 9)), DigestsAre)
+        (told,) = sent(world.hear(7, DigestsRequest(DIGESTS_REQUEST, 9)), DigestsResponse)
         return {(partition, n): digest for partition, n, digest in told.digests if digest}
 
     while world.kernel.status()["trees_growing"]:

@@ -7,13 +7,13 @@ import pytest
 from hints_world import N1, N2, N3, N10, RING, TABLE, damage, key_of, record_of
 
 from dynamo.config import TableConfig
-from dynamo.coordination.decisions import STRAYS, Ids
+from dynamo.coordination.decisions import STRAYS, RequestIds
 from dynamo.messages import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut, Send
-from dynamo.meters import Meters
+from dynamo.meters import Metrics
 from dynamo.ports import MEMORY_FULL
 from dynamo.repair import strays
 from dynamo.repair.boot import FORGOT
-from dynamo.repair.strays import PAGE_ROWS_MAX, PAUSE_MS, RETRY_MS, SILENCE_MS, Strays
+from dynamo.repair.strays import PAGE_ROWS_MAX, PAUSE_MS, RETRY_MS, SILENCE_MS, FormerOwnerHandoff
 from dynamo.repair.trees import Trees
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Ring
@@ -33,12 +33,12 @@ class World:
     """What n3 holds, and what it says."""
 
     def __init__(self, me: NodeId = N3, ring: Ring = CHANGED, target: Ring | None = None) -> None:
-        self.store, self.meters, self.now_ms = MemoryEngine(), Meters(), 1000.0
+        self.store, self.metrics, self.now_ms = MemoryEngine(), Metrics(), 1000.0
         self.forgot: list[PartitionId] = []
         self.trees = Trees(self.store, ring, me, (TableConfig("cart", TABLE, 2, 1, 2),))
-        self.strays = Strays(
-            *(me, Rings(ring, target), self.trees, STRAYS, Ids(STRAYS, 0).next),
-            *(INTERVAL_MS, self.meters, self.forgot.append),
+        self.strays = FormerOwnerHandoff(
+            *(me, Rings(ring, target), self.trees, STRAYS, RequestIds(STRAYS, 0).next),
+            *(INTERVAL_MS, self.metrics, self.forgot.append),
         )
 
     def hold(self, *keys: ItemKey, record: bytes = OURS) -> None:
@@ -114,7 +114,7 @@ def test_a_page_that_an_owner_holds_is_dropped_once_that_is_durable_there() -> N
     assert world.holds(A, B, C) == [True] * 3
     assert world.stored(proof) == []
     assert world.holds(A, B, C) == [False] * 3
-    assert world.meters.strays_dropped == 3
+    assert world.metrics.strays_dropped == 3
     assert world.forgot == [3]
     assert world.store.get_meta(FORGOT)
 
@@ -132,7 +132,7 @@ def test_what_is_damaged_goes_when_all_else_has_gone() -> None:
     for _ in range(100):
         world.advance(PAUSE_MS)
     assert not world.store.damaged_keys
-    assert world.meters.strays_dropped == 2
+    assert world.metrics.strays_dropped == 2
 
 
 def test_what_the_owner_holds_otherwise_is_put_there_first() -> None:

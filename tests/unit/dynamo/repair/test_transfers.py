@@ -3,7 +3,7 @@
 from itertools import count
 from typing import Any
 
-from dynamo.background import Durable
+from dynamo.background import OnDurable
 from dynamo.config import TableConfig
 from dynamo.messages import REPLICA_PAGE, ReplicaPage, ReplicaScan, Send
 from dynamo.ports import DISK_FULL
@@ -38,7 +38,7 @@ class Notes(MemoryEngine):
     def become_durable(self) -> None:
         while (group := self.take_group()) is not None:
             for token in self.synced(group):
-                assert isinstance(token, Durable)
+                assert isinstance(token, OnDurable)
                 token.then(0.0)
 
 

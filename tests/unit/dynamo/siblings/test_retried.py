@@ -10,10 +10,10 @@ from dynamo.siblings.record import (
     OVERWRITTEN,
     RETRIED_MAX,
     RETRIED_MS,
+    CausalContext,
     Record,
-    Seen,
+    RetryWindow,
     Value,
-    Window,
     fate,
     forgotten,
     merge,
@@ -26,7 +26,7 @@ from dynamo.siblings.record import (
 from dynamo.types import Actor, OperationId, Stamp
 
 N1, N2 = Actor("n1/a"), Actor("n2/a")
-WINDOW = Window(operations_max=8, retry_window_ms=1000)
+WINDOW = RetryWindow(operations_max=8, retry_window_ms=1000)
 MS = 1 << 16
 
 
@@ -38,7 +38,9 @@ def value(actor: Actor, counter: int, ms: int) -> Value:
     return Value(actor, counter, Stamp(ms * MS), operation(ms), b"%d" % ms)
 
 
-def put(record: Record, ms: int, seen: Seen | None = None, *, retried: bool = False) -> Record:
+def put(
+    record: Record, ms: int, seen: CausalContext | None = None, *, retried: bool = False
+) -> Record:
     """Written by n2 at that time, in place of all that is there."""
     counter = record.history.vector.get(N2, 0) + 1
     seen = seen_by_reader(record) if seen is None else seen
@@ -102,7 +104,7 @@ def test_it_survives_its_bytes() -> None:
 
 @pytest.mark.parametrize("most", [*range(1, 13), 64])
 def test_the_newest_ids_stay_however_few_may(most: int) -> None:
-    window, record = Window(most, 1000), NOTHING
+    window, record = RetryWindow(most, 1000), NOTHING
     for ms in range(1, 100):
         new = value(N2, ms, ms)
         retried = ms == 1

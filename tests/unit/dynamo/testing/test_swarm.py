@@ -2,7 +2,7 @@
 
 from dynamo.testing.disk_faults import NEEDS_FSYNC, DiskFaults
 from dynamo.testing.faults import KINDS
-from dynamo.testing.scenario import DEFAULT, Shape
+from dynamo.testing.scenario import DEFAULT, ScenarioConfig
 from dynamo.testing.swarm import KINDS_MIN, QUORUMS, described, drawn
 
 SHAPES = [drawn(seed) for seed in range(300)]
@@ -36,7 +36,7 @@ def test_nothing_is_lost_that_was_acknowledged_before_a_sync() -> None:
 
 
 def test_what_is_given_stays() -> None:
-    given = drawn(5, Shape(operations=300, kinds=("crash",)))
+    given = drawn(5, ScenarioConfig(operations=300, kinds=("crash",)))
     assert (given.operations, given.kinds) == (300, ("crash",))
     assert given.tables == drawn(5).tables
     assert drawn(5).operations == DEFAULT.operations

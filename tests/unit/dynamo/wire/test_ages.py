@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.wire.ages import WHILE_MS, Ages, stamp_of
+from dynamo.wire.ages import WHILE_MS, TransitTimes, stamp_of
 
 clocks = st.integers(0, 1 << 40)
 journeys = st.lists(st.floats(0.01, 900), min_size=1, max_size=20)
@@ -14,7 +14,7 @@ journeys = st.lists(st.floats(0.01, 900), min_size=1, max_size=20)
 def test_an_age_is_what_the_journey_took_beyond_the_quickest(
     sender_ms: int, receiver_ms: int, frames: list[tuple[int, int]]
 ) -> None:
-    ages, quickest, at_ms = Ages(), None, 0
+    ages, quickest, at_ms = TransitTimes(), None, 0
     for pause_ms, journey_ms in frames:
         at_ms += pause_ms
         stamp = stamp_of(sender_ms + at_ms)
@@ -29,7 +29,7 @@ def test_an_age_is_what_the_journey_took_beyond_the_quickest(
 def test_a_journey_is_known_but_for_half_of_what_the_quickest_ones_differ(
     here_ms: int, there_ms: int, to_ms: list[float], back_ms: list[float]
 ) -> None:
-    here, there = Ages(), Ages()
+    here, there = TransitTimes(), TransitTimes()
     for journey_ms in to_ms:
         there.age_ms(stamp_of(here_ms), there_ms + journey_ms)
     for journey_ms in back_ms:
@@ -41,7 +41,7 @@ def test_a_journey_is_known_but_for_half_of_what_the_quickest_ones_differ(
 
 
 def test_a_journey_is_unknown_until_both_sides_have_heard_each_other() -> None:
-    ages = Ages()
+    ages = TransitTimes()
     assert ages.quickest_us is None
     ages.back_us = 0
     assert ages.journey_ms(stamp_of(5), 6) is None
@@ -52,7 +52,7 @@ def test_a_journey_is_unknown_until_both_sides_have_heard_each_other() -> None:
 
 
 def test_a_receiver_that_stood_still_sees_how_old_what_waited_is() -> None:
-    ages = Ages()
+    ages = TransitTimes()
     for at_ms in range(10, 1000, 10):
         assert ages.age_ms(stamp_of(at_ms), 5_000_000 + at_ms) == 0
     woken_ms = 5_000_000 + 61_000
@@ -62,20 +62,20 @@ def test_a_receiver_that_stood_still_sees_how_old_what_waited_is() -> None:
 
 
 def test_who_does_not_say_when_it_sent_is_taken_to_be_quick() -> None:
-    ages = Ages()
+    ages = TransitTimes()
     assert [ages.age_ms(0, now_ms) for now_ms in (1, 500, 60_000)] == [0, 0, 0]
 
 
 def test_clocks_that_drift_apart_make_no_age() -> None:
     """100 ppm, three times what clocks are said to do, over a day."""
-    ages, oldest = Ages(), 0
+    ages, oldest = TransitTimes(), 0
     for at_ms in range(0, 24 * 3600 * 1000, 1000):
         oldest = max(oldest, ages.age_ms(stamp_of(at_ms), at_ms * 1.0001))
     assert oldest <= 2 * WHILE_MS * 0.0001 + 2
 
 
 def test_a_sender_whose_clock_stood_still_is_taken_for_late_for_two_whiles() -> None:
-    ages, slept_ms = Ages(), 60_000
+    ages, slept_ms = TransitTimes(), 60_000
     assert ages.age_ms(stamp_of(1000), 1000) == 0
     late = [
         at_ms
@@ -87,7 +87,7 @@ def test_a_sender_whose_clock_stood_still_is_taken_for_late_for_two_whiles() -> 
 
 
 def test_an_idle_connection_forgets_its_quickest_frame_no_sooner_than_it_has_another() -> None:
-    ages = Ages()
+    ages = TransitTimes()
     assert ages.age_ms(stamp_of(1), 1) == 0
     assert ages.age_ms(stamp_of(10 * WHILE_MS), 10 * WHILE_MS + 700) == 700
     assert ages.age_ms(stamp_of(10 * WHILE_MS), 10 * WHILE_MS + 701) == 701

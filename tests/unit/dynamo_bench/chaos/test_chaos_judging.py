@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from dynamo.siblings.codec import encode_record
-from dynamo.siblings.record import NOTHING, UNSEEN, Value, Window, operation_id, written
+from dynamo.siblings.record import NOTHING, UNSEEN, RetryWindow, Value, operation_id, written
 from dynamo.types import Actor, Stamp
 from dynamo_bench.chaos.checks.history import Judge, Judgement, Said
 from dynamo_bench.chaos.load.journal import Kind, Status, Step
@@ -39,7 +39,7 @@ def record(*payloads: bytes) -> bytes:
     made = NOTHING
     for number, payload in enumerate(payloads, 1):
         value = Value(Actor(f"n{number}"), 1, Stamp(1), operation_id(1, 1, number), payload)
-        made = written(made, UNSEEN, value, "siblings", Window(64, 10_000))
+        made = written(made, UNSEEN, value, "siblings", RetryWindow(64, 10_000))
     return encode_record(made)
 
 

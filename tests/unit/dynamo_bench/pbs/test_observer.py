@@ -9,7 +9,7 @@ import pytest
 from records import record
 
 from dynamo.keys import parse_item_key
-from dynamo.messages import GET, GET_DONE, PUT, PUT_DONE
+from dynamo.messages import GET, GET_RESPONSE, PUT, PUT_RESPONSE
 from dynamo.messages_batches import REPLICA_GETS, REPLICA_RECORDS
 from dynamo.ring import Ring
 from dynamo.ring.placement import plan
@@ -45,10 +45,10 @@ class Alone:
                 link.close("enough")
             elif kind == PUT:
                 self._values[body[3]] = body[6]
-                link.send((PUT_DONE, id, b"", 0))
+                link.send((PUT_RESPONSE, id, b"", 0))
             elif kind == GET:
                 value = self._values.get(body[3])
-                link.send((GET_DONE, id, () if value is None else (value,), b"", 0))
+                link.send((GET_RESPONSE, id, () if value is None else (value,), b"", 0))
             elif kind == REPLICA_GETS:
                 keys = [parse_item_key(item)[2] for item in body[1]]
                 values = [self._values.get(key) for key in keys]

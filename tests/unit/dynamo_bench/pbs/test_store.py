@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from prometheus_client import generate_latest
 
-from dynamo.meters import JOURNEY_BOUNDS_MS, Histogram, Meters
+from dynamo.meters import JOURNEY_BOUNDS_MS, Histogram, Metrics
 from dynamo.types import NodeId
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.tuning.pbs.fits import Buckets, Delays, Exponential, Mixture, Samples
@@ -82,12 +82,12 @@ def test_each_partition_has_its_own_replicas() -> None:
 
 def page(journeys: dict[str, float], stored_ms: float, times: int = LEAST) -> Histograms:
     """What the page of a node tells that noted the same delays so many times."""
-    meters, seen = Meters(), {NodeId(peer): Histogram(JOURNEY_BOUNDS_MS) for peer in journeys}
+    metrics, seen = Metrics(), {NodeId(peer): Histogram(JOURNEY_BOUNDS_MS) for peer in journeys}
     for _ in range(times):
-        meters.replica_put_ok.observe(stored_ms)
+        metrics.replica_put_ok.observe(stored_ms)
         for peer, ms in journeys.items():
             seen[NodeId(peer)].observe(ms)
-    text = generate_latest(registry_of(meters, Sources(journeys=lambda: seen))).decode()
+    text = generate_latest(registry_of(metrics, Sources(journeys=lambda: seen))).decode()
     return histograms(text)
 
 
