@@ -12,14 +12,14 @@ LOWEST := build/lowest
 # what is measured; 0 takes a minute instead of five, and is tested.
 SHIPPED := .compiled/3
 TESTED := .compiled/0
-COMPILED_TESTED := tests/unit/dynamo tests/unit/dynamo_client tests/scenarios tests/contract \
-    $(addprefix tests/,laws/test_kernel_fuzz.py promises/test_p1_durability.py promises/test_p8_outcomes.py)
-LOWEST_TESTED := tests/compatibility tests/contract tests/integration/test_docs_examples.py \
+COMPILED_TESTED := tests/unit/dynamo tests/unit/dynamo_client tests/guarantees/scenarios \
+    $(addprefix tests/,properties/test_kernel_fuzz.py guarantees/test_p1_durability.py guarantees/test_p8_outcomes.py)
+LOWEST_TESTED := tests/compatibility tests/integration/test_docs_examples.py \
     $(addprefix tests/unit/,dynamo/storage dynamo/wire dynamo_bench dynamo_client dynamo_node dynamo_shop)
 # Nothing of what these are about is compiled.
 UNCOMPILED := tests/unit/dynamo/membership tests/unit/dynamo/testing
 # What happens in virtual time: a run takes as long as it computes, and waits for nothing.
-VIRTUAL := tests/simulation tests/laws tests/scenarios tests/paper tests/unit/dynamo/membership tests/unit/dynamo/testing
+VIRTUAL := tests/simulation tests/properties tests/guarantees tests/unit/dynamo/membership tests/unit/dynamo/testing
 SOURCES := setup.py $(shell find dynamo node client bench services protos -name '*.py')
 GENTLY := nice -n 15
 SEEDS ?= 5000
@@ -78,7 +78,7 @@ virtual: $(INSTALLED)
 sim: $(INSTALLED)
 	$(BIN)/python -m dynamo.testing $(if $(SEED),--seed $(SEED) $(if $(SHRINK),--shrink),--seeds $(SEEDS) --jobs 2)
 
-# The shop's services in virtual time, 2,000 schedules; docs/shop.md. Fewer: SEEDS=100; one: SEED=42.
+# The shop's services in virtual time, 2,000 schedules; docs/guide/shop.md. Fewer: SEEDS=100; one: SEED=42.
 sim-shop: SEEDS = 2000
 sim-shop: $(INSTALLED)
 	SHOP_SEEDS=$(SEEDS) SHOP_SEED=$(SEED) $(BIN)/pytest -q $(if $(SEED),,-n 2) -k test_a_schedule \
@@ -96,20 +96,20 @@ bench: $(MEASURED)
 bench-million: $(MEASURED)
 	$(BENCH) compare --keys 1000000
 
-# The experiments of the Dynamo paper; takes some eight minutes and writes docs/paper.md.
+# The experiments of the Dynamo paper; takes some eight minutes and writes docs/internals/paper.md.
 paper: $(MEASURED)
-	$(BENCH) paper all --page docs/paper.md
+	$(BENCH) paper all --page docs/internals/paper.md
 
-# Beside Redis and etcd, as far as they are installed; writes docs/peers.md.
+# Beside Redis and etcd, as far as they are installed; writes docs/internals/other-stores.md.
 peers: $(MEASURED)
 	$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[dev,peers]'
-	$(BENCH) peers --page docs/peers.md
+	$(BENCH) peers --page docs/internals/other-stores.md
 
-# Real nodes killed, stopped, wiped and cut off under load; docs/chaos.md. Repeat: make chaos SEED=42.
+# Real nodes killed, stopped, wiped and cut off under load; docs/internals/chaos.md. Repeat: make chaos SEED=42.
 chaos: $(INSTALLED)
 	$(BIN)/dynamo-bench chaos $(if $(SEED),--seed $(SEED))
 
-# A whole shop bought out while its processes are killed; docs/shop.md. Repeat: make chaos-shop SEED=42.
+# A whole shop bought out while its processes are killed; docs/guide/shop.md. Repeat: make chaos-shop SEED=42.
 chaos-shop: $(INSTALLED)
 	$(BIN)/dynamo-bench chaos-shop $(if $(SEED),--seed $(SEED))
 
@@ -170,7 +170,7 @@ compiler: $(INSTALLED)
 # The core's own tests, against the wheel instead of the source.
 test-compiled: $(TESTED)/.built
 	DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(GENTLY) $(BIN)/python -P $(BIN)/pytest -q -n 2 \
-	    --dist worksteal -p no:cacheprovider -o pythonpath=tests/worlds \
+	    --dist worksteal -p no:cacheprovider -o pythonpath=tests/support \
 	    -m 'compiled or not (slow or long or integration)' $(COMPILED_TESTED) $(UNCOMPILED:%=--ignore=%)
 
 .compiled/%/.built: $(INSTALLED) $(SOURCES)

@@ -1,1 +1,5 @@
-"""Dynamo for Python: the protocol as pure machines, storage engines and the simulator."""
+"""The dynamo-kv library: the I/O-free protocol core, storage engines and the simulator."""
+
+from dynamo.aliases import install_aliases
+
+install_aliases()

@@ -13,8 +13,6 @@ from functools import cached_property
 from hashlib import blake2b
 from typing import Literal, get_args
 
-from dynamo.durations import duration_ms
-from dynamo.keys import TABLE_ID_MAX
 from dynamo.limits import (
     PRESETS,
     ConfigError,
@@ -26,7 +24,9 @@ from dynamo.limits import (
     check_integer,
     check_name,
 )
-from dynamo.types import NodeId, TableId
+from dynamo.model.keys import TABLE_ID_MAX
+from dynamo.model.types import NodeId, TableId
+from dynamo.util.durations import duration_ms
 
 __all__ = [
     "LOCAL_ID",
@@ -98,12 +98,12 @@ class TableConfig:
 
     @cached_property
     def is_strong(self) -> bool:
-        """Whether its items are linearizable registers (dynamo.paxos)."""
+        """Whether its items are linearizable registers (dynamo.strong)."""
         return self.conflict_rule == "strong"
 
     @cached_property
     def extra(self) -> int:
-        """How many answers more than R and W are needed, while N changes (dynamo.schema)."""
+        """How many answers more than R and W are needed, while N changes (dynamo.model.schema)."""
         return 0
 
     @property

@@ -108,7 +108,7 @@ class NodeLimits:
     Raising it: longer absences are bridged, on more disk; lowering it: more is left to repair."""
     background_share_min: float = 1 / 32
     """What comparisons, copies and hints get of what they could take, however slow clients find the
-    node (`dynamo.repair.governor`). Raising it: repairs go on faster beside busy clients, at 1 as
+    node (`dynamo.repair.throttle`). Raising it: repairs go on faster beside busy clients, at 1 as
     if there were none; lowering it: the reverse."""
 
     def __post_init__(self) -> None:

@@ -7,7 +7,7 @@ store (a shell or the simulator) then hands the tokens back to the kernel as `Pe
 from collections.abc import Collection, Hashable
 from typing import Any, NamedTuple, Protocol
 
-from dynamo.types import ItemKey
+from dynamo.model.types import ItemKey
 
 MEMORY_FULL = "memory full"
 """A store's refusal of everything, deletes as well: only a checkpoint makes room."""
@@ -33,7 +33,7 @@ DAMAGED_KEYS_MAX = 1000
 CORRUPT = "corrupt data"
 """Why a replica whose record is damaged refuses; its node repairs it from the others."""
 OTHER_BASE = "it holds another record than the one before"
-"""Why a replica refuses a patch (dynamo.siblings.patch): it wants the whole record."""
+"""Why a replica refuses a patch (dynamo.records.patch): it wants the whole record."""
 NO_HINT = "not an owner, and no hint"
 """Why a node refuses that neither owns the item nor keeps anything of it for an owner."""
 
@@ -128,7 +128,7 @@ class RecordStore(Protocol):
         start or another over the same disk. Removals are left out, and what was COPIED."""
 
     def written(self, key: ItemKey, position: int) -> Written:
-        """The same of one register (`dynamo.keys.register_key`), with each record that was durable
+        """The same of one register (`dynamo.model.keys.register_key`), with each record that was durable
         there, as far as they are remembered. Behind position 0 lies all that was ever written."""
 
     def compact(self) -> None:

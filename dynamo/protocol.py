@@ -8,7 +8,7 @@ understand, on the cluster's active version, `Scope.protocol`. See decision 073.
 from dataclasses import dataclass, field
 from typing import Final
 
-from dynamo.types import NodeId
+from dynamo.model.types import NodeId
 
 PROTOCOL_MIN: Final = 9
 """The first release's version. Nodes always accept it from clients."""

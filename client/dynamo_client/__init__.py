@@ -25,11 +25,9 @@ from dynamo.errors import (
     ValueTooLarge,
     WrongCluster,
 )
-from dynamo_client.batches import Write
-from dynamo_client.changes import Change, Changes
+from dynamo_client._requests.batch.operations import Write
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
 from dynamo_client.database import Database, connect
-from dynamo_client.entries import Entries
 from dynamo_client.errors import (
     CannotDecode,
     CannotEncode,
@@ -39,13 +37,15 @@ from dynamo_client.errors import (
     OutcomeUnknown,
     Siblings,
 )
-from dynamo_client.group import Group
 from dynamo_client.item import Entry, Item
 from dynamo_client.lazy.client import Client
 from dynamo_client.session import Session
+from dynamo_client.streams.changes import Change, Changes
+from dynamo_client.streams.entries import Entries
+from dynamo_client.streams.group import Group
+from dynamo_client.streams.strong_changes import StrongChange
+from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.strong import Conflict, StrongItem, StrongTable, StrongWrite
-from dynamo_client.strong_changes import StrongChange
-from dynamo_client.strong_entries import StrongEntry
 from dynamo_client.table import Table
 
 __all__ = [

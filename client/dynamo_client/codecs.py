@@ -9,8 +9,8 @@ from typing import Any, Final, NamedTuple, cast
 
 import msgpack
 
+from dynamo_client._requests.extension_types import pack_extension, unpack_extension
 from dynamo_client.errors import CannotDecode, CannotEncode
-from dynamo_client.extension_types import pack_extension, unpack_extension
 
 
 class Codec(NamedTuple):

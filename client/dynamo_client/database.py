@@ -12,31 +12,31 @@ from typing import Any
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
-from dynamo.messages import STATUS_REQUEST, STATUS_RESPONSE
-from dynamo.messages_exchange import ANTI_ENTROPY_REQUEST
-from dynamo.messages_members import AdminResponse
+from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST
+from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
+from dynamo.messages.membership import AdminResponse
+from dynamo.model.types import NodeId
+from dynamo.records.operation_token import decode_operation
 from dynamo.ring import Ring
-from dynamo.siblings.operation_token import decode_operation
-from dynamo.types import NodeId
-from dynamo_client import tables
-from dynamo_client.batches import BatchOperations
-from dynamo_client.calls import CLOSED, Calls
-from dynamo_client.clock import ClusterClock
+from dynamo_client._cluster.calls import CLOSED, Calls
+from dynamo_client._cluster.clock import ClusterClock
+from dynamo_client._cluster.connections import Links
+from dynamo_client._cluster.discovery import first_view, settled
+from dynamo_client._cluster.router import Router
+from dynamo_client._cluster.seeds import Seed, parse_seeds
+from dynamo_client._cluster.table_lookup import TableLookup
+from dynamo_client._cluster.view import View
+from dynamo_client._requests import admin as tables
+from dynamo_client._requests.batch.operations import BatchOperations
+from dynamo_client._requests.item_operations import ItemOperations
+from dynamo_client._requests.operations import READS, Reads
+from dynamo_client._requests.single import Single
+from dynamo_client._runtime.forks import ForkGuard
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
-from dynamo_client.item_operations import ItemOperations
-from dynamo_client.links import Links
-from dynamo_client.operations import READS, Reads
-from dynamo_client.router import Router
-from dynamo_client.runtime.forks import ForkGuard
-from dynamo_client.seeds import Seed, parse_seeds
 from dynamo_client.session import Session
-from dynamo_client.single import Single
 from dynamo_client.strong import StrongTable, strong_outcome
 from dynamo_client.table import Table
-from dynamo_client.table_lookup import TableLookup
-from dynamo_client.view import View
-from dynamo_client.welcome import first_view, settled
 
 
 def connect(
@@ -225,7 +225,7 @@ class Database:
     async def change_members(
         self, action: str, *fields: object, epoch: int | None = None, timeout_ms: float = 5000
     ) -> AdminResponse:
-        """Have a change of members carried out (dynamo.messages_members.AdminRequest): the verdict
+        """Have a change of members carried out (dynamo.messages.membership.AdminRequest): the verdict
         `won`, `lost`, `open`, `busy` or `refused`, the epoch in force, and a sentence.
 
         `epoch`: of the ring on which it was planned; by default the one last learned. `won` is the

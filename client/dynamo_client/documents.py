@@ -18,10 +18,10 @@ from typing import Any, Self
 from dynamo.crdt import documents
 from dynamo.crdt.entries import Entry, Kind, Path, Removal
 from dynamo.errors import InvalidRequest
-from dynamo.siblings.codec import decode_shown
-from dynamo.siblings.record import Value
+from dynamo.records.codec import decode_shown
+from dynamo.records.record import Value
+from dynamo_client._requests.document import Changing, Together
 from dynamo_client.codecs import Codec, decoded, encoded, lists_to_tuples
-from dynamo_client.document import Changing, Together
 from dynamo_client.errors import CannotDecode, CannotEncode
 from dynamo_client.item import Item
 

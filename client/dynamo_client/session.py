@@ -25,9 +25,11 @@ from dynamo.errors import (
     InvalidRequest,
     QuorumNotReached,
 )
-from dynamo.messages_query import QueryResponse
-from dynamo.messages_streams import WatchResponse
-from dynamo.siblings.sessions import (
+from dynamo.messages.query import QueryResponse
+from dynamo.messages.stream import WatchResponse
+from dynamo.model.ranges import KeyRange, RangeScan
+from dynamo.model.types import ItemKey, NodeId
+from dynamo.records.sessions import (
     BEHIND,
     PAUSE_MS_MAX,
     PAUSE_MS_MIN,
@@ -36,15 +38,13 @@ from dynamo.siblings.sessions import (
     first_r,
     whole_r,
 )
-from dynamo.spans import KeyRange, RangeScan
-from dynamo.types import ItemKey, NodeId
-from dynamo_client.batch_items import Found
-from dynamo_client.batches import BatchOperations, Write, Written
+from dynamo_client._cluster.connections import JITTER
+from dynamo_client._requests.batch.items import Found
+from dynamo_client._requests.batch.operations import BatchOperations, Write, Written
+from dynamo_client._requests.item_operations import ItemOperations
+from dynamo_client._requests.operations import REMOVED, Handle, Wanted, Within
 from dynamo_client.codecs import Codec
 from dynamo_client.item import Item
-from dynamo_client.item_operations import ItemOperations
-from dynamo_client.links import JITTER
-from dynamo_client.operations import REMOVED, Handle, Wanted, Within
 from dynamo_client.table import Table
 
 MakeTable: TypeAlias = Callable[[ItemOperations, str, Codec | None, bool], Table]

@@ -13,27 +13,27 @@ from functools import partial
 from typing import Any, NamedTuple, Unpack
 
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
-from dynamo.keys import parse_item_key
-from dynamo.messages_query import QueryResponse
-from dynamo.messages_strong import STRONG_GET, STRONG_PUT, STRONG_TOUCH
+from dynamo.messages.query import QueryResponse
+from dynamo.messages.strong import STRONG_GET, STRONG_PUT, STRONG_TOUCH
+from dynamo.model.keys import parse_item_key
+from dynamo.model.ranges import KeyRange
+from dynamo.model.types import ItemKey, TableId
 from dynamo.operations.strong_pages import resolve_page
-from dynamo.spans import KeyRange
-from dynamo.types import ItemKey, TableId
-from dynamo_client.changes import Asking, Changes
+from dynamo_client._cluster.connections import JITTER
+from dynamo_client._requests.batch.fan_out import check_size, fates
+from dynamo_client._requests.operations import Handle, Operations, Place, Wanted, write_error
+from dynamo_client._requests.ttl import Ttl, ttl_ms_of
 from dynamo_client.codecs import Codec, all_decoded, decoded, encoded
 from dynamo_client.errors import NotFound
-from dynamo_client.group import Group, Leases
-from dynamo_client.group import Options as GroupOptions
-from dynamo_client.links import JITTER
-from dynamo_client.lives import Ttl, ttl_ms_of
-from dynamo_client.operations import Handle, Operations, Place, Wanted, write_error
-from dynamo_client.side_by_side import check_size, fates
-from dynamo_client.strong_changes import StrongChange, StrongChanges, Versions
-from dynamo_client.strong_entries import StrongEntries
+from dynamo_client.streams.changes import Asking, Changes
+from dynamo_client.streams.group import Group, Leases
+from dynamo_client.streams.group import Options as GroupOptions
+from dynamo_client.streams.strong_changes import StrongChange, StrongChanges, Versions
+from dynamo_client.streams.strong_entries import StrongEntries
 from dynamo_client.table import Key, pairs_of
 
 ANY_VERSION, NO_VALUE, NEVER = -1, 0, -2
-"""What a change may expect beside a version (dynamo.messages_strong.StrongPut)."""
+"""What a change may expect beside a version (dynamo.messages.strong.StrongPut)."""
 APPLIED, CONFLICT = 1, 2
 """The verdicts on a change."""
 AHEAD_MS_MAX = 1024
@@ -322,7 +322,7 @@ class StrongTable:
         self, name: str, leases: Leases, **options: Unpack[GroupOptions]
     ) -> Group[StrongChange]:
         """A consumer of the group of that name, for `async with` and then `async for`: all of them
-        share the changes (dynamo_client.group). `leases`: a strong table, which keeps who does what
+        share the changes (dynamo_client.streams.group). `leases`: a strong table, which keeps who does what
         and how far that is. Options: existing, slices, lease_ms. Raises InvalidRequest."""
         return Group(self.name, name, leases, self.watch, **options)
 

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from dynamo_client import backups
-from dynamo_client.restore import Restored
-from dynamo_client.snapshot_files import Manifest
+from dynamo_client.backups.manifest import Manifest
+from dynamo_client.backups.restorer import Restored
 from dynamo_client.sync import Database
 
 

@@ -7,15 +7,18 @@ from functools import partial
 from typing import Any, Unpack
 
 from dynamo.errors import DeadlineExceeded, DynamoError, Failure, InvalidRequest, Unavailable
-from dynamo.messages_query import QueryResponse
-from dynamo.spans import KeyRange
-from dynamo.tuples import made
-from dynamo.types import TableId
-from dynamo_client.attempts import late_after
-from dynamo_client.batches import Write
-from dynamo_client.changes import Asking, Change, Changes, newest
+from dynamo.messages.query import QueryResponse
+from dynamo.model.ranges import KeyRange
+from dynamo.model.types import TableId
+from dynamo.util.tuples import made
+from dynamo_client._cluster.connections import JITTER
+from dynamo_client._requests.batch.operations import Write
+from dynamo_client._requests.document import Document, Options
+from dynamo_client._requests.item_operations import Carried, ItemOperations
+from dynamo_client._requests.operations import REMOVED, Handle, Wanted, Within
+from dynamo_client._requests.retries import late_after
+from dynamo_client._requests.ttl import Ttl
 from dynamo_client.codecs import RAW, Codec, all_decoded
-from dynamo_client.document import Document, Options
 from dynamo_client.documents import (
     READ_ONLY,
     Counter,
@@ -25,15 +28,12 @@ from dynamo_client.documents import (
     plain_item,
     plain_value,
 )
-from dynamo_client.entries import Entries
 from dynamo_client.errors import OutcomeUnknown
-from dynamo_client.group import Group, Leases
-from dynamo_client.group import Options as GroupOptions
 from dynamo_client.item import Item
-from dynamo_client.item_operations import Carried, ItemOperations
-from dynamo_client.links import JITTER
-from dynamo_client.lives import Ttl
-from dynamo_client.operations import REMOVED, Handle, Wanted, Within
+from dynamo_client.streams.changes import Asking, Change, Changes, newest
+from dynamo_client.streams.entries import Entries
+from dynamo_client.streams.group import Group, Leases
+from dynamo_client.streams.group import Options as GroupOptions
 
 Key = str | bytes
 """Text stands for its UTF-8."""
@@ -267,7 +267,7 @@ class Table:
 
     def group(self, name: str, leases: Leases, **options: Unpack[GroupOptions]) -> Group[Change]:
         """A consumer of the group of that name, for `async with` and then `async for`: all of them
-        share the changes (dynamo_client.group). `leases`: a strong table, which keeps who does what
+        share the changes (dynamo_client.streams.group). `leases`: a strong table, which keeps who does what
         and how far that is. Options: existing, slices, lease_ms. Raises InvalidRequest."""
         return Group(self.name, name, leases, self.watch, **options)
 

@@ -3,12 +3,12 @@
 from collections.abc import Callable
 from typing import Any
 
-from dynamo.background import Component, Handler
-from dynamo.coordination.batches import BatchCoordinator
+from dynamo.component import Component, Handler
+from dynamo.coordination.batch import BatchCoordinator
 from dynamo.coordination.decisions import BATCHES
-from dynamo.messages import Source
-from dynamo.messages_batches import BatchGet, BatchPut, ReplicaGets, ReplicaPuts, ReplicaPutsStored
-from dynamo.types import Instant, NodeId
+from dynamo.messages.batch import BatchGet, BatchPut, ReplicaGets, ReplicaPuts, ReplicaPutsStored
+from dynamo.messages.kv import Source
+from dynamo.model.types import Instant, NodeId
 
 Replicate = Callable[[Source, ReplicaPuts, float], list[Any]]
 """(source, message, now_ms) -> effects."""

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from dynamo.errors import Code
-from dynamo.messages import Effect
+from dynamo.messages.kv import Effect
+from dynamo.model.types import ItemKey
 from dynamo.ports import BEHIND, UNKNOWN_TABLE
-from dynamo.types import ItemKey
 
 PUTS, GETS, OUTCOMES, REPAIRS, HANDOFF, STRAYS, CLOSING, DURABLE_GETS, QUERIES = range(9)
 BATCHES, STRONG, STREAMS, EXPIRY = 9, 10, 11, 12

@@ -3,9 +3,9 @@
 from typing import Final
 from zlib import crc32
 
-from dynamo.history import Dot, History
-from dynamo.tuples import made
-from dynamo.types import Actor, NodeId, PartitionId
+from dynamo.model.causal_history import Dot, History
+from dynamo.model.types import Actor, NodeId, PartitionId
+from dynamo.util.tuples import made
 
 EPOCH_BITS: Final = 32
 """A counter is epoch << 32 | count; the epoch rises at every start, so no dot returns."""
@@ -18,10 +18,10 @@ class Identity:
 
     A dot's counter belongs to (node, incarnation, partition). It starts each epoch (each start of
     the daemon, numbered durably before serving) above all earlier ones, so nothing is written to
-    issue one. What this node may have shipped and forgotten (dynamo.history): the dots below the
+    issue one. What this node may have shipped and forgotten (dynamo.model.causal_history): the dots below the
     counter at which its newest unclean start began, and in a partition whose records it has handed
     over and dropped, all that it had issued there by then. What it wrote as a stand-in for owners
-    (dynamo.coordination.away) is in hints, so its own records do not know of it; other hints do, as
+    (dynamo.coordination.writes.non_owner) is in hints, so its own records do not know of it; other hints do, as
     long as none of them is dropped.
     """
 

@@ -9,8 +9,8 @@ detector (dynamo.membership) found silent while nobody asked it for anything.
 
 from typing import Final
 
-from dynamo.clocks import ClockSkew
-from dynamo.types import NodeId
+from dynamo.model.types import NodeId
+from dynamo.util.clock_skew import ClockSkew
 
 SUSPECT_AFTER_MS: Final = 150.0
 """Raising it: a stopped peer holds reads up longer; lowering it: a pause looks like a stop."""

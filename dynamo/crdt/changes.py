@@ -16,7 +16,7 @@ observed; what others write meanwhile stands beside it, and reading adds it up
 (`dynamo.crdt.documents`).
 
 An entry holds only what its operation said, so two dots of one operation are the same event.
-`dynamo.coordination.counters` later folds increments into sums.
+`dynamo.coordination.writes.counters` later folds increments into sums.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
 """A document as a reader sees it: its entries added up.
 
 Law: what is read depends on the set of entries alone, not on their order, so replicas that hold the
-same record read the same; and records are joined like all others (dynamo.siblings.record).
+same record read the same; and records are joined like all others (dynamo.records.record).
 """
 
 from collections.abc import Callable, Iterable

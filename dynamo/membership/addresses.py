@@ -13,8 +13,8 @@ from collections.abc import Collection, Iterable, Mapping
 import msgspec
 
 from dynamo.errors import CorruptData
+from dynamo.model.types import NodeId
 from dynamo.ports import RecordStore
-from dynamo.types import NodeId
 
 Address = tuple[str, int]
 

@@ -17,10 +17,10 @@ from typing import Any, NamedTuple
 import msgpack
 
 from dynamo.errors import InvalidRequest
-from dynamo.membership.paxos import Voter
+from dynamo.membership.reconfiguration.paxos import Voter
+from dynamo.model.schema import NO_SCHEMA, Schema
+from dynamo.model.types import NodeId
 from dynamo.ring.ring import Ring
-from dynamo.schema import NO_SCHEMA, Schema
-from dynamo.types import NodeId
 
 FORMAT_VERSION = 5
 FOUNDED = "founded"

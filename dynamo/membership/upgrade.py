@@ -8,13 +8,13 @@ nodes merge it by maximum and need no consensus. It is logged before anything in
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from dynamo.background import Component, Handler, OnDurable
+from dynamo.component import Component, Handler, OnDurable
 from dynamo.errors import IncompatiblePeer, InvalidRequest
-from dynamo.messages import Disconnect, Effect, Send
-from dynamo.messages_members import PROTOCOL_STATE, ProtocolState
+from dynamo.messages.kv import Disconnect, Effect, Send
+from dynamo.messages.membership import PROTOCOL_STATE, ProtocolState
+from dynamo.model.types import Instant, NodeId
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MAX, PROTOCOL_MIN, ProtocolVersions
-from dynamo.types import Instant, NodeId
 
 ACTIVE_PROTOCOL = "active protocol"
 BOOTSTRAP_PROTOCOL = "bootstrap protocol"

@@ -11,7 +11,7 @@ inserting never moves others. A change is one XOR in one leaf: the old hash out,
 any order. The root changes with it; the branches are folded from the leaves where roots differ,
 which is rare.
 
-Laws (tests/laws/test_merkle_laws.py), but for hashes that collide, one pair in 2**62:
+Laws (tests/properties/test_merkle_laws.py), but for hashes that collide, one pair in 2**62:
 equal sets of items have equal roots and unequal sets unequal ones; the leaves that differ are the
 leaves of the items that differ; a tree of any history of changes is the tree of what is left.
 """

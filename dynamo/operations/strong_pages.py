@@ -8,8 +8,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import islice
 
-from dynamo.messages_query import PageItem, QueryResponse, strong_item
-from dynamo.types import ItemKey
+from dynamo.messages.query import PageItem, QueryResponse, strong_item
+from dynamo.model.types import ItemKey
 
 READS_AT_ONCE = 32
 """Raising it: fewer sequential round trips; lowering it: less memory for each page."""

@@ -9,14 +9,14 @@ Nothing is known of who follows but the question that waits.
 from collections.abc import Callable, Collection
 from typing import Any
 
-from dynamo.background import Component, Handler
-from dynamo.keys import is_register_key, item_of_register, table_of_key
-from dynamo.messages import Send, Source
-from dynamo.messages_streams import CHANGES_RESPONSE, ChangesRequest, ChangesResponse
-from dynamo.messages_strong import BallotFields
-from dynamo.meters import Metrics
+from dynamo.component import Component, Handler
+from dynamo.messages.kv import Send, Source
+from dynamo.messages.stream import CHANGES_RESPONSE, ChangesRequest, ChangesResponse
+from dynamo.messages.strong import BallotFields
+from dynamo.metrics import Metrics
+from dynamo.model.keys import is_register_key, item_of_register, table_of_key
+from dynamo.model.types import Actor, Instant, ItemKey, NodeId, TableId
 from dynamo.ports import RecordStore
-from dynamo.types import Actor, Instant, ItemKey, NodeId, TableId
 
 CHANGES_AT_ONCE = 256
 """Raising it: fewer questions of who is behind; lowering it: shorter pauses of event loops, and

@@ -12,18 +12,19 @@ from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
 from typing import Final, Protocol
 
-from dynamo.background import OnDurable
+from dynamo.component import OnDurable
 from dynamo.config import TableConfig
 from dynamo.errors import CorruptData
-from dynamo.history import EMPTY, History
-from dynamo.keys import (
-    is_register_key,
-    partition_bounds,
-    partition_of_key,
-    register_bounds,
-    table_of_key,
+from dynamo.messages.anti_entropy import Floor
+from dynamo.messages.batch import (
+    BYTES_AT_ONCE_TARGET,
+    REPLICA_PUTS_STORED,
+    ReplicaGets,
+    ReplicaPuts,
+    ReplicaPutsStored,
 )
-from dynamo.messages import (
+from dynamo.messages.factories import ack, replica_digest, replica_record
+from dynamo.messages.kv import (
     DIGEST_ONLY,
     REPLICA_MERGED,
     REPLICA_PAGE,
@@ -46,16 +47,16 @@ from dynamo.messages import (
     Send,
     Source,
 )
-from dynamo.messages_batches import (
-    BYTES_AT_ONCE_TARGET,
-    REPLICA_PUTS_STORED,
-    ReplicaGets,
-    ReplicaPuts,
-    ReplicaPutsStored,
+from dynamo.metrics import Metrics
+from dynamo.model.causal_history import EMPTY, History
+from dynamo.model.keys import (
+    is_register_key,
+    partition_bounds,
+    partition_of_key,
+    register_bounds,
+    table_of_key,
 )
-from dynamo.messages_exchange import Floor
-from dynamo.messages_made import ack, replica_digest, replica_record
-from dynamo.meters import Metrics
+from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.ports import (
     BARRIER,
     COPIED,
@@ -67,9 +68,9 @@ from dynamo.ports import (
     RecordStore,
 )
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
-from dynamo.siblings.codec import DIGEST_BYTES, decode_record, encode_record, verified
-from dynamo.siblings.patch import is_patch, patched
-from dynamo.siblings.record import (
+from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record, verified
+from dynamo.records.patch import is_patch, patched
+from dynamo.records.record import (
     NOTHING,
     VOID,
     Record,
@@ -79,7 +80,6 @@ from dynamo.siblings.record import (
     supersedes,
     was_applied,
 )
-from dynamo.types import ItemKey, PartitionId, TableId
 
 PAGE_ITEMS_MAX: Final = 256
 PAGE_BYTES_MAX: Final = 1 << 20
@@ -89,7 +89,7 @@ record declines. Raising it leaves more time for the repair; lowering it ends th
 
 
 class Stale(Protocol):
-    """What a node knows to have been removed (dynamo.repair.settled)."""
+    """What a node knows to have been removed (dynamo.repair.gc.stable_vectors)."""
 
     @property
     def known(self) -> AbstractSet[bytes]:

@@ -20,7 +20,7 @@ from typing import Final
 
 import mmh3
 
-from dynamo.types import PartitionId, TableId, Token
+from dynamo.model.types import PartitionId, TableId, Token
 
 TOKEN_BITS: Final = 64
 """The width of a token; the ring is the numbers 0 <= token < 2 ** TOKEN_BITS."""

@@ -9,14 +9,14 @@ Picture:  old   n1 n2 n3          owners n1 n2 n3 n4, extra 1
           new   n1    n3 n4       W = 2 asks for 3 of the 4: at least 2 of either side
 
 During a change some still count in the old owners alone, some in both, some in the new alone. The
-first and the last never exist at once (`dynamo.membership.change`), and whoever counts in both
+first and the last never exist at once (`dynamo.membership.reconfiguration.change`), and whoever counts in both
 meets either.
 """
 
 from typing import NamedTuple
 
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.ring import Ring
-from dynamo.types import NodeId, PartitionId
 
 
 class Owners(NamedTuple):

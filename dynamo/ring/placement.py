@@ -22,11 +22,11 @@ from typing import NamedTuple
 import mmh3
 
 from dynamo.errors import InvalidRequest
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.hashing import partitions_are_legal
 from dynamo.ring.prefixes import choose_prefixes
 from dynamo.ring.ring import N_LIMIT, Member, Ring, check_members
 from dynamo.ring.shares import fair_shares, spread
-from dynamo.types import NodeId, PartitionId
 
 PARTITIONS_PER_MEMBER_MIN = 4
 """With fewer, within one slot of the share is far from balanced. A warning, not a refusal."""

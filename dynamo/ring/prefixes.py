@@ -21,10 +21,10 @@ still comes as near as it can, and the caller counts what was met.
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.flow import Network
 from dynamo.ring.ring import Member, Ring
 from dynamo.ring.shares import Group, fair_shares, slot_bounds, spread
-from dynamo.types import NodeId, PartitionId
 
 NodeLists = list[list[NodeId]]
 """Per partition some nodes; an earlier one is preferred where all else is equal."""

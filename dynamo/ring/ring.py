@@ -21,8 +21,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from dynamo.errors import InvalidRequest
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.hashing import PARTITIONS_MAX, partitions_are_legal
-from dynamo.types import NodeId, PartitionId
 
 FORMAT_VERSION = 1
 """Stands first in the ring's value, so that a reader knows what it may not understand."""

@@ -18,8 +18,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from math import ceil, floor
 
+from dynamo.model.types import NodeId
 from dynamo.ring.ring import Member
-from dynamo.types import NodeId
 
 _BISECTIONS = 200
 _ROUNDING = 1e-6

@@ -2,10 +2,10 @@
 
 from dynamo.storage.engine import LogEngine
 from dynamo.storage.files import DirectoryInUse, DiskFull, Files, OsFiles
-from dynamo.storage.memory_engine import MemoryEngine
+from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.storage.opening import open_engine
 from dynamo.storage.port import Durability, Engine, EngineOptions
-from dynamo.storage.recovery import Recovery
+from dynamo.storage.wal.recovery import Recovery
 
 __all__ = [
     "DirectoryInUse",

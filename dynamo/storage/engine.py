@@ -19,9 +19,15 @@ from typing import Any, Final
 from zlib_ng.zlib_ng import crc32
 
 from dynamo.errors import CorruptData
+from dynamo.model.types import ItemKey
 from dynamo.ports import COPIED, DAMAGED_KEYS_MAX, DISK_FULL, MEMORY_FULL, Changed, Written
-from dynamo.storage.changed_keys import ChangedKeys, unpacked
-from dynamo.storage.checkpoint import (
+from dynamo.storage.checksum import opened, unopened
+from dynamo.storage.files import DiskFull, Files
+from dynamo.storage.memory.changed_keys import ChangedKeys, unpacked
+from dynamo.storage.memory.layers import PinnedLayers, newest
+from dynamo.storage.memory.memtable import Memtable
+from dynamo.storage.port import EngineFigures, EngineOptions, RunningCheckpoint, WriteGroup
+from dynamo.storage.table.checkpoint import (
     Checkpoint,
     Position,
     Slice,
@@ -29,17 +35,11 @@ from dynamo.storage.checkpoint import (
     read_state,
     write_position,
 )
-from dynamo.storage.compaction import Compactor
-from dynamo.storage.files import DiskFull, Files
-from dynamo.storage.layers import PinnedLayers, newest
-from dynamo.storage.log import Log
-from dynamo.storage.port import EngineFigures, EngineOptions, RunningCheckpoint, WriteGroup
-from dynamo.storage.recent_writes import Memtable
-from dynamo.storage.recovery import Recovery, Replay
-from dynamo.storage.sealing import opened, unopened
-from dynamo.storage.segment import Writes, encode_writes
-from dynamo.storage.tables import CheckpointTable
-from dynamo.types import ItemKey
+from dynamo.storage.table.compaction import Compactor
+from dynamo.storage.table.port import CheckpointTable
+from dynamo.storage.wal.log import Log
+from dynamo.storage.wal.recovery import Recovery, Replay
+from dynamo.storage.wal.segment import Writes, encode_writes
 
 SEGMENTS_MAX: Final = 6
 """A checkpoint is due when more segments hold groups; each unclean start begins a new one."""

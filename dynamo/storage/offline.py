@@ -5,14 +5,14 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from dynamo.errors import CorruptData
-from dynamo.storage import long_keys
-from dynamo.storage.checkpoint import STATE_PREFIX, Position, read_position, read_state
+from dynamo.storage.checksum import opened
 from dynamo.storage.files import OsFiles
-from dynamo.storage.pages import PageFile, Tree
-from dynamo.storage.recovery import Replay
-from dynamo.storage.sealing import opened
-from dynamo.storage.segment import Writes
-from dynamo.storage.tables import MemoryTable
+from dynamo.storage.table import long_keys
+from dynamo.storage.table.checkpoint import STATE_PREFIX, Position, read_position, read_state
+from dynamo.storage.table.pages import PageFile, Tree
+from dynamo.storage.table.port import MemoryTable
+from dynamo.storage.wal.recovery import Replay
+from dynamo.storage.wal.segment import Writes
 
 PROBLEMS_LISTED = 20
 

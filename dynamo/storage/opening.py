@@ -7,14 +7,14 @@ DIR/table/data.mdb          the checkpoint table
 """
 
 from dynamo.errors import StorageFailed
-from dynamo.storage.compaction import Compactor
 from dynamo.storage.engine import LogEngine
 from dynamo.storage.files import OsFiles
-from dynamo.storage.lmdb_table import LmdbTable
-from dynamo.storage.memory_engine import MemoryEngine
+from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.storage.port import Engine, EngineOptions
-from dynamo.storage.recovery import Recovery
 from dynamo.storage.system import file_size_limit
+from dynamo.storage.table.compaction import Compactor
+from dynamo.storage.table.lmdb_table import LmdbTable
+from dynamo.storage.wal.recovery import Recovery
 
 FILE_BYTES_MIN = 16 << 20
 """The lowest usable RLIMIT_FSIZE: the largest log group must fit in one segment."""

@@ -15,8 +15,8 @@ from collections.abc import Hashable, Iterator
 from typing import Literal, NamedTuple, Protocol
 
 from dynamo.ports import RecordStore
-from dynamo.storage.checkpoint import Slice
-from dynamo.storage.recovery import Recovery
+from dynamo.storage.table.checkpoint import Slice
+from dynamo.storage.wal.recovery import Recovery
 
 Durability = Literal["fsync", "interval", "memory"]
 

@@ -1,6 +1,6 @@
 """`python -m dynamo.testing`."""
 
-from dynamo.testing.cli import app
+from dynamo.testing.runner.cli import app
 
 if __name__ == "__main__":
     app()

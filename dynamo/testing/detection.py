@@ -16,8 +16,8 @@ from typing import NamedTuple, Protocol
 import typer
 
 from dynamo.limits import PRESETS
-from dynamo.membership.patience import AdaptiveTimeout
-from dynamo.testing.neighbourhood import RESEND_MS, Neighbourhood
+from dynamo.membership.swim.adaptive_timeout import AdaptiveTimeout
+from dynamo.testing.cluster.swim import RESEND_MS, Neighbourhood
 
 HOUR_MS = 3_600_000.0
 LAN = PRESETS["lan"]

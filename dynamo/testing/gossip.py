@@ -1,7 +1,7 @@
 """How fast a change gets around, and what it costs: `python -m dynamo.testing.gossip`.
 
 One member of n changes its incarnation; each round every member talks to one other, push and pull,
-as `dynamo.membership.gossip` does it. Counted: rounds until all know, and the bytes that a member
+as `dynamo.membership.swim.gossip` does it. Counted: rounds until all know, and the bytes that a member
 sends in a round, both directions of its exchanges, packed as on the wire; then a whole zone dies at
 once and as many claims change as there is room for and more.
 """
@@ -12,10 +12,10 @@ from typing import Annotated, Any, NamedTuple
 import typer
 from msgpack import packb
 
-from dynamo.membership.claims import ALIVE, DEAD, MemberState, MemberStates
-from dynamo.membership.dice import SeededRng
-from dynamo.membership.gossip import Gossip
-from dynamo.types import NodeId
+from dynamo.membership.swim.gossip import Gossip
+from dynamo.membership.swim.member_state import ALIVE, DEAD, MemberState, MemberStates
+from dynamo.model.types import NodeId
+from dynamo.util.rng import SeededRng
 
 ROUNDS_MAX = 500
 

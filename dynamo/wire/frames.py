@@ -2,7 +2,7 @@
 
     frame   = length (4 bytes, big-endian) + format (1 byte) + stamp (8 bytes) + body
     length  = 9 + len(body)
-    stamp   = when it was sent, in µs of the sender's own clock, or 0 (dynamo.wire.ages)
+    stamp   = when it was sent, in µs of the sender's own clock, or 0 (dynamo.wire.transit_time)
     body    = msgpack array of messages
     message = msgpack array [kind, ...], kind an integer: 0-9 for the link, from 10 for others
 

@@ -19,7 +19,7 @@ import msgspec
 
 from dynamo.errors import IncompatiblePeer, ProtocolViolation, WrongCluster
 from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
-from dynamo.wire import strangers
+from dynamo.wire import wrong_protocol as strangers
 
 MAGIC: Final = b"DYNM"
 HELLO_BYTES_MAX: Final = 8192

@@ -19,8 +19,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, cast
 
 from dynamo.errors import ProtocolViolation
-from dynamo.meters import Histogram
-from dynamo.wire.ages import TransitTimes
+from dynamo.metrics import Histogram
 from dynamo.wire.frames import (
     KIND_APPLICATION_MIN,
     FrameDecoder,
@@ -37,6 +36,7 @@ from dynamo.wire.handshake import (
 )
 from dynamo.wire.limits import LinkLimits
 from dynamo.wire.sender import CLOSING, GREETING, LOST, OPEN, Sender
+from dynamo.wire.transit_time import TransitTimes
 
 KIND_GOODBYE: Final = 0
 KIND_PING: Final = 1
@@ -46,7 +46,7 @@ KIND_QUICKEST: Final = 3
 
 OLD_MS: Final = 50
 """From this age of its first frame on, what one read brought is handed over frame by frame. Not
-above that of dynamo.coordination.lateness, or frames would be judged by the age of others."""
+above that of dynamo.coordination.deadlines, or frames would be judged by the age of others."""
 MEASURED_ONE_IN: Final = 4
 """Of so many reads from a member one has its frames' journeys noted. Raising it: less work under
 load (a µs each); lowering it: rare delays are known sooner."""

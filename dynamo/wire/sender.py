@@ -14,9 +14,9 @@ import time
 from collections.abc import Callable
 from typing import Final, cast
 
-from dynamo.wire.ages import stamp_of
 from dynamo.wire.frames import FrameEncoder, Message, pack_message, too_large
 from dynamo.wire.limits import LinkLimits
+from dynamo.wire.transit_time import stamp_of
 
 GREETING, OPEN, CLOSING, LOST = range(4)
 """A link's states, in the order in which it goes through them."""

@@ -3,7 +3,7 @@
 import platform
 from importlib.metadata import PackageNotFoundError, version
 
-from dynamo import history
+from dynamo.model import causal_history as history
 from dynamo.protocol import PROTOCOL_MAX
 
 DISTRIBUTION = "dynamo-kv"

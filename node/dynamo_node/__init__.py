@@ -2,8 +2,10 @@
 
 from typing import TYPE_CHECKING, Any
 
+import dynamo  # noqa: F401 (installs the aliases of moved modules)
+
 if TYPE_CHECKING:
-    from dynamo_node.local_cluster import LocalCluster
+    from dynamo_node.local.cluster import LocalCluster
 
 __all__ = ["LocalCluster"]
 
@@ -12,7 +14,7 @@ def __getattr__(name: str) -> Any:
     """Import the cluster only when it is asked for: the command line starts faster without."""
     if name == "LocalCluster":
         try:
-            from dynamo_node.local_cluster import LocalCluster
+            from dynamo_node.local.cluster import LocalCluster
         except ModuleNotFoundError as missing:
             raise ImportError(f"{missing}; pip install 'dynamo-kv[node]'") from missing
         return LocalCluster

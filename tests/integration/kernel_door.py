@@ -7,14 +7,14 @@ from typing import cast
 
 from dynamo.config import ClusterConfig, TableConfig
 from dynamo.coordination.identity import Identity
-from dynamo.kernel import Kernel
-from dynamo.messages import Event, Persisted, Received, Send
-from dynamo.meters import Metrics
+from dynamo.kernel.kernel import Kernel
+from dynamo.messages.kv import Event, Persisted, Received, Send
+from dynamo.metrics import Metrics
+from dynamo.model.types import Instant
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
-from dynamo.storage.memory_engine import MemoryEngine
-from dynamo.types import Instant
-from dynamo_node.door import Answer, Request
+from dynamo.storage.memory.engine import MemoryEngine
+from dynamo_node.api.node_api import Answer, Request
 
 
 class KernelDoor:

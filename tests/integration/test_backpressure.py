@@ -11,7 +11,7 @@ from cluster_process import ClusterProcess
 from dynamo.config import builtin
 from dynamo.limits import MIB, NodeLimits
 from dynamo_client import RAW, connect
-from dynamo_node.config_text import render
+from dynamo_node.config.renderer import render
 from dynamo_protos import kv_pb2, kv_pb2_grpc, strong_pb2, strong_pb2_grpc
 
 VALUE = bytes(MIB)

@@ -11,8 +11,7 @@ from frames_client import CART, CLIENT, SESSION, FramesClient, framed, get, pack
 from remembering import serves_all
 
 from dynamo.errors import Code
-from dynamo.keys import item_key
-from dynamo.messages import (
+from dynamo.messages.kv import (
     GET,
     OUTCOME_REQUEST,
     PUT,
@@ -25,9 +24,10 @@ from dynamo.messages import (
     ReplicaPut,
     ReplicaStored,
 )
+from dynamo.model.keys import item_key
+from dynamo.model.types import ItemKey, OperationId
+from dynamo.records.codec import encode_context, opened_context
 from dynamo.ring.hashing import partition_of, token_of
-from dynamo.siblings.codec import encode_context, opened_context
-from dynamo.types import ItemKey, OperationId
 from dynamo.wire import Hello, Refusal
 from dynamo.wire.handshake import PROTOCOL_MAX, PROTOCOL_MIN, encode_hello
 from dynamo_client import (

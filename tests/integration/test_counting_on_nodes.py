@@ -8,8 +8,8 @@ import grpc.aio
 import pytest
 from cluster_process import ClusterProcess
 
+from dynamo.model.types import TableId
 from dynamo.ring import partition_of, token_of
-from dynamo.types import TableId
 from dynamo_client import OutcomeUnknown, Unavailable, connect
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 

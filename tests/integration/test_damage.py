@@ -23,8 +23,8 @@ from frames_client import FramesClient, get, packed, put
 from remembering import serves_all
 from scraping import until_metrics
 
-from dynamo.messages import STATUS_REQUEST, GetResponse, PutResponse, StatusRequest
-from dynamo.storage.segment import GROUP_HEADER_BYTES, encode_group, sound_groups
+from dynamo.messages.kv import STATUS_REQUEST, GetResponse, PutResponse, StatusRequest
+from dynamo.storage.wal.segment import GROUP_HEADER_BYTES, encode_group, sound_groups
 from dynamo_client import connect
 
 pytestmark = [

@@ -142,8 +142,8 @@ def test_an_example_runs(
 def test_the_documents_have_examples() -> None:
     programs = [example.path for example in EXAMPLES if example.is_program]
     assert "README.md" in programs
-    assert programs.count("docs/client.md") >= 3
-    assert "docs/shop.md" in programs
+    assert programs.count("docs/guide/client.md") >= 3
+    assert "docs/guide/shop.md" in programs
 
 
 @pytest.mark.parametrize(

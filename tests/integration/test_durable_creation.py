@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo_node.directory import cluster_id, node_directory
+from dynamo_node.runtime.directory import cluster_id, node_directory
 from dynamo_shop.runtime.durable import create_directory
 from dynamo_shop.vault.encryption import KEY_BYTES, key_of
 

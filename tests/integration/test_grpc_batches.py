@@ -10,7 +10,7 @@ import pytest_asyncio
 from kernel_door import KernelDoor
 
 from dynamo.config import builtin
-from dynamo_node.grpc_edge import start_grpc
+from dynamo_node.api.grpc.server import start_grpc
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 

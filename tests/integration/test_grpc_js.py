@@ -16,7 +16,7 @@ import pytest_asyncio
 from kernel_door import KernelDoor
 
 from dynamo.config import builtin
-from dynamo_node.grpc_edge import start_grpc
+from dynamo_node.api.grpc.server import start_grpc
 
 HERE = Path(__file__).parent / "grpc_js"
 PROTOS = Path(__file__).parents[2] / "protos"

@@ -8,7 +8,7 @@ import pytest
 from kernel_door import KernelDoor
 
 from dynamo.config import builtin
-from dynamo_node.grpc_edge import start_grpc
+from dynamo_node.api.grpc.server import start_grpc
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.server import new_server
 

@@ -12,11 +12,11 @@ from kernel_door import KernelDoor
 
 from dynamo.config import TableConfig, builtin
 from dynamo.errors import Code, Failure
-from dynamo.messages import Get, failed
-from dynamo.messages_batches import BatchGet
-from dynamo_node import grpc_sessions
-from dynamo_node.door import Answer, Request
-from dynamo_node.grpc_edge import start_grpc
+from dynamo.messages.batch import BatchGet
+from dynamo.messages.kv import Get, failed
+from dynamo_node.api.grpc import sessions as grpc_sessions
+from dynamo_node.api.grpc.server import start_grpc
+from dynamo_node.api.node_api import Answer, Request
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 ITEM: dict[str, Any] = {"table": "cart", "key": b"k"}

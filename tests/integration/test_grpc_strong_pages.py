@@ -10,8 +10,8 @@ import pytest_asyncio
 from kernel_door import KernelDoor
 
 from dynamo.config import builtin
-from dynamo_node import grpc_changes
-from dynamo_node.grpc_edge import start_grpc
+from dynamo_node.api.grpc import changes as grpc_changes
+from dynamo_node.api.grpc.server import start_grpc
 from dynamo_protos import kv_pb2, kv_pb2_grpc, strong_pb2, strong_pb2_grpc
 
 NAMES = [b"%02d" % number for number in range(40)]

@@ -12,7 +12,7 @@ import pytest_asyncio
 from google.rpc.status_pb2 import Status  # type: ignore[import-untyped]
 
 from dynamo_node import LocalCluster
-from dynamo_node.grpc_edge import start_grpc
+from dynamo_node.api.grpc.server import start_grpc
 from dynamo_protos import kv_pb2, kv_pb2_grpc, strong_pb2, strong_pb2_grpc
 
 pytestmark = pytest.mark.slow

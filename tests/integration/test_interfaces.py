@@ -14,7 +14,7 @@ import pytest_asyncio
 from google.protobuf import descriptor_pool, json_format, message_factory
 from typer.testing import CliRunner
 
-from dynamo.siblings.sessions import NEVER, SessionState
+from dynamo.records.sessions import NEVER, SessionState
 from dynamo_client import (
     RAW,
     Conflict,
@@ -26,9 +26,9 @@ from dynamo_client import (
     sync_backups,
 )
 from dynamo_client.cli import app
-from dynamo_client.cli_actions import skew
+from dynamo_client.cli.actions import skew
 from dynamo_node import LocalCluster
-from dynamo_node.grpc_edge import start_grpc
+from dynamo_node.api.grpc.server import start_grpc
 from dynamo_protos import (
     kv_pb2,
     kv_pb2_grpc,

@@ -14,7 +14,8 @@ import structlog
 from dynamo.config import builtin
 from dynamo.errors import StorageFailed
 from dynamo.ring import partition_of, token_of
-from dynamo.storage import checkpoint, segment
+from dynamo.storage.table import checkpoint
+from dynamo.storage.wal import segment
 from dynamo_client import QuorumNotReached, Table, Unavailable, connect
 from dynamo_node import LocalCluster
 

@@ -15,12 +15,12 @@ from frames_client import CLIENT, FramesClient, get, packed, put
 from remembering import Remembering, serves_all
 from scraping import until_metrics
 
-from dynamo.keys import item_key
-from dynamo.messages import REPLICA_GET, PutResponse, ReplicaGet
+from dynamo.messages.kv import REPLICA_GET, PutResponse, ReplicaGet
+from dynamo.model.keys import item_key
+from dynamo.model.types import ItemKey, TableId
+from dynamo.records.codec import decode_record
+from dynamo.records.record import siblings
 from dynamo.ring.hashing import partition_of, token_of
-from dynamo.siblings.codec import decode_record
-from dynamo.siblings.record import siblings
-from dynamo.types import ItemKey, TableId
 from dynamo.wire import FrameEncoder, encode_hello
 from dynamo_client import connect
 

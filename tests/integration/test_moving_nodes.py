@@ -17,9 +17,9 @@ from forwarder import Forwarder
 from dynamo.config import ClusterConfig, builtin
 from dynamo_client import Database, connect
 from dynamo_node import LocalCluster
-from dynamo_node.assembly import running_node
-from dynamo_node.joining import topology_at, with_newcomer
-from dynamo_node.node import Node
+from dynamo_node.runtime.assembly import running_node
+from dynamo_node.runtime.join import topology_at, with_newcomer
+from dynamo_node.runtime.node import Node
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,9 @@ from forwarder import Forwarder, Policy
 
 from dynamo.config import PRESETS, builtin
 from dynamo_client import Database, backups, connect
-from dynamo_node import LocalCluster, assembly
+from dynamo_node import LocalCluster
 from dynamo_node.network.descriptors import ConnectionBudget
+from dynamo_node.runtime import assembly
 
 pytestmark = pytest.mark.slow
 

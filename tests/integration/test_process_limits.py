@@ -14,10 +14,10 @@ from cluster_process import SMALL_NODE, Program, free_port, until
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from dynamo.config import PRESETS, builtin
-from dynamo.storage.memory_engine import MemoryEngine
+from dynamo.storage.memory.engine import MemoryEngine
 from dynamo_client import NoNodeAnswered, connect
-from dynamo_node.assembly import running_node
-from dynamo_node.config_text import render
+from dynamo_node.config.renderer import render
+from dynamo_node.runtime.assembly import running_node
 
 OPEN_FILES = 128
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00"

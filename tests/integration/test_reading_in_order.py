@@ -10,7 +10,7 @@ import pytest
 
 from dynamo_client import Table, connect
 from dynamo_node import LocalCluster
-from dynamo_node.grpc_edge import start_grpc
+from dynamo_node.api.grpc.server import start_grpc
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 LONG = "x" * 900

@@ -15,15 +15,15 @@ from dynamo.limits import PRESETS
 from dynamo.storage import OsFiles, opening
 from dynamo.storage.offline import verify_store
 from dynamo_client import Database, connect
-from dynamo_client.compaction import compact
+from dynamo_client.cli.commands.compaction import compact
 from dynamo_node import LocalCluster
-from dynamo_node.assembly import running_node
 from dynamo_node.cli import main
-from dynamo_node.directory import require_own
-from dynamo_node.engines import opened_engine
-from dynamo_node.node import Node
 from dynamo_node.recovery import quarantine
 from dynamo_node.recovery.recover import recover_node
+from dynamo_node.runtime.assembly import running_node
+from dynamo_node.runtime.directory import require_own
+from dynamo_node.runtime.engines import opened_engine
+from dynamo_node.runtime.node import Node
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 

@@ -10,9 +10,9 @@ from dynamo_bench.retail.dataset import SAMPLE, read_rows
 from dynamo_bench.retail.tables import RetailTables
 from dynamo_client import connect
 from dynamo_node import LocalCluster
-from dynamo_node.config_file import load
+from dynamo_node.config.loader import load
 
-CONFIG = Path(__file__).parents[2] / "docs" / "retail.yml"
+CONFIG = Path(__file__).parents[2] / "docs/guide/retail.yml"
 
 
 @pytest.mark.long

@@ -17,7 +17,8 @@ from small_node import small
 from structlog.testing import capture_logs
 
 from dynamo_client import connect
-from dynamo_node import LocalCluster, engines
+from dynamo_node import LocalCluster
+from dynamo_node.runtime import engines
 from dynamo_protos.shop import payment_pb2
 from dynamo_shop.payment.replay import Replay
 from dynamo_shop.runtime.calls import Calls

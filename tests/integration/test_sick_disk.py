@@ -15,12 +15,12 @@ from frames_client import FramesClient, get, packed, put
 from remembering import serves_all
 
 from dynamo.errors import Code
-from dynamo.messages import Failed, GetResponse, PutResponse
+from dynamo.messages.kv import Failed, GetResponse, PutResponse
 from dynamo_client import OutcomeUnknown, QuorumNotReached, Table, Unavailable, connect
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
-SICK_NODE = Path(__file__).parents[1] / "worlds" / "sick_node.py"
+SICK_NODE = Path(__file__).parents[1] / "support" / "sick_node.py"
 KEYS = 60
 LARGE = "x" * 200_000
 

@@ -14,10 +14,10 @@ from cluster_process import CLIENT_COMMAND, ClusterProcess, run
 from dynamo.config import builtin
 from dynamo.errors import CorruptData, InvalidRequest, Unavailable
 from dynamo_client import Database, connect
-from dynamo_client.carrying import Progress
-from dynamo_client.restore import digests, restore
-from dynamo_client.snapshot import take
-from dynamo_client.snapshot_files import read_manifest
+from dynamo_client.backups.manifest import read_manifest
+from dynamo_client.backups.progress import Progress
+from dynamo_client.backups.restorer import digests, restore
+from dynamo_client.backups.snapshot_writer import take
 from dynamo_node import LocalCluster
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,13 @@ from cluster_process import ClusterProcess, pause
 from frames_client import FramesClient, get, put
 from scraping import metrics, until_metrics
 
-from dynamo.messages import STATUS_REQUEST, GetResponse, PutResponse, StatusRequest, StatusResponse
+from dynamo.messages.kv import (
+    STATUS_REQUEST,
+    GetResponse,
+    PutResponse,
+    StatusRequest,
+    StatusResponse,
+)
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 

@@ -10,11 +10,11 @@ from frames_client import CART, FramesClient
 from remembering import Remembering, serves_all
 from scraping import metrics
 
-from dynamo.keys import item_key
-from dynamo.messages import REPLICA_GET, ReplicaGet, ReplicaRecord
+from dynamo.messages.kv import REPLICA_GET, ReplicaGet, ReplicaRecord
+from dynamo.model.keys import item_key
+from dynamo.records.codec import decode_record
+from dynamo.records.record import NOTHING, supersedes
 from dynamo.ring import partition_of, token_of
-from dynamo.siblings.codec import decode_record
-from dynamo.siblings.record import NOTHING, supersedes
 from dynamo_client import Database, connect
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]

@@ -9,7 +9,7 @@ import pytest
 
 from dynamo_client import Changes, Table, connect, sync
 from dynamo_node import LocalCluster
-from dynamo_node.grpc_edge import start_grpc
+from dynamo_node.api.grpc.server import start_grpc
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 KEYS = [f"key-{number}" for number in range(20)]

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.testing.scenario import TIMING, Scenario, ScenarioConfig
+from dynamo.testing.runner.scenario import TIMING, Scenario, ScenarioConfig
 
 KINDS = ("leave", "join", "lost disk", "lost disk", "partition", "crash", "pause")
 RARE = replace(TIMING, exchange_interval_ms=5000)

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.testing.scenario import Scenario, ScenarioConfig
+from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 
 SHAPE = ScenarioConfig(operations=500)
 ROOT = Path(__file__).parents[2]
 
 TRACE = """
 from hashlib import blake2b
-from dynamo.testing.scenario import Scenario, Shape
+from dynamo.testing.runner.scenario import Scenario, Shape
 digest = blake2b()
 Scenario({seed}, Shape(operations=500), lambda line: digest.update(line.encode())).run()
 print(digest.hexdigest())

@@ -2,8 +2,8 @@
 
 import pytest
 
-from dynamo.testing.replays import REPLAYED
-from dynamo.testing.scenario import Scenario, ScenarioConfig
+from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
+from dynamo.testing.workloads.replays import REPLAYED
 
 KINDS = ("damaged value", "damaged value", "full disk", "partition", "one-way", "loss", "slow disk")
 SHAPE = ScenarioConfig(nodes=3, tracks=4, keys=60, kinds=KINDS, spares=0)

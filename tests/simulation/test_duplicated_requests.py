@@ -2,8 +2,8 @@
 
 import pytest
 
-from dynamo.testing.scenario import Scenario, ScenarioConfig
-from dynamo.testing.strong_scenario import StrongScenario, strong_shape
+from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
+from dynamo.testing.runner.strong_scenario import StrongScenario, strong_shape
 
 SHAPE = ScenarioConfig(operations=300, clients=4, keys=8, documents=6, duplicates=0.4)
 SEEDS = [0, *[pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 20)]]

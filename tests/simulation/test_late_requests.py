@@ -3,11 +3,11 @@
 import math
 
 import pytest
+from mutations.catalog import BUGS, planted
 
 from dynamo import core
 from dynamo.config import Limits
-from dynamo.testing.planted import BUGS, planted
-from dynamo.testing.scenario import Scenario, ScenarioConfig
+from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 
 SEED = 19
 SHAPE = ScenarioConfig(

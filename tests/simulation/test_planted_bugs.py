@@ -1,9 +1,9 @@
 """The simulator finds every planted bug within 200 seeds, and nothing once it is taken out."""
 
 import pytest
+from mutations.catalog import BUGS, planted
 
-from dynamo.testing.planted import BUGS, planted
-from dynamo.testing.scenario import Scenario
+from dynamo.testing.runner.scenario import Scenario
 
 SEEDS_MAX = 200
 LIMIT_MS = 40_000.0

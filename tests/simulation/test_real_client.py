@@ -14,11 +14,11 @@ import pytest
 from simulated_loop import AS_OVER_TCP, Simulation
 
 from dynamo.config import TableConfig
-from dynamo.siblings import sessions
-from dynamo.testing.scenario import TABLES, ScenarioConfig
-from dynamo.types import TableId
+from dynamo.model.types import TableId
+from dynamo.records import sessions
+from dynamo.testing.runner.scenario import TABLES, ScenarioConfig
 from dynamo_client import Conflict, Database, OutcomeUnknown, Unavailable, backups
-from dynamo_client.links import RECONNECT_MS_MAX
+from dynamo_client._cluster.connections import RECONNECT_MS_MAX
 
 pytestmark = pytest.mark.slow
 

@@ -1,6 +1,6 @@
 """P1, P3, P4, P5 and P8 in 150 simulated clusters under overlapping faults.
 
-Each seed draws its own shape (`dynamo.testing.swarm`) and has at least 2,000 client operations.
+Each seed draws its own shape (`dynamo.testing.runner.swarm`) and has at least 2,000 client operations.
 `make sim SEEDS=5000` runs more, `make sim SEED=n` repeats one.
 """
 
@@ -9,10 +9,10 @@ from collections.abc import Callable
 
 import pytest
 
-from dynamo.testing.disk_faults import DiskFaults
-from dynamo.testing.faults import KINDS
-from dynamo.testing.runs import Summary, run_seed, run_seeds
-from dynamo.testing.swarm import drawn
+from dynamo.testing.faults.disk import DiskFaults
+from dynamo.testing.faults.scheduler import KINDS
+from dynamo.testing.runner.runs import Summary, run_seed, run_seeds
+from dynamo.testing.runner.swarm import drawn
 
 SEEDS, CHUNK = 150, 10
 OPERATIONS_MIN = 2000

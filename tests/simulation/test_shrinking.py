@@ -1,11 +1,11 @@
 """A failing run is shortened to what its failure needs, and a script repeats the run it is of."""
 
 import pytest
+from mutations.catalog import BUGS, planted
 
-from dynamo.testing.planted import BUGS, planted
-from dynamo.testing.scenario import Scenario, ScenarioConfig
-from dynamo.testing.shrink import shrink, transcript
-from dynamo.testing.swarm import drawn
+from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
+from dynamo.testing.runner.shrink import shrink, transcript
+from dynamo.testing.runner.swarm import drawn
 
 OPERATIONS_MAX, FAULTS_MAX = 30, 4
 

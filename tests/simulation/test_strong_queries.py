@@ -4,9 +4,9 @@ from collections import Counter
 
 import pytest
 
-from dynamo.coordination import queries
-from dynamo.coordination.pages import tally_votes
-from dynamo.testing.strong_queries import StrongQueryScenario
+from dynamo.coordination.reads import query as queries
+from dynamo.coordination.reads.pages import tally_votes
+from dynamo.testing.workloads.strong_queries import StrongQueryScenario
 
 
 @pytest.mark.slow

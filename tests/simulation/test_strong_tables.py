@@ -4,12 +4,12 @@ In each run two clients follow the table, and are to be told every version of ev
 """
 
 import pytest
+from mutations.mutation import planted
+from mutations.strong import BUGS, DAMAGES
 
-from dynamo.testing.bugs import planted
-from dynamo.testing.planted_strong import BUGS, DAMAGES
-from dynamo.testing.scenario import DEFAULT
-from dynamo.testing.strong_client import CALLS_MAX, UNKNOWN_MAX
-from dynamo.testing.strong_scenario import StrongScenario
+from dynamo.testing.runner.scenario import DEFAULT
+from dynamo.testing.runner.strong_scenario import StrongScenario
+from dynamo.testing.workloads.strong import CALLS_MAX, UNKNOWN_MAX
 
 SEEDS, DAMAGED_SEEDS, CHUNK = 150, 5, 10
 CALLS_MIN = 140

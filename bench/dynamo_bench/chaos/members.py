@@ -18,10 +18,10 @@ from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequenc
 from contextlib import asynccontextmanager, suppress
 from typing import Any, NamedTuple
 
-from dynamo.membership.plan import Join, Leave, plan_of
+from dynamo.membership.reconfiguration.plan import Join, Leave, plan_of
+from dynamo.model.types import NodeId
 from dynamo.ring import Member, Ring
 from dynamo.ring.placement import slots_of
-from dynamo.types import NodeId
 from dynamo_bench.chaos.checks.audit import Auditor
 from dynamo_bench.chaos.checks.history import MOMENT_S
 from dynamo_bench.chaos.nodes import Nodes

@@ -34,7 +34,7 @@ TABLES = {
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
 HAS_LEFT = 3
-"""The exit status of a node that is no member any more (docs/cli.md)."""
+"""The exit status of a node that is no member any more (docs/reference/cli.md)."""
 LOG_TAIL_BYTES = 3000
 
 

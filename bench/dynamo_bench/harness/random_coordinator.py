@@ -15,10 +15,10 @@ from itertools import count
 from types import TracebackType
 from typing import Any, NamedTuple
 
-from dynamo.messages import GET, PUT, Failed, Get, Put, failure_of, parse
-from dynamo.messages_strong import STRONG_PUT, StrongPut
-from dynamo.siblings.record import operation_id
-from dynamo.types import OperationId, Stamp, TableId
+from dynamo.messages.kv import GET, PUT, Failed, Get, Put, failure_of, parse
+from dynamo.messages.strong import STRONG_PUT, StrongPut
+from dynamo.model.types import OperationId, Stamp, TableId
+from dynamo.records.record import operation_id
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message
 
 ANY_VERSION = -1

@@ -1,4 +1,4 @@
-"""docs/paper.md: all experiments that a directory has, in the order of their names here."""
+"""docs/internals/paper.md: all experiments that a directory has, in the order of their names here."""
 
 from collections.abc import Iterable
 from pathlib import Path

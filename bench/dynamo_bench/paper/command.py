@@ -36,7 +36,7 @@ def paper(
         typer.Option("--dir", help="Where the nodes keep their data; must be on a real disk."),
     ] = None,
 ) -> None:
-    """Repeat the Dynamo paper's experiments on this store (docs/paper.md)."""
+    """Repeat the Dynamo paper's experiments on this store (docs/internals/paper.md)."""
     from dynamo_bench.paper.book import found_in
     from dynamo_bench.paper.book import page as page_of
 

@@ -1,6 +1,6 @@
 """What an experiment showed: a JSON document for programs, a Markdown section for people.
 
-    Found(name, title, section, how, tables, said) ──▶ NAME.json and NAME.md ──▶ docs/paper.md
+    Found(name, title, section, how, tables, said) ──▶ NAME.json and NAME.md ──▶ docs/internals/paper.md
 
 Cells of a table are numbers as they were measured; each column says how they are written.
 """

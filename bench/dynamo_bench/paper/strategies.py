@@ -15,9 +15,9 @@ from typing import Literal, NamedTuple, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
+from dynamo.model.types import NodeId
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
-from dynamo.types import NodeId
 
 Floats: TypeAlias = npt.NDArray[np.float64]
 Nodes: TypeAlias = npt.NDArray[np.int64]

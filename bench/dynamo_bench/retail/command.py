@@ -38,7 +38,10 @@ class Findings(NamedTuple):
 def retail(
     file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="Retail CSV or XLSX.")],
     seeds: Annotated[
-        str, typer.Option(metavar="HOST:PORT[,…]", help="Nodes with the tables of docs/retail.yml.")
+        str,
+        typer.Option(
+            metavar="HOST:PORT[,…]", help="Nodes with the tables of docs/guide/retail.yml."
+        ),
     ] = "127.0.0.1:7400",
     lines: Annotated[int | None, typer.Option(min=1, help="Only that many lines.")] = None,
     customer: Annotated[str, typer.Option(help="Whose orders are shown.")] = "13047",

@@ -5,7 +5,7 @@
     cart    customer ─▶ map: stock code ─▶ counter of pieces    merges by itself
 
 Loading may be stopped anywhere and done again: an order is written over itself, stock remembers
-which lines it has counted, and a cart gets what it lacks. docs/retail.md tells the story.
+which lines it has counted, and a cart gets what it lacks. docs/guide/retail.md tells the story.
 """
 
 from collections import defaultdict

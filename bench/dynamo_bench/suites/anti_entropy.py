@@ -15,19 +15,19 @@ from typing import Any, NamedTuple
 
 from dynamo.config import builtin
 from dynamo.coordination.identity import Identity
-from dynamo.history import History
-from dynamo.kernel import Kernel
-from dynamo.keys import item_key
-from dynamo.messages import Broadcast, Effect, Event, PeerUp, Received, Send, Tick
-from dynamo.messages_exchange import ANTI_ENTROPY_REQUEST
-from dynamo.meters import Metrics
+from dynamo.kernel.kernel import Kernel
+from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST
+from dynamo.messages.kv import Broadcast, Effect, Event, PeerUp, Received, Send, Tick
+from dynamo.metrics import Metrics
+from dynamo.model.causal_history import History
+from dynamo.model.keys import item_key
+from dynamo.model.types import Actor, Instant, ItemKey, NodeId, Stamp, TableId
+from dynamo.records.codec import encode_record
+from dynamo.records.record import Record, Value, operation_id
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
-from dynamo.siblings.codec import encode_record
-from dynamo.siblings.record import Record, Value, operation_id
-from dynamo.storage.memory_engine import MemoryEngine
-from dynamo.types import Actor, Instant, ItemKey, NodeId, Stamp, TableId
+from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.wire.frames import pack_message
 
 CLIENT = 1

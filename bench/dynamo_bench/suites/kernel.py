@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 
 from dynamo.config import builtin
 from dynamo.coordination.identity import Identity
-from dynamo.kernel import Kernel
-from dynamo.messages import (
+from dynamo.kernel.kernel import Kernel
+from dynamo.messages.batch import BATCH_PUT, BatchPut
+from dynamo.messages.kv import (
     GET,
     PUT,
     Broadcast,
@@ -28,14 +29,13 @@ from dynamo.messages import (
     Received,
     Send,
 )
-from dynamo.messages_batches import BATCH_PUT, BatchPut
-from dynamo.meters import Metrics
+from dynamo.metrics import Metrics
+from dynamo.model.types import Instant, NodeId, TableId
+from dynamo.records.record import OPERATIONS_MIN, operation_id
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
-from dynamo.siblings.record import OPERATIONS_MIN, operation_id
-from dynamo.storage.memory_engine import MemoryEngine
-from dynamo.types import Instant, NodeId, TableId
+from dynamo.storage.memory.engine import MemoryEngine
 
 CLIENT = 1
 TABLE = TableId(1)

@@ -42,7 +42,9 @@ Survive = Annotated[
 ]
 Trace = Annotated[
     Path | None,
-    typer.Option(exists=True, dir_okay=False, help="What your application did: docs/tuning.md."),
+    typer.Option(
+        exists=True, dir_okay=False, help="What your application did: docs/guide/tuning.md."
+    ),
 ]
 Only = Annotated[str | None, typer.Option(help="Of a sweep that has several.")]
 

@@ -60,7 +60,7 @@ def run(
     save: Save = None,
     as_json: Json = False,
 ) -> None:
-    """Load a running cluster as applications do. docs/tuning.md says what each workload is."""
+    """Load a running cluster as applications do. docs/guide/tuning.md says what each workload is."""
     if rate is None and concurrency > keys:
         raise typer.BadParameter("must not exceed --keys", param_hint="--concurrency")
     plan = Plan(

@@ -4,11 +4,11 @@ import asyncio
 from functools import partial
 from typing import Self, TypedDict, Unpack
 
+from dynamo_client._requests.operations import Reads
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.database import Database, connect
 from dynamo_client.errors import Closed
 from dynamo_client.lazy.tables import LazyStrongTable, LazyTable, forward
-from dynamo_client.operations import Reads
 from dynamo_client.strong import StrongTable
 from dynamo_client.table import Table
 

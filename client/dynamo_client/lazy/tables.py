@@ -7,11 +7,11 @@ from inspect import signature
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from dynamo.crdt.entries import Change
+from dynamo_client._requests.document import Changing, Document, Options
 from dynamo_client.codecs import Codec
-from dynamo_client.document import Changing, Document, Options
 from dynamo_client.documents import Counter, Map, Set
-from dynamo_client.group import Group
-from dynamo_client.group import Options as GroupOptions
+from dynamo_client.streams.group import Group
+from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.strong import StrongTable
 from dynamo_client.table import Key, Table
 

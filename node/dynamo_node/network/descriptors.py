@@ -9,8 +9,8 @@ import sys
 from contextlib import suppress
 from typing import NamedTuple
 
-from dynamo_node.directory import CannotStart
-from dynamo_node.node import Node
+from dynamo_node.runtime.directory import CannotStart
+from dynamo_node.runtime.node import Node
 
 RESERVED = 48
 """For the event loop, gRPC's pollers, listening sockets, name lookups, the store's files, and

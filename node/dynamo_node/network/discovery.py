@@ -9,10 +9,10 @@ import structlog
 
 from dynamo.errors import ProtocolViolation
 from dynamo.membership.addresses import Address, AddressBook
-from dynamo.types import NodeId
+from dynamo.model.types import NodeId
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, reason_of
 from dynamo.wire.handshake import fit_members
-from dynamo_node.node import Node
+from dynamo_node.runtime.node import Node
 
 log = structlog.get_logger()
 

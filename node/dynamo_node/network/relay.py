@@ -11,11 +11,11 @@ import asyncio
 from functools import partial
 from typing import Self
 
-from dynamo.types import NodeId
+from dynamo.model.types import NodeId
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message
 from dynamo.wire.handshake import RELAY_READY
 from dynamo_node.network.discovery import Discovery
-from dynamo_node.node import Node
+from dynamo_node.runtime.node import Node
 
 
 class Relays:

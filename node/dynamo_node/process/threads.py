@@ -10,7 +10,7 @@ import resource
 import threading
 from contextlib import suppress
 
-from dynamo_node.directory import CannotStart
+from dynamo_node.runtime.directory import CannotStart
 
 FIXED_THREADS = 12
 """For storage, name lookups, the supervisor's socket, and gRPC's timer, poller and monitor."""

@@ -10,8 +10,8 @@ import typer
 from dynamo.errors import DynamoError
 from dynamo.storage.files import DirectoryInUse
 from dynamo.storage.offline import Findings, verify_store
-from dynamo_node.directory import CannotStart, is_owned
 from dynamo_node.recovery.quarantine import list_stores
+from dynamo_node.runtime.directory import CannotStart, is_owned
 
 Directory = Annotated[
     Path,

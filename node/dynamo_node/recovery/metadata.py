@@ -9,16 +9,16 @@ from typing import NamedTuple
 
 import msgpack
 
-from dynamo.brain import WAS_MEMBER
 from dynamo.config import TableConfig
-from dynamo.membership.epochs import STATE, State
-from dynamo.membership.paxos import Acceptor, Voter
+from dynamo.kernel.node_core import WAS_MEMBER
+from dynamo.membership.reconfiguration.epochs import STATE, State
+from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
 from dynamo.membership.topology import FORCED_STEP, Topology, with_schema
-from dynamo.paxos.acceptors import FENCE
-from dynamo.repair.boot import IDENTITY, ROLLED_BACK, decode_identity
-from dynamo.repair.rebuild import MISSING, decode_partitions, encode_partitions
-from dynamo.repair.restoring import RESTORING
-from dynamo.types import NodeId, PartitionId
+from dynamo.model.types import NodeId, PartitionId
+from dynamo.repair.backup.restore import RESTORING
+from dynamo.repair.recovery.boot import IDENTITY, ROLLED_BACK, decode_identity
+from dynamo.repair.recovery.rebuild import MISSING, decode_partitions, encode_partitions
+from dynamo.strong.acceptor_store import FENCE
 
 GetMeta = Callable[[str], bytes | None]
 Partitions = frozenset[PartitionId]

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from dynamo.storage.files import make_directory, sync_names
 from dynamo.storage.offline import verify_store
-from dynamo_node.directory import write_atomically
+from dynamo_node.runtime.directory import write_atomically
 
 CONDEMNED = "damaged"
 _STAGING = "quarantining"

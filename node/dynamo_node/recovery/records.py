@@ -3,14 +3,14 @@
 from collections.abc import Iterable
 
 from dynamo.config import TableConfig
-from dynamo.keys import is_register_key, item_of_register, partition_of_key, table_of_key
 from dynamo.limits import Limits
-from dynamo.paxos.acceptor import Acceptor
-from dynamo.repair.hints import is_hint_key, parse_hint_key
-from dynamo.siblings.codec import decode_record, encode_record
-from dynamo.siblings.record import RetryWindow, merge
+from dynamo.model.keys import is_register_key, item_of_register, partition_of_key, table_of_key
+from dynamo.model.types import ItemKey, PartitionId
+from dynamo.records.codec import decode_record, encode_record
+from dynamo.records.record import RetryWindow, merge
+from dynamo.repair.handoff.hints import is_hint_key, parse_hint_key
 from dynamo.storage.port import Engine
-from dynamo.types import ItemKey, PartitionId
+from dynamo.strong.acceptor import Acceptor
 
 _WINDOW = RetryWindow(Limits().operations_max, Limits().retry_window_ms)
 

@@ -9,17 +9,17 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dynamo.errors import StorageFailed
-from dynamo.membership.epochs import State
-from dynamo.membership.paxos import Acceptor
-from dynamo.repair.boot import IDENTITY, DiskState, boot
+from dynamo.membership.reconfiguration.epochs import State
+from dynamo.membership.reconfiguration.paxos import Acceptor
+from dynamo.model.types import NodeId
+from dynamo.repair.recovery.boot import IDENTITY, DiskState, boot
 from dynamo.storage.offline import Findings, OfflineStore, read_store, verify_store
 from dynamo.storage.opening import open_engine
 from dynamo.storage.port import Engine, EngineOptions
-from dynamo.types import NodeId
-from dynamo_node.directory import node_directory, read_owner
 from dynamo_node.recovery import metadata, quarantine
 from dynamo_node.recovery.metadata import NodeMetadata, Partitions
 from dynamo_node.recovery.records import flush, merge_records
+from dynamo_node.runtime.directory import node_directory, read_owner
 
 _OPTIONS = EngineOptions(disk_reserve_bytes=0)
 

@@ -4,7 +4,7 @@
                                            └─▶ Conflict, which brings the latest
 
 A guess decides only what is written, for writing proves it right. That something is short, or that
-nothing is to be done, follows only from what the store has said meanwhile (docs/decisions/054).
+nothing is to be done, follows only from what the store has said meanwhile (docs/internals/decisions/054).
 """
 
 from collections import OrderedDict

@@ -44,7 +44,7 @@ _ARGUMENTS = [
     ("grpc.max_connection_idle_ms", IDLE_MS),
     ("grpc.keepalive_time_ms", KEEPALIVE_MS),
     ("grpc.keepalive_timeout_ms", KEEPALIVE_MS),
-    # Same keepalive policy as the nodes (docs/grpc.md).
+    # Same keepalive policy as the nodes (docs/reference/grpc.md).
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.min_ping_interval_without_data_ms", 500),
     ("grpc.so_reuseport", 0),

@@ -15,7 +15,8 @@ from pathlib import Path
 import pytest
 from cluster_process import ClusterProcess
 
-from dynamo_client import Client, Closed, UnknownTable, connect, sync, table_lookup
+from dynamo_client import Client, Closed, UnknownTable, connect, sync
+from dynamo_client._cluster import table_lookup
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 

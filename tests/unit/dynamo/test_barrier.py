@@ -4,10 +4,10 @@ import pytest
 from brain_cluster import CLIENT, KEYS, N1, N2, N3, N4, joining_cluster
 
 from dynamo.errors import Code
-from dynamo.membership.paxos import Decided, Holds
+from dynamo.membership.reconfiguration.codec import as_fields
+from dynamo.membership.reconfiguration.paxos import Decided, Holds
 from dynamo.membership.topology import cancelled, joint
-from dynamo.membership.words import as_fields
-from dynamo.messages import (
+from dynamo.messages.kv import (
     FAILED,
     REPLICA_GET,
     REPLICA_PUT,
@@ -19,10 +19,10 @@ from dynamo.messages import (
     ReplicaPut,
     Send,
 )
-from dynamo.messages_members import CLIENT_EPOCH, EPOCH_MESSAGE, ClientEpoch, EpochMessage
+from dynamo.messages.membership import CLIENT_EPOCH, EPOCH_MESSAGE, ClientEpoch, EpochMessage
+from dynamo.model.types import Instant
 from dynamo.ports import BEHIND
-from dynamo.repair.hints import Hint
-from dynamo.types import Instant
+from dynamo.repair.handoff.hints import Hint
 
 
 @pytest.mark.parametrize("kind", [REPLICA_GET, REPLICA_PUT])

@@ -1,6 +1,6 @@
 """Each queue of the core filled to its bound: what is promised there happens, and nothing grows.
 
-The registry is dynamo/bounds.py.
+The registry is architecture/bounds/registry.py.
 """
 
 from collections.abc import Iterator
@@ -10,11 +10,10 @@ import pytest
 from kernel_world import WALL_MS, KernelWorld, sent, with_limits
 
 from dynamo.config import builtin
-from dynamo.coordination import puts, repairs
+from dynamo.coordination.reads import read_repair as repairs
+from dynamo.coordination.writes import put as puts
 from dynamo.errors import Code
-from dynamo.history import NO_GAPS, History
-from dynamo.keys import partition_bounds
-from dynamo.messages import (
+from dynamo.messages.kv import (
     REPAIR_REQUEST,
     REPLICA_GET,
     REPLICA_PAGE,
@@ -36,11 +35,13 @@ from dynamo.messages import (
     ReplicaScan,
     ReplicaStored,
 )
-from dynamo.repair.rebuild import RETRY_MS, SCANS_MAX
+from dynamo.model.causal_history import NO_GAPS, History
+from dynamo.model.keys import partition_bounds
+from dynamo.model.types import Actor, ItemKey, NodeId, Stamp
+from dynamo.records.codec import decode_record, encode_record
+from dynamo.records.record import Record, Value, operation_id
+from dynamo.repair.recovery.rebuild import RETRY_MS, SCANS_MAX
 from dynamo.replica.replica import PAGE_BYTES_MAX, PAGE_ITEMS_MAX
-from dynamo.siblings.codec import decode_record, encode_record
-from dynamo.siblings.record import Record, Value, operation_id
-from dynamo.types import Actor, ItemKey, NodeId, Stamp
 
 CLIENT, OTHER = 7, 8
 N2, N3 = NodeId("n2"), NodeId("n3")

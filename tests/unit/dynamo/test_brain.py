@@ -16,19 +16,19 @@ from brain_cluster import (
     written_cluster,
 )
 
-from dynamo.membership.paxos import Decided, Voter
+from dynamo.membership.reconfiguration.codec import as_fields
+from dynamo.membership.reconfiguration.paxos import Decided, Voter
 from dynamo.membership.topology import FORCED_STEP, founding, sworn_in
-from dynamo.membership.words import as_fields
-from dynamo.messages import (
+from dynamo.messages.kv import (
     FAILED,
     REPLICA_PUT,
     Received,
     ReplicaPut,
 )
-from dynamo.messages_members import EPOCH_MESSAGE, ClientEpoch, EpochMessage
+from dynamo.messages.membership import EPOCH_MESSAGE, ClientEpoch, EpochMessage
+from dynamo.model.types import Actor, ItemKey
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
-from dynamo.types import Actor, ItemKey
 
 FOURTH = Member(N4, "n4", "", 1.0)
 

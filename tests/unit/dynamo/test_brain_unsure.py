@@ -4,7 +4,6 @@ from typing import Any
 
 import pytest
 
-from dynamo.brain_unsure import declined, unsure
 from dynamo.coordination.decisions import (
     BATCHES,
     DURABLE_GETS,
@@ -16,8 +15,18 @@ from dynamo.coordination.decisions import (
     TAG_BITS,
 )
 from dynamo.errors import Code
-from dynamo.keys import item_key, table_bounds
-from dynamo.messages import (
+from dynamo.kernel.recovery_guard import declined, unsure
+from dynamo.messages.batch import (
+    BATCH_GET,
+    BATCH_PUT,
+    REPLICA_GETS,
+    REPLICA_PUTS_STORED,
+    BatchGet,
+    BatchPut,
+    ReplicaGets,
+    ReplicaPutsStored,
+)
+from dynamo.messages.kv import (
     GET,
     REPLICA_GET,
     REPLICA_REFUSED,
@@ -28,20 +37,11 @@ from dynamo.messages import (
     ReplicaStored,
     Send,
 )
-from dynamo.messages_batches import (
-    BATCH_GET,
-    BATCH_PUT,
-    REPLICA_GETS,
-    REPLICA_PUTS_STORED,
-    BatchGet,
-    BatchPut,
-    ReplicaGets,
-    ReplicaPutsStored,
-)
-from dynamo.messages_expiry import TOUCH, Touch
-from dynamo.messages_query import QUERY, REPLICA_QUERY, Query, ReplicaQuery
+from dynamo.messages.query import QUERY, REPLICA_QUERY, Query, ReplicaQuery
+from dynamo.messages.ttl import TOUCH, Touch
+from dynamo.model.keys import item_key, table_bounds
+from dynamo.model.types import NodeId, PartitionId, TableId
 from dynamo.ports import UNSURE
-from dynamo.types import NodeId, PartitionId, TableId
 
 N1 = NodeId("n1")
 SLOPPY, STRICT = TableId(1), TableId(2)

@@ -4,10 +4,11 @@ import os
 
 import pytest
 
-from dynamo import kernel, messages
-from dynamo.coordination import puts
+from dynamo.coordination.writes import put as puts
+from dynamo.kernel import kernel
+from dynamo.messages import kv as messages
 from dynamo.replica import replica
-from dynamo_client import operations
+from dynamo_client._requests import operations
 
 
 @pytest.mark.parametrize("module", [kernel, messages, puts, replica, operations])

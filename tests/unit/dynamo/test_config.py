@@ -19,7 +19,7 @@ from dynamo.config import (
     Timing,
     builtin,
 )
-from dynamo.types import NodeId, TableId
+from dynamo.model.types import NodeId, TableId
 
 ID = "0123456789abcdef"
 

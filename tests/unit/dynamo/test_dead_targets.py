@@ -14,8 +14,8 @@ from brain_cluster import (
     written_cluster,
 )
 
-from dynamo.messages_members import AdminResponse
-from dynamo.types import NodeId
+from dynamo.messages.membership import AdminResponse
+from dynamo.model.types import NodeId
 
 COPY_MS = 2000.0
 

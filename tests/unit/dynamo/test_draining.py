@@ -3,10 +3,10 @@
 import pytest
 from kernel_cluster import KernelCluster
 
-from dynamo.membership.claims import LEFT
-from dynamo.messages import Send, Tick
-from dynamo.messages_detection import GossipPush
-from dynamo.types import Instant, NodeId
+from dynamo.membership.swim.member_state import LEFT
+from dynamo.messages.gossip import GossipPush
+from dynamo.messages.kv import Send, Tick
+from dynamo.model.types import Instant, NodeId
 
 
 @pytest.mark.parametrize("quiet_ms", range(0, 40, 3))

@@ -14,7 +14,7 @@ from dynamo.errors import (
     QuorumNotReached,
     Unavailable,
 )
-from dynamo.messages import Failed, failed, failure_of
+from dynamo.messages.kv import Failed, failed, failure_of
 
 
 def all_kinds(kind: type[DynamoError]) -> list[type[DynamoError]]:

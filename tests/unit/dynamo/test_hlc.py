@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.hlc import LOGICAL_BITS, SET_BACK_MS, HybridClock, stamp_ms
+from dynamo.model.hlc import LOGICAL_BITS, SET_BACK_MS, HybridClock, stamp_ms
 
 WALL = 1_700_000_000_000
 

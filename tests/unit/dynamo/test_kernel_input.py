@@ -5,11 +5,9 @@ import msgpack
 import pytest
 from kernel_world import CART, SESSION, WALL_MS, KernelWorld, sent
 
-from dynamo import messages
 from dynamo.errors import Code, CorruptData
-from dynamo.history import NO_GAPS, History
-from dynamo.keys import item_key_bytes_max
-from dynamo.messages import (
+from dynamo.messages import kv as messages
+from dynamo.messages.kv import (
     OUTCOME_REQUEST,
     REPAIR_REQUEST,
     REPLICA_GET,
@@ -36,9 +34,11 @@ from dynamo.messages import (
     ReplicaScan,
     ReplicaStored,
 )
-from dynamo.siblings.codec import CONTEXT_FORMAT, DIGEST_BYTES, decode_record, encode_record
-from dynamo.siblings.record import Record, operation_id
-from dynamo.types import Actor, ItemKey, NodeId, PartitionId, TableId
+from dynamo.model.causal_history import NO_GAPS, History
+from dynamo.model.keys import item_key_bytes_max
+from dynamo.model.types import Actor, ItemKey, NodeId, PartitionId, TableId
+from dynamo.records.codec import CONTEXT_FORMAT, DIGEST_BYTES, decode_record, encode_record
+from dynamo.records.record import Record, operation_id
 
 CLIENT, OTHER = 7, 8
 N2, N3 = NodeId("n2"), NodeId("n3")

@@ -3,7 +3,7 @@
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from dynamo.keys import (
+from dynamo.model.keys import (
     TABLE_ID_MAX,
     item_key,
     parse_item_key,
@@ -11,7 +11,7 @@ from dynamo.keys import (
     partition_of_key,
     table_of_key,
 )
-from dynamo.types import PartitionId, TableId
+from dynamo.model.types import PartitionId, TableId
 
 some_bytes = st.one_of(
     st.binary(max_size=6),

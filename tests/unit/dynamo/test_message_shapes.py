@@ -7,18 +7,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo import messages as m
-from dynamo import messages_batches as b
-from dynamo import messages_detection as d
-from dynamo import messages_exchange as x
-from dynamo import messages_expiry as e
-from dynamo import messages_members as c
-from dynamo import messages_query as q
-from dynamo import messages_snapshot as s
-from dynamo import messages_streams as w
-from dynamo import messages_strong as p
-from dynamo import messages_versions as v
 from dynamo.errors import ProtocolViolation
+from dynamo.messages import anti_entropy as x
+from dynamo.messages import batch as b
+from dynamo.messages import gossip as d
+from dynamo.messages import kv as m
+from dynamo.messages import membership as c
+from dynamo.messages import query as q
+from dynamo.messages import snapshot as s
+from dynamo.messages import stream as w
+from dynamo.messages import strong as p
+from dynamo.messages import ttl as e
+from dynamo.messages import versions as v
 
 KEY = b"\x00\x01\x00\x00\x00\x01k\x00\x01"
 FLOORS = ((1, 3, (1 << 64) - 1),)

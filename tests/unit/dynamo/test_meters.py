@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.meters import LATENCY_BOUNDS_MS, OPERATIONS, Histogram, LatencyHistogram, Metrics
+from dynamo.metrics import LATENCY_BOUNDS_MS, OPERATIONS, Histogram, LatencyHistogram, Metrics
 
 
 def test_latency_bounds_span_a_tenth_of_a_millisecond_to_ten_seconds() -> None:

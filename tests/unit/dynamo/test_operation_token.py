@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.errors import InvalidRequest, KeyTooLarge
-from dynamo.siblings.operation_token import decode_operation, encode_operation
+from dynamo.records.operation_token import decode_operation, encode_operation
 
 TABLES = st.integers(0, (1 << 32) - 1)
 KEYS = st.binary(max_size=2000)

@@ -4,7 +4,7 @@ import pytest
 from kernel_cluster import CART, KernelCluster, done
 
 from dynamo.coordination.decisions import STRAYS, TAG_BITS
-from dynamo.messages import (
+from dynamo.messages.kv import (
     REPLICA_GET,
     REPLICA_PUT,
     REPLICA_REFUSED,
@@ -22,11 +22,11 @@ from dynamo.messages import (
     ReplicaScan,
     ReplicaStored,
 )
+from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, Stamp, TableId
 from dynamo.ports import OTHER_BASE
-from dynamo.replica.replica import PAGE_BYTES_MAX, PAGE_ITEMS_MAX
-from dynamo.siblings.codec import DIGEST_BYTES, decode_record, encode_record
-from dynamo.siblings.patch import encode_patch
-from dynamo.siblings.record import (
+from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record
+from dynamo.records.patch import encode_patch
+from dynamo.records.record import (
     NOTHING,
     UNSEEN,
     Record,
@@ -37,7 +37,7 @@ from dynamo.siblings.record import (
     voided,
     written,
 )
-from dynamo.types import Actor, Instant, ItemKey, NodeId, PartitionId, Stamp, TableId
+from dynamo.replica.replica import PAGE_BYTES_MAX, PAGE_ITEMS_MAX
 
 KEY = b"alice"
 WINDOW = RetryWindow(64, 10_000)

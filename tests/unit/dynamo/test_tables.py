@@ -1,4 +1,4 @@
-"""Tables that are created, altered and dropped while whole nodes run (dynamo.schema)."""
+"""Tables that are created, altered and dropped while whole nodes run (dynamo.model.schema)."""
 
 from typing import Any
 
@@ -17,10 +17,10 @@ from brain_cluster import (
 
 from dynamo.config import TableConfig, builtin
 from dynamo.errors import Code
-from dynamo.keys import item_key, register_key, table_of_key
-from dynamo.messages import FAILED, GET_RESPONSE, PUT_RESPONSE, Put, Received
-from dynamo.messages_members import CLIENT_EPOCH, NEW_EPOCH
-from dynamo.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.messages.kv import FAILED, GET_RESPONSE, PUT_RESPONSE, Put, Received
+from dynamo.messages.membership import CLIENT_EPOCH, NEW_EPOCH
+from dynamo.model.keys import item_key, register_key, table_of_key
+from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 
 NEW = TableId(max(table.id for table in builtin().tables) + 1)
 """Of the first table that is created."""

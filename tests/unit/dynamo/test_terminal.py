@@ -10,7 +10,7 @@ from rich.text import Text
 
 from dynamo.terminal import escape_controls
 from dynamo.terminal.console import SafeConsole
-from dynamo_client.cli_output import tell
+from dynamo_client.cli.output import tell
 
 RAW = "[/x]:smile:\x1b[2J\x9b\u202eë"
 ESCAPED = r"[/x]:smile:\x1b[2J\u009b\u202eë"

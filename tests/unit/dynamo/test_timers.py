@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.timers import TimerWheel
+from dynamo.util.timers import TimerWheel
 
 times = st.floats(0, 500, allow_nan=False)
 

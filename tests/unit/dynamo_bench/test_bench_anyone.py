@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from dynamo.errors import Code, Failure, Overloaded
-from dynamo.messages import (
+from dynamo.messages.kv import (
     GET,
     GET_RESPONSE,
     PUT,
@@ -16,9 +16,9 @@ from dynamo.messages import (
     PutResponse,
     failed,
 )
-from dynamo.messages_strong import STRONG_PUT, STRONG_RESPONSE, StrongResponse
-from dynamo.paxos.register import Verdict
-from dynamo.types import Stamp, TableId
+from dynamo.messages.strong import STRONG_PUT, STRONG_RESPONSE, StrongResponse
+from dynamo.model.types import Stamp, TableId
+from dynamo.strong.register import Verdict
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message
 from dynamo_bench.harness.random_coordinator import Anyone
 

@@ -26,7 +26,7 @@ from dynamo_bench.tuning.requirements import (
 )
 from dynamo_bench.tuning.traffic import Traffic, traffic_of
 from dynamo_bench.workloads.actions import Action
-from dynamo_node.config_file import parse
+from dynamo_node.config.loader import parse
 
 QUICK = Choice(3, 1, 1, 1.0, 5.0, [(0, 0.4), (10, 0.2), (20, 0.0)], {})
 SAFE = Choice(3, 2, 2, 2.0, 9.0, [(0, 0.0)], {})

@@ -19,8 +19,8 @@ from typing import Any
 from dynamo.config import ClusterConfig, builtin
 from dynamo.coordination.identity import Identity
 from dynamo.errors import Failure
-from dynamo.kernel import Kernel
-from dynamo.messages import (
+from dynamo.kernel.kernel import Kernel
+from dynamo.messages.kv import (
     Broadcast,
     ClientGone,
     PeerDown,
@@ -31,10 +31,10 @@ from dynamo.messages import (
     Tick,
     failed,
 )
-from dynamo.meters import Metrics
+from dynamo.metrics import Metrics
+from dynamo.model.types import Instant, NodeId, TableId
 from dynamo.ring import Member, Ring, partition_of, plan, token_of
-from dynamo.storage.memory_engine import MemoryEngine
-from dynamo.types import Instant, NodeId, TableId
+from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.wire import Callbacks, Hello, Link, LinkSet
 from dynamo_client import Database
 

@@ -6,19 +6,11 @@ from collections.abc import AsyncIterator
 import pytest
 from fake_cluster import FakeCluster, fake_cluster, owners_of, silent
 
-from dynamo.messages import PUT
-from dynamo_client import (
-    Database,
-    DeadlineExceeded,
-    OutcomeUnknown,
-    Unavailable,
-    calls,
-    connect,
-    coordinated,
-    peer,
-    reading,
-    router,
-)
+from dynamo.messages.kv import PUT
+from dynamo_client import Database, DeadlineExceeded, OutcomeUnknown, Unavailable, connect
+from dynamo_client._cluster import calls, peer, router
+from dynamo_client._requests import coordinated
+from dynamo_client._requests import quorum_read as reading
 
 CART = 1
 

@@ -5,18 +5,19 @@ from functools import partial
 import pytest
 
 from dynamo.errors import Code, Failure
-from dynamo.history import NO_GAPS, History
-from dynamo.keys import item_key
-from dynamo.messages_query import QUERY_RESPONSE, QueryResponse
-from dynamo.messages_streams import WATCH_RESPONSE, WatchResponse
-from dynamo.siblings.codec import encode_context
-from dynamo.siblings.record import CausalContext
-from dynamo.spans import KeyRange, RangeScan, scan_of
-from dynamo.types import Actor, ItemKey, NodeId, PartitionId, Stamp, TableId
-from dynamo_client import CannotDecode, Unavailable, changes
-from dynamo_client.changes import Asking, Changes
+from dynamo.messages.query import QUERY_RESPONSE, QueryResponse
+from dynamo.messages.stream import WATCH_RESPONSE, WatchResponse
+from dynamo.model.causal_history import NO_GAPS, History
+from dynamo.model.keys import item_key
+from dynamo.model.ranges import KeyRange, RangeScan, scan_of
+from dynamo.model.types import Actor, ItemKey, NodeId, PartitionId, Stamp, TableId
+from dynamo.records.codec import encode_context
+from dynamo.records.record import CausalContext
+from dynamo_client import CannotDecode, Unavailable
 from dynamo_client.codecs import JSON, all_decoded
 from dynamo_client.item import Item
+from dynamo_client.streams import changes
+from dynamo_client.streams.changes import Asking, Changes
 
 FAILURE = Failure(Code.NOT_SERVING, "away")
 

@@ -7,8 +7,8 @@ import pytest
 from cluster_process import until
 
 from dynamo_client import connect
-from dynamo_client.cli_change import commit, transfers
-from dynamo_client.cli_output import DONE
+from dynamo_client.cli.member_change import commit, transfers
+from dynamo_client.cli.output import DONE
 from dynamo_node import LocalCluster
 
 pytestmark = pytest.mark.slow

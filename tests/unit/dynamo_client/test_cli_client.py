@@ -16,10 +16,10 @@ from fake_cluster import refuse, silent
 from typer.testing import CliRunner
 
 from dynamo.errors import Code, Failure
-from dynamo.messages import GET, PUT
+from dynamo.messages.kv import GET, PUT
 from dynamo_client.cli import app
-from dynamo_client.cli_actions import hottest
-from dynamo_client.cli_input import value_of
+from dynamo_client.cli.actions import hottest
+from dynamo_client.cli.input import value_of
 
 Dynamo = Callable[..., Any]
 

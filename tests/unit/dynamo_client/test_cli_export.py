@@ -13,8 +13,8 @@ from typer.testing import CliRunner
 
 from dynamo.errors import Code, Failure
 from dynamo.inputs import source
-from dynamo.messages import PUT
-from dynamo.messages_query import QUERY
+from dynamo.messages.kv import PUT
+from dynamo.messages.query import QUERY
 from dynamo_client import RAW, sync
 from dynamo_client.cli import app
 

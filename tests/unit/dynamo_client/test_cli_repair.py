@@ -7,8 +7,9 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from dynamo_client import Database, cli_repair, connect
-from dynamo_client.cli_output import DONE, NOT_APPLIED
+from dynamo_client import Database, connect
+from dynamo_client.cli.commands import repair as cli_repair
+from dynamo_client.cli.output import DONE, NOT_APPLIED
 from dynamo_node import LocalCluster
 
 pytestmark = pytest.mark.slow

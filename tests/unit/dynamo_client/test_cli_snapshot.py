@@ -13,11 +13,12 @@ from cluster_thread import ClusterThread, cluster_thread
 from typer.testing import CliRunner
 
 from dynamo.errors import Code, Failure, InvalidRequest
-from dynamo.messages_snapshot import DIGESTS_REQUEST, END_RESTORE
-from dynamo.types import NodeId
-from dynamo_client import Database, snapshot_files, sync
+from dynamo.messages.snapshot import DIGESTS_REQUEST, END_RESTORE
+from dynamo.model.types import NodeId
+from dynamo_client import Database, sync
+from dynamo_client.backups import manifest as snapshot_files
+from dynamo_client.backups.snapshot_writer import Nodes
 from dynamo_client.cli import app
-from dynamo_client.snapshot import Nodes
 
 
 @pytest.fixture
@@ -127,7 +128,7 @@ def test_a_cluster_without_the_tables_is_told_which(
     dynamo(old, "snapshot", tmp_path / "backup")
     whole = snapshot_files.read_manifest(str(tmp_path / "backup"))
     other = replace(whole, tables=[{**whole.tables[0], "name": "basket"}])
-    monkeypatch.setattr("dynamo_client.restore.read_manifest", lambda _: other)
+    monkeypatch.setattr("dynamo_client.backups.restorer.read_manifest", lambda _: other)
     refused = dynamo(new, "restore", tmp_path / "backup")
     needed = "needs a table basket with the conflict rule siblings"
     assert (refused.exit_code, needed in refused.stderr) == (2, True)
@@ -145,7 +146,7 @@ def test_who_writes_while_it_is_restored_is_noticed(
             db.table("cart").put("k", "new")
         yield from read(name)
 
-    monkeypatch.setattr("dynamo_client.restore.read_records", meanwhile)
+    monkeypatch.setattr("dynamo_client.backups.restorer.read_records", meanwhile)
     restored = dynamo(new, "restore", tmp_path / "backup")
     assert "1 partitions hold" in restored.stderr, restored.stderr
     assert restored.exit_code == 1

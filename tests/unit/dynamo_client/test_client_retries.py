@@ -21,7 +21,7 @@ from fake_cluster import (
 )
 
 from dynamo.errors import Code, Failure
-from dynamo.messages import CLUSTER_REQUEST, PUT, PUT_RESPONSE, failed
+from dynamo.messages.kv import CLUSTER_REQUEST, PUT, PUT_RESPONSE, failed
 from dynamo.wire import Link
 from dynamo_client import (
     Database,
@@ -31,10 +31,10 @@ from dynamo_client import (
     QuorumNotReached,
     TooManySiblings,
     Unavailable,
-    calls,
     connect,
 )
-from dynamo_client.budget import PROBE_INTERVAL_MS
+from dynamo_client._cluster import calls
+from dynamo_client._cluster.budget import PROBE_INTERVAL_MS
 
 CART = 1
 BUSY = Failure(Code.OVERLOADED, "busy", retry_after_ms=1)

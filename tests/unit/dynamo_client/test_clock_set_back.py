@@ -3,7 +3,7 @@
 import fake_cluster as fake
 import pytest
 
-from dynamo.messages import PUT
+from dynamo.messages.kv import PUT
 from dynamo_client import Unavailable, connect
 
 

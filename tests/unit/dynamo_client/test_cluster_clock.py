@@ -1,7 +1,7 @@
 """What a client remembers of stamps ahead of its clock is bounded, and given up in time."""
 
-from dynamo.types import NodeId
-from dynamo_client.clock import AHEAD_MS_MAX, ITEMS_AHEAD_MAX, ClusterClock, Item
+from dynamo.model.types import NodeId
+from dynamo_client._cluster.clock import AHEAD_MS_MAX, ITEMS_AHEAD_MAX, ClusterClock, Item
 
 NOW_MS = 1_700_000_000_000.0
 

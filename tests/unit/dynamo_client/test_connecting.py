@@ -7,10 +7,10 @@ import pytest
 from fake_cluster import FakeCluster, fake_cluster, reply, silent
 
 from dynamo.errors import WrongCluster
-from dynamo.messages import CLUSTER_REQUEST, CLUSTER_RESPONSE, PUT, REPLICA_GET
+from dynamo.messages.kv import CLUSTER_REQUEST, CLUSTER_RESPONSE, PUT, REPLICA_GET
 from dynamo.wire import Callbacks, Hello, LinkSet
 from dynamo_client import InvalidRequest, NoNodeAnswered, ProtocolViolation, connect
-from dynamo_client.seeds import Seed, parse_seeds
+from dynamo_client._cluster.seeds import Seed, parse_seeds
 
 
 def closed_port() -> int:

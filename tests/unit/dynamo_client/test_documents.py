@@ -8,7 +8,7 @@ import pytest
 from fake_cluster import FakeCluster, Rule, fake_cluster, hang_up, lost_answer, silent
 
 from dynamo.crdt.entries import CHANGES_MAX
-from dynamo.messages import OUTCOME_REQUEST, PUT
+from dynamo.messages.kv import OUTCOME_REQUEST, PUT
 from dynamo_client import (
     CannotEncode,
     Database,

@@ -8,8 +8,8 @@ from cluster_thread import cluster_thread
 from fake_cluster import FakeCluster, fake_cluster, hang_up, refuse
 
 from dynamo.errors import Code, Failure
-from dynamo.messages_query import QUERY
-from dynamo.replica.span_reader import SPAN_ITEMS_MAX
+from dynamo.messages.query import QUERY
+from dynamo.replica.range_reader import SPAN_ITEMS_MAX
 from dynamo_client import (
     RAW,
     CannotDecode,

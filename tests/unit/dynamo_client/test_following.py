@@ -4,7 +4,7 @@ import asyncio
 
 from fake_cluster import fake_cluster, linked, reply
 
-from dynamo.messages_streams import WATCH, WATCH_RESPONSE
+from dynamo.messages.stream import WATCH, WATCH_RESPONSE
 from dynamo_client import connect
 
 

@@ -4,12 +4,12 @@ import msgpack
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from dynamo.history import NO_GAPS, History
-from dynamo.siblings.codec import DIGEST_BYTES, RECORD_FORMAT, decode_record, encode_record
-from dynamo.siblings.ends import NEVER
-from dynamo.siblings.record import Record, Value, highest_stamp, operation_id, siblings
-from dynamo.types import Actor, Stamp
-from dynamo_client.glance import glance
+from dynamo.model.causal_history import NO_GAPS, History
+from dynamo.model.types import Actor, Stamp
+from dynamo.records.codec import DIGEST_BYTES, RECORD_FORMAT, decode_record, encode_record
+from dynamo.records.expiry_times import NEVER
+from dynamo.records.record import Record, Value, highest_stamp, operation_id, siblings
+from dynamo_client._requests.partial_decode import glance
 
 payloads = st.none() | st.binary(max_size=40)
 stamps = st.integers(0, (1 << 63) - 1)

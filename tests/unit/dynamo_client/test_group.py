@@ -10,7 +10,7 @@ from fake_cluster import fake_cluster
 
 from dynamo.errors import Code, Failure
 from dynamo_client import Database, InvalidRequest, OutcomeUnknown, connect, sync
-from dynamo_client.group import Group
+from dynamo_client.streams.group import Group
 from dynamo_client.strong import StrongItem
 
 LEASE_MS = 400.0

@@ -8,11 +8,11 @@ from cluster_thread import cluster_thread
 from fake_cluster import fake_cluster
 
 from dynamo.errors import DeadlineExceeded
-from dynamo.messages import CLUSTER_REQUEST
-from dynamo.messages_strong import STRONG_PUT
+from dynamo.messages.kv import CLUSTER_REQUEST
+from dynamo.messages.strong import STRONG_PUT
 from dynamo_client import Client, NoNodeAnswered, StrongTable, Table, UnknownTable, sync
+from dynamo_client._requests.key_locks import HELD_TURNS
 from dynamo_client.lazy.tables import LazyStrongTable, LazyTable
-from dynamo_client.turns import HELD_TURNS
 
 
 @pytest.mark.parametrize(("lazy", "eager"), [(LazyTable, Table), (LazyStrongTable, StrongTable)])

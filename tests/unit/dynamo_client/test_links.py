@@ -3,9 +3,9 @@
 import pytest
 from cluster_process import until
 
-from dynamo_client.calls import Calls
-from dynamo_client.links import Links
-from dynamo_client.seeds import parse_seeds
+from dynamo_client._cluster.calls import Calls
+from dynamo_client._cluster.connections import Links
+from dynamo_client._cluster.seeds import parse_seeds
 from dynamo_node import LocalCluster
 
 

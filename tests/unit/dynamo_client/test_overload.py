@@ -8,10 +8,11 @@ import pytest
 from cluster_process import until
 from fake_cluster import FakeCluster, fake_cluster, silent
 
-from dynamo.messages import PUT
+from dynamo.messages.kv import PUT
 from dynamo.ports import DISK_FULL, MEMORY_FULL
-from dynamo_client import RAW, Database, Overloaded, calls, connect
-from dynamo_client.coordinated import LARGE_WRITES_BYTES_MAX
+from dynamo_client import RAW, Database, Overloaded, connect
+from dynamo_client._cluster import calls
+from dynamo_client._requests.coordinated import LARGE_WRITES_BYTES_MAX
 
 KEYS = [f"key-{number}" for number in range(30)]
 TIMEOUT_MS = 30_000

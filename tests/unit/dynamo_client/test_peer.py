@@ -1,7 +1,7 @@
 """What a client knows of a node that takes no writes."""
 
-from dynamo.types import NodeId
-from dynamo_client.peer import REFUSES_MS, Peer
+from dynamo.model.types import NodeId
+from dynamo_client._cluster.peer import REFUSES_MS, Peer
 
 LONG_MS = 3 * REFUSES_MS
 

@@ -15,7 +15,7 @@ from fake_cluster import (
     silent,
 )
 
-from dynamo.messages import (
+from dynamo.messages.kv import (
     DIGEST_ONLY,
     GET,
     REPAIR_REQUEST,
@@ -24,11 +24,12 @@ from dynamo.messages import (
     REPLICA_REFUSED,
     Received,
 )
-from dynamo.types import ItemKey, NodeId
+from dynamo.model.types import ItemKey, NodeId
 from dynamo.wire import Link
-from dynamo_client import Database, DeadlineExceeded, QuorumNotReached, connect, hedging
-from dynamo_client.hedging import Hedging
-from dynamo_client.peer import FADE, Peer
+from dynamo_client import Database, DeadlineExceeded, QuorumNotReached, connect
+from dynamo_client._cluster import hedging
+from dynamo_client._cluster.hedging import Hedging
+from dynamo_client._cluster.peer import FADE, Peer
 
 NODE = NodeId("n1")
 

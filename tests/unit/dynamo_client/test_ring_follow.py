@@ -7,13 +7,14 @@ import pytest
 from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, owners_of, refuse, silent
 
 from dynamo.errors import Code, Failure
-from dynamo.messages import CLUSTER_REQUEST, PUT, REPLICA_GET, REPLICA_REFUSED, Received
-from dynamo.messages_members import CLIENT_EPOCH
+from dynamo.messages.kv import CLUSTER_REQUEST, PUT, REPLICA_GET, REPLICA_REFUSED, Received
+from dynamo.messages.membership import CLIENT_EPOCH
 from dynamo.ports import BEHIND
 from dynamo.ring import Ring, plan
 from dynamo.ring.joint import Rings
 from dynamo.wire import Link
-from dynamo_client import Database, OutcomeUnknown, connect, router
+from dynamo_client import Database, OutcomeUnknown, connect
+from dynamo_client._cluster import router
 
 
 @pytest.fixture

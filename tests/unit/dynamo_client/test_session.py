@@ -10,10 +10,11 @@ import pytest
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, QuorumNotReached
-from dynamo.history import NO_GAPS, History
-from dynamo.siblings.codec import encode_context
-from dynamo.siblings.record import CausalContext
-from dynamo.siblings.sessions import (
+from dynamo.model.causal_history import NO_GAPS, History
+from dynamo.model.types import Actor, ItemKey, PartitionId, TableId
+from dynamo.records.codec import encode_context
+from dynamo.records.record import CausalContext
+from dynamo.records.sessions import (
     NEVER,
     SESSION_AGE_S,
     SESSION_ITEMS_MAX,
@@ -21,10 +22,9 @@ from dynamo.siblings.sessions import (
     TOKEN_ITEMS_MAX,
     SessionState,
 )
-from dynamo.types import Actor, ItemKey, PartitionId, TableId
+from dynamo_client._requests.operations import REMOVED, Handle, Place, Within
 from dynamo_client.codecs import RAW
 from dynamo_client.item import Item
-from dynamo_client.operations import REMOVED, Handle, Place, Within
 from dynamo_client.session import SessionOperations
 
 TABLE = TableConfig("cart", TableId(1), 3, 1, 2, "siblings")

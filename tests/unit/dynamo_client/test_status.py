@@ -2,8 +2,9 @@
 
 import pytest
 
-from dynamo_client import connect, welcome
-from dynamo_client.cli_actions import seen
+from dynamo_client import connect
+from dynamo_client._cluster import discovery as welcome
+from dynamo_client.cli.actions import seen
 from dynamo_node import LocalCluster
 
 

@@ -15,9 +15,9 @@ from fake_cluster import (
     silent,
 )
 
-from dynamo.messages import Received
-from dynamo.messages_strong import STRONG_PUT, STRONG_RESPONSE, StrongPut
-from dynamo.paxos.register import Verdict
+from dynamo.messages.kv import Received
+from dynamo.messages.strong import STRONG_PUT, STRONG_RESPONSE, StrongPut
+from dynamo.strong.register import Verdict
 from dynamo.wire import Link
 from dynamo_client import (
     Conflict,
@@ -26,11 +26,11 @@ from dynamo_client import (
     InvalidRequest,
     NotFound,
     StrongTable,
-    calls,
-    changes,
     connect,
     sync,
 )
+from dynamo_client._cluster import calls
+from dynamo_client.streams import changes
 
 LEDGER = 8
 

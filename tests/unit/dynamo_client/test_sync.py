@@ -11,7 +11,7 @@ from fake_cluster import refuse, silent
 
 import dynamo_client
 from dynamo.errors import Code, Failure
-from dynamo.messages import PUT
+from dynamo.messages.kv import PUT
 from dynamo_client import Closed, NoNodeAnswered, OutcomeUnknown, UnknownTable, sync
 from dynamo_client.sync import RAW, Database, connect
 

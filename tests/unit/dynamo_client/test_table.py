@@ -6,8 +6,8 @@ from datetime import timedelta
 import pytest
 from fake_cluster import FakeCluster, fake_cluster, pass_minutes
 
-from dynamo.messages import GET, PUT, REPAIR_REQUEST, REPLICA_GET
-from dynamo.types import ItemKey
+from dynamo.messages.kv import GET, PUT, REPAIR_REQUEST, REPLICA_GET
+from dynamo.model.types import ItemKey
 from dynamo_client import (
     JSON,
     RAW,

@@ -18,16 +18,16 @@ from fake_cluster import (
     silent,
 )
 
-from dynamo.coordination import batches as coordinating
+from dynamo.coordination import batch as coordinating
 from dynamo.errors import Code, Failure
-from dynamo.messages import GET, PUT, REPLICA_GET
-from dynamo.messages_batches import (
+from dynamo.messages.batch import (
     BATCH_GET,
     BATCH_PUT,
     ITEMS_AT_ONCE_MAX,
     REPLICA_GETS,
     REPLICA_RECORDS,
 )
+from dynamo.messages.kv import GET, PUT, REPLICA_GET
 from dynamo_client import (
     CannotDecode,
     Database,
@@ -39,12 +39,12 @@ from dynamo_client import (
     QuorumNotReached,
     ValueTooLarge,
     Write,
-    batch_items,
     connect,
 )
-from dynamo_client.calls import Calls
+from dynamo_client._cluster.calls import Calls
+from dynamo_client._requests.batch import items as batch_items
+from dynamo_client._requests.batch.sub_batch import Asker, InFlightLimit
 from dynamo_client.codecs import JSON, RAW
-from dynamo_client.portions import Asker, InFlightLimit
 
 KEYS = [f"key-{number}" for number in range(40)]
 

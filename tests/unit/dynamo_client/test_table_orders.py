@@ -7,8 +7,8 @@ import pytest
 from fake_cluster import FakeCluster, Rule, fake_cluster, hang_up, reply, silent
 
 from dynamo.errors import InvalidRequest, Unavailable, UnknownTable
-from dynamo.messages import CLUSTER_REQUEST
-from dynamo.messages_members import ADMIN_REQUEST, ADMIN_RESPONSE, NEW_EPOCH
+from dynamo.messages.kv import CLUSTER_REQUEST
+from dynamo.messages.membership import ADMIN_REQUEST, ADMIN_RESPONSE, NEW_EPOCH
 from dynamo_client import Database, connect
 
 WON = reply(ADMIN_RESPONSE, "won", 1, "epoch 1 is decided")

@@ -16,13 +16,14 @@ import pytest
 from fake_cluster import FakeCluster, fake_cluster, reply, silent
 
 from dynamo.errors import InvalidRequest
-from dynamo.messages import REPLICA_GET, REPLICA_REFUSED
-from dynamo.messages_strong import ACCEPTOR_STATE_REQUEST
-from dynamo.siblings.ends import NEVER
-from dynamo_client import MSGPACK, Database, connect, row_files
+from dynamo.messages.kv import REPLICA_GET, REPLICA_REFUSED
+from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST
+from dynamo.records.expiry_times import NEVER
+from dynamo_client import MSGPACK, Database, connect
 from dynamo_client.backups import export_table, import_table
-from dynamo_client.cli_output import shown
-from dynamo_client.rows import Row, line_of, row_of
+from dynamo_client.backups.transfer import json_format as row_files
+from dynamo_client.backups.transfer.rows import Row, line_of, row_of
+from dynamo_client.cli.output import shown
 
 TYPED = {
     ("shirt", 2): [Decimal("19.90"), UUID(int=1), datetime(2030, 1, 2, tzinfo=UTC)],

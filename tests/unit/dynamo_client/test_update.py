@@ -8,8 +8,9 @@ import pytest
 from fake_cluster import FakeCluster, fake_cluster, lost_answer, owners_of, refuse, silent
 
 from dynamo.errors import Code, Failure
-from dynamo.messages import PUT, REPLICA_GET
-from dynamo_client import Database, DeadlineExceeded, OutcomeUnknown, Overloaded, calls, connect
+from dynamo.messages.kv import PUT, REPLICA_GET
+from dynamo_client import Database, DeadlineExceeded, OutcomeUnknown, Overloaded, connect
+from dynamo_client._cluster import calls
 
 CART = 1
 

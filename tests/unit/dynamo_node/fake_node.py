@@ -14,8 +14,8 @@ import signal
 import sys
 from typing import NoReturn
 
-from dynamo_node.directory import HasLeft
-from dynamo_node.lifeline import ReadinessSocket
+from dynamo_node.local.readiness import ReadinessSocket
+from dynamo_node.runtime.directory import HasLeft
 
 
 def end(status: int) -> NoReturn:

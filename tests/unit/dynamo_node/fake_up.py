@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from dynamo.config import NodeConfig, builtin
-from dynamo_node.supervisor import Supervisor
+from dynamo_node.local.supervisor import Supervisor
 
 FAKE_NODE = Path(__file__).with_name("fake_node.py")
 

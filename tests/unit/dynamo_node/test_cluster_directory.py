@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from dynamo.config import ClusterConfig, ConfigError, builtin
-from dynamo.types import TableId
-from dynamo_node.announcer import StatusReporter
-from dynamo_node.cluster_directory import ClusterDirectory
-from dynamo_node.config_file import load
-from dynamo_node.directory import CannotStart, cluster_id, locked, node_directory
-from dynamo_node.ports import require_free
+from dynamo.model.types import TableId
+from dynamo_node.config.loader import load
+from dynamo_node.local.cluster_directory import ClusterDirectory
+from dynamo_node.local.ports import require_free
+from dynamo_node.local.reporter import StatusReporter
+from dynamo_node.runtime.directory import CannotStart, cluster_id, locked, node_directory
 
 
 def adopted(path: Path, config: ClusterConfig | None = None) -> ClusterDirectory:

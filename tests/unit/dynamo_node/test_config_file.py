@@ -17,8 +17,8 @@ from dynamo.config import (
     TableConfig,
     builtin,
 )
-from dynamo.types import TableId
-from dynamo_node.config_file import ConfigFileError, load, parse, render
+from dynamo.model.types import TableId
+from dynamo_node.config.loader import ConfigFileError, load, parse, render
 
 CLUSTER_YML = Path(__file__).resolve().parents[3] / "cluster.yml"
 TEXT = render(builtin())

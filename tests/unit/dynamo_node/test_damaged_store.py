@@ -8,21 +8,21 @@ import pytest
 
 from dynamo.config import ClusterConfig, builtin
 from dynamo.errors import CorruptData
-from dynamo.membership.epochs import STATE
-from dynamo.messages import PUT, Put, PutResponse
-from dynamo.messages_strong import STRONG_PUT, StrongPut, StrongResponse
-from dynamo.paxos.acceptors import FENCE
-from dynamo.siblings.record import operation_id
-from dynamo.storage.checkpoint import _state_name
+from dynamo.membership.reconfiguration.epochs import STATE
+from dynamo.messages.kv import PUT, Put, PutResponse
+from dynamo.messages.strong import STRONG_PUT, StrongPut, StrongResponse
+from dynamo.model.types import TableId
+from dynamo.records.record import operation_id
 from dynamo.storage.engine import LogEngine
 from dynamo.storage.files import OsFiles
-from dynamo.storage.lmdb_table import LmdbTable
 from dynamo.storage.port import EngineOptions
-from dynamo.storage.tables import Items
-from dynamo.types import TableId
-from dynamo_node.assembly import running_node
-from dynamo_node.engines import CONDEMNED, opened_engine
-from dynamo_node.node import Node
+from dynamo.storage.table.checkpoint import _state_name
+from dynamo.storage.table.lmdb_table import LmdbTable
+from dynamo.storage.table.port import Items
+from dynamo.strong.acceptor_store import FENCE
+from dynamo_node.runtime.assembly import running_node
+from dynamo_node.runtime.engines import CONDEMNED, opened_engine
+from dynamo_node.runtime.node import Node
 
 SMALL = EngineOptions(
     memory_bytes_max=60_000, segment_bytes=1 << 16, log_bytes_max=1 << 18, disk_reserve_bytes=0

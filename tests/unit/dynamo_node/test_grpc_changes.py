@@ -6,14 +6,14 @@ import pytest
 
 from dynamo.config import builtin
 from dynamo.errors import Code, Failure
-from dynamo.keys import item_key
-from dynamo.messages import GET_RESPONSE, Get, GetResponse
-from dynamo.messages_streams import WATCH_RESPONSE, Watch, WatchResponse
-from dynamo.types import ItemKey, PartitionId, Stamp
-from dynamo_node import grpc_changes
-from dynamo_node.door import Answer, Request
-from dynamo_node.grpc_changes import tell_changes
-from dynamo_node.grpc_pages import NOT_TAKEN
+from dynamo.messages.kv import GET_RESPONSE, Get, GetResponse
+from dynamo.messages.stream import WATCH_RESPONSE, Watch, WatchResponse
+from dynamo.model.keys import item_key
+from dynamo.model.types import ItemKey, PartitionId, Stamp
+from dynamo_node.api.grpc import changes as grpc_changes
+from dynamo_node.api.grpc.changes import tell_changes
+from dynamo_node.api.grpc.pages import NOT_TAKEN
+from dynamo_node.api.node_api import Answer, Request
 from dynamo_protos import kv_pb2
 
 (CART, *_) = builtin(3).tables

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from dynamo.config import TableConfig
-from dynamo_node.door import Answer, Request
-from dynamo_node.grpc_edge import GrpcOptions, start_grpc
+from dynamo_node.api.grpc.server import GrpcOptions, start_grpc
+from dynamo_node.api.node_api import Answer, Request
 
 
 class NoDoor:

@@ -6,10 +6,10 @@ import pytest
 
 from dynamo.crdt.entries import INTEGER_MAX, Entry, Kind, Removal, changes_of, unpacked
 from dynamo.errors import InvalidRequest
-from dynamo.siblings.codec import payloads_of
-from dynamo.siblings.record import NOTHING, Value, operation_id
-from dynamo.types import Actor, Stamp
-from dynamo_node.grpc_documents import change_of, fields_of
+from dynamo.model.types import Actor, Stamp
+from dynamo.records.codec import payloads_of
+from dynamo.records.record import NOTHING, Value, operation_id
+from dynamo_node.api.grpc.documents import change_of, fields_of
 from dynamo_protos import kv_pb2
 
 

@@ -15,7 +15,7 @@ from grpc_status import rpc_status
 
 from dynamo.config import TableConfig
 from dynamo.errors import GRPC_STATUS, Code, Failure
-from dynamo.messages import (
+from dynamo.messages.kv import (
     GET_RESPONSE,
     OUTCOME_RESPONSE,
     PUT_RESPONSE,
@@ -27,15 +27,15 @@ from dynamo.messages import (
     PutResponse,
     failed,
 )
-from dynamo.messages_expiry import FOREVER_MS, TOUCH_RESPONSE, Touch, TouchResponse
-from dynamo.siblings.operation_token import decode_operation, encode_operation
-from dynamo.siblings.record import operation_id, operation_stamp
-from dynamo.types import Stamp, TableId
+from dynamo.messages.ttl import FOREVER_MS, TOUCH_RESPONSE, Touch, TouchResponse
+from dynamo.model.types import Stamp, TableId
+from dynamo.records.operation_token import decode_operation, encode_operation
+from dynamo.records.record import operation_id, operation_stamp
 from dynamo_client import NoNodeAnswered, connect
-from dynamo_node.directory import CannotStart
-from dynamo_node.door import Answer, Request
-from dynamo_node.grpc_edge import SERVICE, GrpcOptions, GrpcServer, start_grpc
-from dynamo_node.grpc_service import DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, OperationIds
+from dynamo_node.api.grpc.kv import DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, OperationIds
+from dynamo_node.api.grpc.server import SERVICE, GrpcOptions, GrpcServer, start_grpc
+from dynamo_node.api.node_api import Answer, Request
+from dynamo_node.runtime.directory import CannotStart
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 CART = TableConfig("cart", TableId(7))

@@ -12,14 +12,14 @@ from grpc_status import rpc_status
 
 from dynamo.config import ClusterConfig, TableConfig, builtin
 from dynamo.errors import Code, Failure
-from dynamo.keys import item_key
-from dynamo.messages import failed
-from dynamo.messages_query import QUERY_RESPONSE, Query, QueryResponse
+from dynamo.messages.kv import failed
+from dynamo.messages.query import QUERY_RESPONSE, Query, QueryResponse
+from dynamo.model.keys import item_key
+from dynamo.model.types import ItemKey, Stamp
 from dynamo.ring.hashing import partition_of, token_of
-from dynamo.types import ItemKey, Stamp
-from dynamo_node.door import Answer, Request
-from dynamo_node.grpc_edge import GrpcOptions, start_grpc
-from dynamo_node.grpc_pages import Pages, query_walk
+from dynamo_node.api.grpc.pages import Pages, query_walk
+from dynamo_node.api.grpc.server import GrpcOptions, start_grpc
+from dynamo_node.api.node_api import Answer, Request
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 CONFIG: ClusterConfig = builtin(3)

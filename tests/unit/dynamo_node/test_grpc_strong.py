@@ -10,13 +10,13 @@ import pytest_asyncio
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure
-from dynamo.messages import failed
-from dynamo.messages_strong import STRONG_RESPONSE, StrongPut, StrongResponse, StrongTouch
-from dynamo.paxos.register import ANY_VERSION, NEVER, NO_VALUE, Verdict
-from dynamo.siblings.operation_token import encode_operation
-from dynamo.types import TableId
-from dynamo_node.door import Answer, Request
-from dynamo_node.grpc_edge import start_grpc
+from dynamo.messages.kv import failed
+from dynamo.messages.strong import STRONG_RESPONSE, StrongPut, StrongResponse, StrongTouch
+from dynamo.model.types import TableId
+from dynamo.records.operation_token import encode_operation
+from dynamo.strong.register import ANY_VERSION, NEVER, NO_VALUE, Verdict
+from dynamo_node.api.grpc.server import start_grpc
+from dynamo_node.api.node_api import Answer, Request
 from dynamo_protos import kv_pb2, strong_pb2, strong_pb2_grpc
 
 LEDGER = TableConfig("ledger", TableId(7), conflict_rule="strong")

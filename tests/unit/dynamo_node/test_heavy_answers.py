@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from dynamo.keys import item_key
-from dynamo.messages import (
+from dynamo.messages.batch import BATCH_RESPONSE, REPLICA_RECORDS, BatchResponse, ReplicaRecords
+from dynamo.messages.kv import (
     GET_RESPONSE,
     REPLICA_MERGED,
     REPLICA_PAGE,
@@ -17,24 +17,24 @@ from dynamo.messages import (
     ReplicaRecord,
     ReplicaRefused,
 )
-from dynamo.messages_batches import BATCH_RESPONSE, REPLICA_RECORDS, BatchResponse, ReplicaRecords
-from dynamo.messages_query import QUERY_RESPONSE, REPLICA_RANGE, QueryResponse, ReplicaRange
-from dynamo.messages_snapshot import SNAPSHOT_PAGE, SnapshotPage
-from dynamo.messages_streams import CHANGES_RESPONSE, WATCH_RESPONSE, ChangesResponse, WatchResponse
-from dynamo.messages_strong import (
+from dynamo.messages.query import QUERY_RESPONSE, REPLICA_RANGE, QueryResponse, ReplicaRange
+from dynamo.messages.snapshot import SNAPSHOT_PAGE, SnapshotPage
+from dynamo.messages.stream import CHANGES_RESPONSE, WATCH_RESPONSE, ChangesResponse, WatchResponse
+from dynamo.messages.strong import (
     ACCEPTOR_STATE_RESPONSE,
     STRONG_RESPONSE,
     AcceptorStateResponse,
     StrongResponse,
 )
-from dynamo.messages_versions import (
+from dynamo.messages.versions import (
     REPLICA_VERSIONS_RESPONSE,
     VERSIONS_RESPONSE,
     ReplicaVersionsResponse,
     VersionsResponse,
 )
-from dynamo.types import PartitionId, Stamp, TableId
-from dynamo_node.node import weight_of
+from dynamo.model.keys import item_key
+from dynamo.model.types import PartitionId, Stamp, TableId
+from dynamo_node.runtime.node import weight_of
 
 LARGE = bytes(1 << 20)
 KEY = item_key(PartitionId(1), TableId(1), b"key", b"")

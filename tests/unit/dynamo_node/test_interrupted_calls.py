@@ -6,12 +6,12 @@ import pytest
 
 from dynamo.config import builtin
 from dynamo.errors import Code, Failure
-from dynamo.messages import GET, PUT, Get, Put, failed
-from dynamo.messages_batches import BATCH_RESPONSE, BatchResponse
-from dynamo.siblings.record import operation_id
-from dynamo.types import TableId
-from dynamo_node.grpc_batches import Batches
-from dynamo_node.interrupted import asked_through
+from dynamo.messages.batch import BATCH_RESPONSE, BatchResponse
+from dynamo.messages.kv import GET, PUT, Get, Put, failed
+from dynamo.model.types import TableId
+from dynamo.records.record import operation_id
+from dynamo_node.api.grpc.batches import Batches
+from dynamo_node.api.retries import asked_through
 from dynamo_protos import kv_pb2
 
 OPERATION = operation_id(1, 2, 3)

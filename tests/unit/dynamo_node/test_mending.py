@@ -1,7 +1,7 @@
 """The alarm on hints and repairs: it comes, it goes, and little traffic is no alarm."""
 
-from dynamo.meters import Metrics
-from dynamo_node.mending import MENDED_MIN, WINDOW_S, RepairRate
+from dynamo.metrics import Metrics
+from dynamo_node.observability.repair_rate import MENDED_MIN, WINDOW_S, RepairRate
 
 
 class World:

@@ -13,11 +13,11 @@ import pytest_asyncio
 from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
-from dynamo.meters import JOURNEY_BOUNDS_MS, Histogram, Metrics
-from dynamo.types import NodeId
+from dynamo.metrics import JOURNEY_BOUNDS_MS, Histogram, Metrics
+from dynamo.model.types import NodeId
 from dynamo_client import NoNodeAnswered, connect
-from dynamo_node.directory import CannotStart
-from dynamo_node.metrics import (
+from dynamo_node.observability.http import HEAD_BYTES_MAX, MetricsHttp, start_metrics_http
+from dynamo_node.observability.metrics import (
     EngineState,
     LinkState,
     MemberState,
@@ -25,9 +25,9 @@ from dynamo_node.metrics import (
     Sources,
     registry_of,
 )
-from dynamo_node.metrics_http import HEAD_BYTES_MAX, MetricsHttp, start_metrics_http
+from dynamo_node.runtime.directory import CannotStart
 
-DOCUMENT = Path(__file__).resolve().parents[3] / "docs" / "metrics.md"
+DOCUMENT = Path(__file__).resolve().parents[3] / "docs/reference/metrics.md"
 NOTHING = Sources()
 
 

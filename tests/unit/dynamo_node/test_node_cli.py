@@ -11,10 +11,10 @@ import pytest
 import structlog
 
 from dynamo.config import builtin
-from dynamo_node import logs
 from dynamo_node.cli import main
-from dynamo_node.cluster_directory import ClusterDirectory
-from dynamo_node.config_file import parse
+from dynamo_node.config.loader import parse
+from dynamo_node.local.cluster_directory import ClusterDirectory
+from dynamo_node.observability import logs
 
 Answer = tuple[int, str, str]
 Command = Callable[..., Answer]

@@ -9,8 +9,7 @@ import pytest
 
 from dynamo.config import ClusterConfig, builtin
 from dynamo.errors import Code, StorageFailed
-from dynamo.keys import item_key
-from dynamo.messages import (
+from dynamo.messages.kv import (
     GET,
     PUT,
     REPAIR_REQUEST,
@@ -21,12 +20,13 @@ from dynamo.messages import (
     Received,
     failure_of,
 )
+from dynamo.model.keys import item_key
+from dynamo.model.types import ItemKey, TableId
+from dynamo.records.record import operation_id
 from dynamo.ring import partition_of, token_of
-from dynamo.siblings.record import operation_id
 from dynamo.storage.files import DiskFull
-from dynamo.storage.memory_engine import MemoryEngine
-from dynamo.types import ItemKey, TableId
-from dynamo_node.assembly import running_node
+from dynamo.storage.memory.engine import MemoryEngine
+from dynamo_node.runtime.assembly import running_node
 
 CART = TableId(1)
 

@@ -3,10 +3,10 @@
 from test_interrupted_calls import FULL, OPERATION, PUT_ONE, Asked
 
 from dynamo.errors import Code, Failure
-from dynamo.messages import PUT_RESPONSE, PutResponse, failed
-from dynamo.messages_batches import BATCH_PUT, BATCH_RESPONSE, BatchPut, BatchResponse
+from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE, BatchPut, BatchResponse
+from dynamo.messages.kv import PUT_RESPONSE, PutResponse, failed
 from dynamo.ports import MEMORY_FULL
-from dynamo_node.interrupted import asked_through
+from dynamo_node.api.retries import asked_through
 
 BUSY = failed(0, Failure(Code.OVERLOADED, MEMORY_FULL))
 REPLICA_BUSY = failed(

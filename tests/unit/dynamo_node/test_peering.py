@@ -10,17 +10,17 @@ from typing import Any
 import pytest
 import structlog
 
-from dynamo.brain import build_initial_topology
 from dynamo.config import ClusterConfig, Shaping, builtin
-from dynamo.membership.epochs import STATE, stored_state
+from dynamo.kernel.node_core import build_initial_topology
+from dynamo.membership.reconfiguration.epochs import STATE, stored_state
+from dynamo.model.types import NodeId
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
-from dynamo.storage.memory_engine import MemoryEngine
-from dynamo.types import NodeId
+from dynamo.storage.memory.engine import MemoryEngine
 from dynamo_client import connect
 from dynamo_node import LocalCluster
-from dynamo_node.assembly import running_node
-from dynamo_node.peering import _keep_one
+from dynamo_node.runtime.assembly import running_node
+from dynamo_node.runtime.peering import _keep_one
 
 PATIENCE_S = 20.0
 """Much less than a node rests between two attempts here, and much more than they take."""

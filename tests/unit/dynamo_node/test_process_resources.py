@@ -9,12 +9,12 @@ from cluster_process import run
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo_node.directory import CannotStart
-from dynamo_node.grpc_edge import GrpcOptions
-from dynamo_node.metrics_http import CONNECTIONS_MAX
+from dynamo_node.api.grpc.server import GrpcOptions
 from dynamo_node.network.descriptors import RESERVED, ConnectionBudget, plan_connections
+from dynamo_node.observability.http import CONNECTIONS_MAX
 from dynamo_node.process.streams import open_lossy
 from dynamo_node.process.threads import require_threads
+from dynamo_node.runtime.directory import CannotStart
 
 
 @given(st.integers(300, 5000), st.integers(1, 100), st.integers(1, 100_000))

@@ -12,14 +12,14 @@ from typing import Any
 import pytest
 import structlog
 
-from dynamo.brain import RejoinRequired
 from dynamo.config import ClusterConfig, ConfigError, builtin
 from dynamo.errors import StorageFailed
-from dynamo.types import NodeId
-from dynamo_node.directory import CannotStart, node_directory
-from dynamo_node.joining import topology_at
-from dynamo_node.local_cluster import LocalCluster
-from dynamo_node.run import RunOptions, resolved, run
+from dynamo.kernel.node_core import RejoinRequired
+from dynamo.model.types import NodeId
+from dynamo_node.local.cluster import LocalCluster
+from dynamo_node.runtime.directory import CannotStart, node_directory
+from dynamo_node.runtime.join import topology_at
+from dynamo_node.runtime.run import RunOptions, resolved, run
 
 ID = "ab" * 8
 

@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from dynamo.config import builtin
-from dynamo_node.announcer import StatusReporter
-from dynamo_node.cluster_directory import ClusterDirectory
-from dynamo_node.supervisor import Supervisor
-from dynamo_node.up import SAME_SIGNAL_S, Stopper
+from dynamo_node.local.cluster_directory import ClusterDirectory
+from dynamo_node.local.reporter import StatusReporter
+from dynamo_node.local.supervisor import Supervisor
+from dynamo_node.local.up import SAME_SIGNAL_S, Stopper
 
 
 class Stops(Supervisor):

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from dynamo.errors import StorageFailed
-from dynamo.meters import Metrics
+from dynamo.metrics import Metrics
+from dynamo.model.types import ItemKey
 from dynamo.storage.files import DiskFull
-from dynamo.storage.memory_engine import MemoryEngine
+from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.storage.port import EngineFigures
-from dynamo.types import ItemKey
-from dynamo_node import storing
-from dynamo_node.storing import StoreDriver
+from dynamo_node.runtime import storage_driver as storing
+from dynamo_node.runtime.storage_driver import StoreDriver
 
 
 @pytest.fixture(autouse=True)

@@ -14,8 +14,8 @@ from random import Random
 import pytest
 
 from dynamo.config import NodeConfig, builtin
-from dynamo_node.restarts import ATTEMPTS_MAX, DELAY_S_MAX, STEADY_S, Restarts
-from dynamo_node.supervisor import Supervisor
+from dynamo_node.local.restarts import ATTEMPTS_MAX, DELAY_S_MAX, STEADY_S, Restarts
+from dynamo_node.local.supervisor import Supervisor
 
 HERE = Path(__file__).parent
 FAKE_NODE = HERE / "fake_node.py"

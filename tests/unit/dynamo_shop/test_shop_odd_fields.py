@@ -9,7 +9,7 @@ from shop_town import Town, purchase
 from shop_world import running_shop
 from virtual_loop import run_virtually
 
-from dynamo.spans import decode_cursor
+from dynamo.model.ranges import decode_cursor
 from dynamo_protos import hipstershop_pb2 as demo
 from dynamo_protos.shop import (
     catalog_pb2,

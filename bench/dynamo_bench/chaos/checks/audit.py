@@ -14,8 +14,7 @@ from itertools import count
 from types import TracebackType
 from typing import Any, NamedTuple
 
-from dynamo.keys import item_key
-from dynamo.messages import (
+from dynamo.messages.kv import (
     CLUSTER_REQUEST,
     CLUSTER_RESPONSE,
     REPLICA_GET,
@@ -27,13 +26,14 @@ from dynamo.messages import (
     ReplicaGet,
     StatusRequest,
 )
-from dynamo.messages_members import CLIENT_EPOCH
+from dynamo.messages.membership import CLIENT_EPOCH
+from dynamo.model.keys import item_key
+from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.records.codec import decode_record
+from dynamo.records.record import NOTHING, Record, supersedes
 from dynamo.ring import Ring
 from dynamo.ring.hashing import partition_of, token_of
-from dynamo.siblings.codec import decode_record
-from dynamo.siblings.record import NOTHING, Record, supersedes
-from dynamo.testing.checkers import alike
-from dynamo.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.testing.checkers.guarantees import alike
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message
 from dynamo_bench.chaos.load.journal import Place
 from dynamo_bench.chaos.network.addresses import Site

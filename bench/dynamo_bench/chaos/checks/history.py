@@ -17,12 +17,12 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from dynamo.siblings.codec import decode_record
-from dynamo.siblings.record import NOTHING, Record
-from dynamo.testing.checkers import check_final, check_read, check_record
-from dynamo.testing.history import BLIND, Context, KeyHistory, Read, Write
-from dynamo.testing.store import Violation
-from dynamo.types import OperationId
+from dynamo.model.types import OperationId
+from dynamo.records.codec import decode_record
+from dynamo.records.record import NOTHING, Record
+from dynamo.testing.checkers.guarantees import check_final, check_read, check_record
+from dynamo.testing.checkers.history import BLIND, Context, KeyHistory, Read, Write
+from dynamo.testing.cluster.store import Violation
 from dynamo_bench.chaos.load.journal import Place, Step
 
 RETRY_AFTER_S = 0.1

@@ -2,7 +2,7 @@
 
     invoice of a customer  ─▶ Purchase: pieces by product           an article at another price is
     cancelled invoice      ─▶ Return of what was bought before      another product
-    anything odd           ─▶ counted by what is odd (docs/decisions/045)
+    anything odd           ─▶ counted by what is odd (docs/internals/decisions/045)
 
 So what all purchases come to is known before one is made, by customer and by product.
 """

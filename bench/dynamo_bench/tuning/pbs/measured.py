@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import TypeAlias
 
-from dynamo.types import PartitionId
+from dynamo.model.types import PartitionId
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.http import page, parse_samples
 from dynamo_bench.tuning.pbs.fits import Buckets, Samples

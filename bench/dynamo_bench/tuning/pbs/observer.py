@@ -24,20 +24,20 @@ from itertools import count, pairwise
 from random import Random
 from typing import NamedTuple, TypeAlias
 
-from dynamo.hlc import HybridClock
-from dynamo.keys import item_key
-from dynamo.messages import FAILED, GET, GET_RESPONSE, PUT, PUT_RESPONSE, Get, Put
-from dynamo.messages_batches import (
+from dynamo.messages.batch import (
     ITEMS_AT_ONCE_MAX,
     REPLICA_GETS,
     REPLICA_RECORDS,
     ReplicaGets,
 )
+from dynamo.messages.kv import FAILED, GET, GET_RESPONSE, PUT, PUT_RESPONSE, Get, Put
+from dynamo.model.hlc import HybridClock
+from dynamo.model.keys import item_key
+from dynamo.model.types import ItemKey, TableId
+from dynamo.records.codec import decode_record, payloads_of
+from dynamo.records.record import operation_id
 from dynamo.ring import Ring
 from dynamo.ring.hashing import partition_of, token_of
-from dynamo.siblings.codec import decode_record, payloads_of
-from dynamo.siblings.record import operation_id
-from dynamo.types import ItemKey, TableId
 from dynamo.wire import Message
 from dynamo.wire.link import KIND_GOODBYE
 from dynamo_bench.harness.cluster import CannotMeasure

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import numpy as np
 
 from dynamo.config import Shaping
-from dynamo.types import TableId
+from dynamo.model.types import TableId
 from dynamo_bench.chaos.network.shaped import shaped_cluster
 from dynamo_bench.chaos.schedule import named
 from dynamo_bench.harness.concurrency import both

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import numpy as np
 
 from dynamo.config import Durability
-from dynamo.types import TableId
+from dynamo.model.types import TableId
 from dynamo_bench.chaos.network.shaped import Shaped, shaped_cluster
 from dynamo_bench.chaos.schedule import named
 from dynamo_bench.harness.cluster import CannotMeasure

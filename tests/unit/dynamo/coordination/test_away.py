@@ -1,8 +1,8 @@
 """When operations may have been denied on a node's word, and the slots of who owns nothing."""
 
-from dynamo.coordination.away import DENIED_MAX, FencedKeys, alone, is_old
-from dynamo.siblings.record import operation_id
-from dynamo.types import ItemKey, NodeId, OperationId
+from dynamo.coordination.writes.non_owner import DENIED_MAX, FencedKeys, alone, is_old
+from dynamo.model.types import ItemKey, NodeId, OperationId
+from dynamo.records.record import operation_id
 
 KEY, OTHER = ItemKey(b"one"), ItemKey(b"other")
 SKEW_MS = 500

@@ -7,11 +7,10 @@ import pytest
 from kernel_world import CART, WALL_MS, KernelWorld, sent, with_limits
 
 from dynamo.config import builtin
-from dynamo.coordination import batches
-from dynamo.coordination.lateness import in_time
+from dynamo.coordination import batch as batches
+from dynamo.coordination.deadlines import in_time
 from dynamo.errors import Code
-from dynamo.messages import Disconnect, Effect, Failed, GetResponse, PutResponse, Received, Send
-from dynamo.messages_batches import (
+from dynamo.messages.batch import (
     BATCH_GET,
     BATCH_PUT,
     BYTES_AT_ONCE_TARGET,
@@ -25,8 +24,9 @@ from dynamo.messages_batches import (
     ReplicaRecords,
     runs_of,
 )
-from dynamo.siblings.codec import DIGEST_BYTES
-from dynamo.siblings.record import operation_id
+from dynamo.messages.kv import Disconnect, Effect, Failed, GetResponse, PutResponse, Received, Send
+from dynamo.records.codec import DIGEST_BYTES
+from dynamo.records.record import operation_id
 
 CLIENT, OTHER = 7, 8
 

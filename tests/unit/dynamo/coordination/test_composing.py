@@ -7,10 +7,10 @@ from kernel_cluster import BIRTH_MS, CART, CATALOG, KernelCluster, done
 
 from dynamo.config import PRESETS, builtin
 from dynamo.errors import Code, Failure
-from dynamo.messages import PUT, Failed, Put, PutResponse, failure_of
-from dynamo.siblings.codec import encode_context, opened_context
-from dynamo.siblings.record import operation_id
-from dynamo.types import OperationId, TableId
+from dynamo.messages.kv import PUT, Failed, Put, PutResponse, failure_of
+from dynamo.model.types import OperationId, TableId
+from dynamo.records.codec import encode_context, opened_context
+from dynamo.records.record import operation_id
 
 KEY = b"alice"
 

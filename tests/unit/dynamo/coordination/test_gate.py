@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.coordination.gate import AdmissionControl
+from dynamo.coordination.admission import AdmissionControl
 from dynamo.errors import Code, Overloaded
-from dynamo.types import NodeId
+from dynamo.model.types import NodeId
 
 
 def test_at_the_nodes_bound_everybody_is_refused() -> None:

@@ -3,8 +3,8 @@
 from kernel_cluster import CART, CLIENT, KernelCluster, done
 
 from dynamo.errors import Code
-from dynamo.messages import GET, Failed, Get, GetResponse, ReplicaGet, failure_of
-from dynamo.types import NodeId
+from dynamo.messages.kv import GET, Failed, Get, GetResponse, ReplicaGet, failure_of
+from dynamo.model.types import NodeId
 
 N1 = NodeId("n1")
 KEY = b"alice"

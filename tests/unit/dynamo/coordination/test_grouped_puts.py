@@ -6,7 +6,15 @@ from typing import Any
 from kernel_world import CART, WALL_MS, KernelWorld, sent
 
 from dynamo.errors import Code
-from dynamo.messages import (
+from dynamo.messages.batch import (
+    BATCH_PUT,
+    REPLICA_PUTS_STORED,
+    BatchPut,
+    BatchResponse,
+    ReplicaPuts,
+    ReplicaPutsStored,
+)
+from dynamo.messages.kv import (
     REPLICA_STORED,
     Failed,
     HintPut,
@@ -15,16 +23,8 @@ from dynamo.messages import (
     ReplicaPut,
     ReplicaStored,
 )
-from dynamo.messages_batches import (
-    BATCH_PUT,
-    REPLICA_PUTS_STORED,
-    BatchPut,
-    BatchResponse,
-    ReplicaPuts,
-    ReplicaPutsStored,
-)
-from dynamo.siblings.record import operation_id
-from dynamo.types import NodeId
+from dynamo.model.types import NodeId
+from dynamo.records.record import operation_id
 
 CLIENT = 7
 N2, N3 = NodeId("n2"), NodeId("n3")

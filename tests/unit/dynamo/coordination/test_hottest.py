@@ -5,9 +5,15 @@ from typing import Any
 import pytest
 from kernel_world import KernelWorld
 
-from dynamo.coordination.hottest import COUNTERS_MAX, HALF_LIFE_MS, SAMPLED, SHOWN_MAX, HeavyHitters
-from dynamo.messages import REPLICA_GET, ReplicaGet
-from dynamo.types import ItemKey, TableId
+from dynamo.coordination.hot_keys import (
+    COUNTERS_MAX,
+    HALF_LIFE_MS,
+    SAMPLED,
+    SHOWN_MAX,
+    HeavyHitters,
+)
+from dynamo.messages.kv import REPLICA_GET, ReplicaGet
+from dynamo.model.types import ItemKey, TableId
 
 CLIENT = 7
 HOT = b"alice"

@@ -1,7 +1,7 @@
 """Who is asked first, who is suspect, and how often one more is asked."""
 
 from dynamo.coordination.peers import HEDGE_BURST, SUSPECT_AFTER_MS, Peers
-from dynamo.types import NodeId
+from dynamo.model.types import NodeId
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 ALL = [N1, N2, N3]

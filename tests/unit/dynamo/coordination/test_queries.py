@@ -5,17 +5,17 @@ from kernel_cluster import CART, KernelCluster
 from records import record
 from shelf import SHELF, Shelf, code_of, sort_key_of
 
-from dynamo.coordination.pages import Page, shown
-from dynamo.coordination.queries import PAGE_BYTES_MAX
+from dynamo.coordination.reads.pages import Page, shown
+from dynamo.coordination.reads.query import PAGE_BYTES_MAX
 from dynamo.errors import Code
-from dynamo.keys import item_key
-from dynamo.messages import Send
-from dynamo.messages_query import REPLICA_QUERY, ReplicaQuery, ReplicaRange
-from dynamo.replica.span_reader import SPAN_BYTES_MAX, SPAN_ITEMS_MAX, RangeReader
-from dynamo.siblings.codec import decode_record
-from dynamo.spans import query_of
-from dynamo.storage.memory_engine import MemoryEngine
-from dynamo.types import Instant, ItemKey, NodeId, PartitionId, TableId
+from dynamo.messages.kv import Send
+from dynamo.messages.query import REPLICA_QUERY, ReplicaQuery, ReplicaRange
+from dynamo.model.keys import item_key
+from dynamo.model.ranges import query_of
+from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
+from dynamo.records.codec import decode_record
+from dynamo.replica.range_reader import SPAN_BYTES_MAX, SPAN_ITEMS_MAX, RangeReader
+from dynamo.storage.memory.engine import MemoryEngine
 
 
 @pytest.fixture

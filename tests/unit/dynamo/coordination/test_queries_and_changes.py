@@ -17,11 +17,11 @@ from brain_cluster import (
     written_cluster,
 )
 
-from dynamo.keys import parse_item_key
-from dynamo.messages import Send
-from dynamo.messages_query import QUERY, Query, QueryResponse
-from dynamo.spans import RangeScan, encode_cursor, scan_of
-from dynamo.types import Instant, NodeId
+from dynamo.messages.kv import Send
+from dynamo.messages.query import QUERY, Query, QueryResponse
+from dynamo.model.keys import parse_item_key
+from dynamo.model.ranges import RangeScan, encode_cursor, scan_of
+from dynamo.model.types import Instant, NodeId
 
 
 def asked(cluster: BrainCluster, walk: RangeScan) -> Query:

@@ -2,10 +2,11 @@
 
 import pytest
 
-from dynamo.coordination.reading import QuorumRead
+from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.errors import CorruptData
-from dynamo.siblings.codec import DIGEST_BYTES, encode_record
-from dynamo.siblings.record import (
+from dynamo.model.types import Actor, NodeId, Stamp
+from dynamo.records.codec import DIGEST_BYTES, encode_record
+from dynamo.records.record import (
     NOTHING,
     UNSEEN,
     Record,
@@ -15,7 +16,6 @@ from dynamo.siblings.record import (
     seen_by_reader,
     written,
 )
-from dynamo.types import Actor, NodeId, Stamp
 
 WINDOW = RetryWindow(64, 10_000)
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")

@@ -1,13 +1,13 @@
 """Compositions are remembered within bounds, and only for the very bytes that the store holds."""
 
-from dynamo.coordination.recent import (
+from dynamo.coordination.writes.record_cache import (
     RECENT_MAX,
     RECENT_RECORD_BYTES_MAX,
     CachedRecord,
     RecordCache,
 )
-from dynamo.siblings.record import NOTHING, UNSEEN
-from dynamo.types import ItemKey
+from dynamo.model.types import ItemKey
+from dynamo.records.record import NOTHING, UNSEEN
 
 
 def composition(data: bytes) -> CachedRecord:

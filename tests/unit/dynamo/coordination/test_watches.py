@@ -7,14 +7,14 @@ import pytest
 from follower import Follower
 from kernel_cluster import CART, SESSION, KernelCluster, done, small
 
-from dynamo.changes import Cursor, encode_cursor, sealed
-from dynamo.coordination import watches
+from dynamo.coordination.reads import watch as watches
 from dynamo.errors import Code
-from dynamo.messages import Failed
-from dynamo.messages_streams import WATCH, ChangesResponse, Watch, WatchResponse
+from dynamo.messages.kv import Failed
+from dynamo.messages.stream import WATCH, ChangesResponse, Watch, WatchResponse
+from dynamo.model.cursors import Cursor, encode_cursor, sealed
+from dynamo.model.types import Actor, TableId
 from dynamo.replica import change_reader
-from dynamo.storage import changed_keys
-from dynamo.types import Actor, TableId
+from dynamo.storage.memory import changed_keys
 
 
 def put(cluster: KernelCluster, at: str, *keys: bytes, value: bytes = b"value") -> None:

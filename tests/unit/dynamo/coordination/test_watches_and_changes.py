@@ -5,9 +5,9 @@ from typing import Any
 from brain_cluster import CART, KEYS, N1, N2, N3, N4, N5, BrainCluster, written_cluster
 
 from dynamo.errors import Code
-from dynamo.keys import parse_item_key
-from dynamo.messages_streams import WATCH, Watch, WatchResponse
-from dynamo.types import NodeId
+from dynamo.messages.stream import WATCH, Watch, WatchResponse
+from dynamo.model.keys import parse_item_key
+from dynamo.model.types import NodeId
 
 N6 = NodeId("n6")
 

@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from dynamo.coordination.write_window import QUEUED_BYTES_MAX, WriteWindow
+from dynamo.coordination.writes.write_window import QUEUED_BYTES_MAX, WriteWindow
 from dynamo.errors import Code, Failure
-from dynamo.messages import PUT, Received, Send, failed
-from dynamo.messages_batches import BATCH_PUT
-from dynamo.messages_strong import STRONG_PUT
+from dynamo.messages.batch import BATCH_PUT
+from dynamo.messages.kv import PUT, Received, Send, failed
+from dynamo.messages.strong import STRONG_PUT
 
 VALUE = bytes(1 << 20)
 CLIENT, OTHER_CLIENT = 1, 2

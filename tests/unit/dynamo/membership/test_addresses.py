@@ -3,8 +3,8 @@
 import pytest
 
 from dynamo.membership.addresses import META_NAME, REPORTS_MAX, Address, AddressBook
-from dynamo.storage.memory_engine import MemoryEngine
-from dynamo.types import NodeId
+from dynamo.model.types import NodeId
+from dynamo.storage.memory.engine import MemoryEngine
 
 N2 = NodeId("n2")
 CONFIGURED = {N2: ("configured", 1)}

@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.membership.change import Change, Quorum, Report
-from dynamo.membership.paxos import Voter
-from dynamo.membership.plan import Join, Leave, Weight, plan_of
+from dynamo.membership.reconfiguration.change import Change, Quorum, Report
+from dynamo.membership.reconfiguration.paxos import Voter
+from dynamo.membership.reconfiguration.plan import Join, Leave, Weight, plan_of
 from dynamo.membership.topology import FORCED_STEP, Topology, founding, joint
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
-from dynamo.types import NodeId, PartitionId
 
 OLD = tuple(NodeId(f"n{number}") for number in (1, 2, 3))
 NEW = NodeId("n4")

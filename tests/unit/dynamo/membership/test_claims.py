@@ -1,6 +1,6 @@
 """Whom claims are kept of, and where incarnations begin."""
 
-from dynamo.membership.claims import (
+from dynamo.membership.swim.member_state import (
     ALIVE,
     DEAD,
     LEFT,
@@ -11,7 +11,7 @@ from dynamo.membership.claims import (
     first_incarnation,
     is_claim,
 )
-from dynamo.types import NodeId
+from dynamo.model.types import NodeId
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 

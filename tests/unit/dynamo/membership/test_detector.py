@@ -1,12 +1,17 @@
 """What a peer is blamed for, what excuses it, and who is told."""
 
 from dynamo.limits import Timing
-from dynamo.membership.claims import ALIVE, DEAD, LEFT, SUSPECT, MemberState, MemberStates
-from dynamo.membership.detector import ERRANDS_MAX, QUESTIONS_PER_LOOK, RELAYS, Detector
-from dynamo.membership.dice import SeededRng
-from dynamo.membership.watch import Signs
-from dynamo.messages import Send
-from dynamo.messages_detection import (
+from dynamo.membership.swim.detector import ERRANDS_MAX, QUESTIONS_PER_LOOK, RELAYS, Detector
+from dynamo.membership.swim.member_state import (
+    ALIVE,
+    DEAD,
+    LEFT,
+    SUSPECT,
+    MemberState,
+    MemberStates,
+)
+from dynamo.membership.swim.peer_health import Signs
+from dynamo.messages.gossip import (
     PROBE_FOR,
     PROBE_RESPONSE,
     PROBED_FOR,
@@ -15,8 +20,10 @@ from dynamo.messages_detection import (
     ProbeFor,
     ProbeResponse,
 )
-from dynamo.meters import Metrics
-from dynamo.types import NodeId
+from dynamo.messages.kv import Send
+from dynamo.metrics import Metrics
+from dynamo.model.types import NodeId
+from dynamo.util.rng import SeededRng
 
 N1, N2, N3, N4, N5, N6 = (NodeId(f"n{number}") for number in range(1, 7))
 PEERS = [N2, N3, N4, N5, N6]

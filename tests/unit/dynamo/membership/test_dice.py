@@ -5,7 +5,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.membership.dice import SeededRng
+from dynamo.util.rng import SeededRng
 
 
 @given(st.integers(), st.integers(1, 1000))

@@ -5,12 +5,12 @@ from math import log2
 import pytest
 from msgpack import packb
 
-from dynamo.membership.claims import ALIVE, DEAD, SUSPECT, MemberState, MemberStates
-from dynamo.membership.dice import SeededRng
-from dynamo.membership.gossip import NEWS_BYTES_MAX, Gossip
-from dynamo.messages_detection import GOSSIP_PUSH, GossipPull, GossipPush
+from dynamo.membership.swim.gossip import NEWS_BYTES_MAX, Gossip
+from dynamo.membership.swim.member_state import ALIVE, DEAD, SUSPECT, MemberState, MemberStates
+from dynamo.messages.gossip import GOSSIP_PUSH, GossipPull, GossipPush
+from dynamo.model.types import NodeId
 from dynamo.testing.gossip import quiet_bytes, spread
-from dynamo.types import NodeId
+from dynamo.util.rng import SeededRng
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 

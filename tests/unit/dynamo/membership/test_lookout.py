@@ -1,12 +1,12 @@
 """Detector and gossip joined: what a node's status tells, and its last words."""
 
 from dynamo.limits import PRESETS
-from dynamo.membership.claims import LEFT
-from dynamo.membership.lookout import SwimService
-from dynamo.membership.watch import Signs
-from dynamo.messages_detection import GOSSIP_PULL, GossipPull, GossipPush
-from dynamo.meters import Metrics
-from dynamo.types import Instant, NodeId
+from dynamo.membership.swim.member_state import LEFT
+from dynamo.membership.swim.peer_health import Signs
+from dynamo.membership.swim.service import SwimService
+from dynamo.messages.gossip import GOSSIP_PULL, GossipPull, GossipPush
+from dynamo.metrics import Metrics
+from dynamo.model.types import Instant, NodeId
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 UP = {N2, N3}

@@ -4,12 +4,12 @@ import pytest
 
 from dynamo.errors import InvalidRequest
 from dynamo.limits import Limits
-from dynamo.membership.table_orders import with_tables
+from dynamo.membership.reconfiguration.table_commands import with_tables
 from dynamo.membership.topology import Topology, founding
-from dynamo.messages_members import ADMIN_REQUEST, AdminRequest
+from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
+from dynamo.model.schema import founding_schema
+from dynamo.model.types import NodeId
 from dynamo.ring.ring import N_LIMIT, Member, Ring
-from dynamo.schema import founding_schema
-from dynamo.types import NodeId
 
 THREE = tuple(NodeId(f"n{number}") for number in range(3))
 

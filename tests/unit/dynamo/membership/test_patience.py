@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.membership.patience import AdaptiveTimeout
+from dynamo.membership.swim.adaptive_timeout import AdaptiveTimeout
 
 
 def taught(*answers: float, least: float = 10.0, most: float = 1000.0) -> AdaptiveTimeout:

@@ -1,6 +1,6 @@
 """The rules of one decision, one by one."""
 
-from dynamo.membership.paxos import (
+from dynamo.membership.reconfiguration.paxos import (
     NO_BALLOT,
     Accept,
     Accepted,
@@ -13,7 +13,7 @@ from dynamo.membership.paxos import (
     Proposer,
     Voter,
 )
-from dynamo.types import NodeId
+from dynamo.model.types import NodeId
 
 VOTERS = tuple(Voter(NodeId(f"n{number}"), "a") for number in (1, 2, 3))
 LOW, HIGH = Ballot(1, NodeId("n1"), "a"), Ballot(1, NodeId("n2"), "a")

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from dynamo.errors import InvalidRequest
-from dynamo.membership.plan import (
+from dynamo.membership.reconfiguration.plan import (
     Change,
     Handover,
     Join,
@@ -17,9 +17,9 @@ from dynamo.membership.plan import (
     sentence_between,
     sentence_of,
 )
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.placement import plan, slots_of
 from dynamo.ring.ring import Member, Ring
-from dynamo.types import NodeId, PartitionId
 
 
 def member(name: str, zone: str = "", weight: float = 1.0) -> Member:

@@ -7,8 +7,8 @@ import pytest
 
 from dynamo.config import TableConfig
 from dynamo.errors import InvalidRequest
-from dynamo.membership.paxos import Voter
-from dynamo.membership.plan import Join, plan_of
+from dynamo.membership.reconfiguration.paxos import Voter
+from dynamo.membership.reconfiguration.plan import Join, plan_of
 from dynamo.membership.topology import (
     FORCED_STEP,
     Topology,
@@ -22,10 +22,10 @@ from dynamo.membership.topology import (
     sworn_in,
     with_schema,
 )
+from dynamo.model.schema import founding_schema
+from dynamo.model.types import NodeId, TableId
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
-from dynamo.schema import founding_schema
-from dynamo.types import NodeId, TableId
 
 
 def member(name: str) -> Member:

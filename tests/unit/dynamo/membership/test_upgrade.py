@@ -5,10 +5,10 @@ from brain_cluster import N1, N2, N3, N4, BrainCluster
 
 from dynamo.errors import IncompatiblePeer
 from dynamo.membership.upgrade import ACTIVE_PROTOCOL
-from dynamo.messages import Disconnect, PeerUp
-from dynamo.messages_members import FINALIZE_UPGRADE
+from dynamo.messages.kv import Disconnect, PeerUp
+from dynamo.messages.membership import FINALIZE_UPGRADE
+from dynamo.model.types import Instant
 from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
-from dynamo.types import Instant
 
 
 def active_versions(cluster):

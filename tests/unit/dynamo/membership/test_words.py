@@ -3,7 +3,8 @@
 import pytest
 
 from dynamo.errors import InvalidRequest
-from dynamo.membership.paxos import (
+from dynamo.membership.reconfiguration.codec import as_fields, word_from
+from dynamo.membership.reconfiguration.paxos import (
     NO_BALLOT,
     Accept,
     Accepted,
@@ -16,8 +17,7 @@ from dynamo.membership.paxos import (
     Promise,
     Voter,
 )
-from dynamo.membership.words import as_fields, word_from
-from dynamo.types import NodeId
+from dynamo.model.types import NodeId
 
 BALLOT = Ballot(3, NodeId("n1"), "k2")
 VOTERS = (Voter(NodeId("n1"), "k2"), Voter(NodeId("n1"), ""))

@@ -5,11 +5,11 @@ from itertools import count, product
 import pytest
 
 from dynamo.errors import CorruptData, ProtocolViolation
-from dynamo.repair.boot import BOOT_HISTORY, IDENTITY, DiskState, boot, read_boot_history
-from dynamo.repair.lives import BOOT_HISTORY_MAX
-from dynamo.storage.memory_engine import MemoryEngine
+from dynamo.repair.recovery.boot import BOOT_HISTORY, IDENTITY, DiskState, boot, read_boot_history
+from dynamo.repair.recovery.rollback_detection import BOOT_HISTORY_MAX
+from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.wire.handshake import TEXT_MAX, Hello, HelloDecoder, encode_hello, fit_members
-from dynamo_node.boots import PeerBoots
+from dynamo_node.runtime.peer_boots import PeerBoots
 
 CLOCK_MS = count(1_700_000_000_000)
 

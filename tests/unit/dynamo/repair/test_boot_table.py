@@ -1,12 +1,12 @@
-"""One test per row of the table in `dynamo.repair.boot`, and what follows from it."""
+"""One test per row of the table in `dynamo.repair.recovery.boot`, and what follows from it."""
 
 import msgpack
 import pytest
 
 from dynamo.coordination.identity import Identity
-from dynamo.repair.boot import IDENTITY, ROLLED_BACK, Boot, DiskState, boot
-from dynamo.repair.rebuild import MISSING, decode_partitions, encode_partitions
-from dynamo.types import NodeId, PartitionId
+from dynamo.model.types import NodeId, PartitionId
+from dynamo.repair.recovery.boot import IDENTITY, ROLLED_BACK, Boot, DiskState, boot
+from dynamo.repair.recovery.rebuild import MISSING, decode_partitions, encode_partitions
 
 MINE = tuple(PartitionId(number) for number in (0, 3, 7))
 ALL = frozenset(MINE)

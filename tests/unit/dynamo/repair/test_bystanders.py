@@ -7,23 +7,23 @@ from hints_world import N1, N2, N3, N10, RING, TABLE, damage, key_of, record_of
 
 from dynamo.config import TableConfig
 from dynamo.coordination.identity import Identity
-from dynamo.messages import Send
-from dynamo.messages_exchange import (
+from dynamo.messages.anti_entropy import (
     GC_SAFETY_REQUEST,
     GC_SAFETY_RESPONSE,
     PLACES_AT_ONCE_MAX,
     GcSafetyRequest,
     GcSafetyResponse,
 )
-from dynamo.meters import Metrics
-from dynamo.repair.bystanders import GcSafetyCheck
-from dynamo.repair.hints import Hint, Hints
-from dynamo.repair.settled import FOREVER
-from dynamo.repair.trees import Trees
+from dynamo.messages.kv import Send
+from dynamo.metrics import Metrics
+from dynamo.model.types import Actor, NodeId, PartitionId
+from dynamo.records.record import RetryWindow
+from dynamo.repair.anti_entropy.trees import Trees
+from dynamo.repair.gc.safety_check import GcSafetyCheck
+from dynamo.repair.gc.stable_vectors import FOREVER
+from dynamo.repair.handoff.hints import Hint, Hints
 from dynamo.ring.joint import Rings
-from dynamo.siblings.record import RetryWindow
-from dynamo.storage.memory_engine import MemoryEngine
-from dynamo.types import Actor, NodeId, PartitionId
+from dynamo.storage.memory.engine import MemoryEngine
 
 CHANGED = replace(RING, partitions=512, owners=RING.owners[:512], epoch=3)
 """Every partition is n1's and n2's; n3 and n10 are bystanders."""

@@ -4,14 +4,14 @@ from hints_world import N1, N2, N3, N10, key_of, record_of
 
 from dynamo.config import TableConfig
 from dynamo.coordination.decisions import CLOSING, TAG_MASK, RequestIds
-from dynamo.messages import Broadcast, ReplicaGet
+from dynamo.messages.kv import Broadcast, ReplicaGet
+from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.ports import NO_HINT
-from dynamo.repair.closing import OPEN_MAX, GapCompaction
-from dynamo.repair.hints import READDRESSING, Everything
+from dynamo.records.codec import DIGEST_BYTES
+from dynamo.repair.gc.history_gaps import OPEN_MAX, GapCompaction
+from dynamo.repair.handoff.hints import READDRESSING, Everything
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Member, Ring
-from dynamo.siblings.codec import DIGEST_BYTES
-from dynamo.types import ItemKey, NodeId, TableId
 
 N11 = NodeId("n11")
 ORDER = (N1, N2, N10, N3, N11)

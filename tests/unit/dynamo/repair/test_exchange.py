@@ -6,10 +6,8 @@ import pytest
 from exchange_world import TIMING, ExchangeWorld
 from records import record
 
-from dynamo.keys import partition_bounds
 from dynamo.merkle.tree import ROOT
-from dynamo.messages import Broadcast, ReplicaPage, ReplicaPut, StatusResponse
-from dynamo.messages_exchange import (
+from dynamo.messages.anti_entropy import (
     ANTI_ENTROPY_REQUEST,
     COMPARE_NODES,
     KEYS_AT_ONCE_MAX,
@@ -22,10 +20,13 @@ from dynamo.messages_exchange import (
     NodesDiffer,
     ReadItems,
 )
-from dynamo.repair import answering, walk
-from dynamo.repair.exchange import ANSWER_TIMEOUT_MS, PAUSE_MS, RETRY_MS, SOON_MS
-from dynamo.repair.trees import Trees
-from dynamo.types import Instant, ItemKey, NodeId, PartitionId
+from dynamo.messages.kv import Broadcast, ReplicaPage, ReplicaPut, StatusResponse
+from dynamo.model.keys import partition_bounds
+from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
+from dynamo.repair.anti_entropy import merkle_diff as walk
+from dynamo.repair.anti_entropy import responder as answering
+from dynamo.repair.anti_entropy.service import ANSWER_TIMEOUT_MS, PAUSE_MS, RETRY_MS, SOON_MS
+from dynamo.repair.anti_entropy.trees import Trees
 
 KEYS = [b"key-%d" % number for number in range(300)]
 

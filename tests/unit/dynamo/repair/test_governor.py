@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.meters import LATENCY_BOUNDS_MS, LatencyHistogram
-from dynamo.repair.governor import SAMPLES_MIN, SLICE_MS, BackgroundThrottle, quantile
+from dynamo.metrics import LATENCY_BOUNDS_MS, LatencyHistogram
+from dynamo.repair.throttle import SAMPLES_MIN, SLICE_MS, BackgroundThrottle, quantile
 
 CALM_MS, BUSY_MS = 4.0, 40.0
 SHARE_MIN = 1 / 32

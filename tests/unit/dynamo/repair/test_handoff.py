@@ -6,8 +6,9 @@ from itertools import count
 import pytest
 from hints_world import N1, N2, N3, N10, NOW, RING, HintsWorld, key_of, record_of
 
-from dynamo.messages import HINT_PUT, HintPut, ReplicaPut, Send
-from dynamo.repair.handoff import (
+from dynamo.messages.kv import HINT_PUT, HintPut, ReplicaPut, Send
+from dynamo.model.types import ItemKey, NodeId
+from dynamo.repair.handoff.delivery import (
     AGAIN_MS,
     PAUSE_MS,
     QUICK_MS,
@@ -18,7 +19,6 @@ from dynamo.repair.handoff import (
     Handoff,
 )
 from dynamo.ring.joint import Rings
-from dynamo.types import ItemKey, NodeId
 
 TAG = 4
 

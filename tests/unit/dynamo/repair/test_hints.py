@@ -6,8 +6,7 @@ from dataclasses import replace
 import pytest
 from hints_world import N1, N2, N3, N10, RING, HintsWorld, key_of, record_of
 
-from dynamo.keys import item_key, partition_bounds
-from dynamo.messages import (
+from dynamo.messages.kv import (
     DIGEST_ONLY,
     REPLICA_GET,
     REPLICA_RECORD,
@@ -22,9 +21,11 @@ from dynamo.messages import (
     ReplicaSame,
     Send,
 )
+from dynamo.model.keys import item_key, partition_bounds
+from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import CORRUPT, DISK_FULL, MEMORY_FULL, NO_HINT
-from dynamo.repair.boot import FORGOT
-from dynamo.repair.hints import (
+from dynamo.records.codec import DIGEST_BYTES, decode_record
+from dynamo.repair.handoff.hints import (
     HINTS_FULL,
     READDRESSING,
     Everything,
@@ -34,9 +35,8 @@ from dynamo.repair.hints import (
     is_hint_key,
     parse_hint_key,
 )
+from dynamo.repair.recovery.boot import FORGOT
 from dynamo.ring.joint import Rings
-from dynamo.siblings.codec import DIGEST_BYTES, decode_record
-from dynamo.types import ItemKey, NodeId, PartitionId, TableId
 
 
 def test_a_hint_is_acknowledged_when_it_is_durable() -> None:

@@ -1,7 +1,13 @@
 """What peers remember of a node's starts, and which starts are those of an old copy of its disk."""
 
-from dynamo.repair.lives import FORMER_MAX, Lives, decode_lives, encode_lives, start_number
-from dynamo.repair.lives import met as met_number
+from dynamo.repair.recovery.rollback_detection import (
+    FORMER_MAX,
+    Lives,
+    decode_lives,
+    encode_lives,
+    start_number,
+)
+from dynamo.repair.recovery.rollback_detection import met as met_number
 
 NOW_MS = 1_700_000_000_000
 

@@ -6,8 +6,9 @@ from typing import Any
 import pytest
 
 from dynamo.config import TableConfig
-from dynamo.messages import REPLICA_PAGE, ReplicaPage, ReplicaScan, Send
-from dynamo.repair.rebuild import (
+from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage, ReplicaScan, Send
+from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.repair.recovery.rebuild import (
     PAUSE_MS,
     RETRY_MS,
     SCAN_TIMEOUT_MS,
@@ -16,7 +17,6 @@ from dynamo.repair.rebuild import (
     Rebuilt,
 )
 from dynamo.ring.ring import Member, Ring
-from dynamo.types import ItemKey, NodeId, PartitionId, TableId
 
 NAMES = tuple(NodeId(f"n{number}") for number in range(1, 6))
 ME = NAMES[0]

@@ -9,7 +9,7 @@ from records import item, record
 
 from dynamo.coordination.decisions import HANDOFF, PUTS, STRAYS, TAG_BITS
 from dynamo.errors import Code
-from dynamo.messages import (
+from dynamo.messages.kv import (
     REPLICA_PUT,
     ClientGone,
     Disconnect,
@@ -19,7 +19,7 @@ from dynamo.messages import (
     ReplicaRefused,
     ReplicaStored,
 )
-from dynamo.messages_snapshot import (
+from dynamo.messages.snapshot import (
     BEGIN_RESTORE,
     BEGIN_SNAPSHOT,
     DIGESTS_REQUEST,
@@ -37,7 +37,8 @@ from dynamo.messages_snapshot import (
     SnapshotBegun,
     SnapshotPage,
 )
-from dynamo.repair.snapshots import (
+from dynamo.model.types import Actor, ItemKey, NodeId
+from dynamo.repair.backup.snapshot import (
     BEGINNING,
     IDLE_MS,
     PAGE_BYTES_MAX,
@@ -45,7 +46,6 @@ from dynamo.repair.snapshots import (
     READS_MAX,
     Snapshots,
 )
-from dynamo.types import Actor, ItemKey, NodeId
 
 END = ItemKey(b"\xff" * 6)
 READ = ReadSnapshot(READ_SNAPSHOT, 2, ItemKey(b""), END)

@@ -8,17 +8,23 @@ from hints_world import N1, N2, N3, N10, RING, TABLE, damage, key_of, record_of
 
 from dynamo.config import TableConfig
 from dynamo.coordination.decisions import STRAYS, RequestIds
-from dynamo.messages import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut, Send
-from dynamo.meters import Metrics
+from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut, Send
+from dynamo.metrics import Metrics
+from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import MEMORY_FULL
-from dynamo.repair import strays
-from dynamo.repair.boot import FORGOT
-from dynamo.repair.strays import PAGE_ROWS_MAX, PAUSE_MS, RETRY_MS, SILENCE_MS, FormerOwnerHandoff
-from dynamo.repair.trees import Trees
+from dynamo.repair.anti_entropy.trees import Trees
+from dynamo.repair.handoff import former_owner as strays
+from dynamo.repair.handoff.former_owner import (
+    PAGE_ROWS_MAX,
+    PAUSE_MS,
+    RETRY_MS,
+    SILENCE_MS,
+    FormerOwnerHandoff,
+)
+from dynamo.repair.recovery.boot import FORGOT
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Ring
-from dynamo.storage.memory_engine import MemoryEngine
-from dynamo.types import ItemKey, NodeId, PartitionId
+from dynamo.storage.memory.engine import MemoryEngine
 
 FOUNDED = replace(RING, partitions=64, owners=RING.owners[:64])
 CHANGED = replace(FOUNDED, epoch=3)

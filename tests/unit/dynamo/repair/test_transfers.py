@@ -3,15 +3,15 @@
 from itertools import count
 from typing import Any
 
-from dynamo.background import OnDurable
+from dynamo.component import OnDurable
 from dynamo.config import TableConfig
-from dynamo.messages import REPLICA_PAGE, ReplicaPage, ReplicaScan, Send
+from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage, ReplicaScan, Send
+from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import DISK_FULL
-from dynamo.repair.rebuild import SCAN_TIMEOUT_MS, SCANS_MAX
-from dynamo.repair.transfers import COPIED, Transfers, decode_copied
+from dynamo.repair.handoff.transfers import COPIED, Transfers, decode_copied
+from dynamo.repair.recovery.rebuild import SCAN_TIMEOUT_MS, SCANS_MAX
 from dynamo.ring.ring import Member, Ring
-from dynamo.storage.memory_engine import MemoryEngine
-from dynamo.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.storage.memory.engine import MemoryEngine
 
 NAMES = tuple(NodeId(f"n{number}") for number in range(1, 6))
 OLD, NEW = NAMES[:3], NAMES[3]

@@ -9,15 +9,15 @@ from records import item, record
 
 from dynamo.config import TableConfig, builtin
 from dynamo.errors import CorruptData
-from dynamo.keys import partition_of_key
 from dynamo.merkle.tree import LEAVES, ROOT, leaf_of
-from dynamo.repair.trees import ROWS_MAX, Trees
+from dynamo.model.keys import partition_of_key
+from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.records.codec import MARK_AT
+from dynamo.records.fingerprint import fingerprint
+from dynamo.repair.anti_entropy.trees import ROWS_MAX, Trees
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member, Ring
-from dynamo.siblings.codec import MARK_AT
-from dynamo.siblings.fingerprint import fingerprint
-from dynamo.storage.memory_engine import MemoryEngine
-from dynamo.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.storage.memory.engine import MemoryEngine
 
 Q = 16
 RING: Ring = plan(tuple(Member(NodeId(n), n, "", 1.0) for n in ("n1", "n2", "n3")), Q, 3).ring

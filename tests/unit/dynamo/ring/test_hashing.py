@@ -2,8 +2,8 @@
 
 import pytest
 
+from dynamo.model.types import TableId, Token
 from dynamo.ring.hashing import TABLE_ID_MAX, partition_of, partitions_are_legal, token_of
-from dynamo.types import TableId, Token
 
 VECTORS = [
     (0, b"", 0x0000000000000000),

@@ -5,9 +5,9 @@ import time
 import pytest
 
 from dynamo.errors import InvalidRequest
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.placement import plan, slots_of
 from dynamo.ring.ring import Member
-from dynamo.types import NodeId, PartitionId
 
 
 def cluster(size: int, zones: int = 1, **weights: float) -> list[Member]:

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from dynamo.errors import InvalidRequest
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.ring import Member, Move, Ring
-from dynamo.types import NodeId, PartitionId
 
 A, B, C = NodeId("a"), NodeId("b"), NodeId("c")
 

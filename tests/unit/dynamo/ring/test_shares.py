@@ -2,9 +2,9 @@
 
 import pytest
 
+from dynamo.model.types import NodeId
 from dynamo.ring.ring import Member
 from dynamo.ring.shares import fair_shares, slot_bounds, spread
-from dynamo.types import NodeId
 
 
 def shares(k: int, *members: tuple[str, str, str, float]) -> list[float]:

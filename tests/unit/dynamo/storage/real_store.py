@@ -5,9 +5,9 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
+from dynamo.model.types import ItemKey
 from dynamo.storage import DiskFull, EngineOptions, open_engine
 from dynamo.storage.offline import read_store
-from dynamo.types import ItemKey
 
 OPTIONS = EngineOptions(segment_bytes=1 << 17, slice_bytes=1 << 16, disk_reserve_bytes=0)
 ALL = (ItemKey(b""), ItemKey(b"\xff" * 8), 1 << 30)

@@ -2,12 +2,12 @@
 
 from random import Random
 
+from dynamo.model.types import ItemKey
 from dynamo.storage.engine import LogEngine
 from dynamo.storage.port import EngineOptions
-from dynamo.storage.recovery import Recovery
-from dynamo.storage.tables import Items, MemoryTable
-from dynamo.testing.disk import SimulatedFiles
-from dynamo.types import ItemKey
+from dynamo.storage.table.port import Items, MemoryTable
+from dynamo.storage.wal.recovery import Recovery
+from dynamo.testing.cluster.disk import SimulatedFiles
 
 SMALL = EngineOptions(
     memory_bytes_max=20_000,

@@ -13,8 +13,9 @@ from real_store import ALL, OPTIONS, RealStore
 
 from dynamo.errors import StorageFailed
 from dynamo.ports import DISK_FULL, MEMORY_FULL
-from dynamo.storage import DiskFull, OsFiles, compaction, opening, rewrite, system
-from dynamo.storage.lmdb_table import LmdbTable
+from dynamo.storage import DiskFull, OsFiles, opening, system
+from dynamo.storage.table import compaction, rewrite
+from dynamo.storage.table.lmdb_table import LmdbTable
 
 MIB = 1 << 20
 

@@ -8,10 +8,10 @@ import pytest
 from storage_world import SMALL, StorageWorld
 
 from dynamo.errors import CorruptData, StorageFailed
+from dynamo.model.types import ItemKey
 from dynamo.storage import DirectoryInUse, EngineOptions, LogEngine, OsFiles, open_engine
 from dynamo.storage.files import DiskFull
-from dynamo.storage.lmdb_table import LmdbTable
-from dynamo.types import ItemKey
+from dynamo.storage.table.lmdb_table import LmdbTable
 
 KEY = ItemKey(b"key")
 REAL = EngineOptions(segment_bytes=1 << 16, disk_reserve_bytes=0)

@@ -9,7 +9,7 @@ import pytest
 from real_store import ALL, RealStore
 
 from dynamo.ports import Pinned
-from dynamo.storage import compaction
+from dynamo.storage.table import compaction
 
 TABLES = (b"a", b"b", b"c" * 509, b"d" * 1100)
 TOMBSTONE = b"tombstone"

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.storage.key_index import KeyIndex
+from dynamo.storage.memory.key_index import KeyIndex
 
 KEYS = st.binary(max_size=4)
 

@@ -2,10 +2,10 @@
 
 from pathlib import Path
 
+from dynamo.model.types import ItemKey
 from dynamo.storage import EngineOptions, LogEngine, OsFiles
-from dynamo.storage.log import UNCACHE_BYTES
-from dynamo.storage.tables import MemoryTable
-from dynamo.types import ItemKey
+from dynamo.storage.table.port import MemoryTable
+from dynamo.storage.wal.log import UNCACHE_BYTES
 
 
 class NotingFiles(OsFiles):

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from dynamo.storage.lmdb_table import LmdbTable
-from dynamo.storage.long_keys import DIRECT_BYTES_MAX
+from dynamo.storage.table.lmdb_table import LmdbTable
+from dynamo.storage.table.long_keys import DIRECT_BYTES_MAX
 
 LAWS = settings(
     max_examples=80,

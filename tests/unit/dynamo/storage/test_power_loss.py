@@ -7,8 +7,8 @@ import pytest
 from storage_world import SMALL, StorageWorld
 
 from dynamo.storage.port import Durability
-from dynamo.storage.recovery import Recovery
-from dynamo.testing.disk import PowerLost
+from dynamo.storage.wal.recovery import Recovery
+from dynamo.testing.cluster.disk import PowerLost
 
 Contents = dict[bytes, bytes]
 

@@ -6,7 +6,7 @@ import pytest
 from storage_world import SMALL, StorageWorld
 
 from dynamo.errors import CorruptData
-from dynamo.storage.segment import HEADER_BYTES, SECTOR_BYTES, group_at, sound_groups
+from dynamo.storage.wal.segment import HEADER_BYTES, SECTOR_BYTES, group_at, sound_groups
 
 VALUE = bytes(range(256))
 

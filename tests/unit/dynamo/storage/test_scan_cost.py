@@ -3,8 +3,8 @@
 import pytest
 from storage_world import StorageWorld
 
+from dynamo.model.types import ItemKey
 from dynamo.storage.port import EngineOptions
-from dynamo.types import ItemKey
 
 LAST = ItemKey(b"\xff")
 ITEMS = 500

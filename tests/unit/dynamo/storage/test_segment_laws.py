@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.errors import CorruptData, StorageFailed
-from dynamo.storage.segment import (
+from dynamo.storage.wal.segment import (
     FORMAT,
     HEADER_BYTES,
     SECTOR_BYTES,

@@ -9,9 +9,9 @@ from real_store import OPTIONS, RealStore
 
 from dynamo.errors import CorruptData, StorageFailed
 from dynamo.storage import open_engine
-from dynamo.storage.lmdb_table import LmdbTable
 from dynamo.storage.offline import read_store, verify_store
-from dynamo.storage.pages import PageFile
+from dynamo.storage.table.lmdb_table import LmdbTable
+from dynamo.storage.table.pages import PageFile
 
 
 def missing_bytes(store: RealStore) -> int:

@@ -2,12 +2,12 @@
 
 import pytest
 
-from dynamo.history import NO_GAPS, History
-from dynamo.siblings.record import NOTHING, ConflictRule, Record, Value, operation_id
-from dynamo.testing.checkers import check_context, check_final, check_read
-from dynamo.testing.history import BLIND, Context, KeyHistory, Write
-from dynamo.testing.store import Violation
-from dynamo.types import Actor, Stamp
+from dynamo.model.causal_history import NO_GAPS, History
+from dynamo.model.types import Actor, Stamp
+from dynamo.records.record import NOTHING, ConflictRule, Record, Value, operation_id
+from dynamo.testing.checkers.guarantees import check_context, check_final, check_read
+from dynamo.testing.checkers.history import BLIND, Context, KeyHistory, Write
+from dynamo.testing.cluster.store import Violation
 
 
 class Story:

@@ -2,9 +2,9 @@
 
 from quiet_run import QuietRun
 
-from dynamo.testing.convergence import damaged
-from dynamo.testing.disk_faults import DiskFaults
-from dynamo.testing.network_faults import Episode
+from dynamo.testing.checkers.convergence import damaged
+from dynamo.testing.faults.disk import DiskFaults
+from dynamo.testing.faults.network import Episode
 
 
 def begun(faults: DiskFaults, kind: str) -> Episode:

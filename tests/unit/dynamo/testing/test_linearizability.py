@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from dynamo.paxos.register import ANY_VERSION, Verdict
-from dynamo.testing.linearizability import Undecided, is_linearizable
-from dynamo.testing.register_model import (
+from dynamo.strong.register import ANY_VERSION, Verdict
+from dynamo.testing.checkers.linearizability import Undecided, is_linearizable
+from dynamo.testing.checkers.register_model import (
     NEVER_CHANGED,
     Asked,
     RegisterCall,

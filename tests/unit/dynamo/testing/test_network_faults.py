@@ -2,7 +2,7 @@
 
 from quiet_run import QuietRun
 
-from dynamo.testing.network_faults import FLAP_MS, NetworkFaults
+from dynamo.testing.faults.network import FLAP_MS, NetworkFaults
 
 IDLE_MS = 400.0
 

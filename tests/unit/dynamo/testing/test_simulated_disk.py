@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.errors import StorageFailed
 from dynamo.storage.files import SECTOR_BYTES, DiskFull
-from dynamo.testing.disk import PowerLost, SimulatedFiles
+from dynamo.testing.cluster.disk import PowerLost, SimulatedFiles
 
 NEW = b"\xaa" * SECTOR_BYTES
 OLD = bytes(SECTOR_BYTES)

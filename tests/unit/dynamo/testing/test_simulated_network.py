@@ -1,7 +1,7 @@
 """Simulated connections keep TCP's promises, and no more than those."""
 
-from dynamo.testing.network import ACCEPTOR, DIALER, Connection, Messages, Network
-from dynamo.testing.world import World
+from dynamo.testing.cluster.network import ACCEPTOR, DIALER, Connection, Messages, Network
+from dynamo.testing.cluster.world import World
 
 
 class Listener:

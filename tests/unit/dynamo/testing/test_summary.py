@@ -1,7 +1,7 @@
 """The sentence with which a simulation ends."""
 
-from dynamo.testing.runs import Summary
-from dynamo.testing.scenario import Result
+from dynamo.testing.runner.runs import Summary
+from dynamo.testing.runner.scenario import Result
 
 
 def result(seed: int, violation: str = "") -> Result:

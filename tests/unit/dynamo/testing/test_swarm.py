@@ -1,9 +1,9 @@
 """Every drawn shape is one in which the promises can be kept, and together they cover all."""
 
-from dynamo.testing.disk_faults import NEEDS_FSYNC, DiskFaults
-from dynamo.testing.faults import KINDS
-from dynamo.testing.scenario import DEFAULT, ScenarioConfig
-from dynamo.testing.swarm import KINDS_MIN, QUORUMS, described, drawn
+from dynamo.testing.faults.disk import NEEDS_FSYNC, DiskFaults
+from dynamo.testing.faults.scheduler import KINDS
+from dynamo.testing.runner.scenario import DEFAULT, ScenarioConfig
+from dynamo.testing.runner.swarm import KINDS_MIN, QUORUMS, described, drawn
 
 SHAPES = [drawn(seed) for seed in range(300)]
 

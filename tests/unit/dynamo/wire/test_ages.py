@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.wire.ages import WHILE_MS, TransitTimes, stamp_of
+from dynamo.wire.transit_time import WHILE_MS, TransitTimes, stamp_of
 
 clocks = st.integers(0, 1 << 40)
 journeys = st.lists(st.floats(0.01, 900), min_size=1, max_size=20)

@@ -9,11 +9,11 @@ import pytest
 from frames_client import framed
 
 from dynamo.errors import IncompatiblePeer, ValueTooLarge, WrongCluster
-from dynamo.meters import Histogram
+from dynamo.metrics import Histogram
 from dynamo.wire import Callbacks, Hello, HelloDecoder, Link, LinkLimits, LinkSet, Message
-from dynamo.wire.ages import stamp_of
 from dynamo.wire.frames import FrameDecoder, FrameEncoder, pack_message
 from dynamo.wire.handshake import PROTOCOL_MAX, Refusal, encode_hello
+from dynamo.wire.transit_time import stamp_of
 
 NODE = Hello("node", "n1", b"\x01", incarnation="a", boot=1, durability="fsync")
 CLIENT = Hello("client", "cart", b"")

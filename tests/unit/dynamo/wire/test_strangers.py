@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from dynamo.wire import Callbacks, Hello, Link, LinkSet
-from dynamo.wire.strangers import answered
+from dynamo.wire.wrong_protocol import answered
 
 NODE = Hello("node", "n1", b"\x01")
 CALLBACKS = Callbacks(lambda _: NODE, lambda *_: None, lambda *_: None, lambda *_: None)

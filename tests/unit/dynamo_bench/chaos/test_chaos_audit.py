@@ -2,10 +2,10 @@
 
 import pytest
 
+from dynamo.model.types import NodeId
 from dynamo.ring import Ring
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
-from dynamo.types import NodeId
 from dynamo_bench.chaos.checks.audit import Auditor
 from dynamo_bench.chaos.network.addresses import behind_proxy
 from dynamo_bench.chaos.schedule import named, zone_of

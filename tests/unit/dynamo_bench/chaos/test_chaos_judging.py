@@ -2,9 +2,9 @@
 
 from collections.abc import Mapping, Sequence
 
-from dynamo.siblings.codec import encode_record
-from dynamo.siblings.record import NOTHING, UNSEEN, RetryWindow, Value, operation_id, written
-from dynamo.types import Actor, Stamp
+from dynamo.model.types import Actor, Stamp
+from dynamo.records.codec import encode_record
+from dynamo.records.record import NOTHING, UNSEEN, RetryWindow, Value, operation_id, written
 from dynamo_bench.chaos.checks.history import Judge, Judgement, Said
 from dynamo_bench.chaos.load.journal import Kind, Status, Step
 

@@ -7,11 +7,11 @@ from typing import Any, cast
 
 import pytest
 
-from dynamo.membership.plan import Join, Leave, plan_of
+from dynamo.membership.reconfiguration.plan import Join, Leave, plan_of
+from dynamo.model.types import NodeId
 from dynamo.ring import Ring
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
-from dynamo.types import NodeId
 from dynamo_bench.chaos import members
 from dynamo_bench.chaos.checks.audit import Auditor
 from dynamo_bench.chaos.checks.history import MOMENT_S

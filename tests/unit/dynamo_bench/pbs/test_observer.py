@@ -8,13 +8,13 @@ import numpy as np
 import pytest
 from records import record
 
-from dynamo.keys import parse_item_key
-from dynamo.messages import GET, GET_RESPONSE, PUT, PUT_RESPONSE
-from dynamo.messages_batches import REPLICA_GETS, REPLICA_RECORDS
+from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS
+from dynamo.messages.kv import GET, GET_RESPONSE, PUT, PUT_RESPONSE
+from dynamo.model.keys import parse_item_key
+from dynamo.model.types import NodeId, TableId
 from dynamo.ring import Ring
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
-from dynamo.types import NodeId, TableId
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.tuning.pbs.observer import Observer, Schedule, Seen

@@ -6,14 +6,14 @@ import numpy as np
 import pytest
 from prometheus_client import generate_latest
 
-from dynamo.meters import JOURNEY_BOUNDS_MS, Histogram, Metrics
-from dynamo.types import NodeId
+from dynamo.metrics import JOURNEY_BOUNDS_MS, Histogram, Metrics
+from dynamo.model.types import NodeId
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.tuning.pbs.fits import Buckets, Delays, Exponential, Mixture, Samples
 from dynamo_bench.tuning.pbs.measured import LEAST, Histograms, histograms, since, store_of
 from dynamo_bench.tuning.pbs.store import Store, store_trials
 from dynamo_bench.tuning.pbs.wars import Trials, drawn
-from dynamo_node.metrics import Sources, registry_of
+from dynamo_node.observability.metrics import Sources, registry_of
 
 MEAN_MS = 50.0
 AT_ONCE = Samples((0.0,))

@@ -1,0 +1,108 @@
+"""Makes a table usable by every client as soon as `create_table` returns (decision 065).
+
+The creator waits until the nodes have the new epoch; by then they have announced it to their
+clients. A client that misses a name fetches the table list before it raises UnknownTable.
+"""
+
+import asyncio
+import selectors
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+from dynamo.errors import DynamoError
+from dynamo.wire import Link
+from dynamo_client._cluster.calls import Calls
+from dynamo_client._cluster.clock import ClusterClock
+from dynamo_client._cluster.connections import Links
+from dynamo_client._cluster.discovery import first_view
+from dynamo_client._cluster.peer import Peer
+from dynamo_client._cluster.router import BEHIND_S, Router, ask_cluster
+from dynamo_client._cluster.seeds import Seed
+from dynamo_client._cluster.view import View
+
+LOOKUP_TIMEOUT_MS = 500
+"""How long to wait for a node. Raising it lets a hung node delay the caller longer; lowering it
+makes UnknownTable more likely just after a table is created on a slow cluster."""
+BLOCKING_PAUSE_MS = 1000
+"""The pause after a blocking lookup that found nothing new. It limits how much wrong table names
+can stall a busy event loop."""
+
+
+class TableLookup:
+    """Fetches the table list of one connection on demand."""
+
+    def __init__(self, router: Router) -> None:
+        self._router = router
+        self._loop = asyncio.get_running_loop()
+        self._paused_until_ms = 0.0
+
+    async def wait_for_propagation(self) -> None:
+        """Wait until the responsive nodes have this client's epoch, or the timeout passes."""
+        epoch = self._router.view.ring.epoch
+
+        async def poll(peer: Peer) -> None:
+            while (view := await self._fetch(peer)) is not None and view.ring.epoch < epoch:
+                await asyncio.sleep(BEHIND_S)
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LOOKUP_TIMEOUT_MS / 1000):
+                await asyncio.gather(*map(poll, self._responsive_links()))
+
+    async def refresh(self) -> None:
+        """Adopt the newest view that any responsive node has."""
+        await asyncio.gather(*map(self._fetch, self._responsive_links()))
+
+    def refresh_if_stale(self) -> None:
+        """Refresh without `await`, if a new epoch is announced or unread data may announce one.
+
+        This blocks the event loop, so the request needs its own thread and connection.
+        """
+        if self._loop.is_running() and asyncio._get_running_loop() is not self._loop:
+            return  # another thread is using the router
+        router = self._router
+        links = [link for link in self._responsive_links().values() if link.address]
+        if not router.is_behind:
+            is_paused = router.calls.now_ms() < self._paused_until_ms
+            links = [] if is_paused else _find_readable(links)
+        if not links:
+            return
+        addresses = [link.address.rpartition(":") for link in links]
+        seeds = tuple(Seed(host, int(port)) for host, _, port in addresses)
+        before = router.view
+        # RuntimeError: no thread could be started.
+        with suppress(DynamoError, OSError, RuntimeError), ThreadPoolExecutor(1) as pool:
+            fetched = pool.submit(lambda: asyncio.run(_fetch_once(seeds, router.links.cluster)))
+            router.adopt(fetched.result())
+        if router.view is before:
+            self._paused_until_ms = router.calls.now_ms() + BLOCKING_PAUSE_MS
+
+    def _responsive_links(self) -> dict[Peer, Link]:
+        now_ms, peers = self._router.calls.now_ms(), self._router.links.peers.values()
+        return {
+            peer: peer.link
+            for peer in peers
+            if peer.link is not None and not peer.is_suspect(now_ms)
+        }
+
+    async def _fetch(self, peer: Peer) -> View | None:
+        router = self._router
+        try:
+            view = await ask_cluster(router.calls, router.clock, peer, LOOKUP_TIMEOUT_MS)
+        except DynamoError:
+            return None
+        router.adopt(view)
+        return view
+
+
+def _find_readable(links: list[Link]) -> list[Link]:
+    with selectors.DefaultSelector() as selector:
+        for link in links:
+            if link.fileno() >= 0:
+                selector.register(link.fileno(), selectors.EVENT_READ, link)
+        return [key.data for key, _ in selector.select(0)]
+
+
+async def _fetch_once(seeds: tuple[Seed, ...], cluster: bytes) -> View:
+    calls = Calls()
+    async with Links(calls, cluster, LOOKUP_TIMEOUT_MS) as links:
+        return await first_view(seeds, links, calls, ClusterClock(), LOOKUP_TIMEOUT_MS)

@@ -1,0 +1,106 @@
+"""Gives each process its own connection, and rebinds tables and sessions to it."""
+
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from typing import Any, Generic, TypeVar
+
+from dynamo_client._runtime.loop_thread import (
+    LoopThread,
+    Owner,
+    current_owner,
+    require_live_interpreter,
+)
+from dynamo_client.database import Database
+from dynamo_client.errors import Closed
+
+T = TypeVar("T")
+
+
+class Connector:
+    """Connects on demand. It has no lock, because a fork could copy one while it is held."""
+
+    def __init__(self, template: Database, *, is_lazy: bool = False) -> None:
+        self.is_lazy = is_lazy
+        self.refusal: str | None = None
+        """If set, calls raise Closed with this message."""
+        self._latest = template
+        self._connections: dict[Owner, LoopThread] = {}
+
+    def connection(self) -> LoopThread:
+        """Return the caller's open connection. Concurrent callers share one attempt to connect,
+        and the next call repeats a failed one."""
+        require_live_interpreter()
+        if self.refusal is not None:
+            raise Closed(self.refusal)
+        owner = current_owner()
+        connection = self._connections.get(owner) or self._start(owner)
+        try:
+            connection.wait_until_open()
+        except BaseException:
+            if connection.has_failed and self._connections.get(owner) is connection:
+                self._connections.pop(owner, None)
+            raise
+        return connection
+
+    def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a coroutine on the caller's connection."""
+        return self.connection().wait(make)
+
+    def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
+        """Start a coroutine on the caller's connection."""
+        return self.connection().submit(make)
+
+    def close(self) -> None:
+        """Close this process's connections. Inherited ones stay referenced, so that their
+        finalizers do not touch the parent's event loop."""
+        pid = current_owner().pid
+        for owner, connection in list(self._connections.items()):
+            if owner.pid == pid:
+                self._connections.pop(owner, None)
+                connection.close()
+
+    def _start(self, owner: Owner) -> LoopThread:
+        candidate = LoopThread(self._latest.clone())
+        connection = self._connections.setdefault(owner, candidate)
+        if connection is candidate:
+            self._latest = candidate.database
+            candidate.start()
+        return connection
+
+
+class PerConnection(Generic[T]):
+    """An object of the asyncio client that is created again for each new connection."""
+
+    def __init__(self, connector: Connector, create: Callable[[LoopThread], T]) -> None:
+        self._connector, self._create = connector, create
+        self._cached: tuple[tuple[LoopThread, int], T] | None = None
+        if not connector.is_lazy:
+            self.get()
+
+    def get(self) -> T:
+        """Return the object for the caller's connection."""
+        connection, cached = self._connector.connection(), self._cached
+        # A module-level table must outlive being dropped and created again.
+        epoch = connection.database.ring().epoch if self._connector.is_lazy else 0
+        if cached is None or cached[0] != (connection, epoch):
+            cached = self._cached = (connection, epoch), self._create(connection)
+        return cached[1]
+
+    def peek(self) -> T | None:
+        """Return the object created last, if any, without connecting."""
+        return None if self._cached is None else self._cached[1]
+
+
+def bind_table(
+    connector: Connector, name: str, open_table: Callable[[Database], T]
+) -> PerConnection[T]:
+    """Bind a table to each connection, asking the nodes if its name is not known yet."""
+
+    def create(connection: LoopThread) -> T:
+        connection.check()
+        database = connection.database
+        if name not in database.view().by_name:
+            connection.wait(lambda: database.require_table(name))
+        return open_table(database)
+
+    return PerConnection(connector, create)

@@ -1,0 +1,117 @@
+"""One connection of the sync client: an asyncio database on a background thread."""
+
+import asyncio
+import os
+import sys
+import threading
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from typing import Any, NamedTuple, TypeVar
+
+from dynamo_client._runtime.event_loop import BackgroundLoop, find_green_selector_module
+from dynamo_client.database import Database
+from dynamo_client.errors import Closed
+from dynamo_client.sync.calls import result_of
+
+T = TypeVar("T")
+
+
+class Owner(NamedTuple):
+    """The callers that can share a connection."""
+
+    pid: int
+    green_thread_id: int | None
+    """The OS thread, if threads are patched: greenlets cannot wait for those of another one."""
+
+
+def current_owner() -> Owner:
+    """Identify the calling process and, under gevent or eventlet, its OS thread."""
+    return Owner(os.getpid(), threading.get_native_id() if find_green_selector_module() else None)
+
+
+class LoopThread:
+    """Runs coroutines on one connection for any number of threads."""
+
+    def __init__(self, database: Database) -> None:
+        self.database = database
+        self._owner = current_owner()
+        self._thread = threading.Thread(target=self._run, name="dynamo-client", daemon=True)
+        self._opened: Future[asyncio.AbstractEventLoop] = Future()
+        self._closing: Future[None] = Future()
+        self._closing_lock = threading.RLock()
+        """Orders submissions before the close request: a stopped loop would never run them."""
+
+    def start(self) -> None:
+        """Begin to connect; `wait_until_open` reports the result."""
+        try:
+            self._thread.start()
+        except RuntimeError as error:
+            self._opened.set_exception(Closed(f"cannot start the client's thread: {error}"))
+
+    def wait_until_open(self) -> asyncio.AbstractEventLoop:
+        """Return the loop once connected. Raises what `connect` raises."""
+        return self._opened.result()
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the attempt to connect has ended in an error."""
+        return self._opened.done() and self._opened.exception() is not None
+
+    def close(self) -> None:
+        """Close the connection, unless it is a parent process's or the interpreter is exiting."""
+        if self._owner.pid != os.getpid() or sys.is_finalizing():
+            return
+        with self._closing_lock:
+            if not self._closing.done():
+                self._closing.set_result(None)
+        if self._owner == current_owner() and self._thread.is_alive():
+            self._thread.join()
+
+    def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a coroutine on the loop; an interrupt in the caller cancels it."""
+        return result_of(self.submit(make))
+
+    def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
+        """Start a coroutine on the loop. Raises Closed."""
+        loop = self.check()
+        coroutine = make()
+        with self._closing_lock:
+            if not self._closing.done():
+                return asyncio.run_coroutine_threadsafe(coroutine, loop)
+        coroutine.close()
+        raise Closed("the database was closed")
+
+    def check(self) -> asyncio.AbstractEventLoop:
+        """Return the loop if the caller can wait for it. Raises Closed."""
+        require_live_interpreter()
+        if self._owner != current_owner():
+            raise Closed(
+                "this iterator or consumer was created before a fork or under another greenlet "
+                "hub; create a new one here"
+            )
+        if self._closing.done():
+            raise Closed("the database was closed")
+        if threading.get_ident() == self._thread.ident:
+            raise Closed("the synchronous client was called from its own loop's thread")
+        return self.wait_until_open()
+
+    def _run(self) -> None:
+        try:
+            with asyncio.Runner(loop_factory=BackgroundLoop) as runner:
+                runner.get_loop()  # under a greenlet, this hides the application's own loop
+                runner.run(self._serve())
+        except BaseException as error:
+            if self._opened.done():
+                raise
+            self._opened.set_exception(error)
+
+    async def _serve(self) -> None:
+        async with self.database:
+            self._opened.set_result(asyncio.get_running_loop())
+            await asyncio.wrap_future(self._closing)
+
+
+def require_live_interpreter() -> None:
+    """Raise Closed once Python has stopped its daemon threads, because a call would hang."""
+    if sys.is_finalizing():
+        raise Closed("the interpreter is exiting; make the call earlier, for example with atexit")

@@ -1,0 +1,101 @@
+"""Read an item together with its expiry times from a quorum of its replicas.
+
+Scan pages carry no expiry times, and their format is fixed for old clients (decision 068).
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import NamedTuple
+
+from dynamo.config import TableConfig
+from dynamo.coordination.reads.quorum_read import QuorumRead
+from dynamo.errors import Code, Unavailable
+from dynamo.messages.strong import (
+    ACCEPTOR_STATE_REQUEST,
+    ACCEPTOR_STATE_RESPONSE,
+    AcceptorStateResponse,
+)
+from dynamo.model.keys import partition_of_key
+from dynamo.model.types import ItemKey
+from dynamo.protocol import PROTOCOL_10
+from dynamo.records.codec import payloads_of
+from dynamo.records.expiry import living
+from dynamo.records.expiry_times import NEVER
+from dynamo.strong.acceptor import NO_BALLOT
+from dynamo.strong.register import decode_register
+from dynamo_client._requests.quorum_read import ReplicaRead
+from dynamo_client.backups.progress import PATIENCE_MS
+from dynamo_client.database import Database
+
+
+class LiveValues(NamedTuple):
+    """An item's unexpired values, and the expiry of each in Unix time or NEVER."""
+
+    payloads: tuple[bytes, ...]
+    expiries_ms: tuple[int, ...]
+
+
+async def read_live_values(db: Database, table: TableConfig, key: ItemKey) -> LiveValues | None:
+    """Read from R replicas; return None if they are unreachable or lack the item."""
+    router = db._opened_router()
+    calls = router.calls
+    deadline_ms = calls.now_ms() + PATIENCE_MS
+    while True:
+        table = router.view.table_by_id(table.id)
+        quorum = table.r + table.extra
+        read = ReplicaRead(router, key, partition_of_key(key), table.n, quorum, deadline_ms)
+        answer = await calls.run(read, calls.now_ms())
+        if isinstance(answer, QuorumRead):
+            break
+        if answer.code is Code.QUORUM_NOT_REACHED:
+            if calls.now_ms() < deadline_ms and "no answer" in dict(answer.causes).values():
+                continue  # a replica that merely pauses must not cost the item its TTL
+            return None
+        if answer.code is not Code.WRONG_RING:
+            raise answer.error()
+    record, _ = answer.merged(table.conflict_rule, router.view.window)
+    if not record.values:
+        return None
+    now_ms = router.clock.wall_ms(calls.now_ms())
+    expiries_ms = [record.expiries.get(value.operation, NEVER) for value in living(record, now_ms)]
+    if table.conflict_rule == "crdt":  # a document expires as a whole, with its last entry
+        expiries_ms = sorted(expiries_ms)[-1:]
+    return LiveValues(payloads_of(record, table.conflict_rule, now_ms), tuple(expiries_ms))
+
+
+async def read_strong_expiry(
+    db: Database, table: TableConfig, key: ItemKey, version: int
+) -> int | None:
+    """Return when this version of a strong item expires, or NEVER.
+
+    Return None if it was replaced, or if no majority of the owners can report it.
+    """
+    owners = db._opened_router().owners(partition_of_key(key), table.n)
+    body = (key, db.ring().epoch, tuple(NO_BALLOT))
+    requests = [
+        asyncio.create_task(
+            db.ask(
+                peer.node,
+                ACCEPTOR_STATE_REQUEST,
+                ACCEPTOR_STATE_RESPONSE,
+                *body,
+                timeout_ms=PATIENCE_MS,
+            )
+        )
+        for peer in owners
+        if peer.link is not None and peer.link.version >= PROTOCOL_10
+    ]
+    answers: list[AcceptorStateResponse] = []
+    try:
+        for request in asyncio.as_completed(requests):
+            with suppress(Unavailable):
+                answers.append(await request)
+            if len(answers) > len(owners) // 2:
+                newest = max(answers, key=lambda answer: answer.ballot)
+                register = decode_register(newest.value or b"")
+                return (register.expires_ms or NEVER) if register.version == version else None
+        return None
+    finally:
+        for task in requests:
+            task.cancel()
+        await asyncio.gather(*requests, return_exceptions=True)

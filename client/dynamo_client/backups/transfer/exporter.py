@@ -1,0 +1,115 @@
+"""Write a table's items to a file, in key order and in bounded memory."""
+
+import asyncio
+from typing import Any
+
+from dynamo.inputs.errors import warn
+from dynamo.model.keys import item_key
+from dynamo.model.ranges import encode_cursor
+from dynamo.model.types import ItemKey
+from dynamo.records.expiry_times import NEVER
+from dynamo.ring import partition_of, token_of
+from dynamo_client.backups.progress import AT_ONCE, PATIENCE_MS, Progress
+from dynamo_client.backups.transfer.expiries import read_live_values, read_strong_expiry
+from dynamo_client.backups.transfer.json_format import last_row, written
+from dynamo_client.backups.transfer.rows import Row
+from dynamo_client.codecs import MSGPACK, RAW
+from dynamo_client.database import Database
+from dynamo_client.item import Entry
+from dynamo_client.streams.entries import Entries
+from dynamo_client.streams.strong_entries import StrongEntry
+
+_STRONG_ATTEMPTS = 3
+"""Reads of a strong item that changes between reading its value and its expiry."""
+
+
+async def export_file(
+    db: Database, table: str, file: str, resume: bool, progress: Progress
+) -> None:
+    """Export each item as a `get` during the export would find it. Raises DynamoError."""
+    reader = _TableReader(db, table)
+    entries = reader.scan(after=last_row(file) if resume else None)
+    with written(file, resume=resume) as output:
+        try:
+            while await entries.more():
+                for row in await reader.take_rows(entries):
+                    output.write(row)
+                    progress.add()
+        finally:
+            if reader.unknown_expiries:
+                warn(
+                    file,
+                    f"{reader.unknown_expiries:,} items were exported without their ttl, if they "
+                    "have one; export again when all nodes are reachable and upgraded",
+                )
+
+
+class _TableReader:
+    """Scans a table and adds each item's expiry times."""
+
+    def __init__(self, db: Database, name: str) -> None:
+        self._db = db
+        self._config = db.view().table(name)
+        self._is_crdt = self._config.conflict_rule == "crdt"
+        self.unknown_expiries = 0
+
+    def scan(self, after: Row | None) -> Entries:
+        name = self._config.name
+        cursor = None if after is None else encode_cursor(self._build_key(after))
+        if self._config.is_strong:
+            return self._db.strong(name, RAW).scan(after=cursor, timeout_ms=PATIENCE_MS)
+        table = self._db.table(name, MSGPACK if self._is_crdt else RAW)
+        return table.scan(after=cursor, timeout_ms=PATIENCE_MS)
+
+    async def take_rows(self, entries: Entries) -> list[Row]:
+        """Complete some fetched entries, omitting those deleted or expired since the scan."""
+        taken = [entries.take() for _ in range(AT_ONCE) if entries.ready]
+        rows = await asyncio.gather(*map(self._read_row, taken))
+        return [row for row in rows if row is not None]
+
+    async def _read_row(self, entry: Entry) -> Row | None:
+        values = entry.values
+        if self._is_crdt:
+            values = [MSGPACK.encode(_sets_to_lists(document)) for document in values]
+        row = Row(entry.key, entry.sort_key, tuple(values))
+        if isinstance(entry, StrongEntry):
+            return await self._read_strong_row(row, entry.version)
+        live = await read_live_values(self._db, self._config, self._build_key(row))
+        if live is None:
+            self.unknown_expiries += 1
+            return row
+        if not live.expiries_ms:
+            return None
+        if not self._is_crdt:
+            row = row._replace(payloads=live.payloads)
+        return self._add_expiries(row, live.expiries_ms)
+
+    async def _read_strong_row(self, row: Row, version: int) -> Row | None:
+        key = self._build_key(row)
+        for _ in range(_STRONG_ATTEMPTS):
+            expires_ms = await read_strong_expiry(self._db, self._config, key, version)
+            if expires_ms is not None:
+                return self._add_expiries(row, (expires_ms,))
+            table = self._db.strong(self._config.name, RAW)
+            item = await table.get(row.key, sort_key=row.sort_key, timeout_ms=PATIENCE_MS)
+            if not item.found:
+                return None
+            row = row._replace(payloads=(item.value,))
+            version = item.version
+        self.unknown_expiries += 1
+        return row
+
+    def _add_expiries(self, row: Row, expiries_ms: tuple[int, ...]) -> Row:
+        if self._config.ttl is None and set(expiries_ms) == {NEVER}:
+            return row
+        return row._replace(expiries_ms=expiries_ms)
+
+    def _build_key(self, row: Row) -> ItemKey:
+        partition = partition_of(token_of(self._config.id, row.key), self._db.ring().partitions)
+        return item_key(partition, self._config.id, row.key, row.sort_key)
+
+
+def _sets_to_lists(document: Any) -> Any:
+    if isinstance(document, dict):
+        return {name: _sets_to_lists(field) for name, field in document.items()}
+    return sorted(document, key=repr) if isinstance(document, set | frozenset) else document

@@ -1,0 +1,120 @@
+"""Write a file's rows to a table, many at a time and in bounded memory.
+
+Each row replaces the stored item, so an interrupted import can be repeated. Rows with the same key
+are never written concurrently, so the last one wins.
+"""
+
+import asyncio
+from datetime import timedelta
+from itertools import islice
+
+from dynamo.errors import InvalidRequest
+from dynamo.inputs.errors import warn
+from dynamo.records.expiry_times import NEVER
+from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
+from dynamo_client._requests.operations import Operations
+from dynamo_client._requests.ttl import Ttl
+from dynamo_client.backups.progress import AT_ONCE, PATIENCE_MS, Progress, together
+from dynamo_client.backups.transfer.reader import ImportOptions, RowReader
+from dynamo_client.backups.transfer.rows import Row
+from dynamo_client.codecs import RAW
+from dynamo_client.database import Database
+
+
+async def import_file(
+    db: Database, table: str, file: str, options: ImportOptions, progress: Progress
+) -> int:
+    """Import a file and return the number of rows, not counting expired ones.
+
+    Raises DynamoError; the rows that `progress` has counted are then complete.
+    """
+    writer = _TableWriter(db, table)
+    reader = RowReader(options, writer.check)
+    rows = reader.read(file)
+    while chunk := await asyncio.to_thread(lambda: list(islice(rows, AT_ONCE))):
+        await writer.write(chunk)
+        progress.add(len(chunk))
+    if reader.repeated:
+        warn(file, f"rows that replaced an earlier row with the same key: {reader.repeated:,}")
+    if writer.expired:
+        warn(file, f"expired rows skipped: {writer.expired:,}; --ignore-ttl imports them")
+    return progress.count - writer.expired
+
+
+class _TableWriter:
+    """Checks and writes the rows of one table."""
+
+    def __init__(self, db: Database, name: str) -> None:
+        self._db = db
+        self._config = db.view().table(name)
+        if self._config.conflict_rule == "crdt":
+            raise InvalidRequest(
+                f"cannot import into the CRDT table {name}; restore a snapshot or use another table"
+            )
+        self._router = db._opened_router()
+        self._operations = Operations(self._router, "client")
+        self.expired = 0
+
+    def check(self, row: Row) -> None:
+        """Raise InvalidRequest if the table cannot hold the row. Safe in the reader's thread."""
+        if len(row.payloads) > 1 and self._config.conflict_rule != "siblings":
+            raise InvalidRequest(
+                f"the row has siblings ({len(row.payloads)} values), but {self._config.name} "
+                'keeps no siblings; to store one list, write "value": [...]'
+            )
+        place = self._operations.place(self._config.id, row.key, row.sort_key)
+        for payload in row.payloads:
+            self._operations.check(place, payload)
+
+    async def write(self, rows: list[Row]) -> None:
+        live = [row for row in rows if self._list_live_values(row)]
+        self.expired += len(rows) - len(live)
+        latest = {(row.key, row.sort_key): row for row in live}
+        write = self._write_strong if self._config.is_strong else self._write_siblings
+        await together(map(write, latest.values()))
+
+    async def _write_siblings(self, row: Row) -> None:
+        table = self._db.table(self._config.name, RAW)
+        found = await table.get(row.key, sort_key=row.sort_key, timeout_ms=PATIENCE_MS)
+        if _is_unchanged(row, found.values):
+            return
+        for payload, ttl in self._list_live_values(row):  # the shared context makes them siblings
+            await table.put(
+                row.key,
+                payload,
+                found.context,
+                sort_key=row.sort_key,
+                timeout_ms=PATIENCE_MS,
+                ttl=ttl,
+            )
+
+    async def _write_strong(self, row: Row) -> None:
+        table = self._db.strong(self._config.name, RAW)
+        found = await table.get(row.key, sort_key=row.sort_key, timeout_ms=PATIENCE_MS)
+        if _is_unchanged(row, [found.value] if found.found else []):
+            return
+        for payload, ttl in self._list_live_values(row):
+            await table.put(
+                row.key, payload, sort_key=row.sort_key, timeout_ms=PATIENCE_MS, ttl=ttl
+            )
+
+    def _list_live_values(self, row: Row) -> list[tuple[bytes, Ttl]]:
+        """Return the unexpired siblings with their remaining TTLs, by the cluster's clock."""
+        if not row.expiries_ms:
+            return [(payload, row.ttl) for payload in row.payloads]
+        now_ms = self._router.clock.wall_ms(self._router.calls.now_ms())
+        return [
+            (payload, _compute_ttl(expires_ms, now_ms))
+            for payload, expires_ms in zip(row.payloads, row.expiries_ms, strict=True)
+            if expires_ms > now_ms
+        ]
+
+
+def _compute_ttl(expires_ms: int, now_ms: int) -> Ttl:
+    if expires_ms == NEVER:
+        return "never"
+    return timedelta(milliseconds=min(max(expires_ms - now_ms, TTL_MS_MIN), TTL_MS_MAX))
+
+
+def _is_unchanged(row: Row, stored: list[bytes]) -> bool:
+    return not row.expiries_ms and row.ttl is None and sorted(stored) == sorted(row.payloads)

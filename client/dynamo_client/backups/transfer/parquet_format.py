@@ -1,0 +1,103 @@
+"""Rows as a Parquet file, for SQL engines and data frames.
+
+    key       binary         values    list<string>   each sibling as JSON text, or null and
+    sort_key  binary         payloads  list<binary>   its bytes as they are
+                             expires_at list<string>  each sibling's expiry time, or null
+
+pyarrow is loaded by who needs it: it is larger than all the rest of a client.
+"""
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, BinaryIO
+
+from dynamo.errors import InvalidRequest
+from dynamo.inputs.json_files import parse_json
+from dynamo.inputs.records import Record
+from dynamo_client.backups.transfer.rows import Row, format_expiry, json_of
+
+GROUP_ROWS = 4096
+"""Rows that are written at once. Raising it: smaller files; lowering it: less memory."""
+GROUP_BYTES = 32 << 20
+"""Or fewer, when they have so many bytes."""
+
+
+class ParquetRows:
+    """Collects rows for the next group."""
+
+    def __init__(self, writer: Any, schema: Any) -> None:
+        self._writer, self._schema = writer, schema
+        self._waiting: list[dict[str, Any]] = []
+        self._bytes = 0
+
+    def write(self, row: Row) -> None:
+        """Add one; a full group goes to the file."""
+        values = json_of(row.payloads)
+        self._waiting.append(
+            {
+                "key": row.key,
+                "sort_key": row.sort_key,
+                "values": values and [json.dumps(each, ensure_ascii=False) for each in values],
+                "payloads": None if values else [*row.payloads],
+                "expires_at": [format_expiry(each) for each in row.expiries_ms] or None,
+            }
+        )
+        self._bytes += sum(map(len, row.payloads))
+        if len(self._waiting) >= GROUP_ROWS or self._bytes >= GROUP_BYTES:
+            self.flush()
+
+    def flush(self) -> None:
+        """Write what waits."""
+        if self._waiting:
+            table = _pyarrow().Table.from_pylist(self._waiting, schema=self._schema)
+            self._writer.write_table(table)
+        self._waiting, self._bytes = [], 0
+
+
+@contextmanager
+def parquet_rows(file: BinaryIO) -> Iterator[ParquetRows]:
+    """A new Parquet file; it is one when this ends. Raises InvalidRequest without pyarrow."""
+    arrow = _pyarrow()
+    schema = arrow.schema(
+        [
+            arrow.field("key", arrow.binary(), nullable=False),
+            arrow.field("sort_key", arrow.binary(), nullable=False),
+            arrow.field("values", arrow.list_(arrow.string())),
+            arrow.field("payloads", arrow.list_(arrow.binary())),
+            arrow.field("expires_at", arrow.list_(arrow.string())),
+        ]
+    )
+    with arrow.parquet.ParquetWriter(file, schema, compression="zstd") as writer:
+        rows = ParquetRows(writer, schema)
+        yield rows
+        rows.flush()
+
+
+def parse_columns(columns: Record) -> Record:
+    """Convert a Parquet row to an export record. Raises InvalidRequest.
+
+    Next to `values` or `payloads`, other columns such as a data frame's index are ignored.
+    """
+    form = "payloads" if columns.get("values") is None else "values"
+    siblings = columns.get(form)
+    if not isinstance(siblings, list):
+        return columns
+    if form == "values":
+        try:
+            siblings = [parse_json(v) if isinstance(v, str | bytes) else v for v in siblings]
+        except ValueError as error:
+            problem = f"`values` must hold JSON texts ({error}); name a plain column `value`"
+            raise InvalidRequest(problem) from None
+    record = {name: columns.get(name) for name in ("key", "sort_key", "expires_at")}
+    return record | {form: siblings}
+
+
+def _pyarrow() -> Any:
+    try:
+        import pyarrow.parquet
+    except ModuleNotFoundError:
+        raise InvalidRequest(
+            "Parquet wants pyarrow, which is not installed; pip install 'dynamo-kv[parquet]'"
+        ) from None
+    return pyarrow

@@ -1,0 +1,148 @@
+"""Turn the records of an import file into rows."""
+
+import sys
+from collections.abc import Callable, Generator, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO
+
+from dynamo.errors import InvalidRequest
+from dynamo.inputs.errors import InputError, warn
+from dynamo.inputs.records import Record, find_field, read_records, respell_fields
+from dynamo.inputs.source import Source, open_source
+from dynamo.inputs.tables import MissingColumns
+from dynamo_client.backups.transfer.csv_format import parse_cells
+from dynamo_client.backups.transfer.dynamodb import convert_items
+from dynamo_client.backups.transfer.json_format import STANDARD, translate_os_errors
+from dynamo_client.backups.transfer.parquet_format import parse_columns
+from dynamo_client.backups.transfer.rows import FIELDS, Row, encode_field, parse_key, parse_record
+
+TRACKED_KEYS_MAX = 1_000_000
+"""Key hashes kept to report repeated keys. Repeats of later keys are applied but not reported."""
+
+_DEFAULT_KEY = "id"
+_EXPORT_FIELDS = (*FIELDS, "value_format")
+_KEY_HINT = "name the key with --key FIELD, and a sort key with --sort-key FIELD"
+
+
+@dataclass(frozen=True)
+class ImportOptions:
+    """The options of `dynamo import`; see `backups.import_table`."""
+
+    skip: int = 0
+    key: str | None = None
+    sort_key: str | None = None
+    encoding: str | None = None
+    ignore_ttl: bool = False
+
+
+class RowReader:
+    """Reads one import. The first record decides between export rows and the user's own records."""
+
+    def __init__(self, options: ImportOptions, check: Callable[[Row], None]) -> None:
+        """`check` raises InvalidRequest for a row that the table cannot store."""
+        if options.sort_key is not None and options.key is None:
+            raise InvalidRequest("--sort-key needs --key")
+        self._options = options
+        self._check = check
+        self._key = options.key
+        self._seen: set[int] = set()
+        self._count = 0
+        self.repeated = 0
+        """Rows whose key an earlier row had."""
+
+    def read(self, name: str) -> Generator[Row, None, None]:
+        """Yield the rows in order. Raises InvalidRequest with the position of a bad record."""
+        try:
+            with translate_os_errors(name):
+                for file in _list_files(name):
+                    with open_source(file, self._options.encoding) as source:
+                        yield from self._read_source(source)
+        except MissingColumns as error:
+            raise InvalidRequest(f"{error}; {_KEY_HINT}") from None
+        except InputError as error:
+            raise InvalidRequest(str(error)) from None
+
+    def _read_source(self, source: Source) -> Iterator[Row]:
+        named = [field for field in (self._key, self._options.sort_key) if field is not None]
+        headers = [named] if named else [["key", "value"], ["key"], [_DEFAULT_KEY]]
+        for number, record in read_records(source, *headers):
+            try:
+                items = convert_items(record)
+                for each in [record] if items is None else items:
+                    self._count += 1
+                    if self._count == 1 and self._key is None:
+                        self._choose_key(source, each, is_dynamodb=items is not None)
+                    if self._count > self._options.skip:
+                        yield self._build_row(source, each)
+            except InvalidRequest as error:
+                unit = "row" if source.format in ("parquet", "xlsx") else "line"
+                error.args = (f"{source.name}, {unit} {number}: {error}",)
+                raise
+
+    def _choose_key(self, source: Source, record: Record, is_dynamodb: bool) -> None:
+        if find_field(record, _DEFAULT_KEY) and not find_field(record, "key"):
+            self._key = _DEFAULT_KEY
+            warn(source.name, f"using the field `{_DEFAULT_KEY}` as the key; --key selects another")
+        elif is_dynamodb:
+            raise InvalidRequest(f"DynamoDB item with the fields {', '.join(record)}; {_KEY_HINT}")
+
+    def _build_row(self, source: Source, record: Record) -> Row:
+        if self._key is None:
+            row = _parse_export_record(source, record)
+        else:
+            row = _parse_own_record(record, self._key, self._options.sort_key)
+        if self._options.ignore_ttl:
+            row = row._replace(expiries_ms=(), ttl=None)
+        self._check(row)
+        self._track_key(row)
+        return row
+
+    def _track_key(self, row: Row) -> None:
+        fingerprint = hash((row.key, row.sort_key))
+        if fingerprint in self._seen:
+            if self._key != self._options.key:  # the key field was guessed, and wrongly
+                key = row.key.decode(errors="replace")
+                problem = f"`{self._key}` {key!r} is not unique"
+                raise InvalidRequest(f"{problem}; start again without --skip and {_KEY_HINT}")
+            self.repeated += 1
+        elif len(self._seen) < TRACKED_KEYS_MAX:
+            self._seen.add(fingerprint)
+
+
+def _list_files(name: str) -> list[Path] | list[IO[bytes]]:
+    if name == STANDARD:
+        return [sys.stdin.buffer]
+    path = Path(name)
+    if not path.is_dir():
+        return [path]
+    if files := sorted(path.glob("data/*.json.gz")) or sorted(path.glob("*.json.gz")):
+        return files
+    raise InvalidRequest(
+        f"{name} is a directory without DynamoDB export files (data/*.json.gz); "
+        "name a file, or use `dynamo restore` for a snapshot"
+    )
+
+
+def _parse_export_record(source: Source, record: Record) -> Row:
+    record = respell_fields(record, _EXPORT_FIELDS)
+    if "value_format" in record:
+        record = parse_cells(record)
+    elif source.format == "parquet":
+        record = parse_columns(record)
+    return parse_record(record)
+
+
+def _parse_own_record(record: Record, key_field: str, sort_field: str | None) -> Row:
+    key = _read_key(record, key_field)
+    if not key:
+        raise InvalidRequest(f"the key field `{key_field}` is empty")
+    sort_key = b"" if sort_field is None else _read_key(record, sort_field)
+    return Row(key, sort_key, (encode_field("value", record),))
+
+
+def _read_key(record: Record, name: str) -> bytes:
+    field = find_field(record, name)
+    if field is None:
+        raise InvalidRequest(f"there is no field `{name}`; the fields are {', '.join(record)}")
+    return parse_key(field, record[field])

@@ -1,0 +1,70 @@
+"""`dynamo upgrade status|finalize`: inspect and complete a rolling upgrade."""
+
+from typing import Any
+
+import typer
+
+from dynamo.messages.membership import FINALIZE_UPGRADE
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
+from dynamo_client.cli.actions import columns
+from dynamo_client.cli.application import app, run
+from dynamo_client.cli.output import DONE, NOT_APPLIED
+from dynamo_client.cli.result import CommandResult
+from dynamo_client.database import Database
+
+upgrade = typer.Typer(help="Inspect and complete a rolling upgrade.", no_args_is_help=True)
+app.add_typer(upgrade, name="upgrade")
+
+
+@upgrade.command()
+def status(context: typer.Context) -> None:
+    """Show each node's active and supported protocol versions."""
+    run(context, _report_status)
+
+
+@upgrade.command()
+def finalize(context: typer.Context) -> None:
+    """Enable the new release's formats. After this, nodes cannot be rolled back."""
+    run(context, _finalize)
+
+
+async def _fetch_versions(db: Database) -> dict[str, Any]:
+    """Return each node's versions, or None if it is unreachable."""
+    unreported = {"active": PROTOCOL_MIN, "supported": PROTOCOL_MIN}
+    return {
+        name: None if node["state"] == "unreachable" else node.get("protocol", unreported)
+        for name, node in (await db.status())["nodes"].items()
+    }
+
+
+async def _report_status(db: Database) -> CommandResult:
+    nodes = await _fetch_versions(db)
+    rows: list[tuple[str, ...]] = [("node", "active", "supported")]
+    for name, node in nodes.items():
+        cells = (node["active"], node["supported"]) if node else ("unreachable", "")
+        rows.append((name, *map(str, cells)))
+    reachable = [node for node in nodes.values() if node]
+    active = max((node["active"] for node in reachable), default=0)
+    newest = max((node["supported"] for node in reachable), default=0)
+    pending = [name for name, node in nodes.items() if not node or node["supported"] < newest]
+    finalized = bool(reachable) and active == newest
+    if finalized:
+        advice = f"Protocol {active} is active; there is nothing to finalize."
+    elif pending:
+        advice = f"Upgrade or start {', '.join(pending)}, then run `dynamo upgrade finalize`."
+    else:
+        advice = "All nodes are upgraded; run `dynamo upgrade finalize`."
+    return CommandResult(DONE, {"finalized": finalized, "nodes": nodes}, [*columns(rows), advice])
+
+
+async def _finalize(db: Database) -> CommandResult:
+    nodes = await _fetch_versions(db)
+    # A protocol 9 node does not know the command, so it cannot explain its refusal.
+    if old := [name for name, node in nodes.items() if node and node["supported"] < PROTOCOL_10]:
+        reason = f"cannot finalize: upgrade {', '.join(old)} first (protocol {PROTOCOL_MIN})"
+    else:
+        result = await db.change_members(FINALIZE_UPGRADE)
+        if result.verdict == "won":
+            return CommandResult(DONE, {"finalized": True}, [result.text])
+        reason = result.text
+    return CommandResult(NOT_APPLIED, {"finalized": False, "reason": reason}, [], (reason,))

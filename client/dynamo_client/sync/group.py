@@ -1,0 +1,44 @@
+"""`dynamo_client.streams.group` without await: the same arguments and errors."""
+
+from types import TracebackType
+from typing import Generic, TypeVar
+
+from dynamo_client.streams import group
+from dynamo_client.sync.calls import Caller
+
+T = TypeVar("T")
+
+
+class Group(Generic[T]):
+    """One consumer of a group: `with`, and then `for`, in one thread at a time."""
+
+    def __init__(self, database: Caller, consumer: group.Group[T]) -> None:
+        self._database, self._consumer = database, consumer
+
+    @property
+    def slices(self) -> tuple[int, ...]:
+        """Those that this consumer reads now; none while others do all the work."""
+        return self._consumer.slices
+
+    @property
+    def left(self) -> int:
+        """How many writes a node had still to tell, in the slice that is furthest behind."""
+        return self._consumer.left
+
+    def __enter__(self) -> "Group[T]":
+        self._database.wait(self._consumer.__aenter__)
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._database.wait(lambda: self._consumer.__aexit__(kind, error, trace))
+
+    def __iter__(self) -> "Group[T]":
+        return self
+
+    def __next__(self) -> T:
+        return self._database.wait(self._consumer.__anext__)

@@ -1,1 +1,0 @@
-"""Table export and import: file formats, expiry times and bulk writes (docs/backups.md)."""

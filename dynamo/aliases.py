@@ -1,0 +1,62 @@
+"""Keep released module paths importable after the modules have moved."""
+
+import sys
+from functools import partial
+from importlib import import_module
+from importlib.abc import Loader
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+
+MOVED_MODULES = {
+    "dynamo.doors": "dynamo.entrypoints",
+    "dynamo.keys": "dynamo.model.keys",
+    "dynamo.messages_members": "dynamo.messages.membership",
+    "dynamo.schema": "dynamo.model.schema",
+    "dynamo.storage.checkpoint": "dynamo.storage.table.checkpoint",
+    "dynamo.storage.lmdb_table": "dynamo.storage.table.lmdb_table",
+    "dynamo.storage.memory_engine": "dynamo.storage.memory.engine",
+    "dynamo.storage.recovery": "dynamo.storage.wal.recovery",
+    "dynamo.storage.tables": "dynamo.storage.table.port",
+    "dynamo.types": "dynamo.model.types",
+    "dynamo_client.batches": "dynamo_client._requests.batch.operations",
+    "dynamo_client.changes": "dynamo_client.streams.changes",
+    "dynamo_client.document": "dynamo_client._requests.document",
+    "dynamo_client.entries": "dynamo_client.streams.entries",
+    "dynamo_client.group": "dynamo_client.streams.group",
+    "dynamo_client.restore": "dynamo_client.backups.restorer",
+    "dynamo_client.seeds": "dynamo_client._cluster.seeds",
+    "dynamo_client.snapshot_files": "dynamo_client.backups.manifest",
+    "dynamo_client.strong_changes": "dynamo_client.streams.strong_changes",
+    "dynamo_client.strong_entries": "dynamo_client.streams.strong_entries",
+    "dynamo_client.sync_documents": "dynamo_client.sync.documents",
+    "dynamo_client.sync_group": "dynamo_client.sync.group",
+    "dynamo_client.sync_iterators": "dynamo_client.sync.iterators",
+    "dynamo_client.sync_strong": "dynamo_client.sync.strong",
+    "dynamo_client.sync_table": "dynamo_client.sync.table",
+    "dynamo_client.view": "dynamo_client._cluster.view",
+    "dynamo_node.config_file": "dynamo_node.config.loader",
+    "dynamo_node.local_cluster": "dynamo_node.local.cluster",
+}
+RENAMED = {"AskChange": "AdminRequest", "ChangeIs": "AdminResponse"}
+"""Released names in those modules, and their present names."""
+
+
+class AliasImporter(Loader):
+    """Import a released path as a module that forwards attribute lookups to its replacement."""
+
+    def find_spec(self, name: str, path: object, target: object = None) -> ModuleSpec | None:
+        return ModuleSpec(name, self) if name in MOVED_MODULES else None
+
+    def exec_module(self, module: ModuleType) -> None:
+        target = import_module(MOVED_MODULES[module.__name__])
+        public = [name for name in vars(target) if not name.startswith("_")]
+        vars(module).update(__getattr__=partial(_look_up, target), __all__=public)
+
+
+def _look_up(target: ModuleType, name: str) -> object:
+    return getattr(target, RENAMED.get(name, name))
+
+
+def install_aliases() -> None:
+    """Register the importer behind the standard ones."""
+    sys.meta_path.append(AliasImporter())

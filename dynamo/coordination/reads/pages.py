@@ -1,0 +1,153 @@
+"""Answers of several replicas to one question about a span of items, merged (the paper's 4.5).
+
+    n1   a  b  c  d |                 truncated behind d
+    n2   a     c  d  e  f |           truncated behind f
+    n3   a  b  c  d  e  f  g          all that it has
+         ╰───── page ─────╯ ends at d, the smallest last key of any truncated answer
+
+Law: up to its end a page has every item that any of the replicas holds, merged from what all have
+of it; so the pages of a span, one behind the other, are what one read of all of it would be,
+wherever each answer was cut. What is deleted ends no page and leaves no gap.
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from dynamo.config import ConflictRule
+from dynamo.coordination.reads.quorum_read import QuorumRead
+from dynamo.messages.query import NO_VOTE, PageItem, VoteCodec, strong_item
+from dynamo.model.types import ItemKey, NodeId
+from dynamo.records.codec import encode_context, payloads_of
+from dynamo.records.record import Record, RetryWindow, seen_by_reader
+
+NO_KEY = ItemKey(b"")
+
+
+class Answer(NamedTuple):
+    """What a replica has of a span, from its beginning on."""
+
+    items: tuple[tuple[ItemKey, bytes], ...]
+    """Keys and records in the span's order."""
+    more: bool
+    """Whether it may have others behind the last of these; then there is at least one."""
+
+
+class Page(NamedTuple):
+    """What several replicas have together."""
+
+    items: list[tuple[ItemKey, Record]]
+    upto: ItemKey
+    """Where it ends; empty if nothing is left behind it."""
+    differing: list[ItemKey]
+    """Items of which some replica lacks something."""
+
+
+def merged_page(
+    answers: Sequence[tuple[NodeId, Answer]],
+    rule: ConflictRule,
+    window: RetryWindow,
+    *,
+    reverse: bool,
+) -> Page:
+    """The join, as far as all answers go. Raises CorruptData if a record cannot be decoded."""
+    upto = _end_of(answers, reverse=reverse)
+    held: dict[ItemKey, dict[NodeId, bytes]] = {}
+    for node, answer in answers:
+        for key, data in answer.items:
+            held.setdefault(key, {})[node] = data
+    items: list[tuple[ItemKey, Record]] = []
+    differing: list[ItemKey] = []
+    for key in sorted(held, reverse=reverse):
+        if _is_behind(key, upto, reverse=reverse):
+            break
+        read = QuorumRead(len(answers))
+        read.answers = [(node, held[key].get(node)) for node, _ in answers]
+        record, behind = read.merged(rule, window)
+        items.append((key, record))
+        if behind:
+            differing.append(key)
+    return Page(items, upto, differing)
+
+
+def tally_votes(
+    answers: Sequence[Answer], quorum: int, *, reverse: bool
+) -> tuple[list[tuple[ItemKey, bytes]], ItemKey]:
+    """Return each strong item with the vote that `quorum` replicas share, and the page's end.
+
+    The vote is NO_VOTE if they do not agree. An item that a quorum lacks is omitted. The page ends
+    where fewer than a quorum of answers reach, so one stale replica cannot shorten it.
+    """
+    ends = [answer.items[-1][0] if answer.more else NO_KEY for answer in answers]
+    if all(answer == answers[0] for answer in answers):
+        return list(answers[0].items), ends[0]
+    truncations = sorted(filter(None, ends), reverse=reverse)
+    spare = len(answers) - quorum
+    upto = truncations[spare] if spare < len(truncations) else NO_KEY
+    replicas = [dict(answer.items) for answer in answers]
+    tallied: list[tuple[ItemKey, bytes]] = []
+    for key in sorted({key for replica in replicas for key in replica}, reverse=reverse):
+        if _is_behind(key, upto, reverse=reverse):
+            break
+        votes = [
+            replica.get(key)
+            for replica, end in zip(replicas, ends, strict=True)
+            if not _is_behind(key, end, reverse=reverse)
+        ]
+        winner = next((vote for vote in votes if votes.count(vote) >= quorum), NO_VOTE)
+        if winner is not None:
+            tallied.append((key, winner))
+    return tallied, upto
+
+
+def strong_items(votes: Sequence[tuple[ItemKey, bytes]], codec: VoteCodec) -> tuple[PageItem, ...]:
+    """Return the live items of a tally with their values, and the unresolved ones without."""
+    items: list[PageItem] = []
+    for key, vote in votes:
+        decided = codec.decode(vote)
+        if decided is None:
+            items.append((key, (), b""))
+            continue
+        version, payload = decided
+        if payload is not None:
+            items.append(strong_item(key, version, payload))
+    return tuple(items)
+
+
+def _end_of(answers: Sequence[tuple[NodeId, Answer]], *, reverse: bool) -> ItemKey:
+    ends = [answer.items[-1][0] for _, answer in answers if answer.more]
+    return (max(ends) if reverse else min(ends)) if ends else NO_KEY
+
+
+def _is_behind(key: ItemKey, upto: ItemKey, *, reverse: bool) -> bool:
+    return upto != NO_KEY and (key < upto if reverse else key > upto)
+
+
+class Shown(NamedTuple):
+    """What a reader is told of a page."""
+
+    items: tuple[tuple[ItemKey, tuple[bytes, ...], bytes], ...]
+    """Key, siblings and context of each item that has a value."""
+    upto: ItemKey
+    """Where it ends; empty if nothing is left behind it."""
+    stamp: int
+    """The highest of any operation in it."""
+
+
+def shown(
+    page: Page, items_max: int, bytes_max: int, rule: ConflictRule, wall_ms: int = 0
+) -> Shown:
+    """What lives of a page, at most so many items and one more than so many bytes."""
+    found: list[tuple[ItemKey, tuple[bytes, ...], bytes]] = []
+    size = stamp = 0
+    for key, record in page.items:
+        seen = seen_by_reader(record)
+        stamp = max(stamp, seen.stamp)
+        payloads = payloads_of(record, rule, wall_ms)
+        if not payloads:
+            continue
+        if len(found) >= items_max or size >= bytes_max:
+            return Shown(tuple(found), found[-1][0], stamp)
+        context = encode_context(key, seen)
+        found.append((key, payloads, context))
+        size += len(key) + len(context) + sum(map(len, payloads))
+    return Shown(tuple(found), page.upto, stamp)

@@ -1,0 +1,98 @@
+"""Counter compaction that tolerates duplicated increments (decision 063).
+
+An increment is stored as its own entry, so copies made by several coordinators count once. Later
+one coordinator folds it into its *share*, a sum whose id belongs to no request.
+
+Invariant: an increment is folded into at most one share. A coordinator folds only its own copy,
+only if that copy has the lowest dot, and only once it is *confirmed*: every owner has stored it
+and none held a write that the coordinator lacks. From then on no owner makes another copy.
+`PENDING_MAX` trades this invariant for a bounded record while an owner is unreachable.
+"""
+
+from collections import OrderedDict
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import mmh3
+
+from dynamo.crdt.entries import is_counter
+from dynamo.model.causal_history import Dot
+from dynamo.model.keys import partition_of_key
+from dynamo.model.types import ItemKey, OperationId, PartitionId
+from dynamo.records.idempotency import write_identity
+from dynamo.records.record import OPERATION_BYTES, Record, Value
+
+PENDING_MAX = 128
+"""Unconfirmed increments that one coordinator keeps apart per counter. Raising it: duplicates are
+detected after longer partitions; lowering it: smaller records while an owner is unreachable."""
+TRACKED_MAX = 8192
+"""Items with unconfirmed increments that a node tracks. Raising it: more memory, about 300 bytes
+each; lowering it: after an outage more items are compacted one write later."""
+
+_NO_STAMP = bytes(8)
+
+
+def share_id(dot: Dot) -> OperationId:
+    """Return the id of a new share. Its stamp is zero, so records need not remember it."""
+    digest = mmh3.mmh3_x64_128_digest(f"{dot.actor} {dot.counter}".encode())
+    return OperationId((_NO_STAMP + digest)[:OPERATION_BYTES])
+
+
+def is_share(operation: OperationId) -> bool:
+    """Return whether `share_id` made this id."""
+    return operation.startswith(_NO_STAMP)
+
+
+def select_foldable(entries: Sequence[Value], since: Dot, confirmed: int) -> list[Value]:
+    """Return the entries of one counter that the actor of `since` may replace by their sum.
+
+    `entries` are sorted by dot. The actor's entries up to `since` may already be in a share that
+    it lost in a crash; those up to the dot counter `confirmed` are confirmed.
+    """
+    lowest: dict[bytes, Value] = {}
+    for value in entries:
+        lowest.setdefault(write_identity(value.operation), value)
+    own = [v for v in lowest.values() if v.actor == since.actor and v.counter > since.counter]
+    pending = [v.counter for v in own if v.counter > confirmed and not is_share(v.operation)]
+    kept = set(pending[-PENDING_MAX:])
+    return [value for value in own if value.counter not in kept]
+
+
+@dataclass(slots=True)
+class _Progress:
+    confirmed: int
+    newest: int
+
+
+class CounterConfirmations:
+    """Tracks, in memory and for one ring epoch, which of this node's increments are confirmed."""
+
+    def __init__(self) -> None:
+        self._unconfirmed: OrderedDict[ItemKey, _Progress] = OrderedDict()
+        self._tracked_from: dict[PartitionId, int] = {}
+        """Increments from this dot counter on are confirmed unless their item is listed above."""
+
+    def confirmed_up_to(self, key: ItemKey, record: Record, new: Dot) -> int:
+        """Return the highest confirmed dot counter, for a write that will have the dot `new`."""
+        tracked_from = self._tracked_from.setdefault(partition_of_key(key), new.counter)
+        if (progress := self._unconfirmed.get(key)) is not None:
+            return progress.confirmed
+        for actor, counter, _, _, payload in reversed(record.values):
+            if actor == new.actor and counter >= tracked_from and is_counter(payload):
+                return counter
+        return 0
+
+    def track(self, key: ItemKey, confirmed: int, newest: int) -> None:
+        """Note that the increments above `confirmed`, up to `newest`, are being replicated."""
+        self._unconfirmed[key] = _Progress(confirmed, newest)
+        self._unconfirmed.move_to_end(key)
+        if len(self._unconfirmed) > TRACKED_MAX:
+            evicted, _ = self._unconfirmed.popitem(last=False)
+            self._tracked_from.pop(partition_of_key(evicted), None)
+
+    def confirm(self, key: ItemKey, counter: int) -> None:
+        """Note that the increments up to the dot counter `counter` are confirmed."""
+        if (progress := self._unconfirmed.get(key)) is not None:
+            progress.confirmed = max(progress.confirmed, counter)
+            if progress.confirmed >= progress.newest:
+                del self._unconfirmed[key]

@@ -1,0 +1,37 @@
+"""Keep an owner that may lack a fence from coordinating the fenced write (decision 070).
+
+Invariant: a write reported as not applied is fenced on all owners of that time. An owner lacks the
+fence only if it has since lost or rolled back its disk, or was not an owner then. Either the write
+is then older than this process or its membership, or this process took part in the inquiry.
+"""
+
+from collections.abc import Set as AbstractSet
+
+from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.writes.non_owner import is_old
+from dynamo.messages.kv import Put
+from dynamo.model.types import NodeId, PartitionId
+from dynamo.records.record import OPERATION_BYTES
+
+
+def find_fence_holders(
+    scope: CoordinatorState, ready: AbstractSet[PartitionId], request: Put
+) -> tuple[NodeId, ...]:
+    """Return the owners that must coordinate `request` instead of this node, or () if it may.
+
+    `ready` holds the partitions whose local copies count for reads.
+    """
+    table = scope.tables.get(request.table)
+    if table is None or len(request.operation) != OPERATION_BYTES:
+        return ()  # validation rejects it
+    if not scope.peers.up and (request.w or table.w) > 1:
+        return ()  # it fails for lack of a quorum before anything is written
+    partition, key = scope.place(request.table, request.key, request.sort_key)
+    established = scope.ring.preference_list(partition, table.n - table.extra)
+    if scope.me in established and partition in ready:
+        return ()
+    skew_ms = scope.timing.skew_ms_max
+    predates_start = is_old(request.operation, scope.identity.started_ms + 2 * skew_ms)
+    if predates_start or scope.denied.may_cover(key, request.operation, skew_ms):
+        return tuple(node for node in established if node != scope.me)
+    return ()

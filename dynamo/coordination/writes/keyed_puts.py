@@ -1,0 +1,192 @@
+"""The read that precedes a put with an idempotency key (decision 064).
+
+Invariant: if W owners have acknowledged an attempt and N-W+1 owners answer this read, the repeat
+continues under the first attempt's id. Without the read, a coordinator that missed the first
+attempt would apply the repeat with a newer stamp, on top of later writes.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+from dynamo.component import Component
+from dynamo.coordination.decisions import (
+    KEYED_PUTS,
+    TIMER_GRAIN_MS,
+    Decision,
+    RequestIds,
+    short_of_quorum,
+)
+from dynamo.coordination.reads.quorum_read import QuorumRead
+from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.writes.put import UNREACHABLE, PutCoordinator
+from dynamo.coordination.writes.record_builder import refusal
+from dynamo.crdt.changes import increments_counter
+from dynamo.errors import Code, CorruptData, Failure
+from dynamo.messages.kv import (
+    REPLICA_GET,
+    REPLICA_PUT,
+    Broadcast,
+    Effect,
+    Message,
+    Put,
+    ReplicaGet,
+    ReplicaPut,
+    Send,
+    Source,
+    failed,
+)
+from dynamo.model.types import Instant, ItemKey, NodeId
+from dynamo.records.codec import encode_record
+from dynamo.records.idempotency import flag_increment
+from dynamo.records.record import fate, resolve_operation
+from dynamo.util.timers import TimerWheel
+
+
+class LocalReplica(Protocol):
+    """This node's copies (dynamo.replica.replica)."""
+
+    def get(self, message: ReplicaGet) -> Message:
+        """Return the response to a read."""
+
+    def put(self, source: Source, message: ReplicaPut, now_ms: float) -> list[Effect]:
+        """Merge a record into the local one."""
+
+
+@dataclass(slots=True)
+class _Lookup:
+    source: Source
+    request: Put
+    key: ItemKey
+    read: QuorumRead
+    answers_min: int
+    """Answers that suffice when the other owners are unavailable."""
+    deadline_ms: float
+
+
+class KeyedPuts(Component):
+    """Looks for an earlier attempt of each keyed put, then hands the put to `PutCoordinator`."""
+
+    tag = KEYED_PUTS
+
+    def __init__(
+        self,
+        scope: CoordinatorState,
+        puts: PutCoordinator,
+        replica: LocalReplica,
+        now: Callable[[], Instant],
+    ) -> None:
+        self._scope, self._puts, self._replica, self._now = scope, puts, replica, now
+        self._ids = RequestIds(KEYED_PUTS, scope.identity.first_request())
+        self._open: dict[int, _Lookup] = {}
+        self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
+
+    def begin(self, source: Source, request: Put, now: Instant) -> list[Decision]:
+        """Ask the reachable owners for the item."""
+        scope = self._scope
+        if (failure := refusal(scope, request, now.wall_ms)) is not None:
+            return self._fail(source, request, failure)
+        table = scope.tables[request.table]
+        partition, key = scope.place(request.table, request.key, request.sort_key)
+        owners = scope.owners(partition, table)
+        if scope.me not in owners:
+            failure = Failure(Code.NOT_SERVING, "no owner is reachable to look up the key; retry")
+        if (failure := failure or scope.gate.enter(source)) is not None:
+            return self._fail(source, request, failure)
+        if table.conflict_rule == "crdt" and increments_counter(request.payload or b""):
+            request = request._replace(operation=flag_increment(request.operation))
+        w = request.w or table.w
+        read = QuorumRead(scope.needed(partition, table, table.n - table.extra - w + 1))
+        for node in owners:
+            if node == scope.me or node in scope.peers.up:
+                read.ask(node)
+            else:
+                read.causes.append((node, UNREACHABLE))
+        answers_min = 1 if table.sloppy and not request.strict else min(w, read.needed)
+        id, timeout_ms = self._ids.next(), scope.timeout_ms(request.deadline_ms)
+        deadline_ms = now.monotonic_ms + timeout_ms
+        self._open[id] = _Lookup(source, request, key, read, answers_min, deadline_ms)
+        self._timers.add(now.monotonic_ms + timeout_ms / 2, id)
+        get = ReplicaGet(REPLICA_GET, id, key, None)
+        peers = tuple(node for node in read.pending if node != scope.me)
+        return [Broadcast(peers, get), Send(scope.me, self._replica.get(get))]
+
+    def answered(
+        self, node: NodeId, id: int, record: bytes | None, now_ms: float
+    ) -> list[Decision]:
+        """Count an owner's record."""
+        if (lookup := self._open.get(id)) is None:
+            return []
+        lookup.read.answer(node, record)
+        return self._finish(id) if self._is_complete(lookup) else []
+
+    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
+        """Stop waiting for an owner that cannot answer."""
+        if (lookup := self._open.get(id)) is None:
+            return []
+        lookup.read.refuse(node, cause)
+        return self._finish(id) if self._is_complete(lookup) else []
+
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
+        """Stop waiting for a disconnected owner."""
+        return [made for id in list(self._open) for made in self.refused(node, id, reason, now_ms)]
+
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
+        """Finish the lookups that have used half of their request's time."""
+        due = [id for id in self._timers.due(now_ms) if id in self._open]
+        return [made for id in due for made in self._finish(id)]
+
+    def give_up(self, now_ms: float) -> list[Decision]:
+        """Fail all lookups on a ring change; clients retry against the new ring."""
+        failure = Failure(Code.WRONG_RING, "the ring has changed")
+        closed = [self._close(id) for id in list(self._open)]
+        return [made for each in closed for made in self._fail(each.source, each.request, failure)]
+
+    def deadline(self) -> float | None:
+        """Return the next timer deadline in ms, or None."""
+        return self._timers.deadline()
+
+    def admitted(self) -> int:
+        """Return the number of lookups in flight."""
+        return len(self._open)
+
+    def _is_complete(self, lookup: _Lookup) -> bool:
+        read, silent = lookup.read, self._scope.peers.silent
+        if read.reached or not read.pending:
+            return True
+        return len(read.answers) >= lookup.answers_min and all(n in silent for n in read.pending)
+
+    def _finish(self, id: int) -> list[Decision]:
+        scope, lookup, now = self._scope, self._close(id), self._now()
+        source, request, read = lookup.source, lookup.request, lookup.read
+        left_ms = int(lookup.deadline_ms - now.monotonic_ms)
+        if len(read.answers) < lookup.answers_min or left_ms <= 0:
+            failure = Failure(
+                short_of_quorum(read.causes) if left_ms > 0 else Code.DEADLINE_EXCEEDED,
+                needed=lookup.answers_min,
+                got=len(read.answers),
+                asked=len(read.asked),
+                causes=(*read.causes, *[(node, "no answer in time") for node in read.pending]),
+            )
+            return self._fail(source, request, failure)
+        try:
+            record, _ = read.merged(scope.tables[request.table].conflict_rule, scope.window)
+        except CorruptData as error:
+            return self._fail(source, request, Failure(Code.CORRUPT_DATA, str(error)))
+        operation = resolve_operation(record, request.operation)
+        if fate(record, operation) is not None:
+            # Best effort: without the merge the put adds a second dot under the same id.
+            repair = ReplicaPut(REPLICA_PUT, id, lookup.key, encode_record(record), b"")
+            self._replica.put(scope.me, repair, now.monotonic_ms)
+        request = request._replace(operation=operation, deadline_ms=left_ms, retried=True)
+        return self._puts.begin(source, request, now)
+
+    def _close(self, id: int) -> _Lookup:
+        lookup = self._open.pop(id)
+        self._scope.gate.leave(lookup.source)
+        return lookup
+
+    def _fail(self, source: Source, request: Put, failure: Failure) -> list[Decision]:
+        self._scope.metrics.put_failed.observe(0.0)
+        self._scope.count_refusal(failure)
+        return [Send(source, failed(request.id, failure))]

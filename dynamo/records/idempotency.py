@@ -1,0 +1,50 @@
+"""Operation ids derived from a caller's idempotency key (decision 064).
+
+    keyed id = attempt stamp (8 bytes) + increment flag (1) + hash of the key (7) + marker (4)
+
+Invariant: two ids on one item name the same write if and only if `write_identity` is equal for
+both. A key carries no time, so each attempt has the stamp of the node that received it.
+"""
+
+from hashlib import blake2b
+from typing import Final
+
+from dynamo.errors import Code, Failure
+from dynamo.model.types import OperationId
+
+KEYS_NEED_UPGRADE: Final = Failure(
+    Code.NOT_SERVING,
+    "idempotency keys need protocol 10; upgrade every node and run `dynamo upgrade finalize`",
+)
+
+_STAMP_BYTES: Final = 8
+_MARKER: Final = b"\xffKEY"
+"""Occupies the sequence number. A packed id that reaches this number is still unique."""
+
+
+def keyed_operation(stamp: int, key: bytes) -> OperationId:
+    """Return the id of an attempt, made at `stamp`, of the write named `key`."""
+    digest = blake2b(key, digest_size=7).digest()
+    return OperationId(stamp.to_bytes(_STAMP_BYTES, "big") + b"\0" + digest + _MARKER)
+
+
+def is_keyed(operation: bytes) -> bool:
+    """Return whether the id was derived from an idempotency key."""
+    return operation.endswith(_MARKER)
+
+
+def flag_increment(operation: OperationId) -> OperationId:
+    """Flag a keyed id as a counter increment's, so that merges need not decode its payload."""
+    if not is_keyed(operation):
+        return operation
+    return OperationId(operation[:_STAMP_BYTES] + b"\1" + write_identity(operation))
+
+
+def is_increment(operation: bytes) -> bool:
+    """Return whether `flag_increment` flagged this id."""
+    return is_keyed(operation) and operation[_STAMP_BYTES] == 1
+
+
+def write_identity(operation: bytes) -> bytes:
+    """Return the part of an id that all attempts of its write share."""
+    return operation[_STAMP_BYTES + 1 :] if operation.endswith(_MARKER) else operation

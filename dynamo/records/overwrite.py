@@ -1,0 +1,107 @@
+"""The most usual write, made on a record's bytes: one value, replaced by a writer who saw it.
+
+    [vector, floor, ids,           (old value)]
+    [vector + dot, floor, ids + old id, (new value)]       ids and old payload are never decoded
+
+Law: record and context are, byte for byte, what `written`, `encode_record` and `encode_context`
+make (tests/properties/test_overwrite_laws.py). It decides nothing: siblings, gaps, retries, ends and
+deletes are theirs alone. Decision 059 has what it saves.
+"""
+
+from typing import Any, Final
+
+from msgspec import DecodeError, Raw
+from msgspec.msgpack import Decoder
+
+from dynamo.model.types import Actor, ItemKey, OperationId
+from dynamo.records.codec import DIGEST_BYTES, RECORD_FORMAT, context_of, marked, with_digest
+from dynamo.records.record import (
+    OPERATION_BYTES,
+    OVERWRITTEN,
+    RetryWindow,
+    is_cut_due,
+    operation_stamp,
+    outdated,
+)
+
+_PLAIN: Final = bytes((0x97, RECORD_FORMAT))
+"""How a record begins, behind its digest, of which nothing ends or was tried twice."""
+_ID: Final = bytes((0xC4, OPERATION_BYTES))
+_GONE: Final = bytes((OVERWRITTEN,))
+_ENTRY_BYTES: Final = OPERATION_BYTES + 3
+"""Of a remembered operation: `_ID`, the id, its state."""
+_SHAPE: Final[Any] = tuple[
+    int, Raw, dict[str, int], None, int, Raw, tuple[tuple[Raw, Raw, int, bytes, Raw]]
+]
+_decode: Final = Decoder(_SHAPE).decode
+
+
+class Sole:
+    """A record of one value and without gaps, for one write."""
+
+    __slots__ = ("_floor", "_ids", "_operation", "stamp", "vector")
+
+    def __init__(
+        self, vector: dict[Actor, int], floor: int, ids: bytes, stamp: int, operation: OperationId
+    ) -> None:
+        """`ids`: the remembered operations as they are packed; the others are the value's."""
+        self.vector, self._floor, self._ids = vector, floor, ids
+        self.stamp, self._operation = stamp, operation
+
+    def context(self, item: ItemKey) -> bytes:
+        """That of who has read it, or written it."""
+        return context_of(item, (self.vector, None, self.stamp, (self._operation,)))
+
+    def takes(self, operation: OperationId) -> bool:
+        """Whether the operation is certainly neither known here nor forgotten."""
+        is_known = operation == self._operation or self._ids.find(operation) >= 0
+        return not is_known and operation_stamp(operation) > self._floor
+
+    def overwrite(
+        self, value: tuple[Actor, int, int, OperationId, bytes], window: RetryWindow
+    ) -> bytes:
+        """Put a value, with the fields of a `Value`, in the place of the one; the new record."""
+        actor, counter, stamp, operation, _ = value
+        self._ids = b"".join([self._ids, _ID, self._operation, _GONE])
+        if is_cut_due(len(self._ids) // _ENTRY_BYTES, window):
+            self._cut(window)
+        self.vector[actor], self.stamp, self._operation = counter, stamp, operation
+        mark = marked((sorted(self.vector.items()), None, ((actor, counter),)))
+        ids = Raw(_map_header(len(self._ids) // _ENTRY_BYTES) + self._ids)
+        return with_digest((RECORD_FORMAT, mark, self.vector, None, self._floor, ids, (value,)))
+
+    def _cut(self, window: RetryWindow) -> None:
+        """Forget the oldest ids; with its state behind it each sorts and tells its stamp alike."""
+        ids, starts = self._ids, range(0, len(self._ids), _ENTRY_BYTES)
+        ordered = sorted([OperationId(ids[at + len(_ID) : at + _ENTRY_BYTES]) for at in starts])
+        cut = outdated(ordered, operation_stamp(ordered[-1]), window)
+        if cut:
+            self._floor = max(self._floor, operation_stamp(ordered[cut - 1]))
+            self._ids = _ID.join([b"", *ordered[cut:]])
+
+
+def sole_of(data: bytes) -> Sole | None:
+    """A stored record, if it is of that kind."""
+    if data[DIGEST_BYTES : DIGEST_BYTES + 2] != _PLAIN:
+        return None
+    try:
+        parts: tuple[Any, ...] = _decode(data[DIGEST_BYTES:])
+    except (DecodeError, UnicodeDecodeError, RecursionError):
+        return None
+    _, _, vector, _, floor, raw, values = parts
+    value: tuple[Any, ...] = values[0]
+    _, _, stamp, operation, _ = value
+    packed = bytes(raw)
+    count, header_bytes = len(packed) // _ENTRY_BYTES, len(packed) % _ENTRY_BYTES
+    if packed[:header_bytes] != _map_header(count) or packed.find(operation) >= 0:
+        return None
+    return Sole(vector, floor, packed[header_bytes:], stamp, operation)
+
+
+def _map_header(count: int) -> bytes:
+    """What msgpack writes before so many entries."""
+    if count < 16:
+        return (0x80 | count).to_bytes(1, "big")
+    if count < 1 << 16:
+        return b"\xde" + count.to_bytes(2, "big")
+    return b"\xdf" + count.to_bytes(4, "big")

@@ -1,0 +1,190 @@
+"""Decides when the table's unused space returns to the file system (decision 062).
+
+A pass has three phases: flush the memtable so that deletes reach the table, punch holes over free
+pages (which needs no free space), and rewrite the file if that is worthwhile and a copy fits.
+Its steps run as extra slices at the end of checkpoints, so they never overlap a table write.
+"""
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+from dynamo.storage.files import Files
+from dynamo.storage.port import EngineOptions
+from dynamo.storage.table.checkpoint import Slice
+from dynamo.storage.table.lmdb_table import LmdbTable
+from dynamo.storage.table.pages import UnknownFormat
+from dynamo.storage.table.rescue import apply_shrinking_writes, create_ballast
+from dynamo.storage.table.rewrite import Rewrite, remove_copy
+from dynamo.storage.wal.segment import Writes
+
+WASTE_BYTES_MIN = 16 << 20
+"""Less unused space starts no automatic pass. Lowering it: more passes that gain little."""
+LOW_DISK_WASTE_BYTES_MIN = 1 << 20
+"""The same while the disk is low."""
+FLUSH_AFTER_CHECKS = 10
+"""Disk checks (one per second) until deletes are flushed. Lowering it: more checkpoints."""
+LOW_DISK_FLUSH_AFTER_CHECKS = 2
+"""The same while the disk is low; then any write counts, since tombstones free space too."""
+STEPS_PER_CHECKPOINT = 64
+"""Raising it: a pass ends sooner on an idle node, and a shutdown waits longer."""
+
+
+class Compactor:
+    """Space accounting and compaction for one table. Only the slices run outside the event loop."""
+
+    def __init__(self, table: LmdbTable, files: Files, options: EngineOptions) -> None:
+        self._table = table
+        self._files = files
+        self._options = options
+        self._pass: Iterator[Slice] | None = None
+        self._rewrite: Rewrite | None = None
+        self._punch_cursor: int | None = None
+        self._requested = 0
+        self._flushed = 0
+        self._completed = 0
+        """Counts of operator requests: received, covered by a checkpoint, and finished."""
+        self._unflushed_checks = 0
+        self._residue_bytes = 0
+        """Unused space that the last pass could not release; it must not trigger another."""
+        self._is_low = False
+        self._is_wasteful = False
+        self._warning = ""
+        self._has_failed_flush = False
+        remove_copy(table)
+        create_ballast(files)
+
+    def request(self) -> None:
+        """Schedule a full pass that covers every write made so far."""
+        self._requested += 1
+
+    def check(self, *, has_deletes: bool, has_writes: bool, is_full: bool) -> None:
+        """Update the schedule, about once a second. `has_*` describe the memtable."""
+        usage = self._table.usage()
+        self._is_low = is_full or self._spare_bytes() < 0
+        if has_deletes or (has_writes and self._is_low):
+            self._unflushed_checks += 1
+        self._residue_bytes = min(self._residue_bytes, usage.unused_bytes)
+        threshold = max(WASTE_BYTES_MIN, usage.used_bytes // 10)
+        if self._is_low:
+            threshold = LOW_DISK_WASTE_BYTES_MIN
+        self._is_wasteful = usage.unused_bytes - self._residue_bytes >= threshold
+
+    def reusable_bytes(self) -> int:
+        """Return the disk space in free pages that the next checkpoints can overwrite."""
+        return 0 if self._table.is_pinned() else self._table.usage().unused_bytes
+
+    def table_room_bytes(self) -> int:
+        """Return how large a memtable still fits within the table's size limit.
+
+        An eighth of the limit is kept for deletes, and pages may be only half full.
+        """
+        usage = self._table.usage()
+        return max(0, usage.limit_bytes * 7 // 8 - usage.used_bytes) // 2
+
+    def wants_checkpoint(self) -> bool:
+        """Return whether a checkpoint should run even though the memtable has room."""
+        delay = LOW_DISK_FLUSH_AFTER_CHECKS if self._is_low else FLUSH_AFTER_CHECKS
+        has_work = self._pass is not None or self._is_wasteful or self._requested > self._completed
+        return self._unflushed_checks >= delay or (has_work and not self._table.is_pinned())
+
+    def memtable_frozen(self) -> None:
+        """Note that the next checkpoint covers all writes and requests so far."""
+        self._flushed = self._requested
+        self._unflushed_checks = 0
+
+    def before_flush(self, frozen: Writes) -> Iterator[Slice]:
+        """Yield steps that make room on a low disk, where the flush itself may fail."""
+        if self._rewrite is not None and self._spare_bytes() < 0:
+            self._rewrite.failure = "the disk filled up"
+            yield self._rewrite.clean_up
+        if self._has_failed_flush:
+            yield from apply_shrinking_writes(self._table, self._files, frozen)
+            yield from self._take_steps(self._punch_holes(), lambda: False)
+        yield partial(create_ballast, self._files)
+
+    def after_flush(self, trim_log: Slice, is_busy: Callable[[], bool]) -> Iterator[Slice]:
+        """Yield the next steps of a pass, stopping early once the memtable needs a flush."""
+        if self._has_failed_flush:
+            self._has_failed_flush = False
+            self._warning = ""
+        if self._pass is None and (self._is_wasteful or self._flushed > self._completed):
+            self._pass = self._run_pass(self._flushed)
+        if self._is_low or self._pass is not None:
+            yield trim_log
+        if self._pass is not None:
+            yield from self._take_steps(self._pass, is_busy)
+
+    def flush_failed(self) -> None:
+        """Report that no pass can proceed because a checkpoint found no space."""
+        self._warning = "no space to flush the memtable; free some space on this disk"
+        self._completed = self._flushed
+        self._has_failed_flush = True
+
+    def status(self) -> dict[str, Any]:
+        """Return sizes in bytes and the progress of compaction."""
+        return {
+            **self._table.usage()._asdict(),
+            "free_bytes": self._files.free_bytes(),
+            "reserve_bytes": self._options.disk_reserve_bytes,
+            "compacting": self._pass is not None or self._requested > self._completed,
+            "warning": self._warning,
+        }
+
+    def close(self) -> None:
+        """Abandon the pass in progress."""
+        if self._rewrite is not None:
+            self._rewrite.clean_up()
+
+    def _take_steps(self, steps: Iterator[Slice], is_busy: Callable[[], bool]) -> Iterator[Slice]:
+        for _ in range(STEPS_PER_CHECKPOINT):
+            # A page is free only in the newest commit, so no reader may be at an older one.
+            self._table.refresh()
+            if self._table.is_pinned() or (step := next(steps, None)) is None:
+                return
+            yield step
+            if is_busy():
+                return
+
+    def _run_pass(self, request: int) -> Iterator[Slice]:
+        self._warning = ""
+        yield from self._punch_holes()
+        usage = self._table.usage()
+        if request > self._completed or usage.file_bytes >= 2 * usage.used_bytes:
+            yield from self._rewrite_file(usage.used_bytes)
+        # Pages freed by checkpoints during a rewrite are left for the next pass.
+        self._residue_bytes = min(usage.unused_bytes, self._table.usage().unused_bytes)
+        self._completed = max(self._completed, request)
+        self._is_wasteful = False
+        self._pass = None
+
+    def _punch_holes(self) -> Iterator[Slice]:
+        self._punch_cursor = -1
+        while self._punch_cursor is not None:
+            yield self._punch_slice
+
+    def _punch_slice(self) -> int:
+        assert self._punch_cursor is not None
+        try:
+            self._punch_cursor = self._table.release_free_pages(self._punch_cursor)
+        except (OSError, UnknownFormat) as error:
+            self._warning = f"cannot release free pages: {error}"
+            self._punch_cursor = None
+        return 0
+
+    def _rewrite_file(self, used_bytes: int) -> Iterator[Slice]:
+        if self._spare_bytes() < used_bytes:
+            return
+        rewrite = self._rewrite = Rewrite(self._table, self._options.slice_bytes)
+        while not (rewrite.is_complete or rewrite.failure):
+            yield rewrite.copy_slice
+        if rewrite.failure:
+            self._warning = f"cannot rewrite the table: {rewrite.failure}"
+        else:
+            rewrite.install()
+            self._warning = ""
+        yield rewrite.clean_up
+        self._rewrite = None
+
+    def _spare_bytes(self) -> int:
+        return self._files.free_bytes() - self._options.disk_reserve_bytes

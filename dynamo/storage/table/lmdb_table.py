@@ -1,0 +1,340 @@
+"""The checkpoint table over LMDB, the heir of the Berkeley DB that Dynamo used (paper 4.2).
+
+Readers never block, keys are ordered, and the GIL is released while a transaction commits. One
+read transaction is kept open between commits, since beginning one costs as much as a read; it is
+replaced as soon as a write has committed, so that it pins no page for longer than a slice.
+"""
+
+import errno
+import os
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from itertools import islice
+from typing import NoReturn
+
+import lmdb
+
+from dynamo.errors import CorruptData, StorageFailed
+from dynamo.storage import system
+from dynamo.storage.files import NO_ROOM, DiskFull, make_directory, sync_names
+from dynamo.storage.table import long_keys
+from dynamo.storage.table.long_keys import DIRECT_BYTES_MAX
+from dynamo.storage.table.pages import HEADER_PAGES, PageFile
+from dynamo.storage.table.port import Items, TableUsage
+
+MAP_BYTES = 1 << 40
+"""Address space, not disk: the file grows as pages are used."""
+
+MAP_BYTES_MIN = 16 << 20
+"""A map that the system refuses is halved, down to this size."""
+RELEASE_PAGES = 16_384
+"""Free pages released in one step. Raising it: checkpoints wait longer for the step."""
+
+_CORRUPT = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError)
+_FULL = (lmdb.MapFullError, lmdb.DiskError)
+SHORT_WRITE_BYTES = 16 << 20
+"""LMDB calls a write that was cut short an I/O error. With less free room than this, several
+transactions' worth, that was a full disk: nothing of the transaction is visible, it may be tried
+again. A disk that is really broken fails the next sync of the log as well."""
+
+
+class LmdbTable:
+    """`CheckpointTable` in a directory of its own."""
+
+    def __init__(self, path: str, map_bytes: int = MAP_BYTES) -> None:
+        """Open or make it. The caller holds the directory alone. Raises CorruptData, DiskFull."""
+        self.path = path
+        self.on_write: Callable[[Items, dict[str, bytes]], None] | None = None
+        """Called after each commit, in the writing thread."""
+        self._map_bytes = min(
+            map_bytes, system.address_space_limit() // 3, system.file_size_limit()
+        )
+        self._pins: set[PinnedLmdbTable] = set()
+        self._commits = 0
+        make_directory(path)
+        self._open()
+
+    def _open(self) -> None:
+        try:
+            with ExitStack() as stack:
+                self._environment = self._open_environment()
+                stack.callback(self._environment.close)
+                self._handle = os.open(f"{self.path}/data.mdb", os.O_RDWR)
+                stack.callback(os.close, self._handle)
+                self._page_bytes = self._environment.stat()["psize"]
+                self._check_length()
+                self._databases = long_keys.Databases(
+                    keys=self._environment.open_db(b"keys"),
+                    buckets=self._environment.open_db(b"buckets"),
+                    counters=self._environment.open_db(b"counters"),
+                )
+                self._meta = self._environment.open_db(b"meta")
+                sync_names(self.path)  # LMDB syncs its file's content, not the name of a new one
+                self._after_commit()
+                self._begin_reading()
+                self._resources = stack.pop_all()
+        except (lmdb.Error, OSError) as error:
+            self._raise(error)
+
+    def get(self, key: bytes) -> memoryview | None:
+        """The value under `key`, as it lies in the file's pages."""
+        if self._seen_commits != self._commits:
+            self.refresh()
+        try:
+            if len(key) <= DIRECT_BYTES_MAX:
+                return self._get(key)
+            return long_keys.get(self._reading, self._databases, key)
+        except lmdb.Error as error:
+            self._raise(error)
+
+    def scan(
+        self, after: bytes, until: bytes, limit: int, *, reverse: bool = False
+    ) -> list[tuple[bytes, bytes]]:
+        """At most `limit` items, read in a transaction that ends here."""
+        scan = long_keys.scan_down if reverse else long_keys.scan
+        try:
+            with self._environment.begin() as reading:
+                rows = scan(reading, self._databases, after, until)
+                return list(islice(rows, limit))
+        except lmdb.Error as error:
+            self._raise(error)
+
+    def write(self, items: Items, meta: dict[str, bytes]) -> None:
+        """One synced transaction; the many short keys that are set go in one call."""
+        short = [
+            (key, value)
+            for key, value in items
+            if value is not None and len(key) <= DIRECT_BYTES_MAX
+        ]
+        try:
+            with self._environment.begin(write=True) as writing:
+                writing.cursor(self._databases.keys).putmulti(short)
+                if len(short) < len(items):
+                    self._write_others(writing, items)
+                for name, value in meta.items():
+                    writing.put(name.encode(), value, db=self._meta)
+        except lmdb.Error as error:
+            self._raise(error)
+        self._commits += 1
+        if self.on_write is not None:
+            self.on_write(items, meta)
+        try:
+            self._after_commit()
+        except (lmdb.Error, OSError) as error:
+            self._raise(error)
+
+    def get_meta(self, name: str) -> memoryview | None:
+        """A named value kept beside the items."""
+        if self._seen_commits != self._commits:
+            self.refresh()
+        try:
+            return self._reading.get(name.encode(), db=self._meta)
+        except lmdb.Error as error:
+            self._raise(error)
+
+    def pinned(self) -> "PinnedLmdbTable":
+        """The items as they are now, in a transaction of their own."""
+        try:
+            reading = self._environment.begin()
+        except lmdb.Error as error:
+            self._raise(error)
+        return PinnedLmdbTable(reading, self._databases, self._raise, self._pins)
+
+    def is_pinned(self) -> bool:
+        """Return whether a view from `pinned` is still open."""
+        return bool(self._pins)
+
+    def read_slice(self, after: bytes, until: bytes, size: int) -> Items:
+        """Return the next items, stopping once they reach `size` bytes. Safe in any thread."""
+        items: Items = []
+        try:
+            with self._environment.begin() as reading:
+                for key, value in long_keys.scan(reading, self._databases, after, until):
+                    items.append((key, value))
+                    size -= len(key) + len(value)
+                    if size <= 0:
+                        break
+        except lmdb.Error as error:
+            self._raise(error)
+        return items
+
+    def all_meta(self) -> dict[str, bytes]:
+        """Return all named values. Safe in any thread."""
+        try:
+            with self._environment.begin() as reading:
+                rows = reading.cursor(self._meta)
+                return {name.decode(errors="replace"): value for name, value in rows}
+        except lmdb.Error as error:
+            self._raise(error)
+
+    def count_rows(self) -> int:
+        """Return the number of physical rows that hold items. Safe in any thread."""
+        with self._environment.begin() as reading:
+            keys, buckets, _ = self._databases
+            return reading.stat(keys)["entries"] + reading.stat(buckets)["entries"]
+
+    def usage(self) -> TableUsage:
+        """Return the sizes as of the last commit. Safe in any thread."""
+        return self._usage
+
+    def release_free_pages(self, cursor: int) -> int | None:
+        """Punch holes over some free pages; return the next cursor, or None when done.
+
+        Start with cursor -1. No write may run, and every reader must be at the last commit.
+        Raises OSError, UnknownFormat, CorruptData.
+        """
+        system.sync_data(self._handle)  # the previous commit becomes unreadable
+        batch: list[int] = []
+        next_cursor: int | None = None
+        for transaction, pages in PageFile(self._handle).free_pages(cursor):
+            batch += pages
+            if len(batch) >= RELEASE_PAGES:
+                next_cursor = transaction
+                break
+        for first, end in _consecutive_runs(sorted(batch)):
+            size = (end - first) * self._page_bytes
+            system.punch_hole(self._handle, first * self._page_bytes, size)
+        self._measure()
+        return next_cursor
+
+    def replace_file(self, directory: str) -> None:
+        """Atomically switch to the closed table in `directory`, which the caller then deletes."""
+        assert not self._pins, "a pinned view reads the old file"
+        self.close()
+        with suppress(OSError):  # keeps the slow deallocation of the old file out of this call
+            os.link(f"{self.path}/data.mdb", f"{directory}/replaced.mdb")
+        try:
+            os.replace(f"{directory}/data.mdb", f"{self.path}/data.mdb")
+            self._open()
+        except (OSError, DiskFull) as error:
+            raise StorageFailed(f"cannot switch to the compacted {self.path}: {error}") from error
+
+    def refresh(self) -> None:
+        """Go on reading from the newest commit."""
+        self._reading.abort()
+        self._begin_reading()
+
+    def close(self) -> None:
+        """End the read transaction and close the environment."""
+        with suppress(lmdb.Error):  # already closed
+            self._reading.abort()
+        self._resources.close()
+
+    def _open_environment(self) -> lmdb.Environment:
+        while True:
+            try:
+                return lmdb.open(
+                    self.path, map_size=self._map_bytes, max_dbs=4, max_readers=16, readahead=False
+                )
+            except lmdb.MemoryError as error:
+                if self._map_bytes <= MAP_BYTES_MIN:
+                    raise StorageFailed(
+                        f"cannot map {self.path}/data.mdb: out of address space; raise `ulimit -v`"
+                    ) from error
+                self._map_bytes //= 2
+
+    def _full_length(self) -> int:
+        return (self._environment.info()["last_pgno"] + 1) * self._page_bytes
+
+    def _check_length(self) -> None:
+        """Reject a truncated file: reading a missing page would kill the process."""
+        found, needed = os.fstat(self._handle).st_size, self._full_length()
+        if found < needed and PageFile(self._handle).lacks_used_pages():
+            raise CorruptData(f"{self.path}/data.mdb has {found} bytes of {needed}")
+        if needed > system.file_size_limit():
+            raise StorageFailed(
+                f"{self.path}/data.mdb has {needed} bytes, but the file size limit is "
+                f"{system.file_size_limit()}; raise `ulimit -f`"
+            )
+
+    def _after_commit(self) -> None:
+        # After a rollback, the previous release would discard a file that ends in unwritten pages.
+        if os.fstat(self._handle).st_size < self._full_length():
+            os.ftruncate(self._handle, self._full_length())
+            system.sync_file(self._handle)
+        system.flush_drive_cache(self._handle)
+        self._measure()
+
+    def _measure(self) -> None:
+        pages = HEADER_PAGES
+        with self._environment.begin() as reading:
+            for database in [*self._databases, self._meta]:
+                tree = reading.stat(database)
+                pages += tree["branch_pages"] + tree["leaf_pages"] + tree["overflow_pages"]
+        file = os.fstat(self._handle)
+        self._usage = TableUsage(
+            used_bytes=pages * self._page_bytes,
+            allocated_bytes=file.st_blocks * 512,
+            file_bytes=file.st_size,
+            limit_bytes=self._environment.info()["map_size"],
+        )
+
+    def _begin_reading(self) -> None:
+        self._seen_commits = self._commits  # before begin: a commit in between is then seen again
+        self._reading = self._environment.begin(self._databases.keys, buffers=True)
+        self._get = self._reading.get
+
+    def _write_others(self, writing: "lmdb.Transaction[bytes]", items: Items) -> None:
+        for key, value in items:
+            if value is None:
+                long_keys.delete(writing, self._databases, key)
+            elif len(key) > DIRECT_BYTES_MAX:
+                long_keys.put(writing, self._databases, key, value)
+
+    def _free_bytes(self) -> int:
+        status = os.statvfs(self.path)
+        return status.f_bavail * status.f_frsize
+
+    def _raise(self, error: Exception) -> NoReturn:
+        sentence = f"{self.path}: {error}"
+        if isinstance(error, _CORRUPT):
+            raise CorruptData(sentence) from error
+        if isinstance(error, _FULL) or any(_has_errno(error, code) for code in NO_ROOM):
+            raise DiskFull(sentence) from error
+        if _has_errno(error, errno.EIO) and self._free_bytes() < SHORT_WRITE_BYTES:
+            raise DiskFull(f"{sentence}, with no room left") from error
+        raise StorageFailed(sentence) from error
+
+
+def _has_errno(error: Exception, code: int) -> bool:
+    if isinstance(error, OSError):
+        return error.errno == code
+    # Errors of lmdb 1.4 have no `code`, only the system's message.
+    return getattr(error, "code", None) == code or str(error).endswith(os.strerror(code))
+
+
+def _consecutive_runs(pages: list[int]) -> list[tuple[int, int]]:
+    """Group ascending numbers into half-open ranges."""
+    runs: list[tuple[int, int]] = []
+    for page in pages:
+        first = runs.pop()[0] if runs and runs[-1][1] == page else page
+        runs.append((first, page + 1))
+    return runs
+
+
+class PinnedLmdbTable:
+    """What one read transaction sees."""
+
+    def __init__(
+        self,
+        reading: "lmdb.Transaction[bytes]",
+        databases: long_keys.Databases,
+        failed: Callable[[lmdb.Error], NoReturn],
+        pins: "set[PinnedLmdbTable]",
+    ) -> None:
+        self._reading, self._databases, self._failed = reading, databases, failed
+        self._pins = pins
+        pins.add(self)
+
+    def scan(self, after: bytes, until: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """All items with after < key < until."""
+        try:
+            yield from long_keys.scan(self._reading, self._databases, after, until)
+        except lmdb.Error as error:
+            self._failed(error)
+
+    def close(self) -> None:
+        """End the transaction, unless it ended with the table."""
+        self._pins.discard(self)
+        with suppress(lmdb.Error):
+            self._reading.abort()

@@ -1,0 +1,53 @@
+"""An acceptor's votes in a range read: for each register, what it would answer to AcceptorStateRequest.
+
+Invariant: two votes are equal only if both acceptors durably accepted the same ballot last. Equal
+votes from a majority are therefore a linearizable read, as in `ballot_round.Look`.
+"""
+
+from collections.abc import Callable
+
+import mmh3
+import msgpack
+
+from dynamo.errors import CorruptData
+from dynamo.messages.query import NO_VOTE
+from dynamo.model.types import ItemKey
+from dynamo.ports import RecordStore
+from dynamo.strong.acceptor import Acceptor
+from dynamo.strong.register import decode_register, lived_out
+
+_HASH_BYTES = 16
+
+
+class PageVotes:
+    """Encodes and decodes votes: a hash of the ballot and value, followed by the value."""
+
+    def __init__(self, store: RecordStore, expiry_clock_ms: Callable[[], int]) -> None:
+        self._store, self._expiry_clock_ms = store, expiry_clock_ms
+
+    def encode(self, register_key: ItemKey, record: bytes) -> bytes:
+        """Return the vote for a stored register; NO_VOTE if it is copied, unsynced or corrupt."""
+        try:
+            state = Acceptor.decoded(record)
+        except CorruptData:
+            return NO_VOTE
+        if not state.is_vote or not self._store.is_durable(register_key):
+            return NO_VOTE
+        # The hash comes first because `digest_of` compares only the start of each entry.
+        digest: bytes = mmh3.mmh3_x64_128_digest(msgpack.packb((state.accepted, state.value)))
+        return digest + state.value
+
+    def decode(self, vote: bytes) -> tuple[int, bytes | None] | None:
+        """Return the version and value, or None if the item needs a read of its own.
+
+        An expired value needs one: its removal must be decided before any reader sees it.
+        """
+        if vote == NO_VOTE:
+            return None
+        try:
+            register = decode_register(vote[_HASH_BYTES:])
+        except CorruptData:
+            return None
+        if lived_out(register, self._expiry_clock_ms) is not register:
+            return None
+        return register.version, register.payload

@@ -1,0 +1,174 @@
+"""What a seed draws before its run begins: a swarm of runs that are unlike each other.
+
+A run in which everything may happen hides what needs many of one thing and none of another: a
+queue that only fills while nobody crashes, a read that is stale only where W is N. So each seed
+leaves out some kinds of faults and of operations altogether, and draws the size and the options of
+its cluster (Groce and others, "Swarm Testing", 2012). One seed in four has every kind of fault.
+
+What is drawn is a `ScenarioConfig`; nothing of the run itself is.
+"""
+
+from dataclasses import replace
+from random import Random
+
+from dynamo.config import TableConfig
+from dynamo.limits import Limits, NodeLimits, Timing
+from dynamo.storage.port import EngineOptions
+from dynamo.testing.cluster.store import OPTIONS
+from dynamo.testing.faults.disk import LOSES_DISKS, NEEDS_FSYNC, DiskFaults
+from dynamo.testing.faults.scheduler import KINDS
+from dynamo.testing.runner.scenario import DEFAULT, QUORUMS, TABLES, TIMING, ScenarioConfig
+from dynamo.testing.workloads.ttl import LIFE_SKEW_MS
+from dynamo.testing.workloads.workload import DEFAULT_MIX, Mix
+
+ALL_KINDS = 0.25
+"""Share of seeds with every kind of fault."""
+KINDS_MIN = 4
+
+
+def drawn(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
+    """The shape of a seed's run; what `base` sets otherwise than the default stays."""
+    rng = Random(f"{seed} swarm")
+    nodes = rng.choice((3, 3, 3, 4, 4, 6))
+    interval = rng.random() < 0.1
+    fresh = ScenarioConfig(
+        operations=base.operations,
+        clients=rng.choice((8, 12, 12, 20)),
+        keys=rng.choice((4, 12, 20, 20)),
+        nodes=nodes,
+        tracks=rng.choice((3, 3, 4, 6)),
+        gap_ms=rng.choice((10.0, 20.0, 60.0, 60.0)),
+        hasty=rng.choice((0.0, 0.05, 0.05, 0.3)),
+        kinds=_kinds(rng, interval) + _silent_disk_faults(seed),
+        mix=_mix(rng)._replace(get_blocking=_blocking(seed), batch=_batches(seed)),
+        tables=_tables(rng, nodes),
+        partitions=rng.choice((32, 64)),
+        limits=_limits(rng),
+        node_limits=_node_limits(rng),
+        timing=_timing(rng),
+        options=_options(rng, interval),
+        browsers=Random(f"{seed} browsers").choice((0, 0, 2, 4)),
+        documents=Random(f"{seed} documents").choice((0, 0, 4)),
+        watchers=Random(f"{seed} watchers").choice((0, 0, 1, 2)),
+        replays=Random(f"{seed} replays").random() < 0.1,
+        duplicates=Random(f"{seed} duplicates").choice((0.0, 0.0, 0.0, 0.2)),
+        table_orders=Random(f"{seed} table orders").choice((0, 0, 6, 20)),
+    )
+    fresh = fresh._replace(deaths=_deaths(seed, fresh.tables))
+    fresh = _with_lives(seed, fresh)
+    kept = {
+        name: value for name, value in base._asdict().items() if value != getattr(DEFAULT, name)
+    }
+    return fresh._replace(**kept)
+
+
+def described(shape: ScenarioConfig) -> str:
+    """A shape in one line, for people."""
+    tables = ", ".join(f"{t.name} {t.n}/{t.r}/{t.w}" for t in shape.tables)
+    deaths = f" {shape.deaths} of them die," if shape.deaths else ""
+    return (
+        f"{shape.nodes} nodes,{deaths} {shape.clients} clients, {shape.browsers} browsers, "
+        f"{shape.watchers} watchers, {shape.table_orders} orders about tables, "
+        f"{shape.keys} keys, {tables}, "
+        f"{shape.options.durability}; {shape.tracks} tracks of {', '.join(shape.kinds)}"
+    )
+
+
+def _kinds(rng: Random, interval: bool) -> tuple[str, ...]:
+    """Some of the kinds, and at least three that can always go on."""
+    possible = [kind for kind in KINDS if not (interval and kind in NEEDS_FSYNC)]
+    if rng.random() < ALL_KINDS:
+        return tuple(possible)
+    share = rng.choice((0.3, 0.5, 0.8))
+    chosen = [kind for kind in possible if rng.random() < share]
+    steady = [kind for kind in possible if kind not in LOSES_DISKS and kind not in chosen]
+    chosen += rng.sample(steady, min(len(steady), max(0, KINDS_MIN - len(chosen))))
+    return tuple(chosen)
+
+
+def _silent_disk_faults(seed: int) -> tuple[str, ...]:
+    """Draw each for one seed in four: only one disk fails at a time, so they displace disk loss."""
+    return tuple(kind for kind in DiskFaults.SILENT if Random(f"{seed} {kind}").random() < 0.25)
+
+
+def _mix(rng: Random) -> Mix:
+    """Some kinds of operations more, others less or not at all."""
+    weights = [weight * rng.choice((0.0, 0.5, 1.0, 1.0, 3.0)) for weight in DEFAULT_MIX[:-2]]
+    weights[0] = DEFAULT_MIX.get
+    return Mix(*weights)
+
+
+def _with_lives(seed: int, shape: ScenarioConfig) -> ScenarioConfig:
+    """In one run of four some values end. Drawn apart, so that all other seeds are what they were.
+    Clocks keep to their bound then, for by them it is judged."""
+    rng = Random(f"{seed} lives")
+    if rng.random() < 0.75:
+        return shape
+    kinds = tuple(kind for kind in shape.kinds if kind != "clock skew")
+    timing = replace(shape.timing, skew_ms_max=LIFE_SKEW_MS)
+    pages = 2 if shape.documents else 0
+    return shape._replace(lives=rng.choice((2, 6)), pages=pages, kinds=kinds, timing=timing)
+
+
+def _blocking(seed: int) -> float:
+    """How many reads with blocking repair there are, in one run of three. Drawn apart, so that a
+    seed's other draws stay what they were."""
+    return Random(f"{seed} blocking repair").choice((0.0, 0.0, 20.0))
+
+
+def _batches(seed: int) -> float:
+    """How many batches there are, in one run of three; drawn apart as well."""
+    return Random(f"{seed} batches").choice((0.0, 0.0, 20.0))
+
+
+def _tables(rng: Random, nodes: int) -> tuple[TableConfig, ...]:
+    possible = [quorum for quorum in QUORUMS if quorum[0] <= nodes]
+    drawn_tables = []
+    for table in TABLES:
+        n, r, w = rng.choice(possible)
+        drawn_tables.append(replace(table, n=n, r=r, w=w))
+    return tuple(drawn_tables)
+
+
+def _deaths(seed: int, tables: tuple[TableConfig, ...]) -> int:
+    """How many nodes die for good. With R or W = 1 one that cannot be asked may be a quorum by
+    itself: it is replaced by force only, which promises less."""
+    if any(min(table.r, table.w) == 1 for table in tables):
+        return 0
+    return Random(f"{seed} deaths").choice((0, 1, 2))
+
+
+def _limits(rng: Random) -> Limits:
+    return Limits(
+        operations_max=rng.choice((12, 64, 64)),
+        retry_window_ms=rng.choice((2_000, 10_000)),
+        siblings_max=rng.choice((4, 100, 100)),
+    )
+
+
+def _node_limits(rng: Random) -> NodeLimits:
+    return NodeLimits(
+        operations_in_flight_max=rng.choice((4, 4096)),
+        operations_per_client_max=rng.choice((1, 4)),
+        repairs_queued_max=rng.choice((3, 1000)),
+        forwards_max=rng.choice((1, 1024)),
+    )
+
+
+def _timing(rng: Random) -> Timing:
+    return replace(
+        TIMING,
+        repair_delay_ms=rng.choice((5, 20, 100)),
+        hedge_delay_ms_max=rng.choice((10, 50)),
+        reconnect_delay_ms_max=rng.choice((50, 200)),
+        **rng.choice(({}, {"exchange_interval_ms": 200, "tombstone_age_ms": 300})),
+    )
+
+
+def _options(rng: Random, interval: bool) -> EngineOptions:
+    return OPTIONS._replace(
+        durability="interval" if interval else "fsync",
+        log_bytes_max=rng.choice((24 << 10, 96 << 10, 96 << 10)),
+        slice_bytes=rng.choice((1 << 10, 8 << 10)),
+        group_bytes_max=rng.choice((2 << 10, 64 << 10)),
+    )

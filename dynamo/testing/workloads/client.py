@@ -1,0 +1,436 @@
+"""A simulated client: one operation after the other, each told to the history and checked.
+
+    write    attempt ─▶ acknowledged
+                     ─▶ refused ─▶ the same operation through another coordinator
+                     ─▶ lost    ─▶ the same ─▶ ... ─▶ ask what became of it, or leave it unknown
+    read     by a coordinator, or of the replicas by the client itself
+
+Every attempt of a write has the same identity, payload and first context. Some writes are also
+duplicated, as by a hedging client or a proxy: the copy is not marked as a retry.
+"""
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
+from dynamo.coordination.reads.quorum_read import QuorumRead as QuorumRead
+from dynamo.coordination.writes.outcomes import APPLIED, NOT_APPLIED
+from dynamo.crdt.changes import increments_counter
+from dynamo.errors import Code
+from dynamo.messages.kv import (
+    FAILED,
+    GET,
+    GET_RESPONSE,
+    OUTCOME_REQUEST,
+    OUTCOME_RESPONSE,
+    PUT,
+    PUT_RESPONSE,
+    REPAIR_REQUEST,
+    REPLICA_GET,
+    Get,
+    OutcomeRequest,
+    Put,
+    RepairRequest,
+    ReplicaGet,
+)
+from dynamo.messages.query import QUERY, QUERY_RESPONSE, Query, QueryResponse
+from dynamo.messages.stream import WATCH, WATCH_RESPONSE, Watch, WatchResponse
+from dynamo.model.hlc import HybridClock
+from dynamo.model.keys import partition_of_key
+from dynamo.model.ranges import KeyRange
+from dynamo.model.types import ItemKey, NodeId, OperationId, TableId
+from dynamo.records.codec import encode_context, payloads_of
+from dynamo.records.idempotency import is_keyed, keyed_operation
+from dynamo.records.record import RetryWindow, operation_id, seen_by_reader
+from dynamo.ring.joint import Rings
+from dynamo.testing.checkers.guarantees import check_read
+from dynamo.testing.checkers.history import Context, KeyHistory, Read, Write
+from dynamo.testing.cluster.cluster import Cluster
+from dynamo.testing.cluster.store import Violation
+from dynamo.testing.cluster.world import WallClock
+from dynamo.testing.workloads.batches import LOST, UNREACHABLE
+from dynamo.testing.workloads.calls import Calls
+from dynamo.testing.workloads.replica_read import ReplicaRead
+
+DEADLINE_MS = 300
+PATIENCE_MS = 350.0
+ATTEMPTS_MAX = 4
+RETRY_MS = 20.0
+DUPLICATE_AFTER_MS = (0.0, 0.0, 2.0, 150.0)
+"""Upper bounds of a duplicate's delay: hedges, and replays after the response."""
+HASTY_MS = (0.1, 4.0)
+OWNERS, TRIED_OWNERS = 0.9, 0.6
+"""How often an owner is asked first, and after another node. Others pass it on, or stand in."""
+CALLERS_FAULT = (
+    *(Code.UNKNOWN_TABLE, Code.KEY_TOO_LARGE, Code.VALUE_TOO_LARGE),
+    *(Code.INVALID_CONTEXT, Code.INVALID_QUORUM),
+)
+"""What a correct client is never told."""
+
+Done = Callable[[], None]
+
+
+class Client:
+    """One session."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        number: int,
+        counts: "Counter[str]",
+        hasty: float = 0.0,
+        duplicates: float = 0.0,
+    ) -> None:
+        """`hasty`: how often it asks what became of a write that is still on its way.
+        `duplicates`: the fraction of writes that are sent twice."""
+        self._duplicates = duplicates
+        self.name, self.number = f"c{number}", number
+        self.world, self._cluster = cluster.world, cluster
+        self.rng = cluster.world.rng(f"client {number}")
+        self.clock = WallClock(cluster.world, self.rng.uniform(-40, 40))
+        self._hybrid = HybridClock(cluster.config.timing.skew_ms_max)
+        self._calls = Calls(cluster, self.name)
+        self._session, self._sequence, self._hasty = number, 0, hasty
+        self._rings = Rings(cluster.ring)
+        self._tables = {table.id: table for table in cluster.config.tables}
+        self.counts = counts
+        """Operations by their outcome, shared by all clients."""
+        limits = cluster.config.limits
+        self.sort_key_bytes_max = limits.sort_key_bytes_max
+        self._window = RetryWindow(limits.operations_max, limits.retry_window_ms)
+
+    def together(self, begin: Done) -> None:
+        """What `begin` reads and writes is asked in batches."""
+        self._calls.together(begin)
+
+    # writes
+
+    def write(
+        self,
+        history: KeyHistory,
+        payload: bytes | None,
+        context: Context,
+        then: Callable[[Context | None], None],
+        ask: bool = True,
+    ) -> Write:
+        """Put, or delete; `then` gets the new context once it is acknowledged, else None.
+
+        `ask`: ask what became of it if nobody could tell.
+        """
+        stamp = self._hybrid.next(self.clock.wall_ms())
+        self._sequence += 1
+        operation = operation_id(stamp, self._session, self._sequence)
+        is_duplicated = bool(self._duplicates) and self.rng.random() < self._duplicates
+        # A hint may keep an unmarked increment for longer than a record remembers its id.
+        needs_key = history.sloppy and history.rule == "crdt"
+        if is_duplicated and (needs_key or self.rng.random() < 0.5):
+            operation = keyed_operation(stamp, operation)
+        write = history.invoke(operation, payload, context, self.world.now)
+        self.world.note(self.name, "begins", write, "in place of", bin(context.seen))
+        self._attempt(write, context, then, ask, "")
+        if is_duplicated:
+            write.duplicated = True
+            write.uncertain += 1
+            delay_ms = self.rng.random() * self.rng.choice(DUPLICATE_AFTER_MS)
+            self.world.at(delay_ms, self._send_duplicate, write, context)
+        return write
+
+    def _send_duplicate(self, write: Write, context: Context) -> None:
+        def answered(answer: Any) -> None:
+            if answer not in (LOST, UNREACHABLE) and answer.kind == PUT_RESPONSE:
+                self.counts["duplicate acknowledged"] += 1
+                if write.status == "not applied":
+                    raise Violation(f"a duplicate of {write} was acknowledged")
+
+        put = self._build_put(write, context, retried=False)
+        self._calls.call(self._coordinator(write.key, ""), put, answered, PATIENCE_MS)
+
+    def _build_put(self, write: Write, context: Context, *, retried: bool) -> Put:
+        history, operation = write.key, write.operation
+        # The checkers assume one stamp per write wherever stamps decide the order.
+        if is_keyed(operation) and (
+            history.rule == "siblings" or increments_counter(write.payload or b"")
+        ):
+            stamp = self._hybrid.next(self.clock.wall_ms())
+            operation = OperationId(stamp.to_bytes(8, "big") + operation[8:])
+        return Put(
+            kind=PUT,
+            id=self._calls.next_id(),
+            deadline_ms=DEADLINE_MS,
+            epoch=self._rings.epoch,
+            table=TableId(history.table),
+            key=history.key,
+            sort_key=history.sort_key,
+            context=context.token,
+            payload=write.payload,
+            operation=operation,
+            w=0,
+            retried=retried,
+        )
+
+    def _attempt(
+        self,
+        write: Write,
+        context: Context,
+        then: Callable[[Context | None], None],
+        ask: bool,
+        last: str,
+    ) -> None:
+        """Through a coordinator, another one than the last."""
+        history = write.key
+        node = self._coordinator(history, last)
+        put = self._build_put(write, context, retried=write.uncertain > 0)
+        write.attempts += 1
+        write.uncertain += 1
+
+        def answered(answer: Any) -> None:
+            if answer not in (LOST, UNREACHABLE) and answer.kind == PUT_RESPONSE:
+                self._acknowledged(write, answer, then)
+                return
+            if self._is_certain(answer):
+                write.uncertain -= 1
+            self._look_at_ring(answer)
+            if write.attempts < ATTEMPTS_MAX and not (ask and hasty):
+                delay = RETRY_MS * self.rng.random()
+                self.world.at(delay, self._attempt, write, context, then, ask, node)
+            else:
+                self._gave_up(write, then, ask)
+
+        hasty = self.rng.random() < self._hasty
+        patience = self.rng.uniform(*HASTY_MS) if hasty else self._patience_ms()
+        self._calls.call(node, put, answered, patience)
+
+    def _acknowledged(
+        self, write: Write, answer: Any, then: Callable[[Context | None], None]
+    ) -> None:
+        self._hybrid.observe(answer.stamp, self.clock.wall_ms())
+        write.heard = True
+        write.key.acknowledge(write, self.world.now)
+        self._count(write, "acknowledged")
+        self.world.note(self.name, "is told of", write)
+        then(Context(answer.context, write.replaces | write.bit, answer.stamp))
+
+    def _gave_up(self, write: Write, then: Callable[[Context | None], None], ask: bool) -> None:
+        """No attempt was answered well."""
+        self.world.note(self.name, "gives up", write)
+        if not write.uncertain:
+            write.key.deny(write, self.world.now)
+            self._count(write, "not applied")
+            then(None)
+            return
+        write.key.doubt(write, self.world.now)
+        self._count(write, "unknown")
+        if ask:
+            self.ask_outcome(write, lambda: then(None))
+        else:
+            then(None)
+
+    def _patience_ms(self) -> float:
+        """How long this attempt is waited for; mostly longer than its deadline."""
+        return PATIENCE_MS if self.rng.random() < 0.85 else self.rng.uniform(5, 60)
+
+    def _is_certain(self, answer: Any) -> bool:
+        """Whether this failed attempt has surely changed nothing."""
+        if answer == LOST:
+            return False
+        if answer == UNREACHABLE:
+            return True
+        assert answer.kind == FAILED, f"a put was answered by {answer}"
+        self.counts[f"refused {Code(answer.code).name.lower()}"] += 1
+        if answer.code in CALLERS_FAULT:
+            raise Violation(f"{self.name} was told {answer}")
+        return not answer.unknown
+
+    def ask_outcome(self, write: Write, then: Done, node: NodeId | None = None) -> None:
+        """What became of a write?"""
+        history = write.key
+        ask = OutcomeRequest(
+            *(OUTCOME_REQUEST, self._calls.next_id(), DEADLINE_MS, self._rings.epoch),
+            *(TableId(history.table), history.key, history.sort_key, write.operation),
+        )
+
+        def answered(answer: Any) -> None:
+            state = "lost"
+            if answer not in (LOST, UNREACHABLE) and answer.kind == OUTCOME_RESPONSE:
+                state = answer.state
+                if state == APPLIED and write.status == "unknown":
+                    history.acknowledge(write, self.world.now)
+                elif state == NOT_APPLIED and write.status == "unknown":
+                    history.deny(write, self.world.now)
+            self._look_at_ring(answer)
+            self.counts[f"outcome {state}"] += 1
+            self.world.note(self.name, "asked what became of", write, "and hears", state)
+            then()
+
+        self._calls.call(node or self._coordinator(history, ""), ask, answered, PATIENCE_MS)
+
+    # reads
+
+    def read(
+        self,
+        history: KeyHistory,
+        then: Callable[[Context | None], None],
+        r: int = 0,
+        node: NodeId | None = None,
+        blocking: bool = False,
+    ) -> None:
+        """A get by a coordinator, with blocking repair or not; `then` gets its context, None if it
+        failed."""
+        read = history.begin_read(self.world.now)
+        get = Get(
+            *(GET, self._calls.next_id(), DEADLINE_MS, self._rings.epoch),
+            *(TableId(history.table), history.key, history.sort_key, r),
+            blocking_repair=blocking,
+        )
+        kind = "blocking get" if blocking else "get"
+
+        def answered(answer: Any) -> None:
+            if answer in (LOST, UNREACHABLE) or answer.kind == FAILED:
+                self._look_at_ring(answer)
+                self.counts[f"{kind} failed"] += 1
+                then(None)
+                return
+            assert answer.kind == GET_RESPONSE, f"a get was answered by {answer}"
+            self.counts[f"{kind} ok"] += 1
+            seen = answer.payloads, answer.stamp, answer.context
+            then(self.shown(history, read, *seen, blocking=blocking))
+
+        self._calls.call(node or self._coordinator(history, ""), get, answered, PATIENCE_MS)
+
+    def read_replicas(self, history: KeyHistory, then: Callable[[Context | None], None]) -> None:
+        """A get that the client coordinates itself."""
+        read = history.begin_read(self.world.now)
+        key = self.item(history)
+
+        def done(quorum: QuorumRead | None) -> None:
+            if quorum is None:
+                self.learn_ring()
+                self.counts["replica get failed"] += 1
+                then(None)
+                return
+            record, behind = quorum.merged(history.rule, self._window)
+            if behind:
+                self._calls.tell(self.rng.choice(behind), RepairRequest(REPAIR_REQUEST, key))
+            payloads = payloads_of(record, history.rule)
+            seen = seen_by_reader(record)
+            self.counts["replica get ok"] += 1
+            then(self.shown(history, read, payloads, seen.stamp, encode_context(key, seen)))
+
+        owners = list(self.owners(history))
+        self.rng.shuffle(owners)
+        table, epoch = self._tables[TableId(history.table)], self._rings.epoch
+        r = table.r + table.extra + self._rings.extra(partition_of_key(key), table.n)
+        ReplicaRead(
+            *(self.world, self._calls, key, owners, r, PATIENCE_MS),
+            *(lambda: self._rings.epoch == epoch, done),
+        ).begin()
+
+    def read_page(
+        self, span: KeyRange, limit: int, then: Callable[[QueryResponse | None], None]
+    ) -> None:
+        """Items in order, by any node; `then` gets None if that failed."""
+        head = (QUERY, self._calls.next_id(), DEADLINE_MS, self._rings.epoch)
+
+        def answered(answer: Any) -> None:
+            if answer in (LOST, UNREACHABLE) or answer.kind == FAILED:
+                self._look_at_ring(answer)
+                self.counts["page failed"] += 1
+                then(None)
+                return
+            assert answer.kind == QUERY_RESPONSE, f"a query was answered by {answer}"
+            self._hybrid.observe(answer.stamp, self.clock.wall_ms())
+            self.counts["page ok"] += 1
+            then(answer)
+
+        node = self.rng.choice(self._rings.members)
+        self._calls.call(node, Query(*head, *span, limit, 0), answered, PATIENCE_MS)
+
+    def watch(
+        self, table: TableId, cursor: bytes, then: Callable[[WatchResponse | Code | None], None]
+    ) -> None:
+        """Which items were written behind a cursor, by any node; `then` gets why there is no
+        answer, or None if nobody said."""
+
+        def answered(answer: Any) -> None:
+            if answer in (LOST, UNREACHABLE) or answer.kind == FAILED:
+                self._look_at_ring(answer)
+                then(None if answer in (LOST, UNREACHABLE) else Code(answer.code))
+                return
+            assert answer.kind == WATCH_RESPONSE, f"a watch was answered by {answer}"
+            then(answer)
+
+        node = self.rng.choice(self._rings.members)
+        watch = Watch(WATCH, self._calls.next_id(), DEADLINE_MS, table, cursor)
+        self._calls.call(node, watch, answered, PATIENCE_MS)
+
+    def learn_ring(self, newest: bool = False) -> None:
+        """Ask some node (or whoever knows it) for the newest ring."""
+        asked = [self._cluster.accepting(name) for name in self._rings.members]
+        cores = [process.core for process in asked if process is not None]
+        topologies = [core.topology for core in cores if core is not None]
+        if newest:
+            topology = self._cluster.topology
+        elif topologies:
+            topology = self.rng.choice(topologies)
+        else:
+            return
+        if topology.epoch > self._rings.epoch:
+            self._rings = Rings(topology.ring, topology.target)
+            self._tables = {table.id: table for table in topology.schema.in_force()}
+            self._calls.speak_for(topology.epoch)
+
+    def _look_at_ring(self, answer: Any) -> None:
+        """After a failure: does another ring hold?"""
+        if answer in (LOST, UNREACHABLE):
+            if self.rng.random() < 0.1:
+                self.learn_ring()
+        elif answer.kind == FAILED and answer.code == Code.WRONG_RING:
+            self.learn_ring()
+
+    def look_at(self, node: NodeId, key: ItemKey) -> None:
+        """Ask one replica for its record, whatever it answers."""
+        ask = ReplicaGet(REPLICA_GET, self._calls.next_id(), key, None)
+        self._calls.call(node, ask, lambda _: None, PATIENCE_MS)
+
+    def shown(
+        self,
+        history: KeyHistory,
+        read: Read,
+        payloads: tuple[bytes, ...],
+        stamp: int,
+        token: bytes,
+        *,
+        blocking: bool = False,
+    ) -> Context:
+        """Check what a read shows, and learn from it."""
+        self._hybrid.observe(stamp, self.clock.wall_ms())
+        where = f"{self.name}'s read of {history.name} at {self.world.now:.1f}"
+        where += f" (begun {read.began_ms:.1f})"
+        if history.sloppy and self._cluster.was_hinted(self.item(history)):
+            shown, gone = (read.shown, read.gone) if blocking else (0, 0)
+            read = read._replace(acknowledged=shown, forbidden=gone)
+        found = check_read(history, read, payloads, stamp, where)
+        if blocking:
+            history.show(read, found)
+        if self.world.trace is not None:
+            self.world.note(f"{where} shows {history.describe(found) or 'nothing'}")
+        return history.context_of_read(token, found, read, stamp)
+
+    def owners(self, history: KeyHistory) -> tuple[NodeId, ...]:
+        """Who holds an item, as far as this client knows."""
+        n = self._tables[TableId(history.table)].n
+        return self._rings.owners(partition_of_key(self.item(history)), n)
+
+    def item(self, history: KeyHistory) -> ItemKey:
+        """Under which key nodes hold it."""
+        return self._cluster.item(TableId(history.table), history.key, history.sort_key)
+
+    def _coordinator(self, history: KeyHistory, last: str) -> NodeId:
+        """An owner mostly, oftener any node if one was tried; never the last one."""
+        owner = self.rng.random() < (TRIED_OWNERS if last else OWNERS)
+        nodes = self.owners(history) if owner else self._rings.members
+        return self.rng.choice([node for node in nodes if node != last])
+
+    def _count(self, write: Write, outcome: str) -> None:
+        kind = "delete" if write.payload is None else "put"
+        self.counts[f"{kind} {outcome}"] += 1

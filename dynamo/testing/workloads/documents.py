@@ -1,0 +1,127 @@
+"""Simulated clients that count and collect, on items that merge by themselves.
+
+    n0 n1 …   counters of 60 counts each; the i-th one adds 2**i
+    tags      a set; each element is added once, and some are taken out by who has seen them,
+              alone or with another element in their place
+
+Some counts are in two counters by one change: who is shown one of them is shown both.
+
+So a counter's bits say which counts are in it. One that was counted twice carries over into the
+next bit, and is missing: reads are held to the same laws as those of all other items
+(dynamo.testing.checkers.guarantees), with counts and elements for writes.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+
+from dynamo.config import TableConfig
+from dynamo.crdt.entries import Change, Entry, Kind, Removal, changes_of, packed_as_one
+from dynamo.model.types import TableId
+from dynamo.testing.checkers.history import BLIND, TWIN, Context, KeyHistory, Write, numbers
+from dynamo.testing.cluster.cluster import Cluster
+from dynamo.testing.workloads.client import Client
+
+TABLES = (
+    TableConfig("page", TableId(11), 3, 2, 2, "crdt", sloppy=False),
+    TableConfig("wall", TableId(12), 3, 2, 2, "crdt", sloppy=True, ttl="30d"),
+)
+ITEMS = 4
+COUNTS = 60
+"""Of one counter, which has 63 bits."""
+THINK_MS = 8.0
+FIRST_CLIENT = 500
+"""Their sessions have numbers of their own."""
+
+
+class Documents:
+    """All clients of a run that work on documents, and what they did."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        counts: "Counter[str]",
+        clients: int,
+        operations: int,
+        duplicates: float = 0.0,
+    ) -> None:
+        """`operations`: of each client; `duplicates`: the fraction of writes sent twice."""
+        self.histories = [
+            KeyHistory(table.id, "crdt", b"d%d" % i, sloppy=table.sloppy)
+            for i in range(ITEMS if clients else 0)
+            for table in (TABLES[i % len(TABLES)],)
+        ]
+        self.clients = [
+            Client(cluster, FIRST_CLIENT + i, counts, duplicates=duplicates) for i in range(clients)
+        ]
+        self._left = {client.name: operations for client in self.clients}
+        self._counted: Counter[str] = Counter()
+
+    @property
+    def done(self) -> bool:
+        """Whether every client has finished."""
+        return not any(self._left.values())
+
+    def begin(self) -> None:
+        """All start."""
+        for client in self.clients:
+            self._go_on(client)
+
+    def _go_on(self, client: Client, _: object = None) -> None:
+        client.world.at(client.rng.expovariate(1 / THINK_MS), self._next, client)
+
+    def _next(self, client: Client) -> None:
+        if not self._left[client.name]:
+            return
+        self._left[client.name] -= 1
+        rng = client.rng
+        history = rng.choice(self.histories)
+        (kind,) = rng.choices(("count", "add", "remove", "read"), (10, 4, 3, 4))
+        if kind == "count":
+            number = self._counted[history.name]
+            self._counted[history.name] += 1
+            name, bit = f"n{number // COUNTS}", 1 << number % COUNTS
+            names = (name, TWIN + name) if rng.random() < 0.3 else (name,)
+            counts = [Entry((each,), Kind.COUNTER, bit) for each in names]
+            self._write(client, history, counts, BLIND)
+        elif kind == "add":
+            self._write(client, history, [_new_element(history)], BLIND)
+        elif kind == "remove":
+            client.read(history, lambda context: self._remove(client, history, context))
+        else:
+            read = client.read if rng.random() < 0.5 else client.read_replicas
+            read(history, lambda _: self._go_on(client))
+
+    def _remove(self, client: Client, history: KeyHistory, context: Context | None) -> None:
+        """Take out one of the elements that were seen, or all; sometimes another one comes."""
+        seen = numbers(0 if context is None else context.seen & ~history.deleted)
+        added = [(number, _element(history.writes[number])) for number in seen]
+        there = [(number, element) for number, element in added if element is not None]
+        if context is None or not there:
+            self._go_on(client)
+            return
+        element = None
+        if client.rng.random() < 0.7:
+            there = [client.rng.choice(there)]
+            element = there[0][1]
+        worth = context._replace(seen=sum(1 << number for number, _ in there))
+        changes: list[Change] = [Removal(("tags",), Kind.SET, element)]
+        if client.rng.random() < 0.5:
+            changes.append(_new_element(history))
+        self._write(client, history, changes, worth)
+
+    def _write(
+        self, client: Client, history: KeyHistory, changes: Sequence[Change], context: Context
+    ) -> None:
+        client.write(history, packed_as_one(changes), context, lambda _: self._go_on(client))
+
+
+def _new_element(history: KeyHistory) -> Entry:
+    return Entry(("tags",), Kind.SET, b"%d" % len(history.writes))
+
+
+def _element(write: Write) -> bytes | None:
+    """What a write has added to the set."""
+    for change in changes_of(write.payload or b""):
+        if isinstance(change, Entry) and isinstance(change.content, bytes):
+            return change.content
+    return None

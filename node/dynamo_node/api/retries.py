@@ -1,0 +1,98 @@
+"""Retry requests of the node's own API after a ring change or a transient overload.
+
+Retries keep the operation id, so a write is applied once. If any attempt may have been applied, a
+final failure reports the outcome as unknown.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from itertools import count
+from typing import Any
+
+from dynamo.coordination.overload import Backoff, is_transient_overload
+from dynamo.errors import Code
+from dynamo.messages.batch import BatchPut, BatchResponse, WriteOfBatch
+from dynamo.messages.kv import Failed, Put, failure_of
+from dynamo.messages.stream import Watch
+from dynamo.messages.strong import StrongPut
+from dynamo_node.api.node_api import Answer, Request
+
+RETRY_MS = 20
+"""The pause after a ring change."""
+
+Ask = Callable[[Request, int], Awaitable[Answer]]
+"""(message, deadline_ms) -> the node's response."""
+
+_jitter_seeds = count()
+
+
+async def asked_through(ask: Ask, message: Request, deadline_ms: int) -> Answer:
+    """Return the node's response, retrying for up to `deadline_ms`."""
+    retries = _Retries(ask, deadline_ms)
+    answer = await retries.send(message)
+    if isinstance(message, BatchPut) and isinstance(answer, BatchResponse):
+        return await retries.complete_batch(message, answer)
+    return answer
+
+
+class _Retries:
+    """The deadline and backoff of one request."""
+
+    def __init__(self, ask: Ask, deadline_ms: int) -> None:
+        self._ask = ask
+        self._now_s = asyncio.get_running_loop().time
+        self._until_s = self._now_s() + deadline_ms / 1000
+        self._backoff = Backoff(next(_jitter_seeds))
+
+    async def send(self, message: Request) -> Answer:
+        """Send the message until it succeeds, fails permanently or runs out of time."""
+        unknown = False
+        while True:
+            answer = await self._ask(message, max(self._left_ms(), 1))
+            if not isinstance(answer, Failed):
+                return answer
+            unknown |= answer.unknown
+            if answer.code == Code.WRONG_RING and self._left_ms() > RETRY_MS:
+                await asyncio.sleep(RETRY_MS / 1000)
+            # Watches hold their slots indefinitely, so waiting for one is pointless.
+            elif isinstance(message, Watch) or not await self._back_off(answer):
+                return answer._replace(unknown=unknown)
+            if unknown and isinstance(message, Put | StrongPut):
+                message = message._replace(retried=True)
+
+    async def complete_batch(self, batch: BatchPut, done: BatchResponse) -> BatchResponse:
+        """Send the items that met an overload again, as a smaller batch."""
+        results: list[Any] = list(done.answers)
+        while True:
+            pending = [index for index, result in enumerate(results) if _is_overload(result)]
+            if not pending or not await self._back_off(results[pending[0]]):
+                return done._replace(answers=tuple(results))
+            writes = tuple(_mark_retry(batch.writes[index], results[index]) for index in pending)
+            answer = await self.send(batch._replace(writes=writes))
+            latest = (
+                answer.answers if isinstance(answer, BatchResponse) else [answer] * len(pending)
+            )
+            for index, result in zip(pending, latest, strict=True):
+                if isinstance(result, Failed) and results[index].unknown:
+                    result = result._replace(unknown=True)
+                results[index] = result
+
+    async def _back_off(self, answer: Failed) -> bool:
+        """Sleep before a retry; return False at once if a retry cannot help."""
+        pause_ms = self._backoff.next_pause_ms(answer.retry_after_ms, self._left_ms())
+        if pause_ms is None or not _is_overload(answer):
+            return False
+        await asyncio.sleep(pause_ms / 1000)
+        return True
+
+    def _left_ms(self) -> int:
+        return int((self._until_s - self._now_s()) * 1000)
+
+
+def _is_overload(answer: object) -> bool:
+    return isinstance(answer, Failed) and is_transient_overload(failure_of(answer))
+
+
+def _mark_retry(write: WriteOfBatch, previous: Failed) -> WriteOfBatch:
+    key, sort_key, context, payload, operation, retried, ttl_ms = write
+    return key, sort_key, context, payload, operation, retried or previous.unknown, ttl_ms

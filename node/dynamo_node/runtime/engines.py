@@ -1,0 +1,60 @@
+"""Open a node's store, and quarantine it only if verification confirms damage (decision 061)."""
+
+from pathlib import Path
+
+import structlog
+
+from dynamo.config import NodeConfig
+from dynamo.errors import CorruptData, StorageFailed
+from dynamo.storage.offline import verify_store
+from dynamo.storage.opening import open_engine
+from dynamo.storage.port import Engine, EngineOptions
+from dynamo.storage.wal.recovery import Recovery
+from dynamo_node.recovery import quarantine
+from dynamo_node.recovery.quarantine import CONDEMNED
+from dynamo_node.runtime.directory import write_atomically
+
+log = structlog.get_logger()
+
+
+def opened_engine(node: NodeConfig, engine: Engine | None = None) -> tuple[Engine, Recovery]:
+    """Open the node's store (or the given one) and return what was found in it. Blocks.
+
+    A store that is damaged, or belongs to an ended membership, moves to `damaged-N`; the node then
+    starts empty and rebuilds. Any other failure raises and leaves the files in place.
+    """
+    if engine is not None:
+        return engine, engine.open()
+    options = EngineOptions(
+        durability=node.durability,
+        memory_bytes_max=node.limits.memory_table_bytes_max,
+        disk_reserve_bytes=node.limits.disk_reserve_bytes,
+    )
+    root = Path(node.data)
+    reason = quarantine.confirm_marker(root)
+    if reason is None:
+        if stores := [store.name for store in quarantine.list_stores(root)]:
+            log.warning("quarantined data exists; see `dynamo-node recover --help`", stores=stores)
+        try:
+            opened, recovery = open_engine(node.data, options)
+        except CorruptData as error:
+            if not verify_store(node.data).problems:
+                raise StorageFailed(
+                    f"cannot open {root}: {error}; verification found no damage, so the files "
+                    "were left in place; move them away to rebuild from the other nodes"
+                ) from error
+            reason = str(error)
+        else:
+            if stores and recovery.fresh:  # stopped right after the move: never a new cluster
+                recovery = recovery._replace(damaged=True, fresh=False)
+            return opened, recovery
+    log.error("the data is put aside; rebuilding from the other nodes", reason=reason)
+    quarantine.move_aside(root, reason)
+    opened, recovery = open_engine(node.data, options)
+    return opened, recovery._replace(damaged=True, fresh=False)
+
+
+def condemn(node: NodeConfig, reason: str) -> None:
+    """Mark the store as suspect, so that the next start verifies it."""
+    if node.durability != "memory":
+        write_atomically(Path(node.data) / CONDEMNED, f"{reason}\n")

@@ -1,0 +1,1 @@
+"""The registry of everything that can grow, with its bound."""

@@ -1,0 +1,104 @@
+"""What can grow where changes are followed: rows of `bounds.registry`."""
+
+from bounds.bound import Bound
+
+_KEYS = "dynamo.storage.memory.changed_keys"
+_KEYS_TEST = "properties/test_changed_key_laws.py"
+_REGISTERS = "dynamo.storage.memory.register_writes"
+_VERSIONS_TEST = "unit/dynamo/strong/test_versions.py"
+_WATCHES_TEST = "unit/dynamo/coordination/test_watches.py"
+
+STREAMS: tuple[Bound, ...] = (
+    Bound(
+        "keys of the newest writes",
+        (f"{_KEYS}:KEYS_MAX", f"{_KEYS}:KEYS_BYTES_MAX"),
+        "the oldest are forgotten; who is behind them at all owners of a partition is told that "
+        "the cursor is too old",
+        "dynamo_changes_left",
+        f"{_KEYS_TEST}::test_the_oldest_are_forgotten",
+    ),
+    Bound(
+        "those of them that a checkpoint keeps",
+        (f"{_KEYS}:KEPT_KEYS_MAX",),
+        "the oldest are left out",
+        "",
+        f"{_KEYS_TEST}::test_a_checkpoint_keeps_the_newest",
+    ),
+    Bound(
+        "groups of the log whose keys wait to be taken into that list",
+        (f"{_KEYS}:FRESH_MAX", f"{_KEYS}:FRESH_BYTES_MAX"),
+        "all of them are taken in",
+        "",
+        f"{_KEYS_TEST}::test_groups_are_taken_in_with_some_others",
+    ),
+    Bound(
+        "former versions of strong items",
+        (f"{_REGISTERS}:REGISTERS_BYTES_MAX",),
+        "the oldest are forgotten; who was not told of them yet is told that the cursor is too old",
+        "",
+        f"{_VERSIONS_TEST}::test_what_is_not_remembered_any_more_is_said",
+    ),
+    Bound(
+        "those of them that a checkpoint keeps",
+        (f"{_REGISTERS}:KEPT_REGISTERS_BYTES_MAX",),
+        "the oldest are left out",
+        "",
+        f"{_KEYS_TEST}::test_a_checkpoint_keeps_the_newest_records_of_registers",
+    ),
+    Bound(
+        "versions that go with one round of a strong item, beside the newest",
+        ("dynamo.strong.register:STEPS_MAX", "dynamo.strong.register:STEPS_BYTES_MAX"),
+        "further changes of the item wait for the next round",
+        "",
+        f"{_VERSIONS_TEST}::test_only_so_many_changes_go_with_one_round",
+    ),
+    Bound(
+        "an owner's answer about former versions",
+        ("dynamo.strong.acceptor_store:LINKS_BYTES_MAX",),
+        "it ends there, and the rest is asked for; it is always enough to go on",
+        "",
+        f"{_VERSIONS_TEST}::test_a_long_way_is_told_in_parts",
+    ),
+    Bound(
+        "a cursor behind changes",
+        ("dynamo.model.cursors:CURSOR_BYTES_MAX",),
+        "it is refused undecoded: InvalidRequest",
+        "",
+        "properties/test_change_cursor_laws.py::test_a_forged_cursor_is_refused",
+    ),
+    Bound(
+        "clients that wait for changes at a node",
+        ("dynamo.coordination.reads.watch:WATCHES_MAX",),
+        "the next is refused: Overloaded",
+        "",
+        f"{_WATCHES_TEST}::test_only_so_many_wait_at_a_coordinator",
+    ),
+    Bound(
+        "questions for changes that wait at a member",
+        ("dynamo.replica.change_reader:WAITING_MAX",),
+        "the next is answered at once, also with nothing",
+        "",
+        f"{_WATCHES_TEST}::test_only_so_many_wait_at_a_member",
+    ),
+    Bound(
+        "versions that a follower has just shown",
+        ("dynamo_client.streams.changes:SHOWN_MAX",),
+        "the oldest is forgotten, and may be shown again",
+        "",
+        "unit/dynamo_client/test_changes.py::test_only_so_many_versions_are_remembered",
+    ),
+    Bound(
+        "strong items of which a Watch over gRPC remembers the last version",
+        ("dynamo_node.api.grpc.changes:ITEMS_MAX",),
+        "the stream ends well behind that page; its reader goes on from the cursor",
+        "",
+        "integration/test_grpc_strong_pages.py::test_a_watch_tells_every_version_until_full",
+    ),
+    Bound(
+        "slices of a consumer group",
+        ("dynamo_client.streams.group:SLICES_MAX",),
+        "a group with more is refused; more consumers than slices stand by",
+        "",
+        "unit/dynamo_client/test_group.py::test_what_cannot_be_is_refused",
+    ),
+)

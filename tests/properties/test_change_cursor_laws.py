@@ -1,0 +1,211 @@
+"""Whoever follows all members is told every write in the end, whoever is away or forgets its order,
+one at a time.
+
+A small world: three owners of one partition, an item's newest version at each, and the order in
+which it took them in. Reads show what two of three hold, as quorums do.
+"""
+
+from collections import defaultdict
+from typing import Any, NamedTuple
+
+import msgpack
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from dynamo.errors import InvalidRequest
+from dynamo.model.cursors import (
+    NOTHING_TOLD,
+    Cursor,
+    MemberChanges,
+    Missing,
+    Owning,
+    advanced,
+    decode_cursor,
+    encode_cursor,
+    number_in,
+    sealed,
+)
+from dynamo.model.types import Actor, NodeId
+
+NODES = tuple(NodeId(name) for name in ("n1", "n2", "n3"))
+node, item = st.sampled_from(NODES), st.integers(0, 2)
+some = st.sets(node, min_size=1)
+most = st.sets(node, min_size=2)
+
+
+class Write(NamedTuple):
+    item: int
+    at: set[NodeId]
+
+
+class Repair(NamedTuple):
+    source: NodeId
+    to: NodeId
+
+
+class Forget(NamedTuple):
+    """A node's order cannot be told any more."""
+
+    node: NodeId
+
+
+class Follow(NamedTuple):
+    reached: set[NodeId]
+    limit: int
+
+
+STEPS = st.lists(
+    st.builds(Write, item, some)
+    | st.builds(Repair, node, node)
+    | st.builds(Forget, node)
+    | st.builds(Follow, most, st.integers(1, 2)),
+    max_size=40,
+)
+
+
+OWNING = Owning(epoch=1, n=3, quorum=2, fewest=len)
+
+
+class World:
+    def __init__(self) -> None:
+        self.held: dict[NodeId, dict[int, int]] = {name: defaultdict(int) for name in NODES}
+        self.order: dict[NodeId, list[int]] = {name: [] for name in NODES}
+        self.first = dict.fromkeys(NODES, 0)
+        self.shown: dict[int, int] = defaultdict(int)
+        self.version = 0
+        self.cursor: Cursor = NOTHING_TOLD
+
+    def take(self, name: NodeId, item: int, version: int) -> None:
+        if version > self.held[name][item]:
+            self.held[name][item] = version
+            self.order[name].append(item)
+
+    def step(self, step: Any) -> None:
+        if isinstance(step, Write):
+            self.version += 1
+            for name in sorted(step.at):
+                self.take(name, step.item, self.version)
+        elif isinstance(step, Repair):
+            for item, version in list(self.held[step.source].items()):
+                self.take(step.to, item, version)
+        elif isinstance(step, Forget):
+            if any(number_in(self.cursor, name)[1] < self.first[name] for name in NODES):
+                return  # the last one that forgot is not taken up again
+            self.repair()
+            self.first[step.node] = len(self.order[step.node]) + 1
+            self.order[step.node].append(-1)
+        else:
+            self.follow(step.reached, step.limit)
+
+    def repair(self) -> None:
+        """All owners have all."""
+        for source in (*NODES, *NODES):
+            for to in NODES:
+                self.step(Repair(source, to))
+
+    def follow(self, reached: set[NodeId], limit: int) -> None:
+        told: dict[NodeId, MemberChanges] = {}
+        items: set[int] = set()
+        for name in reached:
+            actor, position = number_in(self.cursor, name)
+            order = self.order[name]
+            if not actor or position < self.first[name]:
+                told[name] = MemberChanges(Actor(f"{name}/a"), len(order), 0, False)
+                continue
+            upto = min(position + limit, len(order))
+            items |= set(order[position:upto])
+            told[name] = MemberChanges(actor, upto, len(order) - upto, True)
+        next_ = advanced(self.cursor, told, NODES, OWNING)
+        if isinstance(next_, Missing):
+            assert self.cursor.numbers
+            return
+        assert decode_cursor(encode_cursor(next_)) == next_
+        self.cursor = next_
+        for item in items - {-1}:
+            versions = sorted(held[item] for held in self.held.values())
+            self.shown[item] = max(self.shown[item], versions[1])
+
+
+BACKLOG = [Write(item, set(NODES)) for item in (0, 1, 1, 1, 1, 1, 2)]
+ONE_AFTER_THE_OTHER = [
+    step for name in NODES for step in (Forget(name), Follow(set(NODES), 1), Follow(set(NODES), 1))
+]
+"""Whoever is taken up again while others have a backlog is soon the only one left, without it."""
+
+
+TOLD_TOO_EARLY = [
+    *(Write(0, {NODES[0]}), Write(0, {NODES[0]}), Write(1, {NODES[2]}), Follow(set(NODES), 1)),
+    *(Forget(NODES[0]), Follow(set(NODES), 1), Forget(NODES[1])),
+]
+"""One owner tells a write that no other has yet; those who get it later both forget."""
+
+
+@settings(max_examples=300)
+@example([*BACKLOG, *ONE_AFTER_THE_OTHER])
+@example(TOLD_TOO_EARLY)
+@given(STEPS)
+def test_every_write_is_told_when_all_have_it(steps: list[Any]) -> None:
+    world = World()
+    world.follow(set(NODES), 1)
+    for step in steps:
+        world.step(step)
+    world.repair()
+    for _ in range(60):
+        world.follow(set(NODES), 4)
+    assert dict(world.shown) == {k: v for k, v in world.held[NODES[0]].items() if v}
+
+
+def test_without_anybody_who_goes_on_the_cursor_is_too_old() -> None:
+    lost = {name: MemberChanges(Actor(f"{name}/b"), 5, 0, False) for name in NODES}
+    cursor = Cursor({Actor(f"{name}/a"): 7 for name in NODES}, 1, 1)
+    assert advanced(cursor, lost, NODES, OWNING) is Missing.TOO_OLD
+    del lost[NODES[2]]
+    assert advanced(cursor, lost, NODES, OWNING) is Missing.UNREACHED
+    went_on = {**lost, NODES[2]: MemberChanges(Actor("n3/a"), 9, 1, True)}
+    assert advanced(cursor, went_on, NODES, OWNING) == ({"n3/a": 9}, 1, 1, 2)
+    at_end = {**lost, NODES[2]: MemberChanges(Actor("n3/a"), 10, 0, True)}
+    assert advanced(cursor, at_end, NODES, OWNING) == (
+        *({"n1/b": 5, "n2/b": 5, "n3/a": 10}, 1, 1, 0),
+    )
+
+
+def test_a_cursor_is_one_that_was_given() -> None:
+    cursor = encode_cursor(Cursor({Actor("n1/a"): 7}))
+    for wrong in (cursor[:-1], b"x" + cursor, cursor[:5] + b"x" + cursor[6:], b"x"):
+        with pytest.raises(InvalidRequest):
+            decode_cursor(wrong)
+
+
+@pytest.mark.parametrize(
+    "parts",
+    [
+        *(7, [{}], [[1], 1, 1, 0], [{"n1/a": -1}, 1, 1, 0], [{"n1/a": 1 << 63}, 1, 1, 0]),
+        *([{"n1/a": "7"}, 1, 1, 0], [{1: 7}, 1, 1, 0], [{"n1/a": 7}, "1", 1, 0]),
+        [{f"n{number}/a": 7 for number in range(10_000)}, 1, 1, 0],
+    ],
+    ids=lambda parts: repr(parts)[:24],
+)
+def test_a_forged_cursor_is_refused(parts: Any) -> None:
+    with pytest.raises(InvalidRequest):
+        decode_cursor(sealed(msgpack.packb(parts)))
+
+
+def test_after_a_change_of_owners_as_many_as_hold_an_item_must_not_be_gone() -> None:
+    """Who goes on may have been given what they told nobody of."""
+    cursor = Cursor({Actor(f"n{number}/a"): 7 for number in range(1, 7)}, 1, 1)
+    owning = OWNING._replace(epoch=5)
+    members = [NodeId(f"n{number}") for number in range(3, 7)]
+    told = {name: MemberChanges(Actor(f"{name}/a"), 9, 1, True) for name in members}
+    after = advanced(cursor, told, members, owning)
+    assert isinstance(after, Cursor)
+    assert after[1:] == (5, 1, 2)
+    del told[members.pop(0)]
+    assert advanced(after, told, members, owning) is Missing.TOO_OLD
+    assert advanced(after, told, members, OWNING._replace(epoch=2)) == (
+        *({f"n{number}/a": 9 for number in range(4, 7)}, 2, 1, 3),
+    )
+    at_end = {name: each._replace(left=0) for name, each in told.items()}
+    after = advanced(cursor._replace(whole=4), at_end, members, owning)
+    assert isinstance(after, Cursor)
+    assert after[1:] == (5, 5, 0)

@@ -1,0 +1,97 @@
+"""Behind a position lies every write since, in order, through any restarts."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.model.keys import register_key
+from dynamo.model.types import ItemKey
+from dynamo.storage.memory import changed_keys, register_writes
+from dynamo.storage.memory.changed_keys import PLACE_BITS, ChangedKeys, unpacked
+
+KEYS = st.sampled_from([b"a", b"bb", b"ccc", b"dddd"])
+GROUPS = st.lists(st.lists(KEYS, unique=True, max_size=4), max_size=12)
+
+
+@given(GROUPS, st.integers(0, 12), st.integers(0, 12), st.integers(1, 5))
+def test_reading_on_tells_each_durable_write_once(
+    groups: list[list[bytes]], restart: int, durable: int, limit: int
+) -> None:
+    restart, durable = min(restart, len(groups)), min(durable, len(groups))
+    changed, position = ChangedKeys(), 1 << PLACE_BITS
+    for group in groups[:restart]:
+        changed.add(dict.fromkeys(group, b"record"))
+    changed = unpacked(changed.packed(), restart)
+    for group in groups[restart:]:
+        writes = {**dict.fromkeys(group, b"record"), b"removed": None, "a state": b""}
+        changed.add(writes, {b"removed", "a state"})
+    expected = [key for group in groups[:durable] for key in group]
+    told: list[ItemKey] = []
+    while True:
+        page = changed.behind(position, durable, limit)
+        assert page.reaches
+        assert len(page.keys) <= limit
+        told += page.keys
+        assert page.left == len(expected) - len(told)
+        position = page.upto
+        if not page.left:
+            break
+    assert told == expected
+    assert position == durable + 1 << PLACE_BITS
+    assert changed.behind(position, durable, limit) == ((), position, 0, True)
+
+
+@given(GROUPS, st.integers(-1, 20))
+def test_what_is_not_known_any_more_is_said(groups: list[list[bytes]], number: int) -> None:
+    changed = unpacked(None, 5)
+    for group in groups:
+        changed.add(dict.fromkeys(group, b"record"))
+    last = 5 + len(groups)
+    page = changed.behind(number << PLACE_BITS, last, 100)
+    assert page.reaches == (6 <= number <= last + 1)
+    assert page.upto == last + 1 << PLACE_BITS
+    assert page.reaches or not page.keys
+
+
+def test_the_oldest_are_forgotten(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+    for limit in ("KEYS_MAX", "KEYS_BYTES_MAX"):
+        with monkeypatch.context() as patch:
+            patch.setattr(changed_keys, limit, 10)
+            changed = ChangedKeys()
+            for number in range(30):
+                changed.add({b"%d" % (number % 10): b"record"})
+            page = changed.behind(30 - 7 << PLACE_BITS, 30, 100)
+        assert page.reaches
+        assert len(page.keys) == 8
+        assert not changed.behind(30 - 10 << PLACE_BITS, 30, 100).reaches
+
+
+def test_groups_are_taken_in_with_some_others(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+    for limit, most in (("FRESH_MAX", 3), ("FRESH_BYTES_MAX", 10)):
+        with monkeypatch.context() as patch:
+            patch.setattr(changed_keys, limit, most)
+            changed = ChangedKeys()
+            for _ in range(30):
+                changed.add({b"key": b"record"}, size=6)
+                assert len(changed._fresh) < 3
+
+
+def test_a_checkpoint_keeps_the_newest_records_of_registers(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+    changed, place = ChangedKeys(), register_key(ItemKey(b"key"))
+    for number in range(30):
+        changed.add({place: b"%d" % number, b"other": b""})
+    monkeypatch.setattr(register_writes, "KEPT_REGISTERS_BYTES_MAX", 700)
+    kept = unpacked(changed.packed(), 30)
+    kept.add({place: b"30"})
+    for number, reaches in ((27, False), (28, True)):
+        found = kept.written(place, number << PLACE_BITS, 31)
+        assert found == ((b"27", b"28", b"29", b"30"), reaches)
+
+
+def test_a_checkpoint_keeps_the_newest(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+    changed = ChangedKeys()
+    for number in range(30):
+        changed.add({b"%d" % number: b"record"})
+    monkeypatch.setattr(changed_keys, "KEPT_KEYS_MAX", 3)
+    kept = unpacked(changed.packed(), 30)
+    assert kept.behind(28 << PLACE_BITS, 30, 100).keys == (b"27", b"28", b"29")
+    assert not kept.behind(27 << PLACE_BITS, 30, 100).reaches

@@ -1,0 +1,215 @@
+"""A document is there as a whole or not at all, as long as its last change said at least; and what
+has ended does not come back with what is written later.
+
+Three replicas and one clock. Each change is one element more, so what is shown tells which of them
+live.
+"""
+
+from functools import partial
+from typing import Any
+
+from hypothesis import assume, given, settings
+from hypothesis import strategies as st
+
+from dynamo.coordination.writes.documents import Ending, changed, life_of
+from dynamo.crdt.documents import read
+from dynamo.crdt.entries import Entry, Kind, Removal, packed
+from dynamo.model.causal_history import Dot
+from dynamo.model.hlc import LOGICAL_BITS
+from dynamo.model.types import Actor, Stamp
+from dynamo.records.codec import decode_record, decode_shown, encode_record, payloads_of
+from dynamo.records.expiry import ending_together, extended, judged_at
+from dynamo.records.record import (
+    NOTHING,
+    Record,
+    RetryWindow,
+    Value,
+    merge,
+    operation_id,
+    seen_by_reader,
+    supersedes,
+)
+
+WINDOW = RetryWindow(64, 10_000)
+REPLICAS = 3
+TTL_MS = 10
+SKEW_MS = 4
+"""What clocks may differ by, where they do."""
+
+
+class Model:
+    """The replicas; beside each until when the elements live of which it has heard, at least."""
+
+    def __init__(self, skew_ms: int = 0) -> None:
+        self.now_ms, self.elements, self.skew_ms = 1_000, 0, skew_ms
+        self.records = [NOTHING] * REPLICAS
+        self.promised: list[dict[bytes, int]] = [{} for _ in range(REPLICAS)]
+        self.counters = [0] * REPLICAS
+
+    def add(self, at: int, late_ms: int) -> None:
+        """One element more, whose author began so long ago; all that is shown here lives on."""
+        self.elements += 1
+        self._change(at, Entry((), Kind.SET, b"%d" % self.elements), late_ms)
+
+    def remove(self, at: int) -> None:
+        """One of the elements is taken out; all others that are shown live on."""
+        if there := self.shown(at):
+            self._change(at, Removal((), Kind.SET, min(there)))
+
+    def touch(self, at: int) -> None:
+        """All that is shown here lives on."""
+        record = ending_together(self.records[at])
+        after_ms = judged_at(record, self.now_ms + self.skew_ms)
+        self.records[at] = extended(record, after_ms, self.now_ms + TTL_MS)
+        self._promise(at)
+
+    def ship(self, source: int, target: int) -> None:
+        """A replica's record reaches another."""
+        incoming = decode_record(encode_record(self.records[source]))
+        self.records[target] = join(self.records[target], incoming)
+        for element, until_ms in self.promised[source].items():
+            known_ms = self.promised[target].get(element, 0)
+            self.promised[target][element] = max(until_ms, known_ms)
+
+    def wait(self, ms: int) -> None:
+        """Time passes."""
+        self.now_ms += ms
+
+    def shown(self, at: int, later_ms: int = 0) -> set[bytes]:
+        """The elements here."""
+        there = map(decode_shown, payloads_of(self.records[at], "crdt", self.now_ms + later_ms))
+        found: set[bytes] = read(there, (), Kind.SET, bytes)
+        return found
+
+    def _change(self, at: int, change: Entry | Removal, late_ms: int = 0) -> None:
+        record, dot = self.records[at], self._dot(at)
+        stamp = Stamp((self.now_ms - late_ms) << LOGICAL_BITS)
+        operation = operation_id(stamp, at, dot.counter)
+        value = Value(*dot, stamp, operation, None)
+        rest = partial(self._dot, at), life_of(self.now_ms, self.skew_ms, TTL_MS), WINDOW
+        try:
+            self.records[at] = changed(record, seen_by_reader(record), [change], value, *rest)
+        except Ending:
+            return  # its author comes again later
+        self._promise(at)
+
+    def _promise(self, at: int) -> None:
+        self.promised[at] |= dict.fromkeys(self.shown(at), self.now_ms + TTL_MS)
+
+    def _dot(self, at: int, above: int = 0) -> Dot:
+        self.counters[at] += 1
+        return Dot(Actor(f"n{at}/x"), self.counters[at])
+
+
+def join(one: Record, other: Record) -> Record:
+    """What both know."""
+    return merge(one, other, "crdt", WINDOW)
+
+
+replica = st.integers(0, REPLICAS - 1)
+adds = st.tuples(st.just("add"), replica, st.integers(0, 3 * TTL_MS))
+ships = st.tuples(st.just("ship"), replica, replica)
+waits = st.tuples(st.just("wait"), st.integers(1, TTL_MS + 3))
+others = st.tuples(st.sampled_from(["touch", "remove"]), replica)
+steps = st.lists(st.one_of(adds, adds, others, ships, waits, waits), max_size=40)
+acts = st.sampled_from([("add", 0, 0), ("touch", 0), ("wait", 0)])
+clock = st.integers(0, SKEW_MS)
+busy = st.lists(st.one_of(adds, ships), min_size=1, max_size=5)
+
+
+def played(moves: list[Any], model: Model | None = None) -> Model:
+    """The model after these steps."""
+    model = model or Model()
+    for name, *arguments in moves:
+        getattr(model, name)(*arguments)
+    return model
+
+
+@given(steps, st.sampled_from([0, SKEW_MS]))
+@settings(max_examples=300)
+def test_a_document_is_there_as_a_whole_or_not(moves: list[Any], skew_ms: int) -> None:
+    model = played(moves, Model(skew_ms))
+    for at in range(REPLICAS):
+        now = model.shown(at)
+        states = [model.shown(at, later_ms) for later_ms in range(3 * TTL_MS)]
+        assert all(state in (now, set()) for state in states)
+        assert states == sorted(states, key=len, reverse=True), "nothing comes back by itself"
+
+
+@given(steps)
+@settings(max_examples=300)
+def test_each_change_lets_all_that_is_there_live_on(moves: list[Any]) -> None:
+    """Whoever has heard of the change shows it, but for what was removed."""
+    model = played(moves)
+    for at in range(REPLICAS):
+        held = {value.payload for value in model.records[at].values}
+        for element, until_ms in model.promised[at].items():
+            if until_ms > model.now_ms and _packed(element) in held:
+                assert element in model.shown(at)
+
+
+@given(busy, busy, waits)
+@settings(max_examples=300)
+def test_what_has_ended_for_all_does_not_come_back(
+    before: list[Any], after: list[Any], wait: Any
+) -> None:
+    """Also where it is not deleted yet, and by a change that was begun while it was there, through
+    a replica that has never heard of it."""
+    model = played(before)
+    model.wait(2 * TTL_MS)
+    old = model.elements
+    played([*after, wait, *after], model)
+    for at in range(REPLICAS):
+        assert all(int(element) > old for element in model.shown(at))
+
+
+@given(st.lists(st.tuples(acts, st.integers(0, SKEW_MS), st.integers(0, TTL_MS)), max_size=20))
+@settings(max_examples=300)
+def test_what_a_new_life_has_followed_is_over_by_all_clocks(moves: list[Any]) -> None:
+    """One record, and a clock for each who changes or reads it."""
+    model, gone = Model(SKEW_MS), set[int]()
+    for name, ahead_ms, wait_ms in moves:
+        model.wait(wait_ms + ahead_ms)
+        played([name], model)
+        there = set(map(int, model.shown(0)))
+        assert not there & gone
+        if there:
+            gone = set(range(1, model.elements + 1)) - there
+        model.wait(-ahead_ms)
+
+
+@given(clock, clock, st.integers(0, 2 * TTL_MS), st.integers(0, 2 * TTL_MS))
+@settings(max_examples=300)
+def test_a_change_joins_what_the_one_before_it_has_left_without_having_heard_of_it(
+    first_ahead_ms: int, second_ahead_ms: int, wait_ms: int, then_ms: int
+) -> None:
+    """Whether that one went on with the document or began anew: the other replica still holds what
+    there was before, and its clock may say that it lives. Or this one begins anew, near the end."""
+    model = Model(SKEW_MS)
+    model.add(0, 0)
+    model.ship(0, 1)
+    model.wait(wait_ms + first_ahead_ms)
+    model.add(0, 0)
+    left, end_ms = model.shown(0), model.now_ms + TTL_MS
+    model.wait(then_ms + second_ahead_ms - first_ahead_ms)
+    model.add(1, 0)
+    assume(b"2" in left and b"3" in model.shown(1))
+    model.ship(0, 1)
+    rest = model.shown(1) - {b"3"}
+    assert rest == left or (not rest and model.now_ms + SKEW_MS >= end_ms)
+
+
+@given(steps)
+@settings(max_examples=300)
+def test_joining_is_a_join(moves: list[Any]) -> None:
+    a, b, c = played(moves).records
+    assert join(a, a) == a
+    assert join(a, b) == join(b, a)
+    assert join(join(a, b), c) == join(a, join(b, c))
+    assert supersedes(join(a, b), a)
+    assert supersedes(join(a, b), b)
+
+
+def _packed(element: bytes) -> bytes:
+
+    return packed(Entry((), Kind.SET, element))

@@ -1,0 +1,167 @@
+"""When a value ends is a join: no order of writes, touches and merges undoes an extension, and
+nothing that has ended comes back.
+
+The naive oracle keeps, beside each replica, every end that it was ever told for an operation.
+"""
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from dynamo.model.causal_history import Dot
+from dynamo.model.types import Actor, OperationId, Stamp
+from dynamo.records.codec import decode_record, encode_record, mark_of
+from dynamo.records.expiry import buried, ended, extended, living
+from dynamo.records.expiry_times import NEVER
+from dynamo.records.record import (
+    NOTHING,
+    UNSEEN,
+    Record,
+    RetryWindow,
+    Value,
+    fate,
+    merge,
+    operation_id,
+    seen_by_reader,
+    supersedes,
+    written,
+)
+
+WINDOW = RetryWindow(64, 10_000)
+REPLICAS = 3
+
+
+class Model:
+    """Three replicas that write, touch, ship and merge."""
+
+    def __init__(self, rule: str) -> None:
+        self.rule = rule
+        self.records = [NOTHING] * REPLICAS
+        self.counters = [0] * REPLICAS
+        self.operations: list[OperationId] = []
+        self.told: list[frozenset[tuple[OperationId, int]]] = [frozenset()] * REPLICAS
+
+    def write(self, at: int, blind: bool, end: int) -> None:
+        """A put of a value that ends at `end` (0: never)."""
+        self.operations.append(operation_id(len(self.operations) + 1 << 16, 1, 1))
+        self._put(at, self.operations[-1], blind, end)
+
+    def retry(self, at: int, number: int, end: int) -> None:
+        """An earlier put once more, by a coordinator that knows nothing of it, and later."""
+        if self.operations:
+            operation = self.operations[number % len(self.operations)]
+            if fate(self.records[at], operation) is None:
+                self._put(at, operation, True, end)
+
+    def _put(self, at: int, operation: OperationId, blind: bool, end: int) -> None:
+        record = self.records[at]
+        seen = UNSEEN if blind else seen_by_reader(record)
+        dot = self._dot(at)
+        value = Value(*dot, Stamp(int.from_bytes(operation[:8], "big")), operation, b"value")
+        rule: object = self.rule
+        self.records[at] = written(record, seen, value, rule, WINDOW, expires_ms=end)  # type: ignore[arg-type]
+        self.told[at] |= {(operation, end or NEVER)}
+
+    def touch(self, at: int, after: int, until: int) -> None:
+        """What lives beyond `after` lives until then at least."""
+        record = self.records[at]
+        alive = {value.operation for value in living(record, after)}
+        self.records[at] = extended(record, after, until)
+        self.told[at] |= {(operation, until) for operation in alive}
+
+    def ship(self, source: int, target: int) -> None:
+        """A replica's record reaches another and is merged there."""
+        incoming = decode_record(encode_record(self.records[source]))
+        self.records[target] = self.join(self.records[target], incoming)
+        self.told[target] |= self.told[source]
+
+    def bury(self, at: int, now: int) -> Record:
+        """What is over at this replica is deleted there."""
+        record, over = self.records[at], ended(self.records[at], now)
+        grave = operation_id(1000 << 16, 0, at)
+        rest: object = self.rule
+        return buried(record, over, self._dot(at), grave, rest, WINDOW, 0)  # type: ignore[arg-type]
+
+    def join(self, one: Record, other: Record) -> Record:
+        """What both know."""
+        return merge(one, other, self.rule, WINDOW)  # type: ignore[arg-type]
+
+    def _dot(self, at: int) -> Dot:
+        self.counters[at] += 1
+        return Dot(Actor(f"n{at}/x"), self.counters[at])
+
+
+replica, moment = st.integers(0, 2), st.integers(1, 20)
+steps = st.lists(
+    st.one_of(
+        st.tuples(st.just("write"), replica, st.booleans(), st.integers(0, 20)),
+        st.tuples(st.just("retry"), replica, st.integers(0, 9), moment),
+        st.tuples(st.just("touch"), replica, moment, moment),
+        st.tuples(st.just("ship"), replica, replica),
+    ),
+    max_size=25,
+)
+rules = st.sampled_from(["siblings", "lww"])
+
+
+def played(rule: str, moves: list[tuple]) -> Model:  # type: ignore[type-arg]
+    """The model after these steps."""
+    model = Model(rule)
+    for name, *arguments in moves:
+        getattr(model, name)(*arguments)
+    return model
+
+
+@given(steps, rules)
+@settings(max_examples=300)
+def test_a_value_ends_at_the_latest_end_that_anybody_told(moves: list, rule: str) -> None:  # type: ignore[type-arg]
+    model = played(rule, moves)
+    for record, told in zip(model.records, model.told, strict=True):
+        for operation in {value.operation for value in record.values}:
+            latest = max(end for each, end in told if each == operation)
+            assert record.expiries.get(operation, NEVER) == latest
+
+
+@given(steps, rules)
+@settings(max_examples=300)
+def test_merging_records_that_end_is_a_join(moves: list, rule: str) -> None:  # type: ignore[type-arg]
+    model = played(rule, moves)
+    (a, b, c), join = model.records, model.join
+    assert join(a, a) == a
+    assert join(a, b) == join(b, a)
+    assert join(join(a, b), c) == join(a, join(b, c))
+    assert supersedes(join(a, b), a)
+    assert supersedes(join(a, b), b)
+
+
+@given(steps, rules)
+def test_bytes_and_marks_tell_when_values_end(moves: list, rule: str) -> None:  # type: ignore[type-arg]
+    model = played(rule, moves)
+    for record in model.records:
+        assert decode_record(encode_record(record)) == record
+    a, b, _ = model.records
+    assert (mark_of(a) == mark_of(b)) == (supersedes(a, b) and supersedes(b, a))
+
+
+@given(steps, rules, moment)
+def test_what_is_buried_is_shown_by_nobody_any_more(moves: list, rule: str, now: int) -> None:  # type: ignore[type-arg]
+    model = played(rule, moves)
+    for at in (1, 2, 0):  # so that all hold the same, as they must before anything is buried
+        model.ship(at, (at + 1) % 3)
+        model.ship((at + 1) % 3, at)
+    record, alive = model.records[0], living(model.records[0], now)
+    grave = model.bury(0, now) if ended(record, now) else record
+    assert living(grave, 0) == alive
+    for late in (record, *played(rule, moves).records):
+        assert living(model.join(grave, late), 0) == alive
+        assert living(model.join(late, grave), 0) == alive
+
+
+@given(steps, moment, moment, moment)
+def test_a_touch_after_the_end_extends_nothing(
+    moves: list, now: int, before: int, until: int
+) -> None:  # type: ignore[type-arg]
+    for record in played("siblings", moves).records:
+        over = ended(record, now)
+        touched = extended(record, now, until)
+        assert over <= ended(touched, now)
+        assert set(living(touched, before)) >= set(living(record, before))

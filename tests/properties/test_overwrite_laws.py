@@ -1,0 +1,94 @@
+"""A write made on a record's bytes is the write made on the record."""
+
+import msgpack
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.config import ConflictRule
+from dynamo.model.hlc import LOGICAL_BITS
+from dynamo.model.types import Actor, ItemKey, Stamp
+from dynamo.records.codec import DIGEST_BYTES, encode_context, encode_record
+from dynamo.records.overwrite import sole_of
+from dynamo.records.record import (
+    NOTHING,
+    UNSEEN,
+    Record,
+    RetryWindow,
+    Value,
+    fate,
+    forgotten,
+    operation_id,
+    seen_by_reader,
+    seen_by_writer,
+    voided,
+    written,
+)
+
+ITEM = ItemKey(b"some item")
+WINDOW = RetryWindow(64, 1000)
+STEPS = st.tuples(st.sampled_from("cab"), st.integers(-20, 200), st.integers(0, 9))
+"""Who coordinates, how many ms later, and 0 for a fence instead of a write."""
+
+
+def value_of(actor: str, counter: int, wall_ms: int) -> Value:
+    stamp = Stamp(wall_ms << LOGICAL_BITS)
+    return Value(Actor(actor), counter, stamp, operation_id(stamp, 7, counter), b"v" * counter)
+
+
+FIRST = written(NOTHING, UNSEEN, value_of("b", 1, 5000), "siblings", WINDOW)
+
+
+@pytest.mark.slow
+@given(
+    st.lists(STEPS, min_size=30, max_size=80),
+    st.builds(RetryWindow, st.sampled_from([1, 12, 20, 64]), st.sampled_from([1, 1000, 100_000])),
+    st.sampled_from(["siblings", "lww"]),
+)
+def test_both_make_the_same_bytes(
+    steps: list[tuple[str, int, int]], window: RetryWindow, rule: ConflictRule
+) -> None:
+    record, wall_ms, tried = FIRST, 5000, [FIRST.values[0].operation]
+    for counter, (actor, later_ms, kind) in enumerate(steps, 2):
+        wall_ms += later_ms
+        value, seen = value_of(actor, counter, wall_ms), seen_by_reader(record)
+        sole = sole_of(encode_record(record))
+        assert sole is not None
+        assert sole.context(ITEM) == encode_context(ITEM, seen)
+        tried.append(value.operation)
+        for each in tried[-12:]:
+            assert sole.takes(each) == (fate(record, each) is None and not forgotten(record, each))
+        if kind == 0:
+            record = voided(record, value.operation, value.actor, counter, window)
+            continue
+        record = written(record, seen, value, rule, window)
+        assert sole.overwrite((*value[:4], b"v" * counter), window) == encode_record(record)
+        after = seen_by_writer(record, seen, value.operation)
+        assert sole.context(ITEM) == encode_context(ITEM, after)
+
+
+NEXT = seen_by_reader(FIRST), value_of("a", 9, 6000)
+OTHERS = {
+    "nothing": NOTHING,
+    "siblings": written(FIRST, UNSEEN, NEXT[1], "siblings", WINDOW),
+    "a gap": written(FIRST, *NEXT, "siblings", WINDOW, 5),
+    "a retry": written(FIRST, *NEXT, "siblings", WINDOW, retried=True),
+    "an end": written(FIRST, *NEXT, "siblings", WINDOW, expires_ms=9000),
+}
+
+
+@pytest.mark.parametrize("record", OTHERS.values(), ids=OTHERS.keys())
+def test_other_records_are_left_alone(record: Record) -> None:
+    assert sole_of(encode_record(record)) is None
+
+
+def test_what_is_cut_short_is_left_alone() -> None:
+    data = encode_record(FIRST)
+    assert not any(sole_of(data[:length]) for length in range(len(data)))
+
+
+@pytest.mark.parametrize("record", OTHERS.values(), ids=OTHERS.keys())
+def test_records_have_the_bytes_that_msgpack_gives_them(record: Record) -> None:
+    """Digests and marks on disks were made of those."""
+    body = encode_record(record)[DIGEST_BYTES:]
+    assert msgpack.packb(msgpack.unpackb(body)) == body

@@ -1,0 +1,69 @@
+"""A row of an export gives back the very bytes that it was made of, whoever wrote them."""
+
+import io
+import json
+
+import msgpack
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.inputs.records import Record, read_records
+from dynamo.inputs.source import open_source
+from dynamo.records.expiry_times import NEVER
+from dynamo_client.backups.transfer.csv_format import parse_cells
+from dynamo_client.backups.transfer.formats import ExportFormat, convert
+from dynamo_client.backups.transfer.parquet_format import parquet_rows, parse_columns
+from dynamo_client.backups.transfer.rows import Row, line_of, parse_record, row_of
+
+SAID = st.recursive(
+    st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats() | st.text(),
+    lambda inner: st.lists(inner) | st.dictionaries(st.text() | st.integers(0, 9), inner),
+    max_leaves=8,
+)
+PAYLOADS = SAID.map(msgpack.packb) | st.binary() | st.text().map(str.encode)
+EXPIRIES = st.just(NEVER) | st.integers(1, 2**43)
+
+
+@st.composite
+def exported_rows(draw: st.DrawFn) -> Row:
+    payloads = draw(st.lists(PAYLOADS, min_size=1, max_size=3))
+    expiries_ms = draw(st.just(()) | st.tuples(*[EXPIRIES] * len(payloads)))
+    return Row(draw(st.binary(min_size=1)), draw(st.binary()), tuple(payloads), expiries_ms)
+
+
+ROWS = exported_rows()
+
+
+@given(ROWS)
+def test_a_line_is_its_row(row: Row) -> None:
+    line = line_of(row)
+    assert line.endswith(b"\n")
+    assert line.count(b"\n") == 1
+    assert row_of(line) == row
+
+
+@given(st.text(min_size=1), st.lists(st.text(), min_size=1, max_size=3))
+def test_what_json_can_say_is_readable(key: str, names: list[str]) -> None:
+    line = line_of(Row(key.encode(), b"", tuple(map(msgpack.packb, names))))
+    assert json.loads(line) == {"key": key, "values": names}
+
+
+@given(st.lists(ROWS, max_size=5))
+def test_a_parquet_file_is_its_rows(rows: list[Row]) -> None:
+    file = io.BytesIO()
+    with parquet_rows(file) as written:
+        for row in rows:
+            written.write(row)
+    assert [parse_record(parse_columns(record)) for record in records_in(file)] == rows
+
+
+@given(st.lists(ROWS, max_size=3), st.sampled_from(["csv", "tsv"]))
+def test_csv_round_trips(rows: list[Row], extension: str) -> None:
+    file = io.BytesIO()
+    convert(io.BytesIO(b"".join(map(line_of, rows))), file, ExportFormat(extension, gzipped=False))
+    assert [parse_record(parse_cells(record)) for record in records_in(file)] == rows
+
+
+def records_in(file: io.BytesIO) -> list[Record]:
+    with open_source(io.BytesIO(file.getvalue())) as source:
+        return [record for _, record in read_records(source, ["key"])]

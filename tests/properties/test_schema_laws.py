@@ -1,0 +1,153 @@
+"""Laws of tables that change: what one quorum wrote another reads, at every step."""
+
+from itertools import combinations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.config import TableConfig
+from dynamo.errors import InvalidRequest
+from dynamo.limits import Limits
+from dynamo.model.schema import TABLES_MAX, Schema, founding_schema, stricter
+from dynamo.model.types import TableId
+
+N_MAX = 5
+
+
+@st.composite
+def tables(draw: st.DrawFn) -> TableConfig:
+    n = draw(st.integers(1, N_MAX))
+    r, w = draw(st.integers(1, n)), draw(st.integers(1, n))
+    return TableConfig("t", TableId(1), n, r, w, sloppy=draw(st.booleans()))
+
+
+def quorums(table: TableConfig, size: int) -> list[set[int]]:
+    """Every set of owners that is one: they are the first N of a preference list."""
+    return [set(some) for some in combinations(range(table.n), size + table.extra)]
+
+
+@given(tables(), tables())
+def test_a_quorum_of_a_settling_table_is_one_before_and_one_after(
+    before: TableConfig, after: TableConfig
+) -> None:
+    now = stricter(before, after)
+    assert now.n == max(before.n, after.n)
+    for letter in "rw":
+        for some in quorums(now, getattr(now, letter)):
+            for table in (before, after):
+                assert len(some & set(range(table.n))) >= getattr(table, letter)
+
+
+@given(tables(), tables())
+def test_who_goes_by_the_table_as_it_was_meets_who_goes_by_it_as_it_settles(
+    before: TableConfig, after: TableConfig
+) -> None:
+    now = stricter(before, after)
+    if before.r + before.w > before.n:
+        for read in quorums(before, before.r):
+            assert all(read & written for written in quorums(now, now.w))
+        for written in quorums(before, before.w):
+            assert all(read & written for read in quorums(now, now.r))
+
+
+@given(tables(), tables())
+def test_a_settling_table_is_as_available_as_the_less_available_of_both(
+    before: TableConfig, after: TableConfig
+) -> None:
+    now = stricter(before, after)
+    for letter in "rw":
+        may_be_away = now.n - (getattr(now, letter) + now.extra)
+        assert may_be_away >= 0
+        assert may_be_away == min(t.n - getattr(t, letter) for t in (before, after))
+
+
+@given(tables(), tables())
+def test_a_whole_read_shows_every_write_also_while_a_table_settles(
+    before: TableConfig, after: TableConfig
+) -> None:
+    now = stricter(before, after)
+    assert now.r_whole <= now.n - now.extra
+    for written in (*quorums(before, before.w), *quorums(now, now.w)):
+        assert all(read & written for read in quorums(now, now.r_whole))
+
+
+class TestOrders:
+    """Any sequence of orders against a plain list of them."""
+
+    orders = st.lists(
+        st.tuples(
+            st.sampled_from(("create", "alter", "drop", "settle")),
+            st.sampled_from("abcd"),
+            st.fixed_dictionaries(
+                {},
+                optional={"n": st.integers(1, 4), "r": st.integers(1, 4), "sloppy": st.booleans()},
+            ),
+        ),
+        max_size=30,
+    )
+
+    @given(orders)
+    def test_no_id_is_used_twice_and_what_was_dropped_is_known(
+        self, orders: list[tuple[str, str, dict[str, int]]]
+    ) -> None:
+        schema = founding_schema([TableConfig("a", TableId(7))])
+        seen, gone = {7}, set[int]()
+        for order, name, options in orders:
+            before = schema
+            try:
+                schema = _done(schema, order, name, options)
+            except InvalidRequest:
+                continue
+            ids = {table.id for table in schema.tables}
+            fresh, left = (
+                ids - {table.id for table in before.tables},
+                {table.id for table in before.tables} - ids,
+            )
+            assert not fresh & seen
+            seen, gone = seen | fresh, gone | left
+            assert all(schema.is_dropped(id) == (id in gone) for id in range(60))
+            assert len(schema.dropped) <= len(schema.tables) + 2
+            assert {table.id for table in schema.in_force()} == ids
+            assert Schema.from_value(schema.as_value()) == schema
+
+
+def _done(schema: Schema, order: str, name: str, options: dict[str, int]) -> Schema:
+    match order:
+        case "create":
+            return schema.created(name, options, 3, Limits())
+        case "alter":
+            return schema.altered(name, options, 3, Limits())
+        case "drop":
+            return schema.without(name)
+    return schema.settled()
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        ({"conflict_rule": "lww"}, "conflict_rule of a is siblings for ever"),
+        ({"id": 9}, "id of a is 7 for ever"),
+        ({"n": 4}, "N=4 is above the 3 nodes that hold data"),
+        ({"w": 4}, "W=4 is above N=3"),
+        ({"speed": 4}, "a table has no speed"),
+        ({"r": None}, "tables.a.r: None must be a whole number"),
+        ({"r": 2}, "a is like that already"),
+        ({"value_bytes_max": 1 << 40}, "is above"),
+    ],
+)
+def test_what_would_break_a_table_is_refused_with_the_reason(
+    options: dict[str, object], reason: str
+) -> None:
+    schema = founding_schema([TableConfig("a", TableId(7))])
+    with pytest.raises(InvalidRequest, match=reason):
+        schema.altered("a", options, 3, Limits())
+
+
+def test_tables_have_a_bound() -> None:
+    schema = founding_schema(())
+    for number in range(TABLES_MAX):
+        schema = schema.created(f"t{number}", {}, 3, Limits())
+    with pytest.raises(InvalidRequest, match="no more can be"):
+        schema.created("one-more", {}, 3, Limits())
+    schema.without("t7").created("one-more", {}, 3, Limits())

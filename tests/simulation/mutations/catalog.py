@@ -1,0 +1,472 @@
+"""Planted bugs: mistakes that stores of this kind have made, to show that the simulator sees them.
+
+Each is a few functions put in place of the right ones while a scenario runs. A checker that cannot
+find every one of these within 200 seeds is not worth trusting; `tests/simulation` holds it to that.
+
+    with planted(bug := BUGS["acknowledge before fsync"]):
+        assert Scenario(seed, bug.shape).run().violation
+"""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any
+
+from dynamo.config import ConflictRule
+from dynamo.coordination.decisions import REPAIRS, TAG_MASK, AllAgree
+from dynamo.coordination.identity import Identity
+from dynamo.coordination.reads import query as queries
+from dynamo.coordination.reads.pages import Answer, Page, merged_page
+from dynamo.coordination.writes import record_builder as composing
+from dynamo.coordination.writes.outcomes import NOT_APPLIED, OutcomeCoordinator
+from dynamo.coordination.writes.put import PutCoordinator
+from dynamo.kernel.kernel import Kernel
+from dynamo.kernel.requests import RequestRouter
+from dynamo.messages.kv import (
+    REPLICA_RECORD,
+    Ack,
+    ReplicaPut,
+    ReplicaRecord,
+    ReplicaRefused,
+    Send,
+    Source,
+)
+from dynamo.model.types import NodeId
+from dynamo.records import record as records
+from dynamo.records.record import CausalContext, Record, RetryWindow, Value
+from dynamo.repair.gc import tombstones as collections
+from dynamo.repair.gc.stable_vectors import StableVectors
+from dynamo.repair.gc.tombstones import TombstoneGc
+from dynamo.repair.handoff.delivery import Handoff
+from dynamo.repair.handoff.hints import Hint, Hints, hint_key
+from dynamo.repair.handoff.transfers import Transfers
+from dynamo.repair.recovery import boot as boots
+from dynamo.repair.recovery.boot import Boot
+from dynamo.repair.recovery.rebuild import Rebuild
+from dynamo.replica.replica import Replica
+from dynamo.ring.joint import Rings
+from dynamo.storage.table import checkpoint as checkpoints
+from dynamo.testing.checkers.history import Write
+from dynamo.testing.cluster import node
+from dynamo.testing.cluster.disk import SimulatedFiles
+from dynamo.testing.cluster.store import Store
+from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
+from dynamo.testing.workloads.client import Client
+from dynamo.testing.workloads.workload import Mix
+from mutations import batches as planted_batches
+from mutations import documents as planted_documents
+from mutations import reads as planted_reads
+from mutations import repairs as planted_repairs
+from mutations import tables as planted_tables
+from mutations import ttl as planted_lives
+from mutations import watches as planted_watches
+from mutations.mutation import Mutation, planted
+
+__all__ = ["BUGS", "RARE", "planted"]
+
+# durability
+
+
+def _kick_and_tell(self: Store) -> None:
+    if self._group is None and (group := self.engine.real.take_group()) is not None:
+        self._group = self._syncing = group
+        self.disk.world.at(self.disk.sync_ms(), self._sync, group)
+        self._persisted([token for token in group.tokens if token is not None])
+
+
+def _synced_and_told_before(self: Store, group: Any) -> None:
+    self.engine.real.synced(group)
+    self._group = None
+    self.kick()
+
+
+def _sync_nothing(self: SimulatedFiles, handle: int) -> None:
+    return None
+
+
+_slices = checkpoints.Checkpoint.slices
+
+
+def _position_first(self: checkpoints.Checkpoint) -> Iterator[checkpoints.Slice]:
+    def store_position() -> int:
+        generation, begun = self._log.first_needed(self._number)
+        position = checkpoints.Position(self._number, generation, begun, self._clean)
+        checkpoints.write_position(self._table, position)
+        return 0
+
+    yield store_position
+    yield from _slices(self)
+
+
+# who writes
+
+_boot = boots.boot
+
+
+def _epoch_stays(found: Any, mine: Any, bootstrap: bool, wall_ms: int) -> Boot:
+    made = _boot(found, mine, bootstrap, wall_ms)
+    if made.epoch == 1:
+        return made
+    return made._replace(epoch=1, unclean_epoch=min(made.unclean_epoch, 1))
+
+
+def _no_gap(found: Any, mine: Any, bootstrap: bool, wall_ms: int) -> Boot:
+    return _boot(found, mine, bootstrap, wall_ms)._replace(unclean_epoch=0)
+
+
+def _same_incarnation(found: Any, mine: Any, bootstrap: bool, wall_ms: int) -> Boot:
+    return _boot(found, mine, bootstrap, wall_ms)._replace(incarnation="000000000")
+
+
+def _nothing_missing(found: Any, mine: Any, bootstrap: bool, wall_ms: int) -> Boot:
+    return _boot(found, mine, bootstrap, wall_ms)._replace(missing=frozenset())
+
+
+_new_rebuild = Rebuild.__init__
+
+
+def _one_source(self: Rebuild, *arguments: Any) -> None:
+    _new_rebuild(self, *arguments)
+    self._quorums = [(1, 1)]
+
+
+# what travels
+
+_written = records.written
+
+
+def _bare_dot(
+    record: Record, seen: CausalContext, value: Value, *rest: Any, **named: Any
+) -> Record:
+    after = _written(record, seen, value, *rest, **named)
+    return after._replace(values=tuple(v for v in after.values if v.operation == value.operation))
+
+
+def _overwrite(self: Replica, key: Any, record: bytes, *_: Any, **__: Any) -> tuple[bytes, bool]:
+    return record, True
+
+
+_replica_put = Replica.put
+
+
+def _repair_overwrites(
+    self: Replica, source: Source, message: ReplicaPut, *rest: Any, **named: Any
+) -> list[Any]:
+    if message.id & TAG_MASK != REPAIRS:
+        return _replica_put(self, source, message, *rest, **named)
+    self._store.put(message.key, message.record, Ack(source, message.id, None, True))
+    return []
+
+
+def _put_sees_all(record: Record, seen: CausalContext, operation: Any) -> CausalContext:
+    return records.seen_by_reader(record)
+
+
+def _no_operations(one: Any, other: Any) -> dict[Any, int]:
+    return {}
+
+
+def _first_come(value: Value) -> tuple[int, bytes]:
+    return 0, b""
+
+
+_settle = PutCoordinator._settle
+
+
+def _agree_too_early(self: PutCoordinator, id: int, put: Any) -> list[Any]:
+    decisions: list[Any] = _settle(self, id, put)
+    return [*decisions, AllAgree(put.key, put.composed.data)] if put.composed.gaps else decisions
+
+
+# who is counted
+
+_acknowledge = PutCoordinator.acknowledge
+
+
+def _count_twice(self: PutCoordinator, node: Any, id: int, *rest: Any) -> list[Any]:
+    put = self._open.get(id)
+    if put is not None and node not in put.pending:
+        put.pending.append(node)
+    return _acknowledge(self, node, id, *rest)
+
+
+_new_kernel = Kernel.__init__
+
+
+def _always_ready(self: Kernel, *arguments: Any) -> None:
+    _new_kernel(self, *arguments)
+    self._counting.ready |= self._mine
+
+
+_ship = OutcomeCoordinator._ship
+
+
+def _no_fence(
+    self: OutcomeCoordinator, id: int, inquiry: Any, record: Record, verdict: str, n: int
+) -> Any:
+    if verdict == NOT_APPLIED:
+        return self._close(id, verdict)
+    return _ship(self, id, inquiry, record, verdict, n)
+
+
+# what is removed
+
+
+def _covered(*_: Any) -> bool:
+    return True
+
+
+def _always_equal(self: TombstoneGc, name: Any) -> int:
+    return 1
+
+
+# hints
+
+_fill = Handoff._filled
+_hinted_answer = Hints.get
+
+
+def _drop_at_once(self: Handoff, owner: Any, round_: Any, now_ms: float) -> list[Any]:
+    effects: list[Any] = _fill(self, owner, round_, now_ms)
+    for sent in round_.in_flight.values():
+        self._hints.delivered(sent.hint)
+    return effects
+
+
+def _nothing_counts(self: Hints, source: Source, message: Any) -> Send | None:
+    answer = _hinted_answer(self, source, message)
+    if answer is not None and isinstance(answer.message, ReplicaRefused):
+        return Send(source, ReplicaRecord(REPLICA_RECORD, message.id, None))
+    return answer
+
+
+def _drop_what_is_there(self: Hints, hint: Hint) -> bool:
+    newest = self._store.get(hint_key(hint.owner, hint.key))
+    return newest is not None and _delivered(self, hint._replace(record=newest))
+
+
+_delivered = Hints.delivered
+
+# queries
+
+
+def _furthest_end(
+    answers: list[tuple[NodeId, Answer]], rule: ConflictRule, window: RetryWindow, *, reverse: bool
+) -> Page:
+    ends = [answer.items[-1][0] for _, answer in answers if answer.more]
+    whole = [(node, answer._replace(more=False)) for node, answer in answers]
+    page = merged_page(whole, rule, window, reverse=reverse)
+    return page._replace(upto=min(ends) if reverse else max(ends)) if ends else page
+
+
+# the client
+
+_attempt = Client._attempt
+
+
+def _new_operation(self: Client, write: Write, *rest: Any) -> None:
+    if write.attempts:
+        self._sequence += 1
+        stamp = self._hybrid.next(self.clock.wall_ms())
+        write.operation = records.operation_id(stamp, self._session, self._sequence)
+    _attempt(self, write, *rest)
+
+
+_LONELY = ScenarioConfig(
+    nodes=5, keys=80, tracks=4, kinds=("loss",), mix=Mix(get=60, delete_blind=0)
+)
+_AWAY = ScenarioConfig(
+    nodes=6,
+    keys=4,
+    tracks=6,
+    hasty=0.0,
+    kinds=("partition", "one-way", "pause", "crash", "flapping", "partition", "crash", "restart"),
+    gap_ms=10.0,
+    tables=tuple(replace(t, n=2, r=2 if t.conflict_rule == "lww" else 1, w=2) for t in TABLES),
+)
+_BROWSED = ScenarioConfig(
+    nodes=3,
+    operations=600,
+    tracks=4,
+    kinds=("crash", "partition", "pause", "loss", "restart"),
+    browsers=6,
+)
+_CRASHES = ScenarioConfig(
+    nodes=3, tracks=4, kinds=("crash", "crash", "loss", "delay", "slow disk", "pause")
+)
+_DISKS = ScenarioConfig(
+    nodes=3, tracks=4, kinds=("lost disk", "lost disk", "crash", "delay", "loss", "slow disk")
+)
+_CHANGES = ScenarioConfig(
+    nodes=3,
+    tracks=4,
+    kinds=("join", "leave", "weight", "partition", "one-way", "crash", "pause", "reordering"),
+)
+
+_DELETES = ScenarioConfig(
+    nodes=3,
+    keys=120,
+    tracks=4,
+    kinds=("crash", "pause", "loss", "delay", "partition"),
+    timing=replace(TIMING, exchange_interval_ms=200, tombstone_age_ms=300),
+)
+
+BUGS = {
+    "acknowledge before fsync": Mutation(
+        "A power loss takes acknowledged writes along.",
+        ((Store, "kick", _kick_and_tell), (Store, "_synced", _synced_and_told_before)),
+    ),
+    "sync that does not sync": Mutation(
+        "The same, one floor deeper: the file's bytes were never forced out.",
+        ((SimulatedFiles, "fdatasync", _sync_nothing),),
+        seed=2,
+    ),
+    "checkpoint number before its data": Mutation(
+        "A crash between the two leaves a log that is believed to be covered.",
+        ((checkpoints.Checkpoint, "slices", _position_first),),
+        _CRASHES,
+    ),
+    "dot reissued after a crash": Mutation(
+        "A new write bears the dot of an old one, and replicas drop it as known (riak's kv679).",
+        ((node, "boot", _epoch_stays),),
+        _CRASHES,
+    ),
+    "no gap after an unclean start": Mutation(
+        "A restarted coordinator claims to have seen what it shipped and forgot (kv679).",
+        ((node, "boot", _no_gap),),
+        _CRASHES,
+        seed=1,
+    ),
+    "lost disk keeps its incarnation": Mutation(
+        "An empty disk issues the dots of the lost one once more.",
+        ((node, "boot", _same_incarnation), (Boot, "number", property(lambda self: 1))),
+        _DISKS,
+        seed=7,
+    ),
+    "lost disk counts at once": Mutation(
+        "A node with an empty disk answers reads before it has rebuilt.",
+        ((node, "boot", _nothing_missing),),
+        _DISKS,
+        seed=5,
+    ),
+    "rebuilding node counts for reads": Mutation(
+        "The same, in the one set that says which partitions count.",
+        ((Kernel, "__init__", _always_ready), (RequestRouter, "_counts", lambda *_: True)),
+        _DISKS,
+        seed=5,
+    ),
+    "rebuilt from one source": Mutation(
+        "One co-owner need not hold what the lost disk and another had acknowledged.",
+        ((Rebuild, "__init__", _one_source),),
+        _DISKS,
+    ),
+    "bare dot shipped": Mutation(
+        "The history travels without the siblings that it covers: they vanish.",
+        ((composing, "written", _bare_dot),),
+    ),
+    "replica overwrites": Mutation(
+        "What arrives last wins, whatever it knows.",
+        ((Replica, "joined", _overwrite),),
+    ),
+    "repair overwrites": Mutation(
+        "A repair brings back the state of a moment ago.",
+        ((Replica, "put", _repair_overwrites),),
+        seed=4,
+    ),
+    "put returns a context of unseen siblings": Mutation(
+        "The writer's next put replaces what it never saw.",
+        ((composing, "seen_by_writer", _put_sees_all),),
+    ),
+    "merge forgets operations": Mutation(
+        "A retry is applied twice, also after its value was replaced.",
+        ((records, "_joined_operations", _no_operations),),
+    ),
+    "retry as a new operation": Mutation(
+        "The same, by the client.",
+        ((Client, "_attempt", _new_operation),),
+    ),
+    "lww by arrival": Mutation(
+        "Replicas keep whichever value they met first.",
+        ((records, "_lateness", _first_come),),
+    ),
+    "gaps closed too early": Mutation(
+        "A gap is declared seen although a replica may hold something in it.",
+        ((PutCoordinator, "_settle", _agree_too_early),),
+        _CRASHES,
+        seed=1,
+    ),
+    "acknowledgement counted twice": Mutation(
+        "A message that arrives twice makes a quorum of one.",
+        ((PutCoordinator, "acknowledge", _count_twice),),
+        seed=5,
+    ),
+    "one side's quorum counts during a move": Mutation(
+        "Writes of a ring change are on too few of the owners before or after it.",
+        ((Rings, "extra", lambda *_: 0),),
+        _CHANGES,
+    ),
+    "copied before it was copied": Mutation(
+        "A change ends while a new owner still lacks what only former owners hold.",
+        ((Transfers, "lacking", lambda _: {}),),
+        _CHANGES,
+        seed=3,
+    ),
+    "hint dropped before its owner has it": Mutation(
+        "A crash of the owner in that moment, and the copy is gone that the writer was told of.",
+        ((Handoff, "_filled", _drop_at_once),),
+    ),
+    "newer hint dropped with the delivered one": Mutation(
+        "A write that was merged into a hint while it was on its way goes with it.",
+        ((Hints, "delivered", _drop_what_is_there),),
+        seed=73,
+    ),
+    "fallback without a hint counts for reads": Mutation(
+        "Somebody who knows nothing says `not found` in place of an owner that has it.",
+        ((Hints, "get", _nothing_counts),),
+        _LONELY,
+        seed=2,
+    ),
+    "stand-in takes what it handed over for seen": Mutation(
+        "It wrote while no owner was reached, and again later: the first write is overwritten.",
+        ((Identity, "forget", lambda *_: None),),
+        _AWAY,
+        seed=111,
+    ),
+    "page ends where the furthest answer does": Mutation(
+        "What the other replicas hold before that is never read: a query has gaps.",
+        ((queries, "merged_page", _furthest_end),),
+        _BROWSED,
+        seed=108,
+    ),
+    "not applied without a fence": Mutation(
+        "A write that was still on its way appears after its author was told it never will.",
+        ((OutcomeCoordinator, "_ship", _no_fence),),
+        ScenarioConfig(hasty=0.5),
+    ),
+    "removal by clock": Mutation(
+        "A tombstone goes when it is old; a replica that was away brings the value back.",
+        ((collections, "covers", _covered),),
+        _DELETES,
+    ),
+    "vouched for without comparing": Mutation(
+        "A replica claims to have had what it never got, and drops it when it comes.",
+        ((TombstoneGc, "_root", _always_equal),),
+        _DELETES,
+        seed=7,
+    ),
+    **planted_lives.BUGS,
+    **planted_repairs.BUGS,
+    **planted_reads.BUGS,
+    **planted_documents.BUGS,
+    **planted_watches.BUGS,
+    **planted_batches.BUGS,
+    **planted_tables.BUGS,
+}
+"""Every planted bug by its name."""
+
+RARE = {
+    "floor left behind by a copy": Mutation(
+        "Who owns a partition next denies a delete that was applied, and its value seems lost.",
+        ((StableVectors, "floors", lambda *_: ()),),
+    ),
+}
+"""Those that one seed in hundreds shows. Named tests plant them, and want them found at once."""

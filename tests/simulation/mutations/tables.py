@@ -1,0 +1,53 @@
+"""Planted bugs of tables that are altered (`planted`): each forgets what the owners do not have."""
+
+from dataclasses import replace
+from typing import Any
+
+from dynamo.config import TableConfig
+from dynamo.model.schema import Schema
+from dynamo.repair.anti_entropy.service import AntiEntropy
+from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
+from mutations.mutation import Mutation
+
+
+def _as_wanted(self: Schema) -> tuple[TableConfig, ...]:
+    return self.tables
+
+
+def _in_sync(self: AntiEntropy, *since: Any) -> bool:
+    return True
+
+
+_ALTERED = ScenarioConfig(
+    nodes=5,
+    keys=24,
+    tracks=4,
+    kinds=("loss", "one-way", "partition", "delay"),
+    spares=0,
+    table_orders=40,
+)
+
+BUGS = {
+    "altered table in force at once": Mutation(
+        "N is raised, and reads ask owners that have nothing yet.",
+        ((Schema, "in_force", _as_wanted),),
+        _ALTERED,
+        seed=1,
+    ),
+    "altered table settled before its owners agree": Mutation(
+        "R is lowered, and reads ask the one owner that a write did not reach.",
+        ((AntiEntropy, "in_sync_since", _in_sync),),
+        _ALTERED._replace(
+            keys=200,
+            operations=4000,
+            tracks=1,
+            kinds=("partition", "crash"),
+            gap_ms=300.0,
+            tables=TABLES[:1],
+            timing=replace(TIMING, exchange_interval_ms=5000),
+            table_orders=60,
+        ),
+        seed=8,
+    ),
+}
+"""By their names."""

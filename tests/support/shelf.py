@@ -1,0 +1,97 @@
+"""Items of one partition key in a cluster of kernels, and who reads them in order."""
+
+from typing import Any
+
+from kernel_cluster import CART, KernelCluster
+
+from dynamo.errors import Code
+from dynamo.messages.kv import PUT, Failed, Put, PutResponse
+from dynamo.messages.query import QUERY, Query, QueryResponse
+from dynamo.model.keys import parse_item_key
+from dynamo.model.ranges import RangeScan, query_of, scan_of
+from dynamo.model.types import ItemKey, TableId
+
+SHELF = b"shelf"
+
+
+class Shelf:
+    """One partition key, `shelf`, of a table."""
+
+    def __init__(self, cluster: KernelCluster, table: TableId = CART) -> None:
+        self.cluster, self.table = cluster, table
+        self.partition = cluster.place(SHELF, table)[0]
+        self.owners = cluster.ring.preference_list(self.partition, 3)
+        self._last_id = 1000
+
+    def put(self, at: str, sort_key: bytes, value: bytes | None, context: bytes = b"") -> bytes:
+        """A write that must succeed; its context."""
+        self._last_id = id = self._last_id + 1
+        operation = self.cluster.operation()
+        item = (self.table, SHELF, sort_key, context, value, operation, 0)
+        self.cluster.hear(at, Put(PUT, id, 0, 0, *item))
+        self.cluster.settle()
+        answer = self.cluster.answers[id]
+        assert isinstance(answer, PutResponse), answer
+        return answer.context
+
+    def fill(self, at: str, count: int) -> list[bytes]:
+        """So many items; their sort keys."""
+        names = [b"%03d" % number for number in range(count)]
+        for name in names:
+            self.put(at, name, b"value " + name)
+        return names
+
+    def walk(self, **wanted: Any) -> RangeScan:
+        """A query of the shelf."""
+        most = self.cluster.config.limits.sort_key_bytes_max
+        return query_of(self.partition, self.table, SHELF, **wanted, sort_key_bytes_max=most)
+
+    def everything(self) -> RangeScan:
+        """A scan of the table."""
+        return scan_of(self.table, self.cluster.ring.partitions)
+
+    def ask(self, at: str, walk: RangeScan, limit: int = 100, **fields: int) -> int:
+        """Ask for a page; the request's id. Nothing is delivered yet."""
+        self._last_id = id = self._last_id + 1
+        query = Query(QUERY, id, 0, 0, *walk.span, limit, 0)
+        self.cluster.hear(at, query._replace(**fields))
+        return id
+
+    def answer(self, at: str, walk: RangeScan, limit: int = 100, **fields: int) -> Any:
+        """What a client is told in the end."""
+        id = self.ask(at, walk, limit, **fields)
+        self.cluster.settle()
+        return self.cluster.answers[id]
+
+    def page(self, at: str, walk: RangeScan, limit: int = 100) -> QueryResponse:
+        """A page that must come."""
+        answer = self.answer(at, walk, limit)
+        assert isinstance(answer, QueryResponse), answer
+        return answer
+
+    def read(
+        self, at: str, walk: RangeScan, limit: int = 100
+    ) -> list[tuple[bytes, tuple[bytes, ...]]]:
+        """All that is left of a walk, in as many pages as it takes: sort keys and siblings."""
+        found: list[tuple[bytes, tuple[bytes, ...]]] = []
+        left: RangeScan | None = walk
+        while left is not None:
+            _, _, items, upto, _ = self.page(at, left, limit)
+            found += [(sort_key_of(key), values) for key, values, _ in items]
+            left = left.behind(upto)
+        return found
+
+    def names(self, at: str, walk: RangeScan | None = None, limit: int = 100) -> list[bytes]:
+        """The sort keys alone."""
+        return [name for name, _ in self.read(at, walk or self.walk(), limit)]
+
+
+def sort_key_of(key: ItemKey) -> bytes:
+    """The last part of an item key."""
+    return parse_item_key(key)[3]
+
+
+def code_of(answer: Any) -> Code:
+    """Why a request failed."""
+    assert isinstance(answer, Failed), answer
+    return Code(answer.code)

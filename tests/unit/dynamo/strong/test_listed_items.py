@@ -1,0 +1,53 @@
+"""Which items a strong table has: what a majority of the owners knows, and who does not count."""
+
+from brain_cluster import N1, N2, N3, BrainCluster
+from test_votes import KEYS, item, written
+
+from dynamo.errors import Code
+from dynamo.messages.kv import Failed
+from dynamo.messages.query import QUERY, QUERY_KEYS, Query, QueryKeys, QueryResponse
+from dynamo.model.keys import register_key
+from dynamo.model.types import ItemKey, NodeId
+
+
+def listed(cluster: BrainCluster, node: NodeId, key: bytes) -> object:
+    """Every item of the table in the partition of a key."""
+    place = item(cluster, key)
+    span = ItemKey(place[:6]), ItemKey(place + b"\x00")
+    return cluster.ask(node, QueryKeys(QUERY_KEYS, cluster.next_id(), 0, 0, *span, False, 100))
+
+
+def test_a_majority_knows_every_item() -> None:
+    cluster = written()
+    for lacking in (N1, N2, N3):
+        place = register_key(item(cluster, KEYS[0]))
+        register = cluster.stores[lacking].get(place)
+        assert register is not None
+        cluster.stores[lacking].delete(place, None)
+        for node in (N1, N2, N3):
+            answer = listed(cluster, node, KEYS[0])
+            assert isinstance(answer, QueryResponse)
+            assert item(cluster, KEYS[0]) in [key for key, *_ in answer.items]
+        cluster.stores[lacking].put(place, register, None)
+
+
+def test_a_new_life_without_a_vote_does_not_count() -> None:
+    cluster = written()
+    cluster.hold(N1)
+    cluster.hold(N2)
+    cluster.lose_disk(N3)
+    cluster.settle()
+    cluster.part(N1)
+    cluster.release(N2)
+    answer = listed(cluster, N2, KEYS[0])
+    assert isinstance(answer, Failed)
+    assert answer.code == Code.QUORUM_NOT_REACHED
+    assert N3 in dict(answer.causes)
+
+
+def test_whoever_asks_for_values_is_told_to_ask_otherwise() -> None:
+    cluster = written()
+    place = item(cluster, KEYS[0])
+    span = ItemKey(place[:6]), place
+    answer = cluster.ask(N1, Query(QUERY, cluster.next_id(), 0, 0, *span, False, 100, 0))
+    assert answer.code == Code.INVALID_REQUEST

@@ -1,0 +1,99 @@
+"""Who votes on strong items after a disk was lost."""
+
+from dataclasses import replace
+
+from brain_cluster import N1, N2, N3, BrainCluster
+from kernel_world import KernelWorld, sent
+
+from dynamo.config import builtin
+from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
+from dynamo.messages.strong import (
+    ACCEPTOR_STATE_REQUEST,
+    STRONG_GET,
+    STRONG_PUT,
+    AcceptorStateRequest,
+    StrongGet,
+    StrongPut,
+)
+from dynamo.model.keys import item_key, register_key
+from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
+from dynamo.records.record import operation_id
+from dynamo.ring.hashing import partition_of, token_of
+from dynamo.strong.acceptor import Acceptor, Ballot
+from dynamo.strong.acceptor_store import ONLY_COPIED
+from dynamo.strong.register import ANY_VERSION
+
+LEDGER = TableId(8)
+KEYS = [b"key-%d" % number for number in range(20)]
+
+
+def written() -> BrainCluster:
+    """Three nodes that have decided something about each key."""
+    cluster = BrainCluster()
+    for number, key in enumerate(KEYS, 1):
+        change = (ANY_VERSION, b"v", operation_id(1 << 40 | number, 1, number), False)
+        put = StrongPut(STRONG_PUT, cluster.next_id(), 0, 0, LEDGER, key, b"", *change)
+        assert cluster.ask(N1, put).version == 1
+    return cluster
+
+
+def item(cluster: BrainCluster, key: bytes) -> ItemKey:
+    return item_key(partition_of(token_of(LEDGER, key), cluster.partitions), LEDGER, key, b"")
+
+
+def accepted(cluster: BrainCluster, node: NodeId, key: bytes) -> Ballot:
+    """The ballot of what a node holds."""
+    held = cluster.stores[node].get(register_key(item(cluster, key)))
+    assert held is not None
+    return Acceptor.decoded(held).accepted
+
+
+def vote(cluster: BrainCluster, node: str, key: bytes) -> tuple[int, object]:
+    """What a node answers to a proposer of its epoch: (kind, why or ballot)."""
+    core = cluster.cores[node]  # type: ignore[index]
+    epoch = core.topology.epoch
+    ask = AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, 1, item(cluster, key), epoch, (0, 0, ""))
+    (answer,) = core.kernel._handlers[AcceptorStateRequest](N1, ask, Instant(cluster.now_ms, 0))
+    return answer.message.kind, answer.message[2]
+
+
+def test_a_new_life_has_no_vote_until_an_epoch_names_it_and_all_is_copied_in_that() -> None:
+    cluster = written()
+    cluster.hold(N1)
+    cluster.hold(N2)
+    cluster.lose_disk(N3)
+    cluster.settle()
+    assert vote(cluster, N3, KEYS[0]) == (REPLICA_REFUSED, "has no vote in this epoch yet")
+    cluster.release(N1)
+    cluster.release(N2)
+    while cluster.cores[N3].topology.epoch == 1:
+        cluster.pass_ms(1, step_ms=1)
+    kernel = cluster.cores[N3].kernel
+    assert kernel.missing_partitions() == cluster.partitions, "nothing copied before counts"
+    assert vote(cluster, N3, KEYS[0]) == (REPLICA_REFUSED, "rebuilding or not an owner")
+    cluster.pass_ms(3000)
+    for key in KEYS:
+        assert accepted(cluster, N3, key) == accepted(cluster, N1, key)
+        assert vote(cluster, N3, key) == (REPLICA_REFUSED, ONLY_COPIED)
+
+
+def test_what_was_decided_survives_the_loss_of_all_disks_one_after_the_other() -> None:
+    cluster = written()
+    for name in (N1, N2, N3):
+        cluster.lose_disk(name)
+        cluster.pass_ms(3000)
+    for node in (N1, N2, N3):
+        for key in KEYS:
+            get = StrongGet(STRONG_GET, cluster.next_id(), 0, 0, LEDGER, key, b"")
+            answer = cluster.ask(node, get)
+            assert (answer.version, answer.payload) == (1, b"v")
+
+
+def test_who_syncs_at_intervals_may_forget_a_vote_and_has_none() -> None:
+    usual = builtin()
+    nodes = tuple(replace(node, durability="interval") for node in usual.nodes)
+    world = KernelWorld(config=replace(usual, nodes=nodes))
+    place = item_key(PartitionId(0), LEDGER, b"k", b"")
+    ask = AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, 1, place, 1, (0, 0, ""))
+    (answer,) = sent(world.hear(N2, ask), ReplicaRefused)
+    assert answer.cause == "does not sync what it promises"
