@@ -25,8 +25,18 @@ OLD_MS = 50.0
 
 _REQUESTS = frozenset(
     (
-        *(PUT, GET, OUTCOME_REQUEST, BATCH_PUT, BATCH_GET, TOUCH),
-        *(QUERY, QUERY_KEYS, WATCH, STRONG_PUT, STRONG_GET, STRONG_TOUCH),
+        PUT,
+        GET,
+        OUTCOME_REQUEST,
+        BATCH_PUT,
+        BATCH_GET,
+        TOUCH,
+        QUERY,
+        QUERY_KEYS,
+        WATCH,
+        STRONG_PUT,
+        STRONG_GET,
+        STRONG_TOUCH,
     )
 )
 _LATE = Failure(Code.DEADLINE_EXCEEDED, "the request arrived after its deadline")

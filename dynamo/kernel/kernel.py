@@ -170,7 +170,12 @@ class Kernel:
         self._known: RepairState = known
         self.regroup = known.settled.regroup
         self._scope = scope = CoordinatorState(
-            *(config, rings, identity, known.trees, metrics, known.settled),
+            config,
+            rings,
+            identity,
+            known.trees,
+            metrics,
+            known.settled,
             None if before is None else before.scope,
         )
         if tenure is not None:
@@ -184,12 +189,14 @@ class Kernel:
         self._repairs, self._forwards = ReadRepair(scope), Forwarder(scope)
         self._hottest = HotKeys(scope)
         self._replica = Replica(
-            *(known.trees, scope.tables, scope.window, self._counting.ready, metrics),
-            *(
-                identity.forgetting,
-                known.settled,
-                vouching(scope, tenure and tenure.reconfiguration),
-            ),
+            known.trees,
+            scope.tables,
+            scope.window,
+            self._counting.ready,
+            metrics,
+            identity.forgetting,
+            known.settled,
+            vouching(scope, tenure and tenure.reconfiguration),
         )
         self._plug_in(store, missing, None if before is None else before.swim)
         self._effects: list[Effect] = []
@@ -216,12 +223,24 @@ class Kernel:
         self._outcomes = OutcomeCoordinator(scope, self.hints.everything, holds)
         reconfiguration = tenure.reconfiguration if tenure else None
         acceptors, self._strong, others = strong_of(
-            *(scope, store, self._counting.ready, lambda: self._now.wall_ms),
-            *(reconfiguration is None or reconfiguration.is_voter, self._replica.damaged),
+            scope,
+            store,
+            self._counting.ready,
+            lambda: self._now.wall_ms,
+            reconfiguration is None or reconfiguration.is_voter,
+            self._replica.damaged,
         )
         parts = parts_of(
-            *(scope, known, self.hints, self._replica, self._counting.ready, missing),
-            *(lambda: self._now.wall_ms, swim, holds, acceptors),
+            scope,
+            known,
+            self.hints,
+            self._replica,
+            self._counting.ready,
+            missing,
+            lambda: self._now.wall_ms,
+            swim,
+            holds,
+            acceptors,
         )
         self._rebuild, self._closing = parts.rebuild, parts.closing
         self._snapshots = parts.snapshots
@@ -241,8 +260,15 @@ class Kernel:
         every = [part for part in (*membership, *parts, *serving, transfers) if part is not None]
         self._background = governed(scope, every, self.in_flight)
         self._pages = PageRouter(
-            *(scope, known.settled, self._replica, acceptors, self._background),
-            *(parts.exchange, parts.rebuild, transfers, dropped),
+            scope,
+            known.settled,
+            self._replica,
+            acceptors,
+            self._background,
+            parts.exchange,
+            parts.rebuild,
+            transfers,
+            dropped,
         )
         answered = (self._puts, self._gets, self._outcomes, self._repairs)
         self._answers = ResponseRouter(*answered, self._background, reconfiguration)

@@ -257,8 +257,13 @@ class NodeCore:
         rings = Rings(topology.ring, topology.target, topology.moved, topology.given_up)
         tenure = EpochContext(self.reconfiguration, rings, self._transfers, topology.schema, before)
         kernel = Kernel(
-            *(self.config, topology.ring, self._identity, self._store, self._metrics),
-            *(missing, tenure),
+            self.config,
+            topology.ring,
+            self._identity,
+            self._store,
+            self._metrics,
+            missing,
+            tenure,
         )
         self.reconfiguration.hints = kernel.hints.owed
         self.reconfiguration.in_sync_since = kernel.in_sync_since
@@ -273,12 +278,14 @@ class NodeCore:
             return None
         identity = self._identity
         transfers = Transfers(
-            *(identity.node, topology.ring, topology.target, self.config.tables, copied),
-            *(
-                self.reconfiguration.holds,
-                RequestIds(0, identity.first_request() + _APART).next,
-                self._store,
-            ),
+            identity.node,
+            topology.ring,
+            topology.target,
+            self.config.tables,
+            copied,
+            self.reconfiguration.holds,
+            RequestIds(0, identity.first_request() + _APART).next,
+            self._store,
         )
         self.reconfiguration.lacking = transfers.lacking
         return transfers

@@ -70,8 +70,14 @@ def hints_of(scope: CoordinatorState, store: RecordStore) -> Hints:
     """What this node keeps for others; past the hash trees, straight in its store."""
     bound = scope.config.node(scope.me).limits.hints_bytes_max
     return Hints(
-        *(scope.me, scope.rings, store, scope.tables),
-        *(scope.window, bound, scope.metrics, scope.identity.hint_dropped),
+        scope.me,
+        scope.rings,
+        store,
+        scope.tables,
+        scope.window,
+        bound,
+        scope.metrics,
+        scope.identity.hint_dropped,
     )
 
 
@@ -94,8 +100,14 @@ def parts_of(
     first = identity.first_request()
     next_id = RequestIds(0, first).next
     rebuild = Rebuild(
-        *(scope.me, scope.ring, config.tables, missing, next_id),
-        *(lambda: trees.refusal() is None, scope.rings.given_up, holds),
+        scope.me,
+        scope.ring,
+        config.tables,
+        missing,
+        next_id,
+        lambda: trees.refusal() is None,
+        scope.rings.given_up,
+        holds,
     )
     handoff = Handoff(hints, HANDOFF, RequestIds(HANDOFF, first).next, peers.up, replica.absorb)
     repair = (known, config.timing, ready)
@@ -115,19 +127,31 @@ def parts_of(
         scope.denied.renew(wall_ms())
 
     strays = FormerOwnerHandoff(
-        *(scope.me, scope.rings, trees, STRAYS, RequestIds(STRAYS, first).next),
-        *(float(config.timing.exchange_interval_ms), scope.metrics, forget),
+        scope.me,
+        scope.rings,
+        trees,
+        STRAYS,
+        RequestIds(STRAYS, first).next,
+        float(config.timing.exchange_interval_ms),
+        scope.metrics,
+        forget,
     )
     closing = GapCompaction(
-        *(scope.me, scope.rings, scope.tables, CLOSING, RequestIds(CLOSING, first).next),
-        *(peers.up, hints.everything, replica.make_whole),
+        scope.me,
+        scope.rings,
+        scope.tables,
+        CLOSING,
+        RequestIds(CLOSING, first).next,
+        peers.up,
+        hints.everything,
+        replica.make_whole,
     )
     ring, start = ([*scope.rings.members], scope.ring.epoch), identity.epoch
     signs = Signs(peers.words, peers.silent, peers.held)
     new = (scope.me, *ring, start, first, signs, config.timing, scope.metrics, peers.clocks)
     swim = swim or SwimService(*new)
     swim.ring_changed(*ring)
-    return Components(*(rebuild, handoff, exchange, collection, strays, closing, swim, *serving))
+    return Components(rebuild, handoff, exchange, collection, strays, closing, swim, *serving)
 
 
 def governed(
@@ -180,11 +204,19 @@ def _serving(
         QueryCoordinator(scope, votes),
         Snapshots(trees, epoch, known.writer.actor, ready, hints.kept),
         RestoreService(
-            *(trees, known.writer.actor, epoch, changing, scope.is_mine, restore),
+            trees,
+            known.writer.actor,
+            epoch,
+            changing,
+            scope.is_mine,
+            restore,
             known.settled.begins_at,
         ),
         ChangeReader(
-            *(trees, known.writer.actor, scope.metrics, strong),
+            trees,
+            known.writer.actor,
+            scope.metrics,
+            strong,
             lambda key: acceptors.held(key).accepted[:],
         ),
         WatchCoordinator(scope),
@@ -201,9 +233,14 @@ def _burials_of(
     """What is over by the hindmost clock that was heard of, less the skew, is over by all."""
     clocks = scope.peers.clocks
     return TtlReaper(
-        *(known.trees, known.in_sync, scope.identity, scope.tables, scope.window),
+        known.trees,
+        known.in_sync,
+        scope.identity,
+        scope.tables,
+        scope.window,
         lambda: clocks.earliest_ms(wall_ms()) - scope.timing.skew_ms_max,
-        *(scope.metrics, restoring.is_over if scope.rings.target is None else _never),
+        scope.metrics,
+        restoring.is_over if scope.rings.target is None else _never,
     )
 
 
@@ -257,9 +294,14 @@ def strong_of(
     acceptors = Acceptors(scope.ring.epoch, identity.actor, store, abstains, damaged)
     first = identity.first_request()
     strong = StrongCoordinator(
-        *(scope, f"{identity.actor} {identity.epoch}", acceptors.held),
-        *(STRONG, RequestIds(STRONG, first).next, SeededRng(first).below),
-        *(RetryWindow(limits.operations_max, limits.retry_window_ms), hindmost_ms),
+        scope,
+        f"{identity.actor} {identity.epoch}",
+        acceptors.held,
+        STRONG,
+        RequestIds(STRONG, first).next,
+        SeededRng(first).below,
+        RetryWindow(limits.operations_max, limits.retry_window_ms),
+        hindmost_ms,
     )
     held = scope.me, scope.rings, scope.config.tables, store
     interval_ms = float(scope.timing.exchange_interval_ms)

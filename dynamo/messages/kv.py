@@ -422,7 +422,12 @@ _KINDS: Final[dict[int, _Kind]] = {
     REPLICA_DIGEST: _kind(ReplicaDigest, int, _OPTIONAL),
     REPLICA_REFUSED: _kind(ReplicaRefused, int, str),
     REPLICA_PAGE: _kind(
-        *(ReplicaPage, int, tuple, bool, bool, tuple),
+        ReplicaPage,
+        int,
+        tuple,
+        bool,
+        bool,
+        tuple,
         check=lambda raw: holds_items(raw) and are_floors(raw[5]),
     ),
     **{kind: _kind(make, *fields, check=check) for kind, make, fields, check in _ELSEWHERE},

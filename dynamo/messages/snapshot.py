@@ -146,7 +146,9 @@ SNAPSHOTS: tuple[
 ] = (
     (BEGIN_SNAPSHOT, BeginSnapshot, (int,), None),
     (
-        *(SNAPSHOT_BEGUN, SnapshotBegun, (int, int, str, int, tuple)),
+        SNAPSHOT_BEGUN,
+        SnapshotBegun,
+        (int, int, str, int, tuple),
         lambda raw: all(type(node) is str for node in raw[5]),
     ),
     (READ_SNAPSHOT, ReadSnapshot, (int, bytes, bytes), None),

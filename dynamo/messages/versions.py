@@ -106,20 +106,22 @@ VERSIONS: tuple[
     ...,
 ] = (
     (
-        *(STRONG_VERSIONS, StrongVersions, (*(int,) * 4, *(bytes,) * 3, tuple, tuple)),
+        STRONG_VERSIONS,
+        StrongVersions,
+        (*(int,) * 4, *(bytes,) * 3, tuple, tuple),
         lambda raw: is_ballot(raw[8]) and is_ballot(raw[9]),
     ),
     (
-        *(VERSIONS_RESPONSE, VersionsResponse, (int, tuple, tuple, bool)),
+        VERSIONS_RESPONSE,
+        VersionsResponse,
+        (int, tuple, tuple, bool),
         lambda raw: all(map(_is_version, raw[2])) and is_ballot(raw[3]),
     ),
     (REPLICA_VERSIONS_REQUEST, ReplicaVersionsRequest, (int, bytes, int, str, int, tuple), _asks),
     (
-        *(
-            REPLICA_VERSIONS_RESPONSE,
-            ReplicaVersionsResponse,
-            (int, tuple, tuple, tuple, bool, bool),
-        ),
+        REPLICA_VERSIONS_RESPONSE,
+        ReplicaVersionsResponse,
+        (int, tuple, tuple, tuple, bool, bool),
         lambda raw: is_ballot(raw[2]) and is_ballot(raw[3]) and all(map(_is_link, raw[4])),
     ),
 )

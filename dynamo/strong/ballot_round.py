@@ -52,8 +52,16 @@ class Round:
     """The votes for one ballot, first on what came before it, then on its value."""
 
     __slots__ = (
-        *("_electorate", "_holders", "_newest", "_votes", "against", "ballot", "decided"),
-        *("next_counter", "outbid", "value"),
+        "_electorate",
+        "_holders",
+        "_newest",
+        "_votes",
+        "against",
+        "ballot",
+        "decided",
+        "next_counter",
+        "outbid",
+        "value",
     )
 
     def __init__(self, electorate: VoterSet, ballot: Ballot) -> None:

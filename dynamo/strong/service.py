@@ -82,11 +82,18 @@ class StrongCoordinator(Component):
         self._timers: Timers = TimerWheel(GRAIN_MS)
         self._clients = Clients(around, held)
         self._proposers = Proposers(
-            *(around, proposer, held, self._clients, self._timers, next_id, below, window),
+            around,
+            proposer,
+            held,
+            self._clients,
+            self._timers,
+            next_id,
+            below,
+            window,
             hindmost_ms,
         )
         self._versions = Versions(
-            *(around, self._clients, self._proposers, self._timers, next_id, self._settle)
+            around, self._clients, self._proposers, self._timers, next_id, self._settle
         )
         self._readings: dict[int, _Reading] = {}
         self._mending: set[ItemKey] = set()

@@ -46,7 +46,7 @@ class Ledger(KernelCluster):
     ) -> int:
         id, operation = next(self.numbers), operation or self.operation()
         put = StrongPut(
-            *(STRONG_PUT, id, 0, 0, LEDGER, key, b"", expected, payload, operation, retried)
+            STRONG_PUT, id, 0, 0, LEDGER, key, b"", expected, payload, operation, retried
         )
         self.hear(at, put)
         return id

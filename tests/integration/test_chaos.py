@@ -34,7 +34,12 @@ async def chaos(directory: Path, *options: str) -> tuple[int | None, dict[str, A
     """(exit status, the JSON, standard error) of `dynamo-bench chaos`."""
     process = await asyncio.create_subprocess_exec(
         str(Path(sys.executable).with_name("dynamo-bench")),
-        *("chaos", "--json", "--dir", str(directory), *COMMON, *options),
+        "chaos",
+        "--json",
+        "--dir",
+        str(directory),
+        *COMMON,
+        *options,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
         env=ENVIRONMENT,

@@ -49,8 +49,14 @@ class Net:
         site = self.spaces.sites[receiver]
         prefix = self.spaces.sites[sender].prefix if sender != CLIENTS else ()
         call = await asyncio.create_subprocess_exec(
-            *(*prefix, sys.executable, "-S", "-c", CALLER),
-            *(address or site.address, str(site.listen_port), str(GIVE_UP_S)),
+            *prefix,
+            sys.executable,
+            "-S",
+            "-c",
+            CALLER,
+            address or site.address,
+            str(site.listen_port),
+            str(GIVE_UP_S),
         )
         return await call.wait() == 0
 
@@ -62,7 +68,12 @@ async def net() -> AsyncIterator[Net]:
         try:
             for site in made.spaces.sites.values():
                 server = await asyncio.create_subprocess_exec(
-                    *(*site.prefix, sys.executable, "-S", "-c", SERVER, str(site.listen_port)),
+                    *site.prefix,
+                    sys.executable,
+                    "-S",
+                    "-c",
+                    SERVER,
+                    str(site.listen_port),
                     stdout=asyncio.subprocess.PIPE,
                 )
                 servers.append(server)

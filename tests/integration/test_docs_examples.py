@@ -111,8 +111,16 @@ def _served(directory: Path, command: str, *options: str) -> Iterator[str]:
     """The address of a process of `dynamo-shop`."""
     file = directory / command
     program = Program(
-        *(sys.executable, "-P", "-m", "dynamo_shop", command, *options),
-        *("--port", "0", "--ready-file", str(file)),
+        sys.executable,
+        "-P",
+        "-m",
+        "dynamo_shop",
+        command,
+        *options,
+        "--port",
+        "0",
+        "--ready-file",
+        str(file),
     )
     try:
         asyncio.run(until(lambda: file.exists() or program.status is not None, "the shop serves"))

@@ -78,7 +78,11 @@ async def test_a_client_in_javascript(program: Path, address: str) -> None:
 
 async def _run(program: Path, address: str) -> Any:
     process = await asyncio.create_subprocess_exec(
-        *("node", str(program), address, str(PROTOS), str(GOOGLE_PROTOS)),
+        "node",
+        str(program),
+        address,
+        str(PROTOS),
+        str(GOOGLE_PROTOS),
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
     )

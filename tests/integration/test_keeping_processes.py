@@ -109,7 +109,7 @@ async def test_what_does_not_end_is_killed(tmp_path: Path, monkeypatch: pytest.M
 async def test_nothing_outlives_who_started_it() -> None:
     command = f"{sys.executable} -I -S {life._TIED} $$ /bin/sleep 60 & echo $!; wait"
     parent = await asyncio.create_subprocess_exec(
-        *("/bin/sh", "-c", command), stdout=asyncio.subprocess.PIPE
+        "/bin/sh", "-c", command, stdout=asyncio.subprocess.PIPE
     )
     assert parent.stdout is not None
     child = Path("/proc") / (await parent.stdout.readline()).decode().strip()

@@ -107,9 +107,18 @@ class Newcomer:
 
     def _started(self) -> Program:
         return Program(
-            *(*SMALL_NODE, "run", "--config", str(self._cluster.data / "cluster.yml")),
-            *("--name", self.name, "--join", self._cluster.seeds.partition(",")[0]),
-            *("--address", self.place, "--data", str(self._cluster.data / self.name)),
+            *SMALL_NODE,
+            "run",
+            "--config",
+            str(self._cluster.data / "cluster.yml"),
+            "--name",
+            self.name,
+            "--join",
+            self._cluster.seeds.partition(",")[0],
+            "--address",
+            self.place,
+            "--data",
+            str(self._cluster.data / self.name),
         )
 
 

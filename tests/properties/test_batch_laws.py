@@ -80,8 +80,20 @@ def test_a_batch_is_its_single_operations(
             made.append((key, contexts.get(key) if replaces else None, value, operation))
         puts = [
             Put(
-                *(PUT, 100 + place, 300, 0, table, key, b"", context, value, operation),
-                *(0, strict, False, ttl_ms(key)),
+                PUT,
+                100 + place,
+                300,
+                0,
+                table,
+                key,
+                b"",
+                context,
+                value,
+                operation,
+                0,
+                strict,
+                False,
+                ttl_ms(key),
             )
             for place, (key, context, value, operation) in enumerate(made)
         ]

@@ -135,8 +135,13 @@ ONE_AFTER_THE_OTHER = [
 
 
 TOLD_TOO_EARLY = [
-    *(Write(0, {NODES[0]}), Write(0, {NODES[0]}), Write(1, {NODES[2]}), Follow(set(NODES), 1)),
-    *(Forget(NODES[0]), Follow(set(NODES), 1), Forget(NODES[1])),
+    Write(0, {NODES[0]}),
+    Write(0, {NODES[0]}),
+    Write(1, {NODES[2]}),
+    Follow(set(NODES), 1),
+    Forget(NODES[0]),
+    Follow(set(NODES), 1),
+    Forget(NODES[1]),
 ]
 """One owner tells a write that no other has yet; those who get it later both forget."""
 
@@ -166,7 +171,10 @@ def test_without_anybody_who_goes_on_the_cursor_is_too_old() -> None:
     assert advanced(cursor, went_on, NODES, OWNING) == ({"n3/a": 9}, 1, 1, 2)
     at_end = {**lost, NODES[2]: MemberChanges(Actor("n3/a"), 10, 0, True)}
     assert advanced(cursor, at_end, NODES, OWNING) == (
-        *({"n1/b": 5, "n2/b": 5, "n3/a": 10}, 1, 1, 0),
+        {"n1/b": 5, "n2/b": 5, "n3/a": 10},
+        1,
+        1,
+        0,
     )
 
 
@@ -180,8 +188,14 @@ def test_a_cursor_is_one_that_was_given() -> None:
 @pytest.mark.parametrize(
     "parts",
     [
-        *(7, [{}], [[1], 1, 1, 0], [{"n1/a": -1}, 1, 1, 0], [{"n1/a": 1 << 63}, 1, 1, 0]),
-        *([{"n1/a": "7"}, 1, 1, 0], [{1: 7}, 1, 1, 0], [{"n1/a": 7}, "1", 1, 0]),
+        7,
+        [{}],
+        [[1], 1, 1, 0],
+        [{"n1/a": -1}, 1, 1, 0],
+        [{"n1/a": 1 << 63}, 1, 1, 0],
+        [{"n1/a": "7"}, 1, 1, 0],
+        [{1: 7}, 1, 1, 0],
+        [{"n1/a": 7}, "1", 1, 0],
         [{f"n{number}/a": 7 for number in range(10_000)}, 1, 1, 0],
     ],
     ids=lambda parts: repr(parts)[:24],
@@ -203,7 +217,10 @@ def test_after_a_change_of_owners_as_many_as_hold_an_item_must_not_be_gone() -> 
     del told[members.pop(0)]
     assert advanced(after, told, members, owning) is Missing.TOO_OLD
     assert advanced(after, told, members, OWNING._replace(epoch=2)) == (
-        *({f"n{number}/a": 9 for number in range(4, 7)}, 2, 1, 3),
+        {f"n{number}/a": 9 for number in range(4, 7)},
+        2,
+        1,
+        3,
     )
     at_end = {name: each._replace(left=0) for name, each in told.items()}
     after = advanced(cursor._replace(whole=4), at_end, members, owning)

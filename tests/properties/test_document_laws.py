@@ -163,8 +163,11 @@ travels = (
     st.tuples(st.just("remove"), replicas, replicas, elements),
 )
 several = st.tuples(
-    *(st.just("change_all"), replicas, replicas),
-    *(st.lists(elements, max_size=2, unique=True), st.lists(entries, min_size=1, max_size=4)),
+    st.just("change_all"),
+    replicas,
+    replicas,
+    st.lists(elements, max_size=2, unique=True),
+    st.lists(entries, min_size=1, max_size=4),
 )
 steps = st.lists(st.one_of(*adds, *travels, several), max_size=40)
 turns = st.lists(

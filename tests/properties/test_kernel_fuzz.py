@@ -34,12 +34,20 @@ ITEM_KEYS = [
     *(WORLD.place(key, SESSION)[1] for key in OWNED),
     item_key(PartitionId(0), TableId(77), b"dropped table", b""),
     item_key(WORLD.place(OWNED[0])[0], TableId(77), b"dropped table", b""),
-    *(b"", b"12345678", b"\xff" * 8, b"\x00" * 9, b"\xff\xff" + b"x" * 600),
+    b"",
+    b"12345678",
+    b"\xff" * 8,
+    b"\x00" * 9,
+    b"\xff\xff" + b"x" * 600,
 ]
 OPERATIONS = [
     operation_id((WALL_MS + 1000) << 16, 1, 1),
     operation_id((1 << 48) - 1 << 16, 1, 2),
-    *(bytes(20), b"\xff" * 20, b"", b"short", b"x" * 4096),
+    bytes(20),
+    b"\xff" * 20,
+    b"",
+    b"short",
+    b"x" * 4096,
 ]
 
 
@@ -67,11 +75,18 @@ def record(actor: str, counter: int, payload: bytes | None = b"v") -> bytes:
 FORGED = (1 << 32) + 50, (1 << 62) + 1, (1 << 64) - 2, (1 << 64) - 1
 """Counters that nobody has issued."""
 RECORDS = [
-    *(record("n2/a", 5), record("n2/a", 5, None), record("n1/a", 1 << 32), b"", b"\x00" * 8),
+    record("n2/a", 5),
+    record("n2/a", 5, None),
+    record("n1/a", 1 << 32),
+    b"",
+    b"\x00" * 8,
     *(record(actor, counter) for actor in ("n1/a", "n2/a") for counter in FORGED),
 ]
 CONTEXTS = [
-    *(context({"n2/a": 5}), context({"n2/a": 5}, SESSION), b"\x01", b"x" * 100_000),
+    context({"n2/a": 5}),
+    context({"n2/a": 5}, SESSION),
+    b"\x01",
+    b"x" * 100_000,
     *(context({"n2/a": 5}, stamp=stamp) for stamp in (-1, (1 << 62) - 1, (1 << 64) - 1)),
     *(context({actor: counter}) for actor in ("n1/a", "n2/a", "n9/z") for counter in FORGED),
 ]

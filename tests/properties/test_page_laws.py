@@ -16,7 +16,9 @@ KEYS = [item_key(PartitionId(1), TableId(1), b"shelf", b"%02d" % n) for n in ran
 ALL = KeyRange(ItemKey(KEYS[0][:-2]), ItemKey(KEYS[0][:-3] + b"\x02"))
 RECORDS = st.builds(
     lambda counter, actor, gone: record(counter, None if gone else b"%d" % counter, actor),  # type: ignore[arg-type]
-    *(st.integers(1, 3), st.sampled_from(["n1/a", "n2/a"]), st.booleans()),
+    st.integers(1, 3),
+    st.sampled_from(["n1/a", "n2/a"]),
+    st.booleans(),
 )
 REPLICAS = st.lists(st.dictionaries(st.sampled_from(KEYS), RECORDS), min_size=1, max_size=4)
 

@@ -34,7 +34,12 @@ def seen(walk: RangeScan, held: list[ItemKey], page: int) -> list[ItemKey]:
 
 @given(
     st.sets(st.tuples(KEYS, SORT_KEYS)),
-    *(KEYS, SORT_KEYS, st.none() | SORT_KEYS, SORT_KEYS, st.booleans(), st.integers(1, 3)),
+    KEYS,
+    SORT_KEYS,
+    st.none() | SORT_KEYS,
+    SORT_KEYS,
+    st.booleans(),
+    st.integers(1, 3),
 )
 def test_a_query_is_a_slice_of_the_sorted_sort_keys(
     items: set[tuple[bytes, bytes]],
@@ -52,7 +57,12 @@ def test_a_query_is_a_slice_of_the_sorted_sort_keys(
         if stop is None or sort_key < stop
     ]
     walk = query_of(
-        *(PARTITION, TABLE, key, start, stop, prefix),
+        PARTITION,
+        TABLE,
+        key,
+        start,
+        stop,
+        prefix,
         reverse=reverse,
         sort_key_bytes_max=LONGEST,
     )

@@ -150,8 +150,14 @@ class ClusterProcess:
         while True:
             self.port = self.port or free_port(len(self.names))
             self._up = Program(
-                *(*self._command, "up", "--data", str(self.data)),
-                *("--ready-file", str(self.ready_file), *self._wanted(), *self._options),
+                *self._command,
+                "up",
+                "--data",
+                str(self.data),
+                "--ready-file",
+                str(self.ready_file),
+                *self._wanted(),
+                *self._options,
             )
             await until(lambda: self.facts or self.up.status is not None, "the cluster serves")
             if self.up.status is None:
@@ -225,8 +231,12 @@ class ClusterProcess:
             if name in self._by_hand:
                 await self._by_hand[name].ended()
             self._by_hand[name] = Program(
-                *(*self._command, "run", "--config", str(self.data / "cluster.yml")),
-                *("--name", name),
+                *self._command,
+                "run",
+                "--config",
+                str(self.data / "cluster.yml"),
+                "--name",
+                name,
             )
         for name in names:
             program = self._by_hand[name]

@@ -62,7 +62,12 @@ class Owner:
         self.trees = known.trees
         by_id = {table.id: table for table in tables}
         replica = Replica(
-            *(self.trees, by_id, WINDOW, self.ready, self.metrics, lambda _, history: history),
+            self.trees,
+            by_id,
+            WINDOW,
+            self.ready,
+            self.metrics,
+            lambda _, history: history,
             known.settled,
         )
         self.replica = replica

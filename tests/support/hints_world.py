@@ -57,8 +57,14 @@ class HintsWorld:
         """As after a start."""
         window = RetryWindow(64, 10_000)
         return Hints(
-            *(N3, self.rings, self.store, self.tables, window),
-            *(self.bytes_max, self.metrics, self.dropped.append),
+            N3,
+            self.rings,
+            self.store,
+            self.tables,
+            window,
+            self.bytes_max,
+            self.metrics,
+            self.dropped.append,
         )
 
     def keep(

@@ -38,7 +38,13 @@ class ClusterClock:
     """Stamps and operation ids of one client."""
 
     __slots__ = (
-        *("_ahead", "_clock", "_latest_ms", "_offset_ms", "_offsets", "_sequence", "_session"),
+        "_ahead",
+        "_clock",
+        "_latest_ms",
+        "_offset_ms",
+        "_offsets",
+        "_sequence",
+        "_session",
     )
 
     def __init__(self) -> None:

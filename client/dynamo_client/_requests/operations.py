@@ -248,7 +248,12 @@ class Operations:
             stop = None if wanted.stop is None else as_key(wanted.stop)
             prefix = self.place(of.table, wanted.key, wanted.prefix).sort_key
             walk = query_of(
-                *(partition, of.table, key, start, stop, prefix),
+                partition,
+                of.table,
+                key,
+                start,
+                stop,
+                prefix,
                 reverse=wanted.reverse,
                 sort_key_bytes_max=view.limits.sort_key_bytes_max,
             )

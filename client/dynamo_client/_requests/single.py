@@ -14,8 +14,16 @@ class Single:
     """(kind, id, …) to one node; its answer is of kind `wanted`, or a failure."""
 
     __slots__ = (
-        *("_asked", "_body", "_calls", "_kind", "_peer", "_waits", "_wanted"),
-        *("deadline_ms", "future", "id"),
+        "_asked",
+        "_body",
+        "_calls",
+        "_kind",
+        "_peer",
+        "_waits",
+        "_wanted",
+        "deadline_ms",
+        "future",
+        "id",
     )
 
     def __init__(

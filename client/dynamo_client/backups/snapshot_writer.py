@@ -70,7 +70,7 @@ class Nodes:
         """What it held, page by page; None if it is lost."""
         try:
             page: SnapshotPage = await self._db.ask(
-                *(node, READ_SNAPSHOT, SNAPSHOT_PAGE, after, until), timeout_ms=PAGE_TIMEOUT_MS
+                node, READ_SNAPSHOT, SNAPSHOT_PAGE, after, until, timeout_ms=PAGE_TIMEOUT_MS
             )
         except DynamoError as error:
             self.lacks(node, str(error))

@@ -19,7 +19,13 @@ from dynamo_client.cli.commands import upgrade as cli_upgrade
 from dynamo_client.cli.commands import watch as cli_watch
 
 COMMANDS = (
-    *(cli_documents, cli_members, cli_query, cli_export, cli_snapshot, cli_tables, cli_watch),
+    cli_documents,
+    cli_members,
+    cli_query,
+    cli_export,
+    cli_snapshot,
+    cli_tables,
+    cli_watch,
     cli_upgrade,
 )
 """Who adds commands to those of the app, by being imported."""

@@ -61,8 +61,17 @@ class _Query:
     """One page in the making."""
 
     __slots__ = (
-        *("answers", "candidates", "deadline_ms", "owners", "read"),
-        *("request", "source", "span", "started_ms", "tiebreak_until_ms", "wall_ms"),
+        "answers",
+        "candidates",
+        "deadline_ms",
+        "owners",
+        "read",
+        "request",
+        "source",
+        "span",
+        "started_ms",
+        "tiebreak_until_ms",
+        "wall_ms",
     )
 
     def __init__(self, source: Source, request: Query, read: QuorumRead, now: Instant) -> None:
@@ -191,12 +200,7 @@ class QueryCoordinator(Component):
         scope, partition = self._scope, partition_of_key(request.after)
         table = scope.tables[table_of_key(request.after)]
         query = _Query(
-            *(
-                source,
-                request,
-                QuorumRead(scope.needed(partition, table, request.r or table.r)),
-                now,
-            )
+            source, request, QuorumRead(scope.needed(partition, table, request.r or table.r)), now
         )
         query.owners = owners = scope.owners(partition, table)
         others = [node for node in owners if node != scope.me]

@@ -276,7 +276,12 @@ def _after(
         EMPTY, stamp, tuple([old.operation for old in replaced if _may_replace(write, old)])
     )
     return written(
-        *(record, gone, write, "crdt", window, forgotten_up_to),
+        record,
+        gone,
+        write,
+        "crdt",
+        window,
+        forgotten_up_to,
         retried=retried,
         expires_ms=expires_ms,
     )

@@ -83,8 +83,18 @@ class _Group:
     """Items with the same owners."""
 
     __slots__ = (
-        *("answered", "batch", "differs", "got", "items", "needed", "owners", "pending"),
-        *("size", "started_ms", "until_ms", "whole"),
+        "answered",
+        "batch",
+        "differs",
+        "got",
+        "items",
+        "needed",
+        "owners",
+        "pending",
+        "size",
+        "started_ms",
+        "until_ms",
+        "whole",
     )
 
     def __init__(

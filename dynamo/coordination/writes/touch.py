@@ -52,8 +52,18 @@ class _Touch:
     """One in flight: first a read, then the shipping of what lives longer."""
 
     __slots__ = (
-        *("acknowledged", "begun", "causes", "in_time_ms", "is_sent", "key", "needed"),
-        *("owners", "pending", "read", "request", "source"),
+        "acknowledged",
+        "begun",
+        "causes",
+        "in_time_ms",
+        "is_sent",
+        "key",
+        "needed",
+        "owners",
+        "pending",
+        "read",
+        "request",
+        "source",
     )
 
     def __init__(

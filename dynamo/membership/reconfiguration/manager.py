@@ -313,7 +313,7 @@ class ReconfigurationManager(Component):
         watch.heard(self._me.node, Report(self._held, life, lacking, hints, self._in_sync))
         others = tuple(sorted(self._up & {*self.topology.members} - {self._me.node}))
         report = EpochReport(
-            *(EPOCH_REPORT, self._held, life, _grouped(lacking), hints, self._in_sync)
+            EPOCH_REPORT, self._held, life, _grouped(lacking), hints, self._in_sync
         )
         if self._change is not None:
             self._change.give_up_absent(self._up | {self._me.node}, now_ms)
@@ -395,7 +395,7 @@ class ReconfigurationManager(Component):
     def _wanted(self, order: AdminRequest) -> Topology:
         """The epoch that an order comes to. Raises InvalidRequest, Unavailable."""
         if order.action not in TABLE_ORDERS:
-            return wanted(*(order, self.topology, self._change, self.addresses(), self._me))
+            return wanted(order, self.topology, self._change, self.addresses(), self._me)
         if not self.is_voter:
             told = f"{self._me.node} has lost its disk and has no vote yet; try again"
             raise Failure(Code.NOT_SERVING, told).error()

@@ -36,9 +36,21 @@ class Watch:
     """One peer under observation."""
 
     __slots__ = (
-        *("asked_ms", "doubted_ms", "heard_ms", "held_until_ms", "linked", "patience"),
-        *("probe_id", "probe_ms", "probed_ms", "reached", "since_ms", "status"),
-        *("vouched_ms", "_score", "_scored_ms"),
+        "_score",
+        "_scored_ms",
+        "asked_ms",
+        "doubted_ms",
+        "heard_ms",
+        "held_until_ms",
+        "linked",
+        "patience",
+        "probe_id",
+        "probe_ms",
+        "probed_ms",
+        "reached",
+        "since_ms",
+        "status",
+        "vouched_ms",
     )
 
     def __init__(self, patience: AdaptiveTimeout, now_ms: float, linked: bool) -> None:

@@ -225,7 +225,8 @@ class Cluster:
         self.world, self.config, self.watcher, self.options = world, config, watcher, options
         self.network = Network(world, base_ms=0.3)
         self.ring = _ring(
-            *(len(config.nodes) - spares, config.partitions),
+            len(config.nodes) - spares,
+            config.partitions,
             max(table.n for table in config.tables),
         )
         """That of the founders."""

@@ -125,7 +125,13 @@ class Connection:
     """One connection; sides are DIALER and ACCEPTOR."""
 
     __slots__ = (
-        *("_broken", "_ends", "_last", "_network", "_open", "_routes", "_waiting"),
+        "_broken",
+        "_ends",
+        "_last",
+        "_network",
+        "_open",
+        "_routes",
+        "_waiting",
         "names",
     )
 

@@ -38,8 +38,12 @@ class DiskFaults:
     """Episodes of one disk."""
 
     KINDS: ClassVar = (
-        *("slow disk", "failed fsync", "full disk", "damaged value"),
-        *("lost disk", "old image"),
+        "slow disk",
+        "failed fsync",
+        "full disk",
+        "damaged value",
+        "lost disk",
+        "old image",
     )
     SILENT: ClassVar = ("damaged value", "old image")
     """Data loss that a node does not notice when it starts; the swarm draws these separately."""

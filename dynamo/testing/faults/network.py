@@ -26,8 +26,13 @@ class NetworkFaults:
     """Episodes on routes between machines, clients included."""
 
     KINDS: ClassVar = (
-        *("delay", "loss", "duplication", "reordering"),
-        *("partition", "one-way", "flapping"),
+        "delay",
+        "loss",
+        "duplication",
+        "reordering",
+        "partition",
+        "one-way",
+        "flapping",
     )
 
     def __init__(self, cluster: Cluster) -> None:

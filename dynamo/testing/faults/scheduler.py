@@ -21,7 +21,9 @@ from dynamo.testing.faults.network import Episode, Heal, NetworkFaults
 from dynamo.testing.runner.script import PlannedFault
 
 KINDS: tuple[str, ...] = (
-    *(*NetworkFaults.KINDS, *MachineFaults.KINDS, *MemberFaults.KINDS),
+    *NetworkFaults.KINDS,
+    *MachineFaults.KINDS,
+    *MemberFaults.KINDS,
     *(kind for kind in DiskFaults.KINDS if kind not in DiskFaults.SILENT),
 )
 GAP_MS = 60.0

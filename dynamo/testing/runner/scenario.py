@@ -174,13 +174,17 @@ class Scenario:
         ]
         script = shape.script
         self.workload = Workload(
-            *(self.clients, self.histories, shape.operations, shape.mix),
+            self.clients,
+            self.histories,
+            shape.operations,
+            shape.mix,
             script=None if script is None else script.operations,
         )
         self.browsers = [
             Browser(
                 Client(self.cluster, shape.clients + i + 1, self.counts),
-                *(self.shelf, lambda: self.workload.done),
+                self.shelf,
+                lambda: self.workload.done,
             )
             for i in range(shape.browsers)
         ]
@@ -188,7 +192,8 @@ class Scenario:
         self.watchers = [
             Watcher(
                 Client(self.cluster, shape.clients + shape.browsers + i + 1, self.counts),
-                *(first, lambda: self.workload.done),
+                first,
+                lambda: self.workload.done,
             )
             for i in range(shape.watchers)
         ]
@@ -196,7 +201,7 @@ class Scenario:
         self.orders = TableOrders(self.cluster, shape.table_orders, shape.tables, quorums)
         unwatched = shape.tables[1:] if shape.watchers else shape.tables
         self.replays = Replays(self.cluster, unwatched, self.counts)
-        self.faults = Faults(*(self.cluster, shape.tracks, shape.kinds, shape.gap_ms, shape.deaths))
+        self.faults = Faults(self.cluster, shape.tracks, shape.kinds, shape.gap_ms, shape.deaths)
 
     def script(self) -> Script:
         """All that was begun so far, written down."""
@@ -341,7 +346,8 @@ def config_of(shape: ScenarioConfig, nodes: int) -> ClusterConfig:
     """That of a run with so many machines."""
     members = tuple(
         NodeConfig(
-            *(NodeId(f"n{i + 1}"), 7400 + i),
+            NodeId(f"n{i + 1}"),
+            7400 + i,
             durability=shape.options.durability,
             limits=shape.node_limits,
         )
@@ -350,8 +356,11 @@ def config_of(shape: ScenarioConfig, nodes: int) -> ClusterConfig:
     tables = shape.tables if not shape.documents else (*shape.tables, *documents.TABLES)
     tables += ((LIFE,) if shape.lives else ()) + ((LIFE_PAGE,) if shape.pages else ())
     return ClusterConfig(
-        *("simulated", "local", members),
-        *(tables, shape.partitions),
+        "simulated",
+        "local",
+        members,
+        tables,
+        shape.partitions,
         limits=shape.limits,
         timing=shape.timing,
     )

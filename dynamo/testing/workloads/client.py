@@ -62,8 +62,11 @@ HASTY_MS = (0.1, 4.0)
 OWNERS, TRIED_OWNERS = 0.9, 0.6
 """How often an owner is asked first, and after another node. Others pass it on, or stand in."""
 CALLERS_FAULT = (
-    *(Code.UNKNOWN_TABLE, Code.KEY_TOO_LARGE, Code.VALUE_TOO_LARGE),
-    *(Code.INVALID_CONTEXT, Code.INVALID_QUORUM),
+    Code.UNKNOWN_TABLE,
+    Code.KEY_TOO_LARGE,
+    Code.VALUE_TOO_LARGE,
+    Code.INVALID_CONTEXT,
+    Code.INVALID_QUORUM,
 )
 """What a correct client is never told."""
 
@@ -245,8 +248,14 @@ class Client:
         """What became of a write?"""
         history = write.key
         ask = OutcomeRequest(
-            *(OUTCOME_REQUEST, self._calls.next_id(), DEADLINE_MS, self._rings.epoch),
-            *(TableId(history.table), history.key, history.sort_key, write.operation),
+            OUTCOME_REQUEST,
+            self._calls.next_id(),
+            DEADLINE_MS,
+            self._rings.epoch,
+            TableId(history.table),
+            history.key,
+            history.sort_key,
+            write.operation,
         )
 
         def answered(answer: Any) -> None:
@@ -278,8 +287,14 @@ class Client:
         failed."""
         read = history.begin_read(self.world.now)
         get = Get(
-            *(GET, self._calls.next_id(), DEADLINE_MS, self._rings.epoch),
-            *(TableId(history.table), history.key, history.sort_key, r),
+            GET,
+            self._calls.next_id(),
+            DEADLINE_MS,
+            self._rings.epoch,
+            TableId(history.table),
+            history.key,
+            history.sort_key,
+            r,
             blocking_repair=blocking,
         )
         kind = "blocking get" if blocking else "get"
@@ -321,8 +336,14 @@ class Client:
         table, epoch = self._tables[TableId(history.table)], self._rings.epoch
         r = table.r + table.extra + self._rings.extra(partition_of_key(key), table.n)
         ReplicaRead(
-            *(self.world, self._calls, key, owners, r, PATIENCE_MS),
-            *(lambda: self._rings.epoch == epoch, done),
+            self.world,
+            self._calls,
+            key,
+            owners,
+            r,
+            PATIENCE_MS,
+            lambda: self._rings.epoch == epoch,
+            done,
         ).begin()
 
     def read_page(

@@ -92,8 +92,11 @@ class _Query:
             client.item(history): (history, history.begin_read(now)) for history in wanted
         }
         self._walk = query_of(
-            *(partition_of_key(client.item(shelf[0])), TableId(shelf[0].table), shelf[0].key),
-            *(shelf[first].sort_key, shelf[last].sort_key + b"\x00"),
+            partition_of_key(client.item(shelf[0])),
+            TableId(shelf[0].table),
+            shelf[0].key,
+            shelf[first].sort_key,
+            shelf[last].sort_key + b"\x00",
             reverse=rng.random() < 0.5,
             sort_key_bytes_max=client.sort_key_bytes_max,
         )

@@ -44,7 +44,11 @@ TOUCHES = 0.2
 LAST_READS = 8
 """So many of them are left for the members at the end."""
 TOUCHED = Asked(touches=True)
-CALLERS_FAULT = (*(Code.UNKNOWN_TABLE, Code.KEY_TOO_LARGE, Code.INVALID_REQUEST),)
+CALLERS_FAULT = (
+    Code.UNKNOWN_TABLE,
+    Code.KEY_TOO_LARGE,
+    Code.INVALID_REQUEST,
+)
 
 
 class ItemHistory:
@@ -191,8 +195,17 @@ class StrongClient:
         history, asked, retried = change.history, change.asked, change.uncertain > 0
         asks = change.attempts >= ATTEMPTS_MAX
         put = StrongPut(
-            *(STRONG_PUT, self._calls.next_id(), DEADLINE_MS, 0, history.table, history.key, b""),
-            *(NEVER if asks else asked.expected, asked.payload, change.operation, retried or asks),
+            STRONG_PUT,
+            self._calls.next_id(),
+            DEADLINE_MS,
+            0,
+            history.table,
+            history.key,
+            b"",
+            NEVER if asks else asked.expected,
+            asked.payload,
+            change.operation,
+            retried or asks,
             ttl_ms=change.ttl_ms,
         )
         change.attempts += 1

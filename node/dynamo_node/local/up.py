@@ -95,9 +95,18 @@ def _command(
 ) -> Sequence[str]:
     """How a node is started."""
     return [
-        *(sys.executable, "-P", "-m", "dynamo_node", "run"),
-        *("--config", str(directory.config_file), "--name", node.name),
-        *("--lifeline-fd", str(lifeline_fd), *logging),
+        sys.executable,
+        "-P",
+        "-m",
+        "dynamo_node",
+        "run",
+        "--config",
+        str(directory.config_file),
+        "--name",
+        node.name,
+        "--lifeline-fd",
+        str(lifeline_fd),
+        *logging,
         *(("--bootstrap",) if directory.is_founder(node.name) else ()),
     ]
 

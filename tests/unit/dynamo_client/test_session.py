@@ -164,7 +164,10 @@ async def test_a_token_carries_it_into_another_process() -> None:
 @pytest.mark.parametrize(
     "token",
     [
-        *(b"\xc1", b"abc", b"\x93\x02\xc2\x90", b"x" * (TOKEN_BYTES_MAX + 1)),
+        b"\xc1",
+        b"abc",
+        b"\x93\x02\xc2\x90",
+        b"x" * (TOKEN_BYTES_MAX + 1),
         checked(2, False, []),
         checked(1, 0, []),
         checked(1, False, [((1, 1 << 40, b""), context(1), False, 0.0)]),

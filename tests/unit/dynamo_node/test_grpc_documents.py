@@ -76,7 +76,10 @@ def test_a_read_shows_every_part() -> None:
     ]
     values = tuple(
         Value(
-            *(Actor(f"n{number}/x"), 1, Stamp(number), operation_id(number, 1, number)),
+            Actor(f"n{number}/x"),
+            1,
+            Stamp(number),
+            operation_id(number, 1, number),
             change_of(kv_pb2.ChangeRequest(**said)),  # type: ignore[arg-type]
         )
         for number, said in enumerate(changes, 1)

@@ -110,7 +110,9 @@ async def test_get_asks_the_door_and_renders_siblings(door: ScriptedDoor, client
     request = kv_pb2.GetRequest(table="cart", key=b"k", sort_key=b"s", r=3)
     response = await client.kv.Get(request)
     assert (response.found, list(response.values), response.context) == (
-        *(True, [b"one", b""], b"seen"),
+        True,
+        [b"one", b""],
+        b"seen",
     )
     (message, deadline_ms), *_ = door.asked
     assert isinstance(message, Get)
@@ -268,7 +270,8 @@ WRONG: list[tuple[str, Any, Code]] = [
     ),
     ("Put", kv_pb2.PutRequest(table="cart", key=b"x", operation_id=MINE), Code.INVALID_REQUEST),
     (
-        *("Put", kv_pb2.PutRequest(table="cart", key=b"k", operation_id=OTHER_TABLE)),
+        "Put",
+        kv_pb2.PutRequest(table="cart", key=b"k", operation_id=OTHER_TABLE),
         Code.INVALID_REQUEST,
     ),
     ("Put", kv_pb2.PutRequest(table="cart", key=bytes(70_000)), Code.KEY_TOO_LARGE),

@@ -70,8 +70,13 @@ RECORDS = ((KEY, LARGE), (KEY, LARGE))
         (AcceptorStateResponse(ACCEPTOR_STATE_RESPONSE, 1, (1, 1, "n1"), LARGE), 1),
         (
             ReplicaVersionsResponse(
-                *(REPLICA_VERSIONS_RESPONSE, 1, BALLOT, BALLOT),
-                *(((BALLOT, 3, LARGE, (LARGE,), BALLOT),), True, False),
+                REPLICA_VERSIONS_RESPONSE,
+                1,
+                BALLOT,
+                BALLOT,
+                ((BALLOT, 3, LARGE, (LARGE,), BALLOT),),
+                True,
+                False,
             ),
             2,
         ),

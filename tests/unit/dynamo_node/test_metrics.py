@@ -180,7 +180,9 @@ async def test_health_follows_the_node(node: Node) -> None:
     ask = b"GET /health HTTP/1.1\r\n\r\n"
     status, headers, body = await node.ask(ask)
     assert (status, headers["Content-Type"], json.loads(body)) == (
-        *(200, "application/json", {"ready": True}),
+        200,
+        "application/json",
+        {"ready": True},
     )
     node.is_ready = False
     status, _, body = await node.ask(ask)

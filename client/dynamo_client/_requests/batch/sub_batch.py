@@ -26,8 +26,17 @@ class SubBatch:
     """(kind, id, …) to one node for many items; its answer is of kind `wanted`, or a failure."""
 
     __slots__ = (
-        *("_calls", "_kind", "_patience_ms", "_wanted", "asked", "body"),
-        *("deadline_ms", "future", "id", "items", "peer"),
+        "_calls",
+        "_kind",
+        "_patience_ms",
+        "_wanted",
+        "asked",
+        "body",
+        "deadline_ms",
+        "future",
+        "id",
+        "items",
+        "peer",
     )
 
     def __init__(

@@ -86,7 +86,9 @@ def query_walk(
         raise KeyTooLarge(f"the key has {len(key)} bytes, it must have 1 to {most}")
     walk = query_of(
         partition_of(token_of(table.id, key), config.partitions),
-        *(table.id, key, request.start),
+        table.id,
+        key,
+        request.start,
         request.stop if request.HasField("stop") else None,
         request.prefix,
         reverse=request.reverse,

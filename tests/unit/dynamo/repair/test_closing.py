@@ -31,7 +31,12 @@ class World:
         self.keeps: bytes | None = RECORD
         tables = {CART: TableConfig("cart", CART, n, 1, n, sloppy=sloppy)}
         self.closing = GapCompaction(
-            *(N1, rings or Rings(RING), tables, CLOSING, RequestIds(CLOSING, 0).next, self.up),
+            N1,
+            rings or Rings(RING),
+            tables,
+            CLOSING,
+            RequestIds(CLOSING, 0).next,
+            self.up,
             lambda key: Everything(self.keeps),
             lambda key, record: self.whole.append(key),
         )

@@ -43,8 +43,14 @@ class World:
         self.forgot: list[PartitionId] = []
         self.trees = Trees(self.store, ring, me, (TableConfig("cart", TABLE, 2, 1, 2),))
         self.strays = FormerOwnerHandoff(
-            *(me, Rings(ring, target), self.trees, STRAYS, RequestIds(STRAYS, 0).next),
-            *(INTERVAL_MS, self.metrics, self.forgot.append),
+            me,
+            Rings(ring, target),
+            self.trees,
+            STRAYS,
+            RequestIds(STRAYS, 0).next,
+            INTERVAL_MS,
+            self.metrics,
+            self.forgot.append,
         )
 
     def hold(self, *keys: ItemKey, record: bytes = OURS) -> None:

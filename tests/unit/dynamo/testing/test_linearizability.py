@@ -41,21 +41,31 @@ GOOD = {
     "a read beside a write sees it": [put(0, 5, b"a", 1), get(1, 2, b"a", 1)],
     "a read beside a write does not see it yet": [put(0, 5, b"a", 1), get(1, 2, None, 0)],
     "two writes at once, in either order": [
-        *(put(0, 9, b"a", 2), put(1, 8, b"b", 1)),
-        *(get(2, 3, b"b", 1), get(4, 5, b"a", 2)),
+        put(0, 9, b"a", 2),
+        put(1, 8, b"b", 1),
+        get(2, 3, b"b", 1),
+        get(4, 5, b"a", 2),
     ],
     "a lost write happens late": [
-        *(lost(0, b"a"), get(1, 2, None, 0), put(3, 4, b"b", 1), get(5, 6, b"a", 2)),
+        lost(0, b"a"),
+        get(1, 2, None, 0),
+        put(3, 4, b"b", 1),
+        get(5, 6, b"a", 2),
     ],
     "a lost write never happens": [lost(0, b"a"), get(1, 2, None, 0), get(8, 9, None, 0)],
     "a conflict with what another wrote": [
-        *(put(0, 1, b"a", 1), conflict(2, 3, 0, b"a", 1)),
+        put(0, 1, b"a", 1),
+        conflict(2, 3, 0, b"a", 1),
     ],
     "of two that expect the same one wins": [
-        *(put(0, 1, b"a", 1), put(2, 9, b"b", 2, 1), conflict(2, 9, 1, b"b", 2)),
+        put(0, 1, b"a", 1),
+        put(2, 9, b"b", 2, 1),
+        conflict(2, 9, 1, b"b", 2),
     ],
     "a lost delete explains a creation": [
-        *(put(0, 1, b"a", 1), lost(2, None), put(3, 4, b"b", 3, 0)),
+        put(0, 1, b"a", 1),
+        lost(2, None),
+        put(3, 4, b"b", 3, 0),
     ],
 }
 
@@ -63,20 +73,32 @@ BAD = {
     "a read misses what was written before": [put(0, 1, b"a", 1), get(2, 3, None, 0)],
     "a read shows what nobody wrote": [put(0, 1, b"a", 1), get(2, 3, b"b", 1)],
     "reads go backwards": [
-        *(put(0, 1, b"a", 1), put(2, 9, b"b", 2), get(3, 4, b"b", 2), get(5, 6, b"a", 1)),
+        put(0, 1, b"a", 1),
+        put(2, 9, b"b", 2),
+        get(3, 4, b"b", 2),
+        get(5, 6, b"a", 1),
     ],
     "a write is undone": [
-        *(put(0, 1, b"a", 1), put(2, 3, b"b", 2), get(4, 5, b"a", 1)),
+        put(0, 1, b"a", 1),
+        put(2, 3, b"b", 2),
+        get(4, 5, b"a", 1),
     ],
     "two make one version": [put(0, 9, b"a", 1), put(0, 9, b"b", 1)],
     "both that expect the same win": [
-        *(put(0, 1, b"a", 1), put(2, 9, b"b", 2, 1), put(2, 9, b"c", 3, 1)),
+        put(0, 1, b"a", 1),
+        put(2, 9, b"b", 2, 1),
+        put(2, 9, b"c", 3, 1),
     ],
     "a conflict with a value that came later": [
-        *(put(0, 1, b"a", 1), conflict(2, 3, 0, b"b", 2), put(4, 5, b"b", 2)),
+        put(0, 1, b"a", 1),
+        conflict(2, 3, 0, b"b", 2),
+        put(4, 5, b"b", 2),
     ],
     "a lost write happens twice": [
-        *(lost(0, b"a"), get(1, 2, b"a", 1), put(3, 4, b"b", 2), get(5, 6, b"a", 3)),
+        lost(0, b"a"),
+        get(1, 2, b"a", 1),
+        put(3, 4, b"b", 2),
+        get(5, 6, b"a", 3),
     ],
     "a lost write happens before it began": [get(0, 1, b"a", 1), lost(2, b"a")],
 }
