@@ -24,7 +24,7 @@ from dynamo.model.types import OperationId, TableId
 from dynamo.strong.register import ANY_VERSION, NEVER, NO_VALUE, Verdict
 
 LEDGER = TableId(8)
-ASKED = ("AskPromise", "AskAccept", "AskHolding")
+ASKED = ("PrepareRequest", "AcceptRequest", "AcceptorStateRequest")
 
 
 class Ledger(KernelCluster):
@@ -85,11 +85,11 @@ def test_every_member_shows_the_last_change() -> None:
 def test_who_proposed_last_needs_one_round_trip() -> None:
     ledger = Ledger()
     ledger.change("n1", b"a")
-    assert ledger.asked() == {"AskPromise": 2, "AskAccept": 2}
+    assert ledger.asked() == {"PrepareRequest": 2, "AcceptRequest": 2}
     ledger.change("n1", b"b")
-    assert ledger.asked() == {"AskAccept": 2}
+    assert ledger.asked() == {"AcceptRequest": 2}
     ledger.change("n2", b"c")
-    assert ledger.asked() == {"AskPromise": 2, "AskAccept": 2}
+    assert ledger.asked() == {"PrepareRequest": 2, "AcceptRequest": 2}
 
 
 def test_a_read_is_one_round_trip_and_writes_nothing() -> None:
@@ -98,7 +98,7 @@ def test_a_read_is_one_round_trip_and_writes_nothing() -> None:
     ledger.asked()
     groups = [machine.engine.figures().log_bytes for machine in ledger.machines.values()]
     assert told(ledger.show("n3")) == (Verdict.READ, 1, b"a")
-    assert ledger.asked() == {"AskHolding": 2}
+    assert ledger.asked() == {"AcceptorStateRequest": 2}
     assert groups == [machine.engine.figures().log_bytes for machine in ledger.machines.values()]
 
 
@@ -125,7 +125,7 @@ def test_many_who_change_one_item_share_a_round() -> None:
     ledger.settle()
     verdicts = [told(ledger.answers[id])[0] for id in ids]
     assert verdicts.count(Verdict.APPLIED) == 1
-    assert ledger.asked() == {"AskAccept": 4}
+    assert ledger.asked() == {"AcceptRequest": 4}
 
 
 def test_who_comes_while_owners_vote_does_not_hear_of_that_vote_alone() -> None:

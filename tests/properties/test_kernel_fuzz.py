@@ -149,7 +149,7 @@ def well_typed(kind: int) -> st.SearchStrategy[tuple[Any, ...]]:
     fields: list[st.SearchStrategy[Any]] = [st.just(kind)]
     for name, *allowed in list(zip(make._fields, types, others, strict=True))[1:]:
         if name in ("key", "after"):
-            inside = make.__name__.startswith(("Replica", "AskRepair"))
+            inside = make.__name__.startswith(("Replica", "RepairRequest"))
             fields.append(st.sampled_from(ITEM_KEYS if inside else KEYS))
         elif name in BY_NAME:
             fields.append(BY_NAME[name])

@@ -5,8 +5,8 @@ import math
 import pytest
 from mutations.catalog import BUGS, planted
 
-from dynamo import core
 from dynamo.config import Limits
+from dynamo.kernel import node_core
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 
 SEED = 19
@@ -33,7 +33,7 @@ def test_a_replaced_value_does_not_come_back_by_an_attempt_that_waited(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     if not ages_are_used:
-        monkeypatch.setattr(core, "OLD_MS", math.inf)
+        monkeypatch.setattr(node_core, "OLD_MS", math.inf)
     unmarked = BUGS["retry taken for a first attempt"]
     with planted(unmarked if not retries_are_marked else unmarked._replace(patches=())):
         violation = Scenario(SEED, SHAPE).run().violation
