@@ -45,7 +45,7 @@ class AdsServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def GetAds(self, request, context):
-        """Ads of these categories; any ads if there are none. Never empty.
+        """Returns ads in these categories, or any ads if none match. Never empty.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -75,51 +75,50 @@ class CartServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def GetCart(self, request, context):
-        """The cart as it is now; one that nobody has filled is empty.
+        """Returns the cart. An unknown id is an empty cart.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AddItem(self, request, context):
-        """Adds to the quantity of a product. Concurrent additions add up, none is lost.
+        """Increases a product's quantity. Concurrent additions are summed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AddItems(self, request, context):
-        """Adds several products at once, all or none: a list, or an earlier order again.
+        """Adds several products atomically.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetQuantity(self, request, context):
-        """Sets the quantity of a product, in place of all that the service saw of it. What is added at
-        the same time is added to it; of several quantities set at the same time the latest counts.
+        """Replaces the observed quantity. Concurrent additions count on top; the latest of concurrent
+        sets wins.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveItem(self, request, context):
-        """Removes all that the service saw of a product. What is added at the same time stays.
+        """Removes the observed quantity. Concurrent additions survive.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ClearObserved(self, request, context):
-        """Removes what a Cart showed, such as what was bought of it. What was added since stays.
+        """Removes the content of an earlier Cart response. Later additions survive.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def MergeCarts(self, request, context):
-        """Puts what a guest's cart has into another one, once however often and by however many it is asked: each
-        addition keeps its name. Then empties the guest's.
+        """Moves a guest cart's content into another cart. Idempotent, even with concurrent calls.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -70,43 +70,43 @@ class CatalogServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def GetProduct(self, request, context):
-        """A product; NOT_FOUND if there is none, or it was removed and that is not asked for.
+        """NOT_FOUND if the product is unknown, or removed and `even_removed` is false.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BatchGetProducts(self, request, context):
-        """Up to 50 products at once, in the order asked; those not found are listed.
+        """Returns up to 50 products in request order, and lists the missing ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListFeatured(self, request, context):
-        """The featured products, in the order of their ids.
+        """Returns the featured products, sorted by id.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListProducts(self, request, context):
-        """All products, in no certain order, page by page.
+        """Returns a page of products in unspecified order.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PutProduct(self, request, context):
-        """Writes a product, whole or some fields, and answers with all of it. Of changes at the same time those of different
-        fields all stay, of one field the later. A repetition is a new change.
+        """Writes all or some fields and returns the product. Concurrent writes merge per field, the
+        latest winning. Without an idempotency key, a retry is a new write.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteProduct(self, request, context):
-        """Removes a product, also one that is not there. Only a whole PutProduct brings it back.
+        """Marks a product as removed, even an unknown one. Only a full PutProduct restores it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -60,33 +60,34 @@ class CheckoutServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def CreateQuote(self, request, context):
-        """What the cart costs now, delivered, in one currency.
+        """Prices the cart, including shipping, in one currency.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PlaceOrder(self, request, context):
-        """Buys what is in the cart. The answer has the order once it is confirmed; if that takes too long it is PENDING and
-        goes on, and the same call again, or GetStatus, tells how it ended. The same idempotency key means the same
-        purchase: with another request it is FAILED_PRECONDITION with reason IDEMPOTENCY_MISMATCH.
-        What cannot be bought is FAILED_PRECONDITION with a reason: CART_EMPTY, PRICE_CHANGED, PRODUCT_GONE.
-        What fails on its way is an answer with FAILED and a reason: CART_SOLD (another purchase has it), OUT_OF_STOCK,
-        CARD_DECLINED, TIMED_OUT.
+        """Buys the cart. PENDING means that the purchase continues in the background: retry or call
+        GetStatus.
+
+        Rejected up front with FAILED_PRECONDITION: CART_EMPTY, PRICE_CHANGED, PRODUCT_GONE, or
+        IDEMPOTENCY_MISMATCH if the key was used for another request. A later failure is a normal
+        response with state FAILED and a reason such as CART_SOLD, OUT_OF_STOCK, CARD_DECLINED or
+        TIMED_OUT.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetStatus(self, request, context):
-        """How far a purchase is.
+        """Returns the state of a purchase.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetSaga(self, request, context):
-        """All that a purchase did, in order, and is about to do.
+        """Returns the purchase's step log, in order.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

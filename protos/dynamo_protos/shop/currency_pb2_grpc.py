@@ -57,8 +57,8 @@ class CurrencyServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Convert(self, request, context):
-        """The amount in another currency, rounded half to even to what that currency has. An unknown code is
-        INVALID_ARGUMENT.
+        """Converts and rounds half to even to the currency's minor unit. INVALID_ARGUMENT for an unknown
+        code.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -45,8 +45,7 @@ class EmailServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def SendOrderConfirmation(self, request, context):
-        """Sends the confirmation of an order. Every repetition has the same Message-ID, by which mail servers know a mail
-        that they have.
+        """Sends the confirmation. Retries use the same Message-ID, so receivers can deduplicate them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -75,53 +75,52 @@ class InventoryServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def GetAvailability(self, request, context):
-        """What could be held now; by the time of a Reserve it may be less.
+        """Returns current stock levels. Only Reserve guarantees availability.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Reserve(self, request, context):
-        """Holds all lines or none, until `ttl_ms` from now. FAILED_PRECONDITION with reason OUT_OF_STOCK if
-        something is short, RESERVATION_OVER if the reservation was released before this call arrived.
-        A repetition answers what the first call did.
+        """Holds all lines or none for `ttl_ms`. Idempotent. FAILED_PRECONDITION with reason OUT_OF_STOCK,
+        or RESERVATION_OVER if the reservation was already released.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Extend(self, request, context):
-        """Lets a reservation that still holds live on until `ttl_ms` from now; else FAILED_PRECONDITION
-        with reason RESERVATION_OVER.
+        """Extends a held reservation to at least `ttl_ms` from now. Otherwise FAILED_PRECONDITION with
+        reason RESERVATION_OVER.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Commit(self, request, context):
-        """Takes what is held out of the stock for good: it was sold. May be repeated.
+        """Sells the held units. Idempotent.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Release(self, request, context):
-        """Gives back what is held, also of a reservation that this service has never heard of: a Reserve that
-        comes later is refused. FAILED_PRECONDITION with reason COMMITTED if it was sold. May be repeated.
+        """Releases the holds. Idempotent. Releasing an unknown id blocks a later Reserve.
+        FAILED_PRECONDITION with reason COMMITTED if the units were sold.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Receive(self, request, context):
-        """More of a product came in.
+        """Adds delivered units.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Adjust(self, request, context):
-        """A count of the shelves differs: so many more or fewer, never fewer than are held.
+        """Corrects on_hand, which cannot drop below the held units.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -60,8 +60,8 @@ class OrderServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def ConfirmOrder(self, request, context):
-        """Records a confirmed order, whole. The same order again is no other order; another one under its id is
-        FAILED_PRECONDITION with reason IDEMPOTENCY_MISMATCH.
+        """Stores a confirmed order. Idempotent. A different order with the same id is FAILED_PRECONDITION
+        with reason IDEMPOTENCY_MISMATCH.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -74,15 +74,15 @@ class OrderServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListOrders(self, request, context):
-        """A customer's orders, newest first; an order is in it as soon as it is confirmed.
+        """Lists a user's orders, newest first. Orders appear as soon as they are confirmed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Advance(self, request, context):
-        """Moves an order on. What its state forbids is FAILED_PRECONDITION with reason ILLEGAL_TRANSITION; where it is
-        already there, nothing changes.
+        """Applies state transitions. Idempotent. A forbidden one is FAILED_PRECONDITION with reason
+        ILLEGAL_TRANSITION.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

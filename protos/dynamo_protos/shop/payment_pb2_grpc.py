@@ -85,46 +85,46 @@ class PaymentServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def CreateIntent(self, request, context):
-        """Opens a payment; nothing is asked of the card yet. It expires if nobody goes on with it for 24 minutes.
+        """Creates a payment without contacting the provider. It expires after 24 idle minutes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Authorize(self, request, context):
-        """Has the provider set the amount aside. The answer may be AUTHORIZED, DECLINED, or REQUIRES_ACTION with a
-        challenge for the card's holder. If the provider's answer is lost the payment stays pending, and the same call
-        again finds out. After a Void it is refused, whenever it was sent.
+        """Authorizes the amount: AUTHORIZED, DECLINED, or REQUIRES_ACTION with a challenge. If the
+        provider's response is lost, the payment stays pending; retry. Rejected after a Void.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ConfirmAction(self, request, context):
-        """What the holder answered to the challenge, once: the payment is then AUTHORIZED or DECLINED.
+        """Submits the cardholder's single answer. The payment becomes AUTHORIZED or DECLINED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Capture(self, request, context):
-        """Takes all or a part of what was authorized. FAILED_PRECONDITION with the provider's reason if it declines, such as
-        AUTHORIZATION_EXPIRED; AMOUNT_EXCEEDED if so much is not left.
+        """Captures all or part of the authorization. FAILED_PRECONDITION with reason AMOUNT_EXCEEDED or
+        the provider's reason, such as AUTHORIZATION_EXPIRED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Void(self, request, context):
-        """Gives back what was authorized and not captured; also a payment that does not exist or was not authorized
-        yet: what comes later for it is refused. Where nothing is set aside any more, nothing changes.
+        """Releases the uncaptured amount. Voiding an unknown or unauthorized payment blocks later
+        requests. A voided, declined or expired payment is left unchanged.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Refund(self, request, context):
-        """Pays all or a part of what was captured back, once nothing more is to be captured. Errors as of Capture.
+        """Refunds all or part of the captured amount, once nothing is left to capture. Errors as for
+        Capture.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -137,14 +137,14 @@ class PaymentServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListEvents(self, request, context):
-        """All that happened to a payment, in order.
+        """Returns the payment's events in order.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Notify(self, request, context):
-        """The provider's callback. Repeated and late ones change nothing.
+        """The provider's callback. Duplicate and late callbacks are ignored.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

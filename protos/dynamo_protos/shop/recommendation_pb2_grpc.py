@@ -45,7 +45,7 @@ class RecommendationServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def ListRecommendations(self, request, context):
-        """Products of the catalog that go with these, best first; none of them.
+        """Returns related catalog products, best first, excluding the input products.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -65,38 +65,36 @@ class SessionServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Create(self, request, context):
-        """Opens a session; the answer has its id, which the service makes and tells nobody else. Repeated with
-        its idempotency key it answers with the same session as it is now, which may have ended. Without a key
-        it makes another; the first, whose id nobody has, expires.
+        """Creates a session with a secret id. A retry with the same idempotency key returns that
+        session's current state, even if it has ended. Without a key, a retry creates another session.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Get(self, request, context):
-        """The session in whatever state it is; NOT_FOUND if there never was one.
+        """Returns the session in any state. NOT_FOUND for an unknown id.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Touch(self, request, context):
-        """Lets an active session live for its whole length from now on. FAILED_PRECONDITION if it has
-        ended.
+        """Renews the TTL. FAILED_PRECONDITION if the session has ended.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Revoke(self, request, context):
-        """Ends a session for good, whatever happens to it at the same time.
+        """Ends a session permanently.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RevokeAll(self, request, context):
-        """Ends all sessions that a user has now; those opened later live.
+        """Revokes all of a user's current sessions. Later sessions are unaffected.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -65,21 +65,21 @@ class ShippingServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def GetQuote(self, request, context):
-        """What sending this costs, in US dollars; nothing to send costs 0. The address may be absent.
+        """Returns the cost in US dollars, or 0 without lines. The address is optional.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateShipment(self, request, context):
-        """Sends an order, once however often it is asked.
+        """Creates a shipment. Idempotent.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CancelShipment(self, request, context):
-        """Calls a parcel back that has not left, also one that was never created: what comes later is refused.
+        """Cancels a shipment that has not left. Cancelling an unknown id blocks a later CreateShipment.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -92,7 +92,8 @@ class ShippingServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Report(self, request, context):
-        """A carrier's report. Late and repeated ones change nothing: a parcel only goes on.
+        """Applies a carrier's report. The state only moves forward, so late and duplicate reports are
+        ignored.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

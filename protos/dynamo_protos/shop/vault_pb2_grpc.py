@@ -50,16 +50,16 @@ class VaultServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Tokenize(self, request, context):
-        """Keeps a card, encrypted, and gives the token that stands for it everywhere else; a card has one. The security code is
-        checked and forgotten. INVALID_ARGUMENT with reason CARD_INVALID for a number that cannot be one, a
-        brand other than Visa and MasterCard, or a card that has expired. The same card again gets the same token.
+        """Stores a card and returns its token, which is always the same for the same card. The security
+        code is validated but not stored. INVALID_ARGUMENT with reason CARD_INVALID for a malformed or
+        expired card, or a brand other than Visa and MasterCard.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Describe(self, request, context):
-        """What may be shown of a card.
+        """Returns the card details that are safe to display.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
