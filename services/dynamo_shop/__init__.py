@@ -1,1 +1,1 @@
-"""E-commerce services on the store: carts, sessions and a catalog over gRPC; `dynamo-shop`."""
+"""E-commerce gRPC services built on the store, and the `dynamo-shop` command."""

@@ -1,4 +1,4 @@
-"""All services of the shop, by the name that `dynamo-shop serve` takes."""
+"""The service registry, keyed by the names that `dynamo-shop serve` accepts."""
 
 from dynamo_shop.ads.servicer import SERVICE as ADS
 from dynamo_shop.cart.servicer import SERVICE as CART
@@ -16,13 +16,24 @@ from dynamo_shop.session.servicer import SERVICE as SESSION
 from dynamo_shop.shipping.servicer import SERVICE as SHIPPING
 
 _ALL = (
-    *(CART, SESSION, CATALOG, INVENTORY, PAYMENT, CHECKOUT, ORDER),
-    *(SHIPPING, CURRENCY, RECOMMENDATION, ADS, EMAIL, HIPSTERSHOP),
+    CART,
+    SESSION,
+    CATALOG,
+    INVENTORY,
+    PAYMENT,
+    CHECKOUT,
+    ORDER,
+    SHIPPING,
+    CURRENCY,
+    RECOMMENDATION,
+    ADS,
+    EMAIL,
+    HIPSTERSHOP,
 )
 
 SERVICES: dict[str, Service] = {service.name: service for service in _ALL}
 
 SHOP = "127.0.0.1:7900"
-"""Where `dynamo-shop serve` listens unless told otherwise."""
-ELSEWHERE: dict[str, str] = {"vault": "127.0.0.1:7901", "provider": "127.0.0.1:7902"}
-"""Where the processes are that have commands of their own, unless `--peer` says otherwise."""
+"""The default address of `dynamo-shop serve`."""
+DEFAULT_PEERS: dict[str, str] = {"vault": "127.0.0.1:7901", "provider": "127.0.0.1:7902"}
+"""Default addresses of the services that always run in their own process."""

@@ -1,5 +1,4 @@
-"""Real processes: an orchestrator is killed on each side of every save of a saga, one key is asked
-fifty times at once and after a restart, and the card of all that is found nowhere."""
+"""Kill a real orchestrator around every saga save; check idempotency and card secrecy."""
 
 import asyncio
 import json
@@ -13,10 +12,10 @@ from urllib.request import urlopen
 
 import grpc.aio
 import pytest
-import shop_dying
+import shop_crash
 from cluster_process import pause
 from shop_canary import CANARY, forms
-from shop_town import purchase
+from shop_scenario import purchase
 
 from dynamo_bench.shop.buyers import PRODUCT, Buyers, Purchase
 from dynamo_bench.shop.calls import Patience, channel
@@ -37,7 +36,7 @@ UNITS = len(BOUNDARIES) + 1
 PATIENCE = Patience(Random(1))
 
 
-async def test_a_kill_at_every_step_boundary_changes_nothing(tmp_path: Path) -> None:
+async def test_saga_survives_a_kill_around_every_save(tmp_path: Path) -> None:
     async with (
         asyncio.timeout(400),
         OpenShop("--stock", str(UNITS), directory=tmp_path) as shop,
@@ -50,49 +49,60 @@ async def test_a_kill_at_every_step_boundary_changes_nothing(tmp_path: Path) -> 
             number=CANARY, security_code="123", expiration_year=2099, expiration_month=1
         )
         token = (await PATIENCE.asked(cards.Tokenize, card)).card_token
-        requests = [await _wish(stubs, f"buyer-{number}", token) for number in range(UNITS)]
-        await _one_key_is_one_answer(shop, stubs, requests[-1])
+        requests = [
+            await _prepare_purchase(stubs, f"buyer-{number}", token) for number in range(UNITS)
+        ]
+        await _check_idempotency(shop, stubs, requests[-1])
         for boundary, request in zip(BOUNDARIES, requests, strict=False):
-            await _dies(shop, boundary, request, tmp_path / f"{request.user_id}.json")
+            await _crash_orchestrator(shop, boundary, request, tmp_path / f"{request.user_id}.json")
         buyers = Buyers([stubs], cards, PATIENCE, 1)
-        buyers.purchases = [Purchase(each, await _answer(stubs, each)) for each in requests]
+        buyers.purchases = [Purchase(each, await _place_order(stubs, each)) for each in requests]
         ledger = provider_pb2_grpc.ProviderServiceStub(provider)
         inspector = Inspector(stubs, ledger, Path(shop.facts["mails"]), PATIENCE)
         seen = await inspector.seen(buyers, [request.user_id for request in requests])
         assert [each for each in verdicts(UNITS, buyers, seen) if not each.holds] == []
         assert seen.stages == {"done": UNITS}
-        assert max(seen.mails.values()) > 1, "one was sent, and nobody had written so"
-        await asyncio.to_thread(_card_is_nowhere, shop, tmp_path, token)
+        assert max(seen.mails.values()) > 1, "a kill between send and save causes a resend"
+        await asyncio.to_thread(_check_no_card_leak, shop, tmp_path, token)
 
 
-async def _wish(stubs: Stubs, name: str, token: str) -> Any:
+async def _prepare_purchase(stubs: Stubs, name: str, token: str) -> Any:
     add = cart_pb2.AddItemRequest(cart_id=name, product_id=PRODUCT, quantity=1, request_id="a")
     await PATIENCE.asked(stubs.carts.AddItem, add)
     return purchase(name, token)
 
 
-async def _answer(stubs: Stubs, request: Any) -> Any:
+async def _place_order(stubs: Stubs, request: Any) -> Any:
     while True:
         answer = await PATIENCE.asked(stubs.checkout.PlaceOrder, request)
         if answer.state != checkout_pb2.CHECKOUT_STATE_PENDING:
             return answer
 
 
-async def _one_key_is_one_answer(shop: OpenShop, stubs: Stubs, request: Any) -> None:
-    answers = await asyncio.gather(*(_answer(stubs, request) for _ in range(50)))
+async def _check_idempotency(shop: OpenShop, stubs: Stubs, request: Any) -> None:
+    answers = await asyncio.gather(*(_place_order(stubs, request) for _ in range(50)))
     assert shop.kill("shop")
-    assert answers == [await _answer(stubs, request)] * 50
-    with pytest.raises(grpc.aio.AioRpcError, match="stands for another purchase"):
-        await _answer(stubs, purchase(request.user_id, "another"))
+    assert answers == [await _place_order(stubs, request)] * 50
+    with pytest.raises(grpc.aio.AioRpcError, match="was used for another purchase"):
+        await _place_order(stubs, purchase(request.user_id, "another"))
 
 
-async def _dies(shop: OpenShop, boundary: tuple[str, int], request: Any, ready: Path) -> None:
-    """An orchestrator of its own begins the purchase; that of the shop will have to end it."""
+async def _crash_orchestrator(
+    shop: OpenShop, boundary: tuple[str, int], request: Any, ready: Path
+) -> None:
+    """Start the purchase in an orchestrator that crashes, leaving it to the shop's."""
     peers = [f"--peer={name}={shop.facts['shop']}" for name in SERVICES if name != "checkout"]
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-P", shop_dying.__file__, *map(str, boundary)),
+        sys.executable,
+        "-P",
+        shop_crash.__file__,
+        *map(str, boundary),
         order_id_of(request.user_id, request.idempotency_key),
-        *("serve", "checkout", "--port=0", f"--ready-file={ready}", *peers),
+        "serve",
+        "checkout",
+        "--port=0",
+        f"--ready-file={ready}",
+        *peers,
         f"--seeds={','.join(shop.facts['seeds'])}",
     )
     try:
@@ -113,13 +123,15 @@ def _port(ready: Path) -> int | None:
     return json.loads(ready.read_text())["port"] if ready.exists() else None
 
 
-def _card_is_nowhere(shop: OpenShop, directory: Path, token: str) -> None:
-    """Not in the files of store, ledger, mails and log, and in nobody's metrics."""
-    places = {str(file): file.read_bytes() for file in directory.rglob("*") if file.is_file()}
+def _check_no_card_leak(shop: OpenShop, directory: Path, token: str) -> None:
+    """Search the store, ledger, emails, logs and metrics for the card number."""
+    sources = {str(file): file.read_bytes() for file in directory.rglob("*") if file.is_file()}
     for name, address in shop.facts["metrics"].items():
         with urlopen(f"http://{address}/metrics", timeout=10) as page:
-            places[name] = page.read()
-    assert b"Tokenize" in places["vault"]
-    assert sum(token.encode() in data for data in places.values()) >= 3, "all is searched"
-    for name, data in places.items():
+            sources[name] = page.read()
+    assert b"Tokenize" in sources["vault"]
+    assert sum(token.encode() in data for data in sources.values()) >= 3, (
+        "the search must find the token"
+    )
+    for name, data in sources.items():
         assert not [form for form in forms(CANARY) if form in data], name

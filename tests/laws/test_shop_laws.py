@@ -1,6 +1,6 @@
-"""Carts and sessions are join semilattices; a cart keeps every addition that no change saw.
+"""Merge properties of carts and sessions.
 
-The naive oracle keeps every change ever made with the set of changes that its author had seen.
+The cart model records every change together with the changes that its author had observed.
 """
 
 import asyncio
@@ -13,23 +13,28 @@ from hypothesis import strategies as st
 from shop_store import MemoryStore
 
 from dynamo_shop.cart import documents
-from dynamo_shop.cart.documents import CartTable, draft_of
+from dynamo_shop.cart.documents import CartTable, build_draft
 from dynamo_shop.cart.logic import (
     EMPTY,
     Cart,
-    Mark,
-    added,
-    line_removed,
+    LineEdit,
+    add_item,
     lines,
-    merged,
-    quantity_set,
+    merge_parts,
+    remove_line,
+    set_quantity,
 )
-from dynamo_shop.session.logic import Session, State, revoked, touched
-from dynamo_shop.session.logic import merged as merged_sessions
+from dynamo_shop.session.logic import (
+    Session,
+    SessionState,
+    merge_sessions,
+    revoke_session,
+    touch_session,
+)
 
 IDS = st.sampled_from([f"r{i}" for i in range(6)])
 PRODUCTS = st.sampled_from(["apple", "pear"])
-MARKS = st.builds(Mark, PRODUCTS, st.integers(1, 9), st.booleans(), st.integers(0, 5))
+MARKS = st.builds(LineEdit, PRODUCTS, st.integers(1, 9), st.booleans(), st.integers(0, 5))
 SITES = 3
 
 
@@ -52,46 +57,46 @@ SESSIONS = st.builds(
 
 @given(any_cart(), any_cart(), any_cart())
 def test_carts_are_a_semilattice(a: Cart, b: Cart, c: Cart) -> None:
-    assert a.merged(b) == b.merged(a)
-    assert a.merged(b).merged(c) == a.merged(b.merged(c))
-    assert a.merged(a) == a == a.merged(EMPTY)
-    assert a.merged(b).merged(a) == a.merged(b)
-    assert not set(a.merged(b).marks) & set(a.merged(b).removed)
+    assert a.merge(b) == b.merge(a)
+    assert a.merge(b).merge(c) == a.merge(b.merge(c))
+    assert a.merge(a) == a == a.merge(EMPTY)
+    assert a.merge(b).merge(a) == a.merge(b)
+    assert not set(a.merge(b).edits) & set(a.merge(b).removed)
 
 
 @given(any_cart(), any_cart())
-def test_what_a_cart_has_beyond_another_makes_it_of_that(a: Cart, b: Cart) -> None:
-    both = a.merged(b)
-    assert a.merged(both.beyond(a)) == both
-    assert both.beyond(both) == EMPTY
-    assert lines(both) == lines(b.merged(a))
+def test_delta_restores_the_merged_cart(a: Cart, b: Cart) -> None:
+    both = a.merge(b)
+    assert a.merge(both.delta_since(a)) == both
+    assert both.delta_since(both) == EMPTY
+    assert lines(both) == lines(b.merge(a))
 
 
 @given(SESSIONS, SESSIONS, SESSIONS)
 def test_sessions_are_a_semilattice(a: Session, b: Session, c: Session) -> None:
-    assert a.merged(b) == b.merged(a)
-    assert a.merged(b).merged(c) == a.merged(b.merged(c))
-    assert a.merged(a) == a
+    assert a.merge(b) == b.merge(a)
+    assert a.merge(b).merge(c) == a.merge(b.merge(c))
+    assert a.merge(a) == a
 
 
 @given(SESSIONS, st.lists(SESSIONS, max_size=4), st.data())
-def test_a_revoked_session_stays_so_whatever_is_merged(
+def test_revocation_survives_any_merge(
     session: Session, others: list[Session], data: st.DataObject
 ) -> None:
-    order = data.draw(st.permutations([revoked(session), *others]))
-    assert merged_sessions(order).state(0) is State.REVOKED
+    order = data.draw(st.permutations([revoke_session(session), *others]))
+    assert merge_sessions(order).state(0) is SessionState.REVOKED
 
 
 @given(SESSIONS, st.integers(0, 99), st.integers(0, 99))
 def test_no_touch_is_lost(session: Session, here_ms: int, there_ms: int) -> None:
     session = session._replace(revoked=False, expires_ms=100)
-    here, there = touched(session, here_ms), touched(session, there_ms)
-    both = here.merged(there)
+    here, there = touch_session(session, here_ms), touch_session(session, there_ms)
+    both = here.merge(there)
     assert both.expires_ms == max(here.expires_ms, there.expires_ms) >= session.expires_ms
 
 
 class Change(NamedTuple):
-    """One change of the oracle's; its stamp is its number."""
+    """A change in the model. Its index is its timestamp."""
 
     kind: str
     product_id: str
@@ -111,22 +116,20 @@ STEPS = st.lists(
 
 
 class Sites:
-    """Carts that are merged."""
+    """Cart replicas as plain values."""
 
     def __init__(self) -> None:
         self.carts = [EMPTY] * SITES
 
     def sync(self, site: int, other: int) -> None:
-        """One hears of all that another knows."""
-        self.carts[site] = self.carts[site].merged(self.carts[other])
+        self.carts[site] = self.carts[site].merge(self.carts[other])
 
     def change(self, site: int, change: Callable[[Cart], Cart]) -> None:
-        """A call at a site."""
         self.carts[site] = change(self.carts[site])
 
 
 class StoredSites:
-    """Carts in tables of the store's documents, whose records are merged."""
+    """Cart replicas stored as CRDT documents."""
 
     def __init__(self, runner: asyncio.Runner) -> None:
         self._run = runner.run
@@ -134,37 +137,34 @@ class StoredSites:
 
     @property
     def carts(self) -> list[Cart]:
-        """As services read them."""
-        return [draft_of(self._run(self._of(site)).values).cart for site in range(SITES)]
+        return [build_draft(self._run(self._read(site)).values).cart for site in range(SITES)]
 
     def sync(self, site: int, other: int) -> None:
-        """One hears of all that another knows."""
-        self._tables[site].hear(self._tables[other])
+        self._tables[site].sync_from(self._tables[other])
 
     def change(self, site: int, change: Callable[[Cart], Cart]) -> None:
-        """A call at a site."""
-        self._run(self._changed(site, change))
+        self._run(self._update(site, change))
 
-    async def _of(self, site: int) -> Any:
+    async def _read(self, site: int) -> Any:
         return await self._table(site).get("ann", timeout_ms=1000)
 
-    async def _changed(self, site: int, change: Callable[[Cart], Cart]) -> None:
+    async def _update(self, site: int, change: Callable[[Cart], Cart]) -> None:
         table = self._table(site)
-        await table.update("ann", lambda parts: draft_of(parts).after(change), timeout_ms=1000)
+        await table.update("ann", lambda parts: build_draft(parts).after(change), timeout_ms=1000)
 
     def _table(self, site: int) -> CartTable:
         return CartTable(self._tables[site], lambda: 0)
 
 
 class History:
-    """Sites that change and merge carts, beside the sets of what each has seen."""
+    """Drives the replicas and tracks what each has observed."""
 
     def __init__(self, sites: Sites | StoredSites) -> None:
         self.sites = sites
         self.seen: list[set[int]] = [set() for _ in range(SITES)]
         self.changes: list[Change] = []
-        self.over: set[int] = set()
-        """Changes that a removal or a set of their line saw."""
+        self.superseded: set[int] = set()
+        """Changes observed by a removal or a set of their line."""
 
     def step(self, kind: str, site: int, product_id: str, quantity: int, which: int) -> None:
         if kind == "sync":
@@ -173,36 +173,36 @@ class History:
             self.seen[site] |= self.seen[other]
         elif kind == "retry":
             if self.changes:
-                self.make(which % len(self.changes), site)
+                self.deliver(which % len(self.changes), site)
         else:
             self.changes.append(Change(kind, product_id, quantity))
-            self.make(len(self.changes) - 1, site)
+            self.deliver(len(self.changes) - 1, site)
 
-    def make(self, number: int, site: int) -> None:
-        """A change reaches a site, for the first time or again."""
+    def deliver(self, number: int, site: int) -> None:
+        """Deliver a change, or a retry of it, to a replica."""
         kind, product_id, quantity = self.changes[number]
         last = f"r{number}", number
         if kind == "remove":
-            self.sites.change(site, lambda cart: line_removed(cart, product_id, *last))
+            self.sites.change(site, lambda cart: remove_line(cart, product_id, *last))
         else:
-            alter = added if kind == "add" else quantity_set
+            alter = add_item if kind == "add" else set_quantity
             self.sites.change(site, lambda cart: alter(cart, product_id, quantity, *last))
         seen = self.seen[site]
         if number not in seen and kind != "add":
-            self.over |= {seen_one for seen_one in seen if self.is_of(seen_one, product_id)}
+            self.superseded |= {seen_one for seen_one in seen if self.is_of(seen_one, product_id)}
         seen.add(number)
 
     def is_of(self, number: int, product_id: str) -> bool:
         return self.changes[number].product_id == product_id
 
-    def wanted(self) -> list[tuple[str, int]]:
-        """The lines once everybody has heard of everything."""
+    def expected_lines(self) -> list[tuple[str, int]]:
+        """Return the lines expected after convergence."""
         found: dict[str, int] = {}
         for product_id in ("apple", "pear"):
             live = [
                 (n, change)
                 for n, change in enumerate(self.changes)
-                if n not in self.over and change.product_id == product_id
+                if n not in self.superseded and change.product_id == product_id
             ]
             total = sum(change.quantity for _, change in live if change.kind == "add")
             sets = [change.quantity for _, change in live if change.kind == "set"]
@@ -218,12 +218,12 @@ def test_nothing_added_is_lost_or_counted_twice(
     history = History(Sites())
     for step in steps:
         history.step(*step)
-    assert lines(merged(history.sites.carts)) == history.wanted()
+    assert lines(merge_parts(history.sites.carts)) == history.expected_lines()
 
 
 @settings(max_examples=40)
 @given(STEPS, st.integers(0, 5))
-def test_nor_is_it_in_documents_that_are_folded_at_any_time(
+def test_stored_carts_match_the_model_under_compaction(
     steps: list[tuple[str, int, str, int, int]], parts_max: int
 ) -> None:
     with asyncio.Runner() as runner, pytest.MonkeyPatch.context() as patch:
@@ -233,4 +233,4 @@ def test_nor_is_it_in_documents_that_are_folded_at_any_time(
             history.step(*step)
         for site in (*range(SITES), *range(SITES)):
             history.sites.sync(site, (site + 1) % SITES)
-        assert [lines(cart) for cart in history.sites.carts] == [history.wanted()] * SITES
+        assert [lines(cart) for cart in history.sites.carts] == [history.expected_lines()] * SITES

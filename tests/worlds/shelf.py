@@ -1,4 +1,4 @@
-"""Items of one partition key in a cluster of kernels, and who reads them in order."""
+"""Helpers to write and query the items of one partition key in a kernel cluster."""
 
 from typing import Any
 
@@ -24,7 +24,7 @@ class Shelf:
         self._last_id = 1000
 
     def put(self, at: str, sort_key: bytes, value: bytes | None, context: bytes = b"") -> bytes:
-        """A write that must succeed; its context."""
+        """Write an item, assert success and return its context."""
         self._last_id = id = self._last_id + 1
         operation = self.cluster.operation()
         item = (self.table, SHELF, sort_key, context, value, operation, 0)
@@ -35,7 +35,7 @@ class Shelf:
         return answer.context
 
     def fill(self, at: str, count: int) -> list[bytes]:
-        """So many items; their sort keys."""
+        """Write `count` items and return their sort keys."""
         names = [b"%03d" % number for number in range(count)]
         for name in names:
             self.put(at, name, b"value " + name)
@@ -51,26 +51,26 @@ class Shelf:
         return scan_of(self.table, self.cluster.ring.partitions)
 
     def ask(self, at: str, walk: Walk, limit: int = 100, **fields: int) -> int:
-        """Ask for a page; the request's id. Nothing is delivered yet."""
+        """Submit a page request without delivering messages; return its id."""
         self._last_id = id = self._last_id + 1
         query = Query(QUERY, id, 0, 0, *walk.span, limit, 0)
         self.cluster.hear(at, query._replace(**fields))
         return id
 
     def answer(self, at: str, walk: Walk, limit: int = 100, **fields: int) -> Any:
-        """What a client is told in the end."""
+        """Run a page request to completion and return the response."""
         id = self.ask(at, walk, limit, **fields)
         self.cluster.settle()
         return self.cluster.answers[id]
 
     def page(self, at: str, walk: Walk, limit: int = 100) -> QueryDone:
-        """A page that must come."""
+        """Read a page and assert success."""
         answer = self.answer(at, walk, limit)
         assert isinstance(answer, QueryDone), answer
         return answer
 
     def read(self, at: str, walk: Walk, limit: int = 100) -> list[tuple[bytes, tuple[bytes, ...]]]:
-        """All that is left of a walk, in as many pages as it takes: sort keys and siblings."""
+        """Read all remaining pages as (sort key, siblings)."""
         found: list[tuple[bytes, tuple[bytes, ...]]] = []
         left: Walk | None = walk
         while left is not None:
@@ -85,11 +85,9 @@ class Shelf:
 
 
 def sort_key_of(key: ItemKey) -> bytes:
-    """The last part of an item key."""
     return parse_item_key(key)[3]
 
 
 def code_of(answer: Any) -> Code:
-    """Why a request failed."""
     assert isinstance(answer, Failed), answer
     return Code(answer.code)

@@ -1,4 +1,4 @@
-"""A card number that is looked for everywhere."""
+"""A canary card number for leak tests."""
 
 from base64 import b64encode
 from collections.abc import Iterator
@@ -7,7 +7,7 @@ CANARY = "4539578763621486"
 
 
 def forms(number: str) -> Iterator[bytes]:
-    """How a number may stand somewhere: as text, in groups, as a whole number, in base64."""
+    """Yield the encodings in which a number could leak."""
     yield from (number.encode(), number[::-1].encode(), number.encode("utf-16-le"))
     for gap in " -":
         yield gap.join(number[i : i + 4] for i in range(0, 16, 4)).encode()

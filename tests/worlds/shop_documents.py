@@ -1,6 +1,4 @@
-"""A table of documents in memory, for services of the shop. Its records, and what a change makes of
-them, are the store's own: so two sides of a partition meet as they do there.
-"""
+"""An in-memory CRDT table that uses the store's real record and merge code."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -31,7 +29,7 @@ _SIDES = count(1)
 
 
 class Store(Protocol):
-    """What all reads and writes go through."""
+    """The fault injection hooks."""
 
     async def read(self, table: str) -> None:
         """Raises DynamoError."""
@@ -41,38 +39,39 @@ class Store(Protocol):
 
 
 class MemoryDocuments:
-    """One side's records by key."""
+    """The records on one side of a partition."""
 
     def __init__(self, store: Store, name: str) -> None:
         self.name, self.store = name, store
         self.records: dict[bytes, Record] = {}
-        self.beside: MemoryDocuments | None = None
-        """A replica that reads ask as well, and that no write reaches."""
+        self.read_only_replica: MemoryDocuments | None = None
+        """An extra replica that serves reads but receives no writes."""
         self.timeouts: list[float] = []
         self.changes: list[Sequence[Change]] = []
-        """All that were made here."""
+        """Every change applied on this side."""
         self._side, self._dots = next(_SIDES), 0
 
     def map(self, key: str | bytes, *, timeout_ms: float) -> Map:
         self.timeouts.append(timeout_ms)
         return Map(_Document(self, key.encode() if isinstance(key, str) else key))
 
-    def hear(self, other: "MemoryDocuments") -> None:
-        """What another side has arrives here."""
+    def sync_from(self, other: "MemoryDocuments") -> None:
         for key, record in other.records.items():
             self.records[key] = merge(self.of(key), record, "crdt", WINDOW)
 
     def of(self, key: bytes) -> Record:
-        """What is here."""
         return self.records.get(key, NOTHING)
 
-    def found(self, key: bytes) -> Record:
-        """What a read finds."""
+    def read_record(self, key: bytes) -> Record:
         here = self.of(key)
-        return here if self.beside is None else merge(here, self.beside.of(key), "crdt", WINDOW)
+        return (
+            here
+            if self.read_only_replica is None
+            else merge(here, self.read_only_replica.of(key), "crdt", WINDOW)
+        )
 
     def apply(self, key: bytes, changes: Sequence[Change], context: bytes | None) -> None:
-        """Changes that are one. Raises Unavailable where something is lacking of what was seen."""
+        """Apply changes atomically. Raises Unavailable if this side is behind `context`."""
         dot = self._dot()
         stamp = Stamp(1000 << 16 | dot.counter)
         operation = operation_id(stamp, self._side, dot.counter)
@@ -82,11 +81,10 @@ class MemoryDocuments:
         try:
             self.records[key] = changed(self.of(key), seen, changes, write, *rest)
         except Behind:
-            raise Failure(Code.NOT_SERVING, "it lacks something").error() from None
+            raise Failure(Code.NOT_SERVING, "the replica is behind").error() from None
         self.changes.append(changes)
 
-    def told(self) -> dict[tuple[bytes, bytes], list[Any]]:
-        """What is there, as plain values."""
+    def dump(self) -> dict[tuple[bytes, bytes], list[Any]]:
         return {
             (key, b""): [plain(MSGPACK, siblings(record), ())]
             for key, record in self.records.items()
@@ -98,7 +96,7 @@ class MemoryDocuments:
 
 
 class _Document:
-    """One of them, as the client's own classes change it."""
+    """The backend that the client's `Map` operates on."""
 
     codec = MSGPACK
     waiting: Sequence[Change] = ()
@@ -108,7 +106,7 @@ class _Document:
 
     async def read(self) -> Item:
         await self._table.store.read(self._table.name)
-        record = self._table.found(self._key)
+        record = self._table.read_record(self._key)
         context = encode_context(ItemKey(self._key), seen_by_reader(record))
         return Item(siblings(record), context)
 

@@ -1,27 +1,26 @@
-"""Payments and mails as simple as they can be, for simulations that are about something else."""
+"""Minimal fake payment and email services."""
 
 from typing import Any
 
 from dynamo_protos.shop import common_pb2, email_pb2, payment_pb2
-from dynamo_shop.domain.errors import Precluded
+from dynamo_shop.domain.errors import FailedPrecondition
 
 
-class Payments:
-    """One ledger, outside of every process. The card `declined` is."""
+class FakePayments:
+    """Survives crashes. The token `declined` is declined."""
 
     def __init__(self) -> None:
         self._payments: dict[str, payment_pb2.Payment] = {}
         self._cards: dict[str, str] = {}
 
     def captured(self) -> dict[str, common_pb2.Money]:
-        """What was taken, by payment."""
-        taken = payment_pb2.PAYMENT_STATE_CAPTURED
-        return {id: each.captured for id, each in self._payments.items() if each.state == taken}
+        captured = payment_pb2.PAYMENT_STATE_CAPTURED
+        return {id: each.captured for id, each in self._payments.items() if each.state == captured}
 
     def open(self) -> list[str]:
-        """What is set aside and neither taken nor given back."""
-        aside = payment_pb2.PAYMENT_STATE_AUTHORIZED
-        return [id for id, each in self._payments.items() if each.state == aside]
+        """Return the payments that are authorized but neither captured nor voided."""
+        authorized = payment_pb2.PAYMENT_STATE_AUTHORIZED
+        return [id for id, each in self._payments.items() if each.state == authorized]
 
     async def CreateIntent(self, request: Any, timeout_ms: float) -> payment_pb2.Payment:
         created = payment_pb2.Payment(
@@ -35,7 +34,7 @@ class Payments:
     async def Authorize(self, request: Any, timeout_ms: float) -> payment_pb2.Payment:
         payment = self._payments[request.payment_id]
         if payment.state == payment_pb2.PAYMENT_STATE_VOIDED:
-            raise Precluded("PAYMENT_OVER", "it was voided")
+            raise FailedPrecondition("PAYMENT_OVER", "it was voided")
         if payment.state == payment_pb2.PAYMENT_STATE_CREATED:
             is_good = self._cards[request.payment_id] != "declined"
             payment.state = (
@@ -47,20 +46,20 @@ class Payments:
 
     async def Capture(self, request: Any, timeout_ms: float) -> payment_pb2.Payment:
         payment = self._payments[request.payment_id]
-        assert payment.state != payment_pb2.PAYMENT_STATE_VOIDED, "bought and given back"
+        assert payment.state != payment_pb2.PAYMENT_STATE_VOIDED, "capture after void"
         payment.state = payment_pb2.PAYMENT_STATE_CAPTURED
         payment.captured.CopyFrom(payment.amount)
         return payment
 
     async def Void(self, request: Any, timeout_ms: float) -> payment_pb2.Payment:
         payment = self._payments.setdefault(request.payment_id, payment_pb2.Payment())
-        assert payment.state != payment_pb2.PAYMENT_STATE_CAPTURED, "given back and bought"
+        assert payment.state != payment_pb2.PAYMENT_STATE_CAPTURED, "void after capture"
         payment.state = payment_pb2.PAYMENT_STATE_VOIDED
         return payment
 
 
 class Mailbox:
-    """All mails, by order."""
+    """Counts emails per order."""
 
     def __init__(self) -> None:
         self.mails: dict[str, int] = {}

@@ -1,10 +1,10 @@
-"""Which schedules the shop's simulations run: a few, or what `make sim-shop` asks for."""
+"""Seed selection for the shop's simulations and `make sim-shop`."""
 
 import os
 
 
-def seeds(usual: int) -> range:
-    """The one of SHOP_SEED, else as many as SHOP_SEEDS says."""
+def seeds(default: int) -> range:
+    """Return SHOP_SEED alone, or the first SHOP_SEEDS (else `default`) seeds."""
     if one := os.environ.get("SHOP_SEED"):
         return range(int(one), int(one) + 1)
-    return range(int(os.environ.get("SHOP_SEEDS") or usual))
+    return range(int(os.environ.get("SHOP_SEEDS") or default))

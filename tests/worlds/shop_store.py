@@ -1,9 +1,6 @@
-"""A store in memory for services of the shop: what `Tables` gives them, with faults on demand.
+"""An in-memory replacement for the shop's `Tables`, with fault injection.
 
-    operation -> Disturb: None, or what goes wrong -> applied at once, later, or never
-
-All tables of one `MemoryStore` are shared by all processes that a test pretends to have. Strong
-tables have versions; others keep siblings of writers that had not seen each other, or documents.
+All simulated processes share one store. It models strong, sibling, LWW and CRDT tables.
 """
 
 import asyncio
@@ -27,16 +24,14 @@ from dynamo_client import (
 )
 
 Key = str | bytes
-Place = tuple[bytes, bytes]
+FullKey = tuple[bytes, bytes]
 
 
 class Fault(Enum):
-    """What may happen to an operation."""
-
-    REFUSED = "not applied, and told so"
-    LOST = "not applied, and nobody can tell"
-    UNTOLD = "applied, and nobody can tell"
-    LATE = "applied after its caller was told that nobody can tell"
+    REFUSED = "not applied, reported as such"
+    LOST = "not applied, reported as unknown"
+    ACK_LOST = "applied, reported as unknown"
+    LATE = "reported as unknown, applied later"
 
 
 LAST_WINS = ("shop_alarm", "shop_featured", "shop_order_of_user")
@@ -45,12 +40,12 @@ LAST_WINS = ("shop_alarm", "shop_featured", "shop_order_of_user")
 DOCUMENTS = ("shop_cart",)
 """Tables of the rule `crdt`."""
 
-Disturb = Callable[[str, bool], Awaitable[Fault | None]]
-"""(table, whether it writes) -> what goes wrong; it may take its time."""
+FaultHook = Callable[[str, bool], Awaitable[Fault | None]]
+"""(table, is_write) -> the fault to inject, if any. May also delay the operation."""
 
 
-async def calm(table: str, writes: bool) -> None:
-    """Nothing goes wrong; others may come in between."""
+async def no_faults(table: str, writes: bool) -> None:
+    """Only yield to other tasks."""
     await asyncio.sleep(0)
 
 
@@ -60,10 +55,8 @@ class _Value(NamedTuple):
 
 
 class MemoryStore:
-    """All tables, by name."""
-
-    def __init__(self, disturb: Disturb = calm) -> None:
-        self.disturb = disturb
+    def __init__(self, fault_hook: FaultHook = no_faults) -> None:
+        self.fault_hook = fault_hook
         self._strong: dict[str, MemoryStrongTable] = {}
         self._others: dict[str, MemoryTable | MemoryDocuments] = {}
 
@@ -74,39 +67,39 @@ class MemoryStore:
     def strong(self, name: str) -> "MemoryStrongTable":
         return self._strong.setdefault(name, MemoryStrongTable(self, name))
 
-    def r_of_last_write(self, name: str) -> int:
+    def overlapping_r(self, name: str) -> int:
         return 2
 
     async def read(self, table: str) -> None:
-        """What every read goes through."""
-        if await self.disturb(table, False) is not None:
+        """Apply fault injection to a read."""
+        if await self.fault_hook(table, False) is not None:
             raise QuorumNotReached(FAILURE)
 
     async def write(self, table: str, apply: Callable[[], Any]) -> Any:
-        """What every write goes through."""
-        fault = await self.disturb(table, True)
+        """Run `apply` under fault injection."""
+        fault = await self.fault_hook(table, True)
         match fault:
             case None:
                 return apply()
             case Fault.REFUSED:
                 raise QuorumNotReached(FAILURE)
-            case Fault.UNTOLD:
+            case Fault.ACK_LOST:
                 apply()
             case Fault.LATE:
-                asyncio.get_running_loop().create_task(self._later(table, apply))
+                asyncio.get_running_loop().create_task(self._apply_late(table, apply))
             case Fault.LOST:
                 pass
         raise OutcomeUnknown(FAILURE, "an operation")
 
-    async def _later(self, table: str, apply: Callable[[], Any]) -> None:
-        await self.disturb(table, False)
+    async def _apply_late(self, table: str, apply: Callable[[], Any]) -> None:
+        await self.fault_hook(table, False)
         with suppress(Conflict):
             apply()
 
-    def told(self) -> dict[str, dict[Place, list[Any]]]:
-        """Everything there is, for assertions."""
-        strong = {name: table.told() for name, table in self._strong.items()}
-        return strong | {name: table.told() for name, table in self._others.items()}
+    def dump(self) -> dict[str, dict[FullKey, list[Any]]]:
+        """Return the content of every table."""
+        strong = {name: table.dump() for name, table in self._strong.items()}
+        return strong | {name: table.dump() for name, table in self._others.items()}
 
 
 FAILURE = Failure(Code.QUORUM_NOT_REACHED, needed=2, got=1, asked=3)
@@ -117,13 +110,13 @@ class MemoryStrongTable:
 
     def __init__(self, store: MemoryStore, name: str) -> None:
         self.name, self._store = name, store
-        self.items: dict[Place, tuple[bytes | None, int]] = {}
+        self.items: dict[FullKey, tuple[bytes | None, int]] = {}
 
     async def get(
         self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
     ) -> StrongItem:
         await self._store.read(self.name)
-        return self._item(_place(key, sort_key))
+        return self._item(_full_key(key, sort_key))
 
     async def put(
         self,
@@ -136,8 +129,10 @@ class MemoryStrongTable:
         timeout_ms: float | None = None,
     ) -> int:
         data, expected = MSGPACK.encode(value), 0 if if_absent else if_version
-        place = _place(key, sort_key)
-        version: int = await self._store.write(self.name, lambda: self._put(place, data, expected))
+        full_key = _full_key(key, sort_key)
+        version: int = await self._store.write(
+            self.name, lambda: self._put(full_key, data, expected)
+        )
         return version
 
     async def delete(
@@ -148,8 +143,8 @@ class MemoryStrongTable:
         sort_key: Key = b"",
         timeout_ms: float | None = None,
     ) -> None:
-        place = _place(key, sort_key)
-        await self._store.write(self.name, lambda: self._put(place, None, if_version))
+        full_key = _full_key(key, sort_key)
+        await self._store.write(self.name, lambda: self._put(full_key, None, if_version))
 
     async def update(
         self,
@@ -181,10 +176,10 @@ class MemoryStrongTable:
         timeout_ms: float | None = None,
     ) -> AsyncIterator[StrongEntry]:
         await self._store.read(self.name)
-        for place in _within(self.items, _bytes(key), start, stop, prefix, reverse, limit):
-            data, version = self.items[place]
+        for full_key in _select_keys(self.items, _bytes(key), start, stop, prefix, reverse, limit):
+            data, version = self.items[full_key]
             if data is not None:
-                yield StrongEntry(*place, [MSGPACK.decode(data)], version.to_bytes(8, "big"))
+                yield StrongEntry(*full_key, [MSGPACK.decode(data)], version.to_bytes(8, "big"))
 
     async def scan(
         self,
@@ -194,29 +189,28 @@ class MemoryStrongTable:
         timeout_ms: float | None = None,
     ) -> AsyncIterator[StrongEntry]:
         await self._store.read(self.name)
-        for place in sorted(self.items)[:limit]:
-            data, version = self.items[place]
+        for full_key in sorted(self.items)[:limit]:
+            data, version = self.items[full_key]
             if data is not None:
-                yield StrongEntry(*place, [MSGPACK.decode(data)], version.to_bytes(8, "big"))
+                yield StrongEntry(*full_key, [MSGPACK.decode(data)], version.to_bytes(8, "big"))
 
-    def told(self) -> dict[Place, list[Any]]:
-        """What is there."""
+    def dump(self) -> dict[FullKey, list[Any]]:
         return {
-            place: [MSGPACK.decode(data)]
-            for place, (data, _) in self.items.items()
+            full_key: [MSGPACK.decode(data)]
+            for full_key, (data, _) in self.items.items()
             if data is not None
         }
 
-    def _item(self, place: Place) -> StrongItem:
-        data, version = self.items.get(place, (None, 0))
+    def _item(self, full_key: FullKey) -> StrongItem:
+        data, version = self.items.get(full_key, (None, 0))
         return StrongItem(None, 0) if data is None else StrongItem(MSGPACK.decode(data), version)
 
-    def _put(self, place: Place, data: bytes | None, expected: int | None) -> int:
-        item = self._item(place)
+    def _put(self, full_key: FullKey, data: bytes | None, expected: int | None) -> int:
+        item = self._item(full_key)
         if expected not in (None, item.version):
             raise Conflict(item)
-        version = self.items.get(place, (None, 0))[1] + 1
-        self.items[place] = data, version
+        version = self.items.get(full_key, (None, 0))[1] + 1
+        self.items[full_key] = data, version
         return version
 
 
@@ -225,7 +219,7 @@ class MemoryTable:
 
     def __init__(self, store: MemoryStore, name: str) -> None:
         self.name, self._store = name, store
-        self.items: dict[Place, list[_Value]] = {}
+        self.items: dict[FullKey, list[_Value]] = {}
         self._dots = 0
 
     async def get(
@@ -237,7 +231,7 @@ class MemoryTable:
         timeout_ms: float | None = None,
     ) -> Item:
         await self._store.read(self.name)
-        return self._item(_place(key, sort_key))
+        return self._item(_full_key(key, sort_key))
 
     async def put(
         self,
@@ -249,9 +243,11 @@ class MemoryTable:
         timeout_ms: float | None = None,
         ttl: Any = None,
     ) -> bytes:
-        data, place = MSGPACK.encode(value), _place(key, sort_key)
-        said: bytes = await self._store.write(self.name, lambda: self._put(place, data, context))
-        return said
+        data, full_key = MSGPACK.encode(value), _full_key(key, sort_key)
+        written: bytes = await self._store.write(
+            self.name, lambda: self._put(full_key, data, context)
+        )
+        return written
 
     async def delete(
         self,
@@ -261,10 +257,12 @@ class MemoryTable:
         sort_key: Key = b"",
         timeout_ms: float | None = None,
     ) -> bytes:
-        place = _place(key, sort_key)
-        context = self._item(place).context if context is None else context
-        said: bytes = await self._store.write(self.name, lambda: self._put(place, None, context))
-        return said
+        full_key = _full_key(key, sort_key)
+        context = self._item(full_key).context if context is None else context
+        written: bytes = await self._store.write(
+            self.name, lambda: self._put(full_key, None, context)
+        )
+        return written
 
     async def update(
         self,
@@ -295,15 +293,15 @@ class MemoryTable:
         timeout_ms: float | None = None,
     ) -> AsyncIterator[Entry]:
         await self._store.read(self.name)
-        for place in _within(self.items, _bytes(key), start, stop, prefix, reverse, limit):
-            item = self._item(place)
-            yield Entry(*place, item.values, item.context)
+        for full_key in _select_keys(self.items, _bytes(key), start, stop, prefix, reverse, limit):
+            item = self._item(full_key)
+            yield Entry(*full_key, item.values, item.context)
 
     async def batch_get(
         self, keys: Sequence[str], *, r: int | None = None, timeout_ms: float
     ) -> list[Item]:
         await self._store.read(self.name)
-        return [self._item(_place(key, b"")) for key in keys]
+        return [self._item(_full_key(key, b"")) for key in keys]
 
     def scan(
         self,
@@ -315,45 +313,44 @@ class MemoryTable:
     ) -> "Scan":
         return Scan(self, limit or len(self.items), MSGPACK.decode(after) if after else [b"", b""])
 
-    def told(self) -> dict[Place, list[Any]]:
-        """What is there."""
-        return {place: self._item(place).values for place in self.items}
+    def dump(self) -> dict[FullKey, list[Any]]:
+        return {full_key: self._item(full_key).values for full_key in self.items}
 
-    def _item(self, place: Place) -> Item:
-        values = self.items.get(place, [])
+    def _item(self, full_key: FullKey) -> Item:
+        values = self.items.get(full_key, [])
         context = MSGPACK.encode([value.dot for value in values])
         return Item([MSGPACK.decode(value.data) for value in values], context)
 
-    def _put(self, place: Place, data: bytes | None, context: bytes | None) -> bytes:
+    def _put(self, full_key: FullKey, data: bytes | None, context: bytes | None) -> bytes:
         seen = MSGPACK.decode(context) if context else []
-        left = [value for value in self.items.get(place, []) if value.dot not in seen]
+        left = [value for value in self.items.get(full_key, []) if value.dot not in seen]
         if self.name in LAST_WINS:
             left.clear()
         if data is not None:
             self._dots += 1
             left.append(_Value(self._dots, data))
-        self.items[place] = left
+        self.items[full_key] = left
         if not left:
-            del self.items[place]
+            del self.items[full_key]
         return MSGPACK.encode([*seen, self._dots])
 
 
 class Scan:
-    """Items of a table in the order of their keys; `cursor` as that of `Entries`."""
+    """Iterates in key order, with a `cursor` like the client's scans."""
 
     def __init__(self, table: MemoryTable, limit: int, after: list[bytes]) -> None:
         self._table, self._limit, self._after = table, limit, tuple(after)
 
     @property
     def cursor(self) -> bytes | None:
-        left = any(place > self._after for place in self._table.items)
+        left = any(full_key > self._after for full_key in self._table.items)
         return MSGPACK.encode(list(self._after)) if left else None
 
     def __aiter__(self) -> "Scan":
         return self
 
     async def __anext__(self) -> Entry:
-        left = sorted(place for place in self._table.items if place > self._after)
+        left = sorted(full_key for full_key in self._table.items if full_key > self._after)
         if not left or not self._limit:
             raise StopAsyncIteration
         self._after, self._limit = left[0], self._limit - 1
@@ -361,29 +358,29 @@ class Scan:
         return Entry(*left[0], item.values, item.context)
 
 
-def _within(
-    items: Mapping[Place, Any],
+def _select_keys(
+    items: Mapping[FullKey, Any],
     key: bytes,
     start: Key,
     stop: Key | None,
     prefix: Key,
     reverse: bool,
     limit: int | None,
-) -> list[Place]:
-    """Where the items of a query are, in its order."""
+) -> list[FullKey]:
+    """Return the keys that a query matches, in order."""
     start, prefix = _bytes(start), _bytes(prefix)
     found = [
-        place
-        for place in sorted(items, reverse=reverse)
-        if place[0] == key
-        and place[1] >= start
-        and (stop is None or place[1] < _bytes(stop))
-        and place[1].startswith(prefix)
+        full_key
+        for full_key in sorted(items, reverse=reverse)
+        if full_key[0] == key
+        and full_key[1] >= start
+        and (stop is None or full_key[1] < _bytes(stop))
+        and full_key[1].startswith(prefix)
     ]
     return found[:limit]
 
 
-def _place(key: Key, sort_key: Key) -> Place:
+def _full_key(key: Key, sort_key: Key) -> FullKey:
     return _bytes(key), _bytes(sort_key)
 
 

@@ -1,1 +1,1 @@
-"""Advertisements by what is looked at."""
+"""Ads selected by product category."""

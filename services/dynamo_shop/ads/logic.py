@@ -1,23 +1,20 @@
-"""Which ads go with which categories: those that match first, and never none."""
+"""Ad selection."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
 
-ADS_AT_ONCE = 2
+ADS_PER_RESPONSE = 2
 KEYS_MAX = 100
-"""Of one request; the rest is not looked at."""
+"""Context keys considered per request; the rest are ignored."""
 
 
 class Ad(NamedTuple):
-    """One advertisement, and the category that it belongs to."""
-
     category: str
     product_id: str
     text: str
 
     @property
     def redirect_url(self) -> str:
-        """Where it leads."""
         return f"/product/{self.product_id}"
 
 
@@ -32,9 +29,9 @@ ADS = (
 )
 
 
-def ads_for(context_keys: Sequence[str], turn: int) -> list[Ad]:
-    """Ads of these categories; of any if there are none. `turn` goes round: all are seen."""
-    wanted = {key.lower() for key in context_keys[:KEYS_MAX]}
-    fitting = [ad for ad in ADS if ad.category in wanted] or list(ADS)
-    start = turn % len(fitting)
-    return [*fitting[start:], *fitting[:start]][:ADS_AT_ONCE]
+def select_ads(context_keys: Sequence[str], rotation: int) -> list[Ad]:
+    """Return ads in these categories, or any ads if none match. `rotation` cycles through them."""
+    categories = {key.lower() for key in context_keys[:KEYS_MAX]}
+    matching = [ad for ad in ADS if ad.category in categories] or list(ADS)
+    start = rotation % len(matching)
+    return [*matching[start:], *matching[:start]][:ADS_PER_RESPONSE]

@@ -1,27 +1,24 @@
-"""The method of `shop.v1.AdsService`: parse, call, render. No rule is here."""
+"""gRPC handlers for `shop.v1.AdsService`; see ads.proto."""
 
 from itertools import count
 
 from dynamo_protos.shop import ads_pb2, ads_pb2_grpc
-from dynamo_shop.ads.logic import ads_for
-from dynamo_shop.runtime.calls import reads
-from dynamo_shop.runtime.service import Host, Service
+from dynamo_shop.ads.logic import select_ads
+from dynamo_shop.runtime.calls import read_rpc
+from dynamo_shop.runtime.service import Service, ServiceHost
 
 
 class AdsService(ads_pb2_grpc.AdsServiceServicer):
-    """The servicer."""
+    def __init__(self, host: ServiceHost) -> None:
+        self.calls, self._rotation = host.calls, count()
 
-    def __init__(self, host: Host) -> None:
-        self.calls, self._turns = host.calls, count()
-
-    @reads
+    @read_rpc
     async def GetAds(
         self, request: ads_pb2.GetAdsRequest, timeout_ms: float
     ) -> ads_pb2.GetAdsResponse:
-        """What goes with what is looked at."""
-        found = ads_for(request.context_keys, next(self._turns))
+        ads = select_ads(request.context_keys, next(self._rotation))
         return ads_pb2.GetAdsResponse(
-            ads=[ads_pb2.Ad(redirect_url=ad.redirect_url, text=ad.text) for ad in found]
+            ads=[ads_pb2.Ad(redirect_url=ad.redirect_url, text=ad.text) for ad in ads]
         )
 
 

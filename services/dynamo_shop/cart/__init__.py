@@ -1,1 +1,1 @@
-"""Carts: nothing added is lost, nothing is counted twice."""
+"""Shopping carts as CRDTs: additions are never lost or counted twice."""

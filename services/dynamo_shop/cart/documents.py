@@ -1,14 +1,13 @@
-"""A cart's document, which the store merges: what lies in it, and what a change puts there.
+"""Store a cart as a set of deltas ("parts") in a CRDT map.
 
-    lines    product -> parts    each ((request id, product, quantity, whether set, when), …)
-    removed  parts               each ((request id, when), …)
+    lines    product -> parts    each ((request id, product, quantity, is_set, time), …)
+    removed  parts               each ((request id, time), …)
 
-A cart is all its parts together (`logic.merged`). A change adds parts that say what is new, all as
-one, and takes nothing out. So any node that can write can take it, whatever it lacks, and no two
-changes can undo anything of each other.
+The cart is the merge of its parts. A change adds parts atomically and removes nothing, so even a
+stale replica can accept it and concurrent changes cannot undo each other.
 
-Now and then the parts that are there are replaced by as few as can say the same. That may fail, be
-done twice or beside a change: it says nothing new.
+Compaction replaces the observed parts with their merge. It adds no information, so it may fail, run
+twice or race with a change.
 """
 
 import asyncio
@@ -18,141 +17,141 @@ from typing import Any, NamedTuple
 
 from dynamo_client import DynamoError, Item, OutcomeUnknown, Table, Unavailable
 from dynamo_shop.cart.logic import (
+    EDITS_MAX,
     EMPTY,
-    MARKS_MAX,
-    REMEMBERED_MAX,
+    TOMBSTONES_MAX,
     Cart,
-    Mark,
-    merged,
-    tidied,
+    LineEdit,
+    merge_parts,
+    prune_tombstones,
 )
-from dynamo_shop.domain.errors import ShopError, Unreadable
+from dynamo_shop.domain.errors import ShopError, UnreadableValue
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.service import WallClock
 
 PARTS_MAX = 64
-"""With more a cart is folded. Raising it: each read has more to add up; lowering it: more changes
-take the time of two."""
-FACTS_MAX = 2 * (MARKS_MAX + REMEMBERED_MAX)
-"""The same of all that the parts say, for some say again what others do. A cart with so many fits
-the 1 MiB of one change."""
-LINES_APART_MAX = 30
-"""Lines that come at once and stand each under its product; the store takes 64 entries as one.
-More stand together."""
+"""Part count that triggers compaction. Raising it slows reads; lowering it makes more changes pay
+for a second write."""
+ENTRIES_MAX = 2 * (EDITS_MAX + TOMBSTONES_MAX)
+"""Entry count, including duplicates across parts, that triggers compaction. A cart of this size
+fits the store's 1 MiB limit for one change."""
+SEPARATE_LINES_MAX = 30
+"""Products per write stored under their own names; beyond this they share one part, because the
+store accepts 64 entries per atomic change."""
 
 _LINES, _REMOVED = "lines", "removed"
-_TOGETHER = "*"
-"""In the place of a product's id. Readers go by what the parts say."""
+_SHARED_KEY = "*"
+"""Map key of a part with many products. Readers use the product ids inside the parts."""
 _PAUSE_MS = 10.0
 
 
-class Draft(NamedTuple):
-    """A cart while changes are made in it."""
+class CartDraft(NamedTuple):
+    """A cart as read (`seen`) and with pending changes applied (`cart`)."""
 
     seen: Cart
     cart: Cart
-    is_again: bool = False
-    """Whether a change was found in it, or a part of one."""
+    is_retry: bool = False
+    """Whether the cart already contained all or part of a change."""
 
-    def after(self, change: Callable[[Cart], Cart]) -> "Draft":
-        """With one change more; a cart that has it already comes back as it is. Raises
-        ShopError."""
+    def after(self, change: Callable[[Cart], Cart]) -> "CartDraft":
+        """Apply `change`, which returns the same object if the cart already contains it."""
         cart = change(self.cart)
-        return self._replace(cart=cart, is_again=self.is_again or cart is self.cart)
+        return self._replace(cart=cart, is_retry=self.is_retry or cart is self.cart)
 
-    def news(self) -> Cart:
-        """What is to be written. Of a change that was found perhaps a single replica knows, and of
-        what it took away: then that is the whole cart."""
-        news = self.cart.beyond(self.seen)
-        return self.cart if self.is_again or news == EMPTY else news
+    def delta(self) -> Cart:
+        """Return the delta to write. A retry rewrites the whole cart: the first attempt, and what
+        it removed, may exist on only one replica."""
+        delta = self.cart.delta_since(self.seen)
+        return self.cart if self.is_retry or delta == EMPTY else delta
 
 
-def draft_of(parts: Sequence[Cart]) -> Draft:
-    """The cart that they are."""
-    cart = merged(parts)
-    return Draft(cart, cart)
+def build_draft(parts: Sequence[Cart]) -> CartDraft:
+    cart = merge_parts(parts)
+    return CartDraft(cart, cart)
 
 
 class CartTable:
-    """Carts as `Joined` wants a table: an item's values are its parts."""
+    """Adapts the CRDT table for `WriteCoalescer`, presenting parts as siblings."""
 
     def __init__(self, table: Table, wall_ms: WallClock) -> None:
         self._table, self._wall_ms = table, wall_ms
 
     async def get(self, key: str | bytes, *, timeout_ms: float) -> Item:
-        """All parts. Raises Unreadable, DynamoError."""
-        return Item(parts_of(await self._table.map(key, timeout_ms=timeout_ms).get()), b"")
+        return Item(decode_parts(await self._table.map(key, timeout_ms=timeout_ms).get()), b"")
 
     async def update(
-        self, key: str | bytes, fn: Callable[[list[Any]], Draft], *, timeout_ms: float
+        self, key: str | bytes, fn: Callable[[list[Any]], CartDraft], *, timeout_ms: float
     ) -> Item:
-        """Write what is new in the draft that `fn` makes of the parts. It runs again if a try was
-        certainly not applied. Raises what `fn` does, Unreadable, Unsettled, DynamoError."""
-        until = Deadline(timeout_ms)
+        """Write the delta of `fn(parts)`, retrying attempts that were certainly not applied."""
+        deadline = Deadline(timeout_ms)
         while True:
             try:
-                return await self._update_once(key, fn, until)
+                return await self._update_once(key, fn, deadline)
             except OutcomeUnknown:
                 raise
             except Unavailable as error:
                 pause_ms = max(_PAUSE_MS, error.failure.retry_after_ms)
-                if until.is_over(pause_ms):
+                if deadline.is_over(pause_ms):
                     raise
             await asyncio.sleep(pause_ms / 1000)
 
     async def _update_once(
-        self, key: str | bytes, fn: Callable[[list[Any]], Draft], until: Deadline
+        self, key: str | bytes, fn: Callable[[list[Any]], CartDraft], deadline: Deadline
     ) -> Item:
-        parts = (await self.get(key, timeout_ms=until.left_ms())).values
+        parts = (await self.get(key, timeout_ms=deadline.left_ms())).values
         draft = fn(parts)
-        await self._write(key, draft.news(), until.left_ms())
-        if _are_many(parts) and not until.is_over():
-            with suppress(DynamoError, ShopError):  # the change is made; the next one folds
-                await self._write(key, None, until.left_ms() / 4)
+        await self._write(key, draft.delta(), deadline.left_ms())
+        if _needs_compaction(parts) and not deadline.is_over():
+            with suppress(DynamoError, ShopError):  # the write succeeded; the next one compacts
+                await self._write(key, None, deadline.left_ms() / 4)
         return Item([draft], b"")
 
-    async def _write(self, key: str | bytes, news: Cart | None, timeout_ms: float) -> None:
-        """Add what is new; None: all that is there, in place of it. `timeout_ms` is for a step."""
+    async def _write(self, key: str | bytes, delta: Cart | None, timeout_ms: float) -> None:
+        """Add `delta`, or compact if it is None. `timeout_ms` applies to each request."""
         async with self._table.map(key, timeout_ms=timeout_ms).atomic() as document:
-            if news is None:
-                news = tidied(merged(parts_of(await document.get())), self._wall_ms())
+            if delta is None:
+                delta = prune_tombstones(
+                    merge_parts(decode_parts(await document.get())), self._wall_ms()
+                )
                 await document.clear()
-            for name, part in lines_of(news):
+            for name, part in encode_lines(delta):
                 await document.map(_LINES).set(name).add(part)
-            if news.removed:
-                await document.set(_REMOVED).add(tuple(sorted(news.removed.items())))
+            if delta.removed:
+                await document.set(_REMOVED).add(tuple(sorted(delta.removed.items())))
 
 
-def _are_many(parts: Sequence[Cart]) -> bool:
-    facts = sum(len(part.marks) + len(part.removed) for part in parts)
-    return len(parts) > PARTS_MAX or facts > FACTS_MAX
+def _needs_compaction(parts: Sequence[Cart]) -> bool:
+    entries = sum(len(part.edits) + len(part.removed) for part in parts)
+    return len(parts) > PARTS_MAX or entries > ENTRIES_MAX
 
 
-def lines_of(cart: Cart) -> Iterator[tuple[str, tuple[Any, ...]]]:
-    """Parts with all marks, and the names under which they stand."""
-    marks = [(id, *mark) for id, mark in sorted(cart.marks.items())]
-    products = sorted({mark.product_id for mark in cart.marks.values()})
-    if len(products) > LINES_APART_MAX:
-        yield _TOGETHER, tuple(marks)
+def encode_lines(cart: Cart) -> Iterator[tuple[str, tuple[Any, ...]]]:
+    """Yield (map key, part) pairs that cover all the cart's edits."""
+    edits = [(id, *edit) for id, edit in sorted(cart.edits.items())]
+    products = sorted({edit.product_id for edit in cart.edits.values()})
+    if len(products) > SEPARATE_LINES_MAX:
+        yield _SHARED_KEY, tuple(edits)
         return
     for product_id in products:
-        yield product_id, tuple(mark for mark in marks if mark[1] == product_id)
+        yield product_id, tuple(edit for edit in edits if edit[1] == product_id)
 
 
-def parts_of(document: Mapping[str, Any]) -> list[Cart]:
-    """The parts in a document. Raises Unreadable."""
+def decode_parts(document: Mapping[str, Any]) -> list[Cart]:
+    """Decode a document's parts. Raises UnreadableValue."""
     try:
         if others := sorted(document.keys() - {_LINES, _REMOVED}):
-            raise Unreadable(f"a cart has no {others[0]!r}: another service wrote it, or a later")
+            raise UnreadableValue(
+                f"unknown cart field {others[0]!r}; a newer version or another program wrote it"
+            )
         lines = [part for line in document.get(_LINES, {}).values() for part in line]
-        marks = [{str(id): _mark(*fields) for id, *fields in part} for part in lines]
+        edits = [{str(id): _decode_edit(*fields) for id, *fields in part} for part in lines]
         removed = [
             {str(id): int(when_ms) for id, when_ms in part} for part in document.get(_REMOVED, ())
         ]
     except (TypeError, ValueError, AttributeError) as error:
-        raise Unreadable(f"the table holds what is no cart: {error}") from error
-    return [*(Cart(part, {}) for part in marks), *(Cart({}, part) for part in removed)]
+        raise UnreadableValue(f"cannot decode the stored cart: {error}") from error
+    return [*(Cart(part, {}) for part in edits), *(Cart({}, part) for part in removed)]
 
 
-def _mark(product_id: Any, quantity: Any, is_set: Any, stamp_ms: Any) -> Mark:
-    return Mark(str(product_id), int(quantity), bool(is_set), int(stamp_ms))
+def _decode_edit(product_id: Any, quantity: Any, is_set: Any, stamp_ms: Any) -> LineEdit:
+    return LineEdit(str(product_id), int(quantity), bool(is_set), int(stamp_ms))

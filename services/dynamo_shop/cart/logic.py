@@ -1,20 +1,17 @@
-"""A cart that two sides may change at once: nothing added is lost, and nothing is counted twice.
+"""The cart CRDT. Invariant: no addition is lost or counted twice.
 
-    marks      request id -> Mark          each addition, each quantity that was set
-    removed    request id -> when          what was seen and taken away, and what was done
+    edits      request id -> LineEdit    additions and set quantities
+    removed    request id -> time        tombstones of removed edits and of removal requests
 
-    merge(a, b) = (a.marks + b.marks - removed, removed)   where removed = a.removed + b.removed
+    merge(a, b) = (a.edits + b.edits - removed, removed)   where removed = a.removed + b.removed
 
-So merging is commutative, associative and idempotent, with the empty cart as its neutral element:
-an observed-remove set whose elements are named by the caller's request ids. Because a change is
-named, a retry finds it and changes nothing; because a removal names what it saw, what was added
-beside it stays. It is the cart of the Dynamo paper (section 4.4) without its returning lines.
+This is an observed-remove set tagged with the caller's request ids. A retry finds its id and
+changes nothing; a removal lists the ids it observed, so concurrent additions survive. Unlike the
+cart in the Dynamo paper (section 4.4), removed lines do not resurface. A delta is itself a cart
+(Almeida, Shoker and Baquero, 2015); documents.py stores deltas.
 
-What a change brings (`beyond`) is a cart as well, and so are the parts in which one is stored
-(documents.py): "delta state" (Almeida, Shoker and Baquero, 2015).
-
-The quantity of a line is the sum of its additions, on top of the latest quantity that was set. A
-set removes all that it saw, so several remain only if they were set at the same time.
+A line's quantity is its latest set quantity plus its additions. Setting a quantity removes all
+observed edits, so several sets coexist only if they were concurrent.
 """
 
 import hashlib
@@ -22,245 +19,243 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from dynamo_shop.domain.cart_contexts import as_context, names_in
-from dynamo_shop.domain.errors import Full, Refused
+from dynamo_shop.domain.cart_contexts import decode_context, encode_context
+from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 
 LINES_MAX = 500
-"""Products in a cart. Raising it: larger answers and records."""
+"""Products per cart. Raising it allows larger responses and records."""
 QUANTITY_MAX = 10_000
-"""Of one addition, and of a line when something is added. Merging never refuses."""
-MARKS_MAX = 1_000
-"""Additions that nothing has replaced; a quantity that is set replaces those of its line."""
-REMEMBERED_MAX = 2_000
-"""Changes that are over and remembered. Lowering it: fewer changes of one cart a day."""
-REMEMBER_MS = 24 * 3600 * 1000
-"""For so long after its removal a change is known. Lowering it: a later retry would add again, and
-a removed line may return when two sides meet that did not for longer."""
+"""Limit for one edit and for a line after an addition. Merges may exceed it."""
+EDITS_MAX = 1_000
+"""Live edits per cart. Setting a quantity collapses the edits of its line."""
+TOMBSTONES_MAX = 2_000
+"""Tombstones per cart. Lowering it allows fewer changes per day."""
+TOMBSTONE_TTL_MS = 24 * 3600 * 1000
+"""Tombstone lifetime. After it a retry adds again, and a longer partition can resurrect a line."""
 
 
-class Mark(NamedTuple):
-    """One change of one line; it is never altered."""
+class LineEdit(NamedTuple):
+    """An immutable change to one line."""
 
     product_id: str
     quantity: int
     is_set: bool
     """Whether the quantity was set, not added."""
     stamp_ms: int
-    """When, by the clock of the service that made it; decides only between concurrent sets."""
+    """The writer's wall clock; only orders concurrent sets."""
 
-    def merged(self, other: "Mark") -> "Mark":
-        """One of two marks of one request that went to two services: the larger."""
+    def merge(self, other: "LineEdit") -> "LineEdit":
+        """Pick deterministically between copies of a request that reached two processes."""
         return max(self, other)
 
-    def says(self, other: "Mark") -> bool:
-        """Whether both ask for the same, whenever it was."""
+    def is_same_request(self, other: "LineEdit") -> bool:
+        """Compare, ignoring the timestamp."""
         return self[:3] == other[:3]
 
 
 class Line(NamedTuple):
-    """What a caller sees of a product in a cart."""
-
     product_id: str
     quantity: int
 
 
 class Cart(NamedTuple):
-    """All marks that count, and the ids of all that is over; no id is in both."""
+    """Live edits and tombstones; no request id is in both."""
 
-    marks: Mapping[str, Mark]
+    edits: Mapping[str, LineEdit]
     removed: Mapping[str, int]
 
-    def merged(self, other: "Cart") -> "Cart":
-        """The least cart that knows what both know."""
-        return merged((self, other))
+    def merge(self, other: "Cart") -> "Cart":
+        return merge_parts((self, other))
 
-    def beyond(self, seen: "Cart") -> "Cart":
-        """What it knows and the other does not: merged with that, it is this cart."""
+    def delta_since(self, seen: "Cart") -> "Cart":
+        """Return the delta that, merged with `seen`, yields this cart."""
         return Cart(
-            {id: mark for id, mark in self.marks.items() if mark != seen.marks.get(id)},
+            {id: edit for id, edit in self.edits.items() if edit != seen.edits.get(id)},
             {id: when for id, when in self.removed.items() if when > seen.removed.get(id, -1)},
         )
 
     def without(self, ids: Iterable[str], now_ms: int) -> "Cart":
-        """The cart in which these requests are over."""
+        """Replace these requests with tombstones."""
         removed = {**self.removed, **dict.fromkeys(ids, now_ms)}
-        return Cart({id: mark for id, mark in self.marks.items() if id not in removed}, removed)
+        return Cart({id: edit for id, edit in self.edits.items() if id not in removed}, removed)
 
-    def marked(self, id: str, mark: Mark) -> "Cart":
-        """The cart with one mark more."""
-        return self._replace(marks={**self.marks, id: mark})
+    def with_edit(self, id: str, edit: LineEdit) -> "Cart":
+        return self._replace(edits={**self.edits, id: edit})
 
-    def of(self, product_id: str) -> list[str]:
-        """The requests that count in a product's line."""
-        return [id for id, mark in self.marks.items() if mark.product_id == product_id]
+    def edit_ids(self, product_id: str) -> list[str]:
+        """Return the ids of a product's live edits."""
+        return [id for id, edit in self.edits.items() if edit.product_id == product_id]
 
 
 EMPTY = Cart({}, {})
 
 
-def merged(parts: Sequence[Cart]) -> Cart:
-    """One cart of all its parts."""
+def merge_parts(parts: Sequence[Cart]) -> Cart:
     removed: dict[str, int] = {}
     for part in parts:
         for id, when_ms in part.removed.items():
             removed[id] = max(when_ms, removed.get(id, 0))
-    marks: dict[str, Mark] = {}
+    edits: dict[str, LineEdit] = {}
     for part in parts:
-        for id, mark in part.marks.items():
+        for id, edit in part.edits.items():
             if id not in removed:
-                marks[id] = mark.merged(marks.get(id, mark))
-    return Cart(marks, removed)
+                edits[id] = edit.merge(edits.get(id, edit))
+    return Cart(edits, removed)
 
 
 def lines(cart: Cart) -> list[Line]:
-    """One line per product, in the order of their ids."""
+    """Return one line per product, sorted by product id."""
     quantities: Counter[str] = Counter()
-    for mark in _counting(cart).values():
-        quantities[mark.product_id] += mark.quantity
+    for edit in _effective_edits(cart).values():
+        quantities[edit.product_id] += edit.quantity
     return [Line(*pair) for pair in sorted(quantities.items())]
 
 
-def _counting(cart: Cart) -> dict[str, Mark]:
-    """All marks but the quantities that were set at the same time as a later one."""
+def _effective_edits(cart: Cart) -> dict[str, LineEdit]:
+    """Return all edits except sets that lost to a later concurrent set."""
     latest: dict[str, tuple[int, str]] = {}
-    for id, mark in cart.marks.items():
-        if mark.is_set:
-            rival = (mark.stamp_ms, id)
-            latest[mark.product_id] = max(rival, latest.get(mark.product_id, rival))
+    for id, edit in cart.edits.items():
+        if edit.is_set:
+            rank = (edit.stamp_ms, id)
+            latest[edit.product_id] = max(rank, latest.get(edit.product_id, rank))
     return {
-        id: mark
-        for id, mark in cart.marks.items()
-        if not mark.is_set or latest[mark.product_id][1] == id
+        id: edit
+        for id, edit in cart.edits.items()
+        if not edit.is_set or latest[edit.product_id][1] == id
     }
 
 
-def added(cart: Cart, product_id: str, quantity: int, request_id: str, now_ms: int) -> Cart:
-    """The cart with so many more of a product. Raises Refused, Full."""
-    return _with_additions(cart, {request_id: Mark(product_id, quantity, False, now_ms)}, now_ms)
+def add_item(cart: Cart, product_id: str, quantity: int, request_id: str, now_ms: int) -> Cart:
+    return _with_additions(
+        cart, {request_id: LineEdit(product_id, quantity, False, now_ms)}, now_ms
+    )
 
 
-def all_added(cart: Cart, quantities: Mapping[str, int], request_id: str, now_ms: int) -> Cart:
-    """The cart with so many more of several products. Raises Refused, Full."""
+def add_items(cart: Cart, quantities: Mapping[str, int], request_id: str, now_ms: int) -> Cart:
     if not 1 <= len(quantities) <= LINES_MAX:
-        raise Refused("lines", f"{len(quantities)} products are not 1 to {LINES_MAX}")
-    marks = {
-        f"{request_id}/{product_id}": Mark(product_id, quantity, False, now_ms)
+        raise InvalidArgument(
+            "lines", f"lines must have 1 to {LINES_MAX} products, got {len(quantities)}"
+        )
+    edits = {
+        f"{request_id}/{product_id}": LineEdit(product_id, quantity, False, now_ms)
         for product_id, quantity in quantities.items()
     }
-    return _with_additions(cart, marks, now_ms)
+    return _with_additions(cart, edits, now_ms)
 
 
-def _with_additions(cart: Cart, marks: Mapping[str, Mark], now_ms: int) -> Cart:
-    """The cart is gone through once, however many they are."""
-    new = {id: mark for id, mark in marks.items() if not _is_done(cart, id, mark)}
+def _with_additions(cart: Cart, edits: Mapping[str, LineEdit], now_ms: int) -> Cart:
+    """Apply additions in one pass over the cart. Raises InvalidArgument or LimitExceeded."""
+    new = {id: edit for id, edit in edits.items() if not _is_applied(cart, id, edit)}
     if not new:
         return cart
-    seen, products = _remembering(cart, now_ms), _products(Cart(new, {}))
-    more = seen._replace(marks={**seen.marks, **new})
-    changed = {id: mark for id, mark in more.marks.items() if mark.product_id in products}
+    seen, products = _expire_tombstones(cart, now_ms), _products(Cart(new, {}))
+    updated = seen._replace(edits={**seen.edits, **new})
+    changed = {id: edit for id, edit in updated.edits.items() if edit.product_id in products}
     for product_id, quantity in lines(Cart(changed, {})):
         if quantity > QUANTITY_MAX:
-            raise Full(f"there would be more than {QUANTITY_MAX:,} of {product_id!r} in the cart")
-    return _fitting(seen, more)
+            raise LimitExceeded(
+                f"there would be more than {QUANTITY_MAX:,} of {product_id!r} in the cart"
+            )
+    return _enforce_limits(seen, updated)
 
 
-def quantity_set(cart: Cart, product_id: str, quantity: int, request_id: str, now_ms: int) -> Cart:
-    """The cart with so many of a product, in place of all that is seen. Raises Refused, Full."""
-    mark = Mark(product_id, quantity, True, now_ms)
-    if _is_done(cart, request_id, mark):
+def set_quantity(cart: Cart, product_id: str, quantity: int, request_id: str, now_ms: int) -> Cart:
+    """Replace a product's observed edits with one quantity."""
+    edit = LineEdit(product_id, quantity, True, now_ms)
+    if _is_applied(cart, request_id, edit):
         return cart
-    seen = _remembering(cart, now_ms)
-    rest = seen.without(seen.of(product_id), now_ms)
-    return _fitting(seen, rest.marked(request_id, mark))
+    seen = _expire_tombstones(cart, now_ms)
+    rest = seen.without(seen.edit_ids(product_id), now_ms)
+    return _enforce_limits(seen, rest.with_edit(request_id, edit))
 
 
-def line_removed(cart: Cart, product_id: str, request_id: str, now_ms: int) -> Cart:
-    """The cart without all that is seen of a product. Raises Refused, Full."""
-    if _is_done(cart, request_id, None):
+def remove_line(cart: Cart, product_id: str, request_id: str, now_ms: int) -> Cart:
+    """Remove a product's observed edits."""
+    if _is_applied(cart, request_id, None):
         return cart
-    seen = _remembering(cart, now_ms)
-    return _fitting(seen, seen.without([*seen.of(product_id), request_id], now_ms))
+    seen = _expire_tombstones(cart, now_ms)
+    return _enforce_limits(seen, seen.without([*seen.edit_ids(product_id), request_id], now_ms))
 
 
 def context_of(cart: Cart) -> bytes:
-    """What `cleared` takes for all that this cart shows: the same bytes for the same marks, in
-    whatever order they came, for purchases are told apart by them."""
-    return as_context(cart.marks)
+    """Encode the live edit ids. Must be deterministic: purchases are identified by it."""
+    return encode_context(cart.edits)
 
 
-def cleared(cart: Cart, context: bytes, request_id: str, now_ms: int) -> Cart:
-    """The cart without what was seen when `context` was told. Raises Refused.
+def clear_observed(cart: Cart, context: bytes, request_id: str, now_ms: int) -> Cart:
+    """Remove the edits in `context`, including any that this replica has not received.
 
-    What was bought must leave it, however often it was changed that day: where too many changes are
-    remembered the oldest are forgotten. It must leave also where this side has yet to hear of it.
+    Purchased items must always leave the cart, so at the tombstone limit this evicts the oldest
+    tombstones instead of failing.
     """
-    ids = names_in(context)
-    if _is_done(cart, request_id, None):
+    ids = decode_context(context)
+    if _is_applied(cart, request_id, None):
         return cart
-    seen = _remembering(cart, now_ms)
-    return tidied(seen.without([*(ids - seen.removed.keys()), request_id], now_ms), now_ms)
+    seen = _expire_tombstones(cart, now_ms)
+    return prune_tombstones(
+        seen.without([*(ids - seen.removed.keys()), request_id], now_ms), now_ms
+    )
 
 
-def tidied(cart: Cart, now_ms: int) -> Cart:
-    """The same cart, which remembers no longer than it must, and not above the bound."""
-    removed = _remembering(cart, now_ms).removed
-    latest = sorted(removed, key=lambda id: (removed[id], id))[-REMEMBERED_MAX:]
+def prune_tombstones(cart: Cart, now_ms: int) -> Cart:
+    """Drop expired tombstones, then the oldest ones above the limit."""
+    removed = _expire_tombstones(cart, now_ms).removed
+    latest = sorted(removed, key=lambda id: (removed[id], id))[-TOMBSTONES_MAX:]
     return cart._replace(removed={id: removed[id] for id in latest})
 
 
-def joined(cart: Cart, guest: Cart, guest_id: str, now_ms: int) -> Cart:
-    """The cart with all that a guest's has, as additions named after those there: so it is the same
-    cart however often, and by however many, the guest's is joined. Raises Full."""
-    seen = _remembering(cart, now_ms)
-    named = {_name_of(guest_id, id): mark for id, mark in _counting(guest).items()}
+def merge_guest_cart(cart: Cart, guest: Cart, guest_id: str, now_ms: int) -> Cart:
+    """Add a guest cart's content. Ids derive from the guest's, so this is idempotent."""
+    seen = _expire_tombstones(cart, now_ms)
+    named = {_derive_guest_id(guest_id, id): edit for id, edit in _effective_edits(guest).items()}
     new = {
-        id: mark._replace(is_set=False)
-        for id, mark in named.items()
-        if id not in cart.marks and id not in cart.removed
+        id: edit._replace(is_set=False)
+        for id, edit in named.items()
+        if id not in cart.edits and id not in cart.removed
     }
-    return _fitting(seen, seen._replace(marks={**seen.marks, **new})) if new else cart
+    return _enforce_limits(seen, seen._replace(edits={**seen.edits, **new})) if new else cart
 
 
-def _name_of(guest_id: str, id: str) -> str:
-    """What a guest's change is called in another cart: as short however many carts it has been in,
-    and nothing that a caller can choose."""
+def _derive_guest_id(guest_id: str, id: str) -> str:
+    """Derive an id that has a fixed length and cannot collide with a caller's."""
     return f"/{hashlib.sha256(f'{guest_id}/{id}'.encode()).hexdigest()[:32]}"
 
 
-def _is_done(cart: Cart, request_id: str, wanted: Mark | None) -> bool:
-    """Whether the cart has this change. Raises Refused if it cannot be, or its id means another."""
-    if wanted is not None and not 1 <= wanted.quantity <= QUANTITY_MAX:
-        told = f"quantity {wanted.quantity} is not within 1 to {QUANTITY_MAX:,}"
-        raise Refused("quantity", told)
+def _is_applied(cart: Cart, request_id: str, requested: LineEdit | None) -> bool:
+    """Return whether the request is a retry. Rejects bad quantities and reused ids."""
+    if requested is not None and not 1 <= requested.quantity <= QUANTITY_MAX:
+        message = f"quantity {requested.quantity} is not within 1 to {QUANTITY_MAX:,}"
+        raise InvalidArgument("quantity", message)
     if request_id in cart.removed:
         return True
-    known = cart.marks.get(request_id)
-    if known is not None and (wanted is None or not known.says(wanted)):
-        told = f"request id {request_id!r} stands for another change of this cart"
-        raise Refused("request_id", told)
-    return known is not None
+    stored = cart.edits.get(request_id)
+    if stored is not None and (requested is None or not stored.is_same_request(requested)):
+        message = f"request id {request_id!r} was used for another change; use a new id"
+        raise InvalidArgument("request_id", message)
+    return stored is not None
 
 
-def _remembering(cart: Cart, now_ms: int) -> Cart:
-    """The cart without what may be forgotten."""
-    since_ms = now_ms - REMEMBER_MS
+def _expire_tombstones(cart: Cart, now_ms: int) -> Cart:
+    since_ms = now_ms - TOMBSTONE_TTL_MS
     removed = {id: when_ms for id, when_ms in cart.removed.items() if when_ms >= since_ms}
     return cart._replace(removed=removed)
 
 
-def _fitting(before: Cart, after: Cart) -> Cart:
-    """The changed cart, unless it is over a bound, and further than it was. Raises Full.
+def _enforce_limits(before: Cart, after: Cart) -> Cart:
+    """Return `after` unless it grows beyond a limit.
 
-    Merging never refuses, so a cart may be over a bound; it must be possible to change that.
+    A merge can leave a cart over a limit, so changes that make it no worse are allowed.
     """
-    if len(after.marks) > max(MARKS_MAX, len(before.marks)):
-        raise Full(f"the cart has {MARKS_MAX:,} additions; set the quantity of a line to join its")
-    if len(after.removed) > max(REMEMBERED_MAX, len(before.removed)):
-        raise Full(f"the cart was changed more than {REMEMBERED_MAX:,} times within 24 hours")
+    if len(after.edits) > max(EDITS_MAX, len(before.edits)):
+        raise LimitExceeded(f"the cart has {EDITS_MAX:,} additions; combine them with SetQuantity")
+    if len(after.removed) > max(TOMBSTONES_MAX, len(before.removed)):
+        raise LimitExceeded(
+            f"the cart was changed more than {TOMBSTONES_MAX:,} times in 24 hours; retry later"
+        )
     if len(_products(after)) > max(LINES_MAX, len(_products(before))):
-        raise Full(f"the cart has {LINES_MAX} products")
+        raise LimitExceeded(f"the cart has {LINES_MAX} products; remove one first")
     return after
 
 
 def _products(cart: Cart) -> set[str]:
-    return {mark.product_id for mark in cart.marks.values()}
+    return {edit.product_id for edit in cart.edits.values()}

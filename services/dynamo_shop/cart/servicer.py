@@ -1,35 +1,32 @@
-"""The methods of `shop.v1.CartService`: parse, read or change the item, render. No rule is here.
-
-request -> change: Cart -> Cart -> the item's next write (joined.py, documents.py) -> lines
-"""
+"""gRPC handlers for `shop.v1.CartService`; see cart.proto."""
 
 from collections.abc import Callable
 from typing import TypeAlias
 
 from dynamo_protos.shop import cart_pb2, cart_pb2_grpc, common_pb2
-from dynamo_shop.cart.documents import CartTable, Draft, draft_of
+from dynamo_shop.cart.documents import CartDraft, CartTable, build_draft
 from dynamo_shop.cart.logic import (
     Cart,
-    added,
-    all_added,
-    cleared,
+    add_item,
+    add_items,
+    clear_observed,
     context_of,
-    joined,
-    line_removed,
     lines,
-    quantity_set,
+    merge_guest_cart,
+    remove_line,
+    set_quantity,
 )
-from dynamo_shop.domain.errors import Refused
+from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.runtime.calls import changes, reads
+from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.failures import once_begun
-from dynamo_shop.runtime.service import Host, Service
-from dynamo_shop.store.coalescer import Joined
+from dynamo_shop.runtime.failures import after_first_write
+from dynamo_shop.runtime.service import Service, ServiceHost
+from dynamo_shop.store.coalescer import WriteCoalescer
 from dynamo_shop.store.tables import TableSpec
 
 CARTS = TableSpec("shop_cart", "crdt", {"ttl": "30d"})
-"""Every change lets a cart live on for so long."""
+"""Every change renews the TTL."""
 
 Request: TypeAlias = (
     cart_pb2.AddItemRequest | cart_pb2.SetQuantityRequest | cart_pb2.RemoveItemRequest
@@ -37,92 +34,90 @@ Request: TypeAlias = (
 
 
 class CartService(cart_pb2_grpc.CartServiceServicer):
-    """The servicer."""
-
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: ServiceHost) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
         table = CartTable(host.tables.table(CARTS.name), host.wall_ms)
-        self._carts = Joined[Draft](table, draft_of, lambda draft: draft)
+        self._carts = WriteCoalescer[CartDraft](table, build_draft, lambda draft: draft)
 
-    @reads
+    @read_rpc
     async def GetCart(self, request: cart_pb2.GetCartRequest, timeout_ms: float) -> cart_pb2.Cart:
-        """All lines."""
         check_id("cart_id", request.cart_id)
-        return _rendered(request.cart_id, await self._carts.read(request.cart_id, timeout_ms))
+        return _to_proto(request.cart_id, await self._carts.read(request.cart_id, timeout_ms))
 
-    @changes
+    @write_rpc
     async def AddItem(self, request: cart_pb2.AddItemRequest, timeout_ms: float) -> cart_pb2.Cart:
-        """More of a product."""
-        wanted = (request.product_id, request.quantity, request.request_id, self._wall_ms())
-        return await self._changed(request, lambda cart: added(cart, *wanted), timeout_ms)
+        arguments = (request.product_id, request.quantity, request.request_id, self._wall_ms())
+        return await self._change_line(request, lambda cart: add_item(cart, *arguments), timeout_ms)
 
-    @changes
+    @write_rpc
     async def AddItems(self, request: cart_pb2.AddItemsRequest, timeout_ms: float) -> cart_pb2.Cart:
-        """More of several products."""
         check_id("cart_id", request.cart_id)
         check_id("request_id", request.request_id)
         for line in request.lines:
             check_id("lines.product_id", line.product_id)
         quantities = {line.product_id: line.quantity for line in request.lines}
         if len(quantities) < len(request.lines):
-            raise Refused("lines", "a product stands in it twice")
-        wanted = (quantities, request.request_id, self._wall_ms())
+            raise InvalidArgument("lines", "lines has a duplicate product; list each once")
+        arguments = (quantities, request.request_id, self._wall_ms())
         cart_id = request.cart_id
-        return await self._change(cart_id, lambda cart: all_added(cart, *wanted), timeout_ms)
+        return await self._change(cart_id, lambda cart: add_items(cart, *arguments), timeout_ms)
 
-    @changes
+    @write_rpc
     async def SetQuantity(
         self, request: cart_pb2.SetQuantityRequest, timeout_ms: float
     ) -> cart_pb2.Cart:
-        """So many of a product."""
-        wanted = (request.product_id, request.quantity, request.request_id, self._wall_ms())
-        return await self._changed(request, lambda cart: quantity_set(cart, *wanted), timeout_ms)
+        arguments = (request.product_id, request.quantity, request.request_id, self._wall_ms())
+        return await self._change_line(
+            request, lambda cart: set_quantity(cart, *arguments), timeout_ms
+        )
 
-    @changes
+    @write_rpc
     async def RemoveItem(
         self, request: cart_pb2.RemoveItemRequest, timeout_ms: float
     ) -> cart_pb2.Cart:
-        """No more of a product."""
-        unwanted = (request.product_id, request.request_id, self._wall_ms())
-        return await self._changed(request, lambda cart: line_removed(cart, *unwanted), timeout_ms)
+        arguments = (request.product_id, request.request_id, self._wall_ms())
+        return await self._change_line(
+            request, lambda cart: remove_line(cart, *arguments), timeout_ms
+        )
 
-    @changes
+    @write_rpc
     async def ClearObserved(
         self, request: cart_pb2.ClearObservedRequest, timeout_ms: float
     ) -> cart_pb2.Cart:
-        """Nothing of what was seen."""
         seen = (request.context, request.request_id, self._wall_ms())
         check_id("cart_id", request.cart_id)
         check_id("request_id", request.request_id)
         cart_id = request.cart_id
-        return await self._change(cart_id, lambda cart: cleared(cart, *seen), timeout_ms)
+        return await self._change(cart_id, lambda cart: clear_observed(cart, *seen), timeout_ms)
 
-    @changes
+    @write_rpc
     async def MergeCarts(
         self, request: cart_pb2.MergeCartsRequest, timeout_ms: float
     ) -> cart_pb2.Cart:
-        """A guest's cart beside what was there; it is emptied once the other has all of it."""
+        """Empty the guest cart only after the target has all its content."""
         source, target, now_ms = request.source_cart_id, request.cart_id, self._wall_ms()
         check_id("source_cart_id", source)
         check_id("cart_id", target)
         if source == target:
-            raise Refused("source_cart_id", "a cart is not merged with itself")
-        until = Deadline(timeout_ms)
-        guest = (await self._carts.read(source, until.left_ms())).cart
-        if not guest.marks:  # whoever emptied it had seen all of it in the other
-            return _rendered(target, await self._carts.read(target, until.left_ms()))
-        # An earlier try may have brought some of it, which perhaps one replica alone knows.
-        both = await self._carts.changed(
+            raise InvalidArgument("source_cart_id", "source_cart_id must differ from cart_id")
+        deadline = Deadline(timeout_ms)
+        guest = (await self._carts.read(source, deadline.left_ms())).cart
+        if not guest.edits:  # it is emptied only after a completed merge
+            return _to_proto(target, await self._carts.read(target, deadline.left_ms()))
+        # Treat this as a retry: an earlier attempt may have reached only one replica.
+        both = await self._carts.apply_change(
             target,
-            lambda draft: Draft(draft.seen, joined(draft.cart, guest, source, now_ms), True),
-            until.left_ms(),
+            lambda draft: CartDraft(
+                draft.seen, merge_guest_cart(draft.cart, guest, source, now_ms), True
+            ),
+            deadline.left_ms(),
         )
-        with once_begun():
-            ids = list(guest.marks)
-            await self._change(source, lambda cart: cart.without(ids, now_ms), until.left_ms())
-        return _rendered(target, both)
+        with after_first_write():
+            ids = list(guest.edits)
+            await self._change(source, lambda cart: cart.without(ids, now_ms), deadline.left_ms())
+        return _to_proto(target, both)
 
-    async def _changed(
+    async def _change_line(
         self, request: Request, change: Callable[[Cart], Cart], timeout_ms: float
     ) -> cart_pb2.Cart:
         check_id("cart_id", request.cart_id)
@@ -133,14 +128,14 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
     async def _change(
         self, cart_id: str, change: Callable[[Cart], Cart], timeout_ms: float
     ) -> cart_pb2.Cart:
-        draft = self._carts.changed(cart_id, lambda draft: draft.after(change), timeout_ms)
-        return _rendered(cart_id, await draft)
+        draft = self._carts.apply_change(cart_id, lambda draft: draft.after(change), timeout_ms)
+        return _to_proto(cart_id, await draft)
 
 
-def _rendered(cart_id: str, draft: Draft) -> cart_pb2.Cart:
+def _to_proto(cart_id: str, draft: CartDraft) -> cart_pb2.Cart:
     cart = draft.cart
-    shown = [common_pb2.Line(product_id=id, quantity=quantity) for id, quantity in lines(cart)]
-    return cart_pb2.Cart(cart_id=cart_id, lines=shown, context=context_of(cart))
+    items = [common_pb2.Line(product_id=id, quantity=quantity) for id, quantity in lines(cart)]
+    return cart_pb2.Cart(cart_id=cart_id, lines=items, context=context_of(cart))
 
 
 SERVICE = Service(

@@ -1,26 +1,23 @@
-"""A product: what it may say, and how it is stored. Siblings of one: merging.py."""
+"""Product validation and encoding. merging.py resolves siblings."""
 
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from dynamo_client import MSGPACK
-from dynamo_shop.domain.errors import Full, Refused, Unreadable
+from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, UnreadableValue
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import NANOS, Money
 
 PRODUCT_BYTES_MAX = 64 * 1024
-"""Of a write, without stamps. Raising it: with BATCH_MAX it must stay below the 4 MiB that gRPC
-clients take."""
+"""Encoded size without timestamps. BATCH_MAX products must fit gRPC clients' 4 MiB limit."""
 CATEGORIES_MAX = 32
 BATCH_MAX = 50
-"""Products read at once, each a read of its own in the store."""
+"""Products per batch read; each is one read in the store."""
 
 _FORMAT = 1
 
 
 class Product(NamedTuple):
-    """One version of a product, whole."""
-
     product_id: str
     name: str
     description: str
@@ -32,42 +29,46 @@ class Product(NamedTuple):
 
 
 _CHANGEABLE = {name.removeprefix("is_"): name for name in Product._fields[1:-1]}
-"""All but the id and the removal, by what callers call them."""
+"""Maps API field names to attributes, except the id and the removal flag."""
 
 
-def fields_of(names: Sequence[str]) -> list[str]:
-    """The fields that a request names. Raises Refused."""
+def parse_field_mask(names: Sequence[str]) -> list[str]:
+    """Translate a request's field mask to attribute names. Raises InvalidArgument."""
     if not set(names) <= _CHANGEABLE.keys():
-        raise Refused("only", f"the fields that can be changed are {', '.join(_CHANGEABLE)}")
+        raise InvalidArgument(
+            "only", f"the fields that can be changed are {', '.join(_CHANGEABLE)}"
+        )
     return [_CHANGEABLE[name] for name in names]
 
 
-def check(product: Product) -> None:
-    """Raise Refused or Full if this cannot be a product."""
+def check_product(product: Product) -> None:
     check_id("product.product_id", product.product_id)
     if not product.name:
-        raise Refused("product.name", "a product has a name")
+        raise InvalidArgument("product.name", "product.name must not be empty")
     if product.price.nanos < 0:
-        raise Refused("product.price", "a price is not negative")
+        raise InvalidArgument("product.price", "product.price must not be negative")
     if len(product.categories) > CATEGORIES_MAX:
-        raise Full(f"{len(product.categories)} categories are more than {CATEGORIES_MAX}")
+        raise LimitExceeded(
+            f"{len(product.categories)} categories exceed the limit of {CATEGORIES_MAX}"
+        )
     size = len(MSGPACK.encode(as_value(product)))
     if size > PRODUCT_BYTES_MAX:
-        raise Full(f"the product has {size:,} bytes, at most {PRODUCT_BYTES_MAX:,}")
+        raise LimitExceeded(f"the product has {size:,} bytes; use at most {PRODUCT_BYTES_MAX:,}")
 
 
 def check_batch(product_ids: Sequence[str]) -> None:
-    """Raise Refused or Full unless these may be read at once."""
     if not product_ids:
-        raise Refused("product_ids", "product_ids is empty")
+        raise InvalidArgument("product_ids", "product_ids is empty")
     if len(product_ids) > BATCH_MAX:
-        raise Full(f"{len(product_ids)} products are more than {BATCH_MAX} at once")
+        raise LimitExceeded(
+            f"{len(product_ids)} products exceed the limit of {BATCH_MAX}; split the batch"
+        )
     for product_id in product_ids:
         check_id("product_id", product_id)
 
 
 def as_value(product: Product) -> list[Any]:
-    """What is stored before the stamps; `from_value` is its inverse."""
+    """Encode the stored fields that precede the timestamps."""
     return [
         _FORMAT,
         *product[:4],
@@ -79,7 +80,7 @@ def as_value(product: Product) -> list[Any]:
 
 
 def from_value(value: Any) -> Product:
-    """The product that a stored value begins with. Raises Unreadable."""
+    """Decode a stored product, ignoring its timestamps."""
     try:
         format, product_id, name, description, picture, price, categories, *rest = value
         is_featured, is_removed = map(bool, rest[:2])
@@ -87,8 +88,8 @@ def from_value(value: Any) -> Product:
         money = Money(str(currency_code), int(units) * NANOS + int(nanos))
         texts = tuple(str(category) for category in categories)
     except (TypeError, ValueError) as error:
-        raise Unreadable(f"the table holds what is no product: {error}") from error
+        raise UnreadableValue(f"cannot decode the stored product: {error}") from error
     if format != _FORMAT:
-        raise Unreadable(f"a product of format {format!r}; this service reads {_FORMAT}")
-    said = (str(product_id), str(name), str(description), str(picture))
-    return Product(*said, money, texts, is_featured, is_removed)
+        raise UnreadableValue(f"unsupported product format {format!r}; upgrade the shop")
+    fields = (str(product_id), str(name), str(description), str(picture))
+    return Product(*fields, money, texts, is_featured, is_removed)

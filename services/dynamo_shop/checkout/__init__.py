@@ -1,1 +1,1 @@
-"""Checkout: a purchase that goes through or leaves nothing behind, whatever dies on the way."""
+"""Checkout: a crash-safe saga that completes a purchase or compensates all its steps."""

@@ -1,7 +1,7 @@
-"""The steps of a purchase that was called off between its confirmation and its delivery.
+"""Saga steps for a purchase cancelled between confirmation and delivery.
 
-Order, payment and parcel can each be called off by itself; the purchase has the others follow. Each
-step may be repeated, and after it what an overtaken process still asks for is refused.
+When the order, payment or shipment is cancelled directly, these steps cancel the rest. Each is
+idempotent and makes late requests from a superseded orchestrator fail.
 """
 
 from collections.abc import Iterator
@@ -18,18 +18,18 @@ from dynamo_protos.shop import (
     shipping_pb2_grpc,
 )
 from dynamo_shop.checkout.purchase import Purchase
-from dynamo_shop.checkout.saga import Event, Succeeded
+from dynamo_shop.checkout.saga import SagaEvent, Succeeded
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.runtime.concurrency import for_each
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.peers import Peers, asked
+from dynamo_shop.runtime.peers import Peers, call_peer
 
-RESTOCKED_AT_ONCE = 16
-"""Raising it: a few large orders take all the calls that a process answers at a time."""
+RESTOCK_CONCURRENCY = 16
+"""Raising it lets a few large orders use all of a process's call slots."""
 
 
-class Cancelling:
-    """Calls whoever takes part. All steps raise PeerFailed."""
+class CancellationSteps:
+    """Each step calls a participant and may raise PeerFailed."""
 
     def __init__(self, peers: Peers) -> None:
         self._stock = peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
@@ -37,14 +37,14 @@ class Cancelling:
         self._orders = peers.stub("order", order_pb2_grpc.OrderServiceStub)
         self._shipping = peers.stub("shipping", shipping_pb2_grpc.ShippingServiceStub)
 
-    async def recall(self, purchase: Purchase, timeout_ms: float) -> Event:
-        """No parcel leaves."""
+    async def recall(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
+        """Cancel the shipment."""
         request = shipping_pb2.CancelShipmentRequest(shipment_id=purchase.order.order_id)
-        await asked(self._shipping.CancelShipment, request, timeout_ms)
+        await call_peer(self._shipping.CancelShipment, request, timeout_ms)
         return Succeeded()
 
-    async def restock(self, purchase: Purchase, timeout_ms: float) -> Event:
-        """What was taken comes in again."""
+    async def restock(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
+        """Return the sold items to stock."""
 
         async def receive(line: order_pb2.OrderLine) -> None:
             request = inventory_pb2.ReceiveRequest(
@@ -52,32 +52,32 @@ class Cancelling:
                 quantity=line.quantity,
                 request_id=f"{purchase.order.order_id}:restock",
             )
-            await asked(self._stock.Receive, request, timeout_ms)
+            await call_peer(self._stock.Receive, request, timeout_ms)
 
-        await for_each(purchase.order.lines, receive, RESTOCKED_AT_ONCE)
+        await for_each(purchase.order.lines, receive, RESTOCK_CONCURRENCY)
         return Succeeded()
 
-    async def cancel(self, purchase: Purchase, timeout_ms: float) -> Event:
-        """The order says so."""
+    async def cancel(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
+        """Mark the order cancelled."""
         request = order_pb2.AdvanceRequest(
             order_id=purchase.order.order_id,
             state=order_pb2.ORDER_STATE_CANCELLED,
             fulfilment_state=order_pb2.FULFILMENT_STATE_CANCELLED,
         )
-        await asked(self._orders.Advance, request, timeout_ms)
+        await call_peer(self._orders.Advance, request, timeout_ms)
         return Succeeded()
 
-    async def repay(self, purchase: Purchase, timeout_ms: float) -> Event:
-        """Nothing stays set aside or taken, and the order knows which of the two it was."""
-        order, id, until = purchase.order, purchase.order.payment_id, Deadline(timeout_ms)
-        with where_legal():
+    async def repay(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
+        """Void or refund the payment, and record which on the order."""
+        order, id, deadline = purchase.order, purchase.order.payment_id, Deadline(timeout_ms)
+        with ignore_illegal_transition():
             void = payment_pb2.VoidRequest(payment_id=id, request_id=f"{order.order_id}:void")
-            await asked(self._payments.Void, void, until.left_ms())
+            await call_peer(self._payments.Void, void, deadline.left_ms())
         get = payment_pb2.GetPaymentRequest(payment_id=id)
-        payment = await asked(self._payments.GetPayment, get, until.left_ms())
+        payment = await call_peer(self._payments.GetPayment, get, deadline.left_ms())
         if payment.captured != payment.refunded:
             refund = payment_pb2.RefundRequest(payment_id=id, request_id=f"{order.order_id}:repay")
-            payment = await asked(self._payments.Refund, refund, until.left_ms())
+            payment = await call_peer(self._payments.Refund, refund, deadline.left_ms())
         states = [order_pb2.ORDER_PAYMENT_STATE_VOIDED]
         if payment.state == payment_pb2.PAYMENT_STATE_REFUNDED:
             states = [
@@ -85,15 +85,15 @@ class Cancelling:
                 order_pb2.ORDER_PAYMENT_STATE_REFUNDED,
             ]
         for state in states:
-            with where_legal():
+            with ignore_illegal_transition():
                 request = order_pb2.AdvanceRequest(order_id=order.order_id, payment_state=state)
-                await asked(self._orders.Advance, request, until.left_ms())
+                await call_peer(self._orders.Advance, request, deadline.left_ms())
         return Succeeded()
 
 
 @contextmanager
-def where_legal() -> Iterator[None]:
-    """Around a transition of what others may have moved further."""
+def ignore_illegal_transition() -> Iterator[None]:
+    """Suppress ILLEGAL_TRANSITION: another caller may have advanced the state."""
     try:
         yield
     except PeerFailed as error:

@@ -1,11 +1,10 @@
-"""Carries sagas on: performs what the machine says, one purchase after the other's wishes.
+"""Runs sagas: executes their effects and takes over those of crashed processes.
 
-begin ─▶ alarm ─▶ the purchase, written once, with a lease ─▶ its steps ─▶ a milestone ─▶ the rest
-                                                                  └─ died? the alarm ─▶ anybody
+A purchase sets a timer, is stored once with a lease, and then runs its steps. If its process dies,
+the timer lets any other process resume it.
 
-The lease keeps others from doing the same at the same time. It may end early where clocks differ,
-and nothing breaks: every save is a compare-and-set, so whoever was overtaken finds out and stops,
-and what it asked of others they did once.
+The lease only avoids duplicate work, so clock skew is safe: every save is a compare-and-set that
+stops a superseded orchestrator, and every step is idempotent.
 """
 
 import asyncio
@@ -15,172 +14,177 @@ from contextlib import suppress
 import structlog
 
 from dynamo_client import Conflict, DynamoError
-from dynamo_shop.checkout.claims import Claims
+from dynamo_shop.checkout.claims import CartClaims
 from dynamo_shop.checkout.purchase import Lease, Purchase, as_value, from_value, is_waiting
-from dynamo_shop.checkout.saga import Answered, Call, Effect, Saga, Save, Stage, Step, TimePassed
-from dynamo_shop.checkout.saga import Event as SagaEvent
-from dynamo_shop.checkout.steps import Steps
+from dynamo_shop.checkout.saga import (
+    Answered,
+    Call,
+    Effect,
+    Saga,
+    SagaEvent,
+    SagaStep,
+    Save,
+    Stage,
+    TimePassed,
+)
+from dynamo_shop.checkout.steps import StepExecutor
 from dynamo_shop.domain.errors import Busy, ShopError
 from dynamo_shop.runtime.calls import TIMEOUT_MS_MAX
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.service import Host
+from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.store.tables import TableSpec
-from dynamo_shop.store.timers import ALARMS, Alarms
+from dynamo_shop.store.timers import TIMERS, DurableTimers
 
 SAGAS = TableSpec("shop_saga", "strong")
 
 LEASE_MS = 10_000
-"""Raising it: what a dead process left lies for longer; lowering it: two work on slow ones."""
+"""Raising it delays recovery after a crash; lowering it duplicates work on slow purchases."""
 STEP_TIMEOUT_MS = 3_000
-"""For one call of another service."""
-PATIENCE_MS = 1_000
-"""A pause that is no longer is waited for; a longer one is left to the alarm."""
-KEPT_MS = 24 * 3600 * 1000
-"""So long after its end a purchase answers to its idempotency key."""
-CREATED_MS = 2 * TIMEOUT_MS_MAX
-"""So long after its alarm was set a purchase may still be written: as long as its call may last, by
-clocks that differ. Lowering it: a purchase may be left to a process that dies."""
+INLINE_BACKOFF_MS = 1_000
+"""Backoffs up to this long are slept in process; longer ones are left to the timer."""
+RETENTION_MS = 24 * 3600 * 1000
+"""How long a finished purchase, and so its idempotency key, is kept."""
+CREATION_WINDOW_MS = 2 * TIMEOUT_MS_MAX
+"""How long after its timer a purchase may still be created: the longest call plus clock skew.
+Lowering it can leave a purchase without a timer."""
 POLL_MS, SLOWEST_POLL_MS = 50, 800
-"""Between two looks at a purchase that another process works on, doubling: if that has died,
-all its customers wait for a whole lease."""
+"""Exponential backoff for polling another process's purchase. If that process died, all its callers
+poll for a whole lease."""
 RUNNING_MAX = 256
-"""Purchases that one process works on. Raising it: more at once, each slower."""
+"""Concurrent purchases per process. Raising it makes each slower under load."""
 
 
 class Orchestrator:
-    """All purchases that this process works on."""
-
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: ServiceHost) -> None:
         self._sagas = host.tables.strong(SAGAS.name)
-        self._claims = Claims(host, self.find)
-        self._steps = Steps(host.peers, self._claims)
-        self.alarms = Alarms(host.tables.table(ALARMS.name), "saga", host.wall_ms)
+        self._claims = CartClaims(host, self.find)
+        self._steps = StepExecutor(host.peers, self._claims)
+        self.timers = DurableTimers(host.tables.table(TIMERS.name), "saga", host.wall_ms)
         self._wall_ms = host.wall_ms
         self._name = secrets.token_hex(8)
         self._running: dict[str, _Run] = {}
 
-    async def find(self, order_id: str, until: Deadline) -> Purchase | None:
-        """A purchase as it is now."""
-        item = await self._sagas.get(order_id, timeout_ms=until.left_ms())
+    async def find(self, order_id: str, deadline: Deadline) -> Purchase | None:
+        item = await self._sagas.get(order_id, timeout_ms=deadline.left_ms())
         return from_value(item.value) if item.found else None
 
-    async def begin(self, purchase: Purchase, until: Deadline) -> Purchase:
-        """The purchase, which is worked on here, if it is the first of its id; else the one that is
-        there. Raises Busy, DynamoError."""
+    async def begin(self, purchase: Purchase, deadline: Deadline) -> Purchase:
+        """Store and start the purchase, or return the existing one with its id. Raises Busy."""
         order_id = purchase.order.order_id
         if len(self._running) >= RUNNING_MAX:
-            raise Busy(f"{RUNNING_MAX} purchases are underway; try again later")
-        await self.alarms.set(order_id, self._wall_ms() + LEASE_MS, until.left_ms())
+            raise Busy(f"{RUNNING_MAX} purchases are in progress; retry later")
+        await self.timers.set(order_id, self._wall_ms() + LEASE_MS, deadline.left_ms())
         purchase = purchase._replace(lease=self._lease(1))
         try:
             version = await self._sagas.put(
-                order_id, as_value(purchase), if_absent=True, timeout_ms=until.left_ms()
+                order_id, as_value(purchase), if_absent=True, timeout_ms=deadline.left_ms()
             )
         except Conflict as conflict:
             return from_value(conflict.item.value)
-        if order_id not in self._running:  # else another call found it before this one was told
+        if order_id not in self._running:  # a concurrent call may have resumed it already
             self._start(_Run(purchase, version), [Call(purchase.log.entries[-1].step)])
         return purchase
 
-    async def answered(self, order_id: str, answer: str, until: Deadline) -> None:
-        """A card's holder answered the challenge that a purchase waits for."""
+    async def answer_challenge(self, order_id: str, answer: str, deadline: Deadline) -> None:
+        """Resume a purchase with the cardholder's answer."""
         ending = self._running.get(order_id)
         if ending is not None and ending.task is not None:
-            await asyncio.wait([ending.task], timeout=until.left_ms() / 1000)
-        await self.alarms.set(order_id, self._wall_ms() + LEASE_MS, until.left_ms())
-        await self._take_up(order_id, Answered(answer), until)
+            await asyncio.wait([ending.task], timeout=deadline.left_ms() / 1000)
+        await self.timers.set(order_id, self._wall_ms() + LEASE_MS, deadline.left_ms())
+        await self._resume(order_id, Answered(answer), deadline)
 
-    async def settled(self, order_id: str, until: Deadline) -> Purchase:
-        """The purchase once it is bought, has failed or waits for an answer, or as it is when the
-        time runs out."""
+    async def wait_for_result(self, order_id: str, deadline: Deadline) -> Purchase:
+        """Wait until `is_settled` or the deadline, and return the purchase's current state."""
         pause_ms: float = POLL_MS
         while True:
             run = self._running.get(order_id)
             if run is not None:
-                await run.settled_within(until.left_ms() - POLL_MS)
-            purchase = run.purchase if run else await self.find(order_id, until)
-            assert purchase is not None, "it was begun"
-            if is_settled(purchase) or until.is_over(2 * POLL_MS):
+                await run.wait_until_settled(deadline.left_ms() - POLL_MS)
+            purchase = run.purchase if run else await self.find(order_id, deadline)
+            assert purchase is not None, "the purchase must already be stored"
+            if is_settled(purchase) or deadline.is_over(2 * POLL_MS):
                 return purchase
             if run is None:
-                pause_ms = min(pause_ms, until.left_ms() - 2 * POLL_MS + 1)
-                if self._is_free(purchase):
-                    await self._take_up(order_id, TimePassed(), until)
+                pause_ms = min(pause_ms, deadline.left_ms() - 2 * POLL_MS + 1)
+                if self._can_take_lease(purchase):
+                    await self._resume(order_id, TimePassed(), deadline)
                     pause_ms = POLL_MS
                 await asyncio.sleep(pause_ms / 1000)
                 pause_ms = min(2 * pause_ms, SLOWEST_POLL_MS)
 
-    async def look(self, order_id: str, since_ms: int) -> int | None:
-        """What an alarm does: take up what nobody works on, and forget what is long over."""
-        until, now_ms = Deadline(STEP_TIMEOUT_MS), self._wall_ms()
-        item = await self._sagas.get(order_id, timeout_ms=until.left_ms())
+    async def on_timer(self, order_id: str, since_ms: int) -> int | None:
+        """Resume an abandoned purchase, or delete one whose retention has passed."""
+        deadline, now_ms = Deadline(STEP_TIMEOUT_MS), self._wall_ms()
+        item = await self._sagas.get(order_id, timeout_ms=deadline.left_ms())
         if not item.found:
-            return now_ms + LEASE_MS if now_ms < since_ms + CREATED_MS else None
+            return now_ms + LEASE_MS if now_ms < since_ms + CREATION_WINDOW_MS else None
         purchase = from_value(item.value)
         due_ms = Saga(purchase.log).deadline()
         if due_ms is None:
-            forget_ms = purchase.log.entries[-1].at_ms + KEPT_MS
+            forget_ms = purchase.log.entries[-1].at_ms + RETENTION_MS
             if now_ms < forget_ms:
                 return forget_ms
-            await self._claims.forget(purchase, until)
-            await self._sagas.delete(order_id, if_version=item.version, timeout_ms=until.left_ms())
+            await self._claims.forget(purchase, deadline)
+            await self._sagas.delete(
+                order_id, if_version=item.version, timeout_ms=deadline.left_ms()
+            )
             return None
         if due_ms > now_ms:
             return due_ms
-        await self._take_up(order_id, TimePassed(), until)
+        await self._resume(order_id, TimePassed(), deadline)
         return now_ms + LEASE_MS
 
     async def stop(self) -> None:
-        """Leave all purchases to others."""
+        """Cancel all running sagas; other processes will resume them."""
         tasks = [run.task for run in self._running.values() if run.task is not None]
         for task in tasks:
             task.cancel()
         if tasks:
             await asyncio.wait(tasks)
 
-    async def _take_up(self, order_id: str, event: SagaEvent, until: Deadline) -> None:
-        """Go on with a purchase, unless somebody does, or its next attempt is not due."""
+    async def _resume(self, order_id: str, event: SagaEvent, deadline: Deadline) -> None:
+        """Take over a purchase unless it is leased or its next attempt is not due."""
         if order_id in self._running or len(self._running) >= RUNNING_MAX:
             return
-        item = await self._sagas.get(order_id, timeout_ms=until.left_ms())
+        item = await self._sagas.get(order_id, timeout_ms=deadline.left_ms())
         purchase = from_value(item.value)
         due_ms = Saga(purchase.log).deadline()
         if isinstance(event, TimePassed) and (due_ms is None or due_ms > self._wall_ms()):
             return
-        if self._is_free(purchase) and order_id not in self._running:
+        if self._can_take_lease(purchase) and order_id not in self._running:
             lease = self._lease(purchase.lease.epoch + 1)
             run = _Run(purchase._replace(lease=lease), item.version)
             self._start(run, run.saga.handle(event, self._wall_ms()))
 
-    def _is_free(self, purchase: Purchase) -> bool:
+    def _can_take_lease(self, purchase: Purchase) -> bool:
         holder, _, until_ms = purchase.lease
         return is_waiting(purchase) or holder == self._name or until_ms <= self._wall_ms()
 
     def _start(self, run: "_Run", effects: list[Effect]) -> None:
         order_id = run.purchase.order.order_id
         self._running[order_id] = run
-        run.task = asyncio.get_running_loop().create_task(self._carry_on(run, effects))
-        run.task.add_done_callback(lambda _: self._over(order_id))
+        run.task = asyncio.get_running_loop().create_task(self._run_saga(run, effects))
+        run.task.add_done_callback(lambda _: self._on_done(order_id))
 
-    def _over(self, order_id: str) -> None:
+    def _on_done(self, order_id: str) -> None:
         self._running.pop(order_id).settled.set()
 
-    async def _carry_on(self, run: "_Run", effects: list[Effect]) -> None:
-        """Until nothing is to be done now. What fails here is taken up again by an alarm."""
+    async def _run_saga(self, run: "_Run", effects: list[Effect]) -> None:
+        """Run until the saga ends or must wait. After a failure its timer resumes it."""
         try:
             while effects:
-                event = await self._performed(run, effects)
+                event = await self._execute(run, effects)
                 if event is None:
-                    event = await self._paused(run)
+                    event = await self._back_off(run)
                 effects = [] if event is None else run.saga.handle(event, self._wall_ms())
         except Conflict:
-            structlog.get_logger().info("overtaken", order=run.purchase.order.order_id)
+            structlog.get_logger().info("purchase taken over", order=run.purchase.order.order_id)
         except (DynamoError, ShopError) as error:
             order_id = run.purchase.order.order_id
-            structlog.get_logger().warning("a purchase waits", order=order_id, why=str(error))
+            structlog.get_logger().warning("purchase suspended", order=order_id, why=str(error))
 
-    async def _performed(self, run: "_Run", effects: list[Effect]) -> SagaEvent | None:
-        """What the participant said, if one was asked."""
+    async def _execute(self, run: "_Run", effects: list[Effect]) -> SagaEvent | None:
+        """Execute the effects; return the participant's response, if one was called."""
         event = None
         for effect in effects:
             match effect:
@@ -193,15 +197,15 @@ class Orchestrator:
                         if_version=run.version,
                         timeout_ms=STEP_TIMEOUT_MS,
                     )
-                    run.saved(purchase)
+                    run.on_saved(purchase)
                 case Call(step):
                     event = await self._steps.call(step, run.purchase, STEP_TIMEOUT_MS)
         return event
 
-    async def _paused(self, run: "_Run") -> SagaEvent | None:
-        """TimePassed after a short pause; None if it is a long one."""
+    async def _back_off(self, run: "_Run") -> SagaEvent | None:
+        """Sleep through a short backoff and return TimePassed; return None for a long one."""
         due_ms = run.saga.deadline()
-        if due_ms is None or due_ms - self._wall_ms() > PATIENCE_MS:
+        if due_ms is None or due_ms - self._wall_ms() > INLINE_BACKOFF_MS:
             return None
         await asyncio.sleep(max(0, due_ms - self._wall_ms()) / 1000)
         return TimePassed()
@@ -211,7 +215,7 @@ class Orchestrator:
 
 
 class _Run:
-    """A purchase that this process works on."""
+    """A purchase running in this process."""
 
     def __init__(self, purchase: Purchase, version: int) -> None:
         self.purchase, self.version = purchase, version
@@ -219,21 +223,19 @@ class _Run:
         self.settled = asyncio.Event()
         self.task: asyncio.Task[None] | None = None
 
-    def saved(self, purchase: Purchase) -> None:
-        """It is durable so far."""
+    def on_saved(self, purchase: Purchase) -> None:
         self.purchase = purchase
         if is_settled(purchase):
             self.settled.set()
 
-    async def settled_within(self, timeout_ms: float) -> None:
-        """Wait for what a customer waits for."""
+    async def wait_until_settled(self, timeout_ms: float) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_ms / 1000):
                 await self.settled.wait()
 
 
 def is_settled(purchase: Purchase) -> bool:
-    """Whether a customer can be told something: bought, failed, or asked for an answer."""
+    """Return whether the caller has a result: confirmed, failed or challenged."""
     log = purchase.log
-    is_bought = any(each.step is Step.CLEAR and each.state == "done" for each in log.entries)
+    is_bought = any(each.step is SagaStep.CLEAR and each.state == "done" for each in log.entries)
     return is_bought or log.stage is Stage.FAILED or is_waiting(purchase)

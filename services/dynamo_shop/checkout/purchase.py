@@ -1,20 +1,20 @@
-"""What is stored of a purchase: the request as it was frozen, and the saga's log."""
+"""The stored purchase record: the priced request, the saga log and the lease."""
 
 import hashlib
 from typing import Any, NamedTuple
 
 from dynamo_protos.shop import checkout_pb2, order_pb2
 from dynamo_shop.checkout import saga
-from dynamo_shop.domain.errors import Unreadable
+from dynamo_shop.domain.errors import UnreadableValue
 
 ID_HEX = 24
-"""Characters of an order's id that are its hash: 96 bits."""
+"""Hex digits of the hash in an order id (96 bits)."""
 
 _FORMAT = 1
 
 
 class Lease(NamedTuple):
-    """Who carries a purchase on, and until when nobody else tries."""
+    """The orchestrator that owns a purchase, and until when."""
 
     holder: str = ""
     epoch: int = 0
@@ -22,48 +22,44 @@ class Lease(NamedTuple):
 
 
 class Purchase(NamedTuple):
-    """One purchase, whole."""
-
     digest: bytes
-    """Of the request: the same idempotency key with another one is refused."""
+    """Hash of the request, to detect reuse of an idempotency key."""
     order: order_pb2.Order
-    """As it will be confirmed; its prices do not change any more."""
+    """The order to confirm, with final prices."""
     card_token: str
     cart_id: str
     cart_context: bytes
-    """What of the cart is bought; what comes later stays in it."""
-    log: saga.Log
+    """The cart edits being bought; later ones stay in the cart."""
+    log: saga.SagaLog
     lease: Lease = Lease()
 
 
 def is_waiting(purchase: Purchase) -> bool:
-    """Whether a card's holder has to answer."""
+    """Return whether the purchase awaits a challenge answer."""
     return purchase.log.entries[-1].state == "waiting"
 
 
 def order_id_of(user_id: str, idempotency_key: str) -> str:
-    """The id of a customer's purchase of that name: everybody makes the same one."""
-    named = hashlib.sha256(f"{user_id}/{idempotency_key}".encode()).hexdigest()
-    return f"o{named[:ID_HEX]}"
+    """Derive the order id, so that every process computes the same one."""
+    digest = hashlib.sha256(f"{user_id}/{idempotency_key}".encode()).hexdigest()
+    return f"o{digest[:ID_HEX]}"
 
 
-def digest_of(request: checkout_pb2.PlaceOrderRequest) -> bytes:
-    """What must be equal for two requests to be one. The answer to a challenge comes later."""
-    asked = checkout_pb2.PlaceOrderRequest()
-    asked.CopyFrom(request)
-    asked.challenge_answer = ""
-    return hashlib.sha256(asked.SerializeToString(deterministic=True)).digest()
+def hash_request(request: checkout_pb2.PlaceOrderRequest) -> bytes:
+    """Hash the request without its challenge answer, which only a later retry carries."""
+    copy = checkout_pb2.PlaceOrderRequest()
+    copy.CopyFrom(request)
+    copy.challenge_answer = ""
+    return hashlib.sha256(copy.SerializeToString(deterministic=True)).digest()
 
 
 def as_value(purchase: Purchase) -> list[Any]:
-    """What is stored; `from_value` is its inverse."""
     digest, order, *rest, log, lease = purchase
     data = order.SerializeToString(deterministic=True)
     return [_FORMAT, digest, data, *rest, saga.as_value(log), list(lease)]
 
 
 def from_value(value: Any) -> Purchase:
-    """The purchase of a stored value. Raises Unreadable."""
     try:
         format, digest, data, card_token, cart_id, context, log, lease = value
         holder, epoch, until_ms = lease
@@ -77,7 +73,7 @@ def from_value(value: Any) -> Purchase:
             Lease(str(holder), int(epoch), int(until_ms)),
         )
     except (TypeError, ValueError) as error:
-        raise Unreadable(f"the table holds what is no purchase: {error}") from error
+        raise UnreadableValue(f"cannot decode the stored purchase: {error}") from error
     if format != _FORMAT:
-        raise Unreadable(f"a purchase of format {format!r}; this service reads {_FORMAT}")
+        raise UnreadableValue(f"unsupported purchase format {format!r}; upgrade the shop")
     return purchase

@@ -1,9 +1,7 @@
-"""What a cart costs at this moment, delivered, in one currency.
+"""Price a cart, including shipping, in one currency.
 
-cart ─▶ its products' prices ─▶ each converted and rounded ─▶ x quantity ─┐
-    └─▶ what the delivery costs ─▶ converted ────────────────────────────┴▶ total
-
-Prices are rounded one by one, so that what a customer sees beside a product is what is added up.
+Unit prices are converted and rounded before they are summed, so the total matches the prices that
+the customer sees.
 """
 
 import asyncio
@@ -22,16 +20,16 @@ from dynamo_protos.shop import (
     shipping_pb2,
     shipping_pb2_grpc,
 )
-from dynamo_shop.domain.errors import Precluded
+from dynamo_shop.domain.errors import FailedPrecondition
 from dynamo_shop.domain.money import Money, as_message, from_message, total
 from dynamo_shop.runtime.concurrency import for_each
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.peers import Peers, asked
+from dynamo_shop.runtime.peers import Peers, call_peer
 
-PRODUCTS_AT_ONCE = 50
-"""As many as the catalog gives at once."""
-CONVERTED_AT_ONCE = 8
-"""Raising it: a few full carts take all the calls that a process answers at a time."""
+CATALOG_BATCH_SIZE = 50
+"""The catalog's batch limit."""
+CONVERSION_CONCURRENCY = 8
+"""Raising it lets a few full carts use all of a process's call slots."""
 
 
 class Quote(NamedTuple):
@@ -43,24 +41,24 @@ class Quote(NamedTuple):
     cart_context: bytes
 
 
-class Quotes:
-    """Asks those who know."""
+class QuoteBuilder:
+    """Builds quotes from the cart, catalog, shipping and currency services."""
 
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
 
-    async def of_cart(
-        self, cart_id: str, address: common_pb2.Address, currency_code: str, until: Deadline
+    async def price_cart(
+        self, cart_id: str, address: common_pb2.Address, currency_code: str, deadline: Deadline
     ) -> Quote:
-        """The cart as it is now. Raises Precluded if it is empty, or has what is not sold."""
+        """Raises FailedPrecondition if the cart is empty or holds a removed product."""
         carts = self._peers.stub("cart", cart_pb2_grpc.CartServiceStub)
         request = cart_pb2.GetCartRequest(cart_id=cart_id)
-        cart = await asked(carts.GetCart, request, until.left_ms())
+        cart = await call_peer(carts.GetCart, request, deadline.left_ms())
         if not cart.lines:
-            raise Precluded("CART_EMPTY", f"there is nothing in the cart {cart_id!r}")
+            raise FailedPrecondition("CART_EMPTY", f"cart {cart_id!r} is empty; add an item first")
         prices, cost = await asyncio.gather(
-            self._prices([line.product_id for line in cart.lines], currency_code, until),
-            self._delivery(address, cart.lines, currency_code, until),
+            self._fetch_prices([line.product_id for line in cart.lines], currency_code, deadline),
+            self._fetch_shipping_cost(address, cart.lines, currency_code, deadline),
         )
         amounts = [prices[line.product_id].times(line.quantity) for line in cart.lines]
         return Quote(
@@ -77,48 +75,52 @@ class Quotes:
             cart.context,
         )
 
-    async def _prices(
-        self, product_ids: Sequence[str], currency_code: str, until: Deadline
+    async def _fetch_prices(
+        self, product_ids: Sequence[str], currency_code: str, deadline: Deadline
     ) -> dict[str, Money]:
-        """One of each, in the currency asked for."""
+        """Return unit prices in the requested currency."""
         catalog = self._peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         parts = [
-            catalog_pb2.BatchGetProductsRequest(product_ids=product_ids[at : at + PRODUCTS_AT_ONCE])
-            for at in range(0, len(product_ids), PRODUCTS_AT_ONCE)
+            catalog_pb2.BatchGetProductsRequest(
+                product_ids=product_ids[at : at + CATALOG_BATCH_SIZE]
+            )
+            for at in range(0, len(product_ids), CATALOG_BATCH_SIZE)
         ]
-        answers = await asyncio.gather(
-            *(asked(catalog.BatchGetProducts, part, until.left_ms()) for part in parts)
+        responses = await asyncio.gather(
+            *(call_peer(catalog.BatchGetProducts, part, deadline.left_ms()) for part in parts)
         )
-        missing = [id for answer in answers for id in answer.missing]
+        missing = [id for response in responses for id in response.missing]
         if missing:
-            raise Precluded("PRODUCT_GONE", f"{missing[0]!r} is not sold any more")
-        products = [product for answer in answers for product in answer.products]
+            raise FailedPrecondition(
+                "PRODUCT_GONE", f"{missing[0]!r} is no longer sold; remove it from the cart"
+            )
+        products = [product for response in responses for product in response.products]
         prices: dict[str, Money] = {}
 
         async def convert(product: catalog_pb2.Product) -> None:
-            prices[product.product_id] = await self._converted(product.price, currency_code, until)
+            prices[product.product_id] = await self._convert(product.price, currency_code, deadline)
 
-        await for_each(products, convert, CONVERTED_AT_ONCE)
+        await for_each(products, convert, CONVERSION_CONCURRENCY)
         return prices
 
-    async def _delivery(
+    async def _fetch_shipping_cost(
         self,
         address: common_pb2.Address,
         lines: Sequence[common_pb2.Line],
         currency_code: str,
-        until: Deadline,
+        deadline: Deadline,
     ) -> Money:
         shipping = self._peers.stub("shipping", shipping_pb2_grpc.ShippingServiceStub)
         request = shipping_pb2.GetQuoteRequest(address=address, lines=lines)
-        answer = await asked(shipping.GetQuote, request, until.left_ms())
-        return await self._converted(answer.cost, currency_code, until)
+        response = await call_peer(shipping.GetQuote, request, deadline.left_ms())
+        return await self._convert(response.cost, currency_code, deadline)
 
-    async def _converted(
-        self, amount: common_pb2.Money, currency_code: str, until: Deadline
+    async def _convert(
+        self, amount: common_pb2.Money, currency_code: str, deadline: Deadline
     ) -> Money:
-        """An amount in the currency asked for, with the decimals that it has."""
+        """Convert and round to the requested currency."""
         if amount.currency_code != currency_code:
             currencies = self._peers.stub("currency", currency_pb2_grpc.CurrencyServiceStub)
             request = currency_pb2.ConvertRequest(amount=amount, to_currency_code=currency_code)
-            amount = await asked(currencies.Convert, request, until.left_ms())
+            amount = await call_peer(currencies.Convert, request, deadline.left_ms())
         return from_message("price", amount).rounded()

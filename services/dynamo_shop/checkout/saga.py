@@ -1,18 +1,16 @@
-"""A purchase as a machine: what is done next, and what is undone when something cannot be.
+"""The purchase saga as an I/O-free state machine.
 
-CLAIM ─▶ RESERVE ─▶ FRAUD ─▶ AUTHORIZE ─▶ TAKE ══▶ CONFIRM ─▶ CLEAR ─▶ CAPTURE ─▶ SHIP ─▶ …
-               RELEASE ◀─ VOID ◀─┘          └─ the pivot: what is held is sold, if it still is
+    CLAIM ─▶ RESERVE ─▶ FRAUD ─▶ AUTHORIZE ─▶ TAKE ══▶ CONFIRM ─▶ CLEAR ─▶ CAPTURE ─▶ SHIP ─▶ …
+                   RELEASE ◀─ VOID ◀─┘          └─ the pivot: commits the reservation
 
-Before the pivot a step that is refused, or that nobody answers in time, has all begun steps undone,
-in reverse, also those whose fate is unknown. Behind it everything is repeated until it is done;
-but where CAPTURE, SHIP or RECORD is refused, somebody has called payment, parcel or order off:
+Before the pivot, a refusal or timeout compensates all started steps in reverse, including those
+with an unknown outcome. After it, steps are retried until they succeed. A refused CAPTURE, SHIP or
+RECORD means that the payment, shipment or order was cancelled directly, and leads to:
 
-RECALL ─▶ RESTOCK ─▶ CANCEL ─▶ REPAY        a refusal ends it there: a person has to decide
+    RECALL ─▶ RESTOCK ─▶ CANCEL ─▶ REPAY    a refusal here stops the saga for an operator
 
-Every step has the same key in all attempts, and its participant does it once; so a saga may be
-resumed at any point, even by two at a time.
-
-Nothing is called before the log that says so is durable (effects are performed in their order).
+Invariant: the log is saved before each call (effects run in order). Steps are idempotent, so a saga
+can resume at any point, even in two processes at once.
 """
 
 from collections.abc import Iterable
@@ -20,9 +18,7 @@ from enum import Enum
 from typing import Any, NamedTuple, TypeAlias
 
 
-class Step(Enum):
-    """What is asked of others."""
-
+class SagaStep(Enum):
     CLAIM = "claim"
     RESERVE = "reserve"
     FRAUD = "fraud"
@@ -42,25 +38,31 @@ class Step(Enum):
     REPAY = "repay"
 
 
-BUYING = (Step.CLAIM, Step.RESERVE, Step.FRAUD, Step.AUTHORIZE, Step.TAKE)
-FINISHING = (Step.CONFIRM, Step.CLEAR, Step.CAPTURE, Step.SHIP, Step.RECORD, Step.MAIL)
-"""The cart is cleared first: who buys again at once must not find there what he has just bought."""
-UNDOES = {Step.AUTHORIZE: Step.VOID, Step.RESERVE: Step.RELEASE}
-MAY_BE_CALLED_OFF = (Step.CAPTURE, Step.SHIP, Step.RECORD)
-CANCELLING = (Step.RECALL, Step.RESTOCK, Step.CANCEL, Step.REPAY)
-"""The parcel first: if that has left, neither goods nor money go back by themselves."""
+BUYING = (SagaStep.CLAIM, SagaStep.RESERVE, SagaStep.FRAUD, SagaStep.AUTHORIZE, SagaStep.TAKE)
+FINISHING = (
+    SagaStep.CONFIRM,
+    SagaStep.CLEAR,
+    SagaStep.CAPTURE,
+    SagaStep.SHIP,
+    SagaStep.RECORD,
+    SagaStep.MAIL,
+)
+"""CLEAR comes early so that an immediate second purchase does not find the same items."""
+COMPENSATIONS = {SagaStep.AUTHORIZE: SagaStep.VOID, SagaStep.RESERVE: SagaStep.RELEASE}
+CANCELLABLE_STEPS = (SagaStep.CAPTURE, SagaStep.SHIP, SagaStep.RECORD)
+CANCELLING = (SagaStep.RECALL, SagaStep.RESTOCK, SagaStep.CANCEL, SagaStep.REPAY)
+"""RECALL comes first: once the shipment has left, nothing is restocked or refunded automatically.
+"""
 
 BUY_MS = 60_000
-"""So long steps before the pivot are repeated. Raising it: goods are held longer for nothing."""
+"""How long steps before the pivot are retried. Raising it holds stock for longer."""
 CHALLENGE_MS = 600_000
-"""So long a card's holder may take to answer."""
+"""Time allowed for the cardholder's answer."""
 PAUSE_MS_MIN, PAUSE_MS_MAX = 100, 60_000
-"""Between two attempts, doubling."""
+"""Bounds of the exponential backoff between attempts."""
 
 
 class Stage(Enum):
-    """Which way a saga goes."""
-
     BUYING = "buying"
     FINISHING = "finishing"
     DONE = "done"
@@ -70,26 +72,26 @@ class Stage(Enum):
     CANCELLED = "cancelled"
 
 
-ENDS = (Stage.DONE, Stage.FAILED, Stage.CANCELLED)
+FINAL_STAGES = (Stage.DONE, Stage.FAILED, Stage.CANCELLED)
 
 
-class Entry(NamedTuple):
-    """One step of the log: `started`, `done`, `refused` or `unknown`."""
+class LogEntry(NamedTuple):
+    """A step and its state: `started`, `waiting`, `done`, `refused` or `unknown`."""
 
-    step: Step
+    step: SagaStep
     state: str
     attempts: int
     at_ms: int
     remark: str = ""
 
 
-class Log(NamedTuple):
-    """All that a saga has done; the last entry may be open."""
+class SagaLog(NamedTuple):
+    """A saga's durable state. The last entry may be unfinished."""
 
     stage: Stage
-    entries: tuple[Entry, ...]
+    entries: tuple[LogEntry, ...]
     until_ms: int
-    """Steps before the pivot are not repeated after this."""
+    """Deadline for retrying steps before the pivot."""
     reason: str = ""
     """Why it failed, or was cancelled."""
     challenge: str = ""
@@ -97,93 +99,91 @@ class Log(NamedTuple):
 
 
 class Succeeded(NamedTuple):
-    """The step was done, now or before."""
+    """The step succeeded in this or an earlier attempt."""
 
     remark: str = ""
 
 
 class Refused(NamedTuple):
-    """The step cannot be done, and never will."""
+    """The step failed permanently."""
 
     reason: str
 
 
 class Failed(NamedTuple):
-    """Nobody knows whether the step was done."""
+    """The step's outcome is unknown."""
 
     remark: str
 
 
 class Challenged(NamedTuple):
-    """The card's holder has to answer."""
+    """The cardholder must answer a challenge."""
 
     challenge: str
 
 
 class Answered(NamedTuple):
-    """The card's holder did."""
+    """The cardholder answered the challenge."""
 
     answer: str
 
 
 class TimePassed(NamedTuple):
-    """The deadline has come, or somebody takes the saga up."""
+    """A timer fired or a process resumed the saga."""
 
 
-Event: TypeAlias = Succeeded | Refused | Failed | Challenged | Answered | TimePassed
+SagaEvent: TypeAlias = Succeeded | Refused | Failed | Challenged | Answered | TimePassed
 
 
 class Save(NamedTuple):
     """Make the log durable."""
 
-    log: Log
+    log: SagaLog
 
 
 class Call(NamedTuple):
-    """Ask a participant; what it says is the next event."""
+    """Call a participant; its response is the next event."""
 
-    step: Step
+    step: SagaStep
 
 
 Effect: TypeAlias = Save | Call
 
 
-def begun(now_ms: int) -> Log:
-    """The log of a purchase whose first step is about to be asked for."""
-    first = Entry(Step.CLAIM, "started", 1, now_ms)
-    return Log(Stage.BUYING, (first,), now_ms + BUY_MS)
+def start_log(now_ms: int) -> SagaLog:
+    """Return a new log with the first step started."""
+    first = LogEntry(SagaStep.CLAIM, "started", 1, now_ms)
+    return SagaLog(Stage.BUYING, (first,), now_ms + BUY_MS)
 
 
 class Saga:
-    """One purchase on its way."""
-
-    def __init__(self, log: Log) -> None:
+    def __init__(self, log: SagaLog) -> None:
         self.log = log
 
-    def handle(self, event: Event, now_ms: int) -> list[Effect]:
-        """What is to be done now, in this order."""
-        if self.log.stage in ENDS:
+    def handle(self, event: SagaEvent, now_ms: int) -> list[Effect]:
+        """Apply an event and return the effects to execute, in order."""
+        if self.log.stage in FINAL_STAGES:
             return []
         match event:
             case TimePassed():
-                return self._resumed(now_ms)
+                return self._resume(now_ms)
             case Answered(answer):
-                return self._answered(answer, now_ms)
-            case Challenged() if self.log.entries[-1].step is not Step.AUTHORIZE:
-                return self._closed("unknown", "a challenge that nobody can answer", now_ms)
+                return self._on_answer(answer, now_ms)
+            case Challenged() if self.log.entries[-1].step is not SagaStep.AUTHORIZE:
+                return self._record_outcome("unknown", "unexpected challenge", now_ms)
             case Challenged(challenge):
                 self.log = self.log._replace(challenge=challenge, until_ms=now_ms + CHALLENGE_MS)
-                return self._closed("waiting", "", now_ms)
+                return self._record_outcome("waiting", "", now_ms)
             case Succeeded(remark):
-                return [*self._closed("done", remark, now_ms), *self._next(now_ms)]
+                return [*self._record_outcome("done", remark, now_ms), *self._advance(now_ms)]
             case Refused(reason):
-                return self._refused(reason, now_ms)
+                return self._on_refusal(reason, now_ms)
             case Failed(remark):
-                return self._closed("unknown", remark, now_ms)
+                return self._record_outcome("unknown", remark, now_ms)
 
     def deadline(self) -> int | None:
-        """When to come back with TimePassed, if nothing else happens; None: never."""
-        if self.log.stage in ENDS:
+        """Return when TimePassed is next due, in ms, or None if the saga has ended."""
+        if self.log.stage in FINAL_STAGES:
             return None
         last = self.log.entries[-1]
         if last.state == "waiting":
@@ -194,33 +194,35 @@ class Saga:
         return last.at_ms + pause_ms
 
     def validate(self) -> None:
-        """What holds in every state."""
+        """Assert the log's invariants."""
         log, steps = self.log, [entry.step for entry in self.log.entries]
-        assert len(set(steps)) == len(steps), "a step has one entry, however often it is tried"
+        assert len(set(steps)) == len(steps), "a step has duplicate entries"
         done = {entry.step for entry in log.entries if entry.state == "done"}
         if log.stage in (Stage.FINISHING, Stage.DONE, Stage.CANCELLING, Stage.CANCELLED):
-            assert set(BUYING) <= done, "what is finished was bought"
+            assert set(BUYING) <= done, "a step before the pivot is incomplete"
         if log.stage is Stage.DONE:
-            assert set(FINISHING) <= done, "all was finished"
+            assert set(FINISHING) <= done, "a step after the pivot is incomplete"
         if log.stage is Stage.FAILED:
-            assert log.reason, "a failure has a reason"
-            open_steps = {UNDOES[step] for step in self._begun() if step in UNDOES}
-            assert open_steps <= done, "all that was begun is undone"
+            assert log.reason, "a failed saga needs a reason"
+            open_steps = {
+                COMPENSATIONS[step] for step in self._attempted_steps() if step in COMPENSATIONS
+            }
+            assert open_steps <= done, "a started step was not compensated"
 
-    def _resumed(self, now_ms: int) -> list[Effect]:
-        """The open step again, unless its time is over."""
+    def _resume(self, now_ms: int) -> list[Effect]:
+        """Retry the current step, or start compensating if it has timed out."""
         last = self.log.entries[-1]
-        may_undo = self.log.stage is Stage.BUYING and last.step is not Step.TAKE
+        may_undo = self.log.stage is Stage.BUYING and last.step is not SagaStep.TAKE
         if may_undo and now_ms >= self.log.until_ms:
             reason = "CHALLENGE_EXPIRED" if self.log.challenge else "TIMED_OUT"
             return self._undo(reason, now_ms)
         if last.state == "waiting":
             return []
-        again = last._replace(state="started", attempts=last.attempts + 1, at_ms=now_ms)
-        self.log = self.log._replace(entries=(*self.log.entries[:-1], again))
+        retry = last._replace(state="started", attempts=last.attempts + 1, at_ms=now_ms)
+        self.log = self.log._replace(entries=(*self.log.entries[:-1], retry))
         return [Save(self.log), Call(last.step)]
 
-    def _answered(self, answer: str, now_ms: int) -> list[Effect]:
+    def _on_answer(self, answer: str, now_ms: int) -> list[Effect]:
         last = self.log.entries[-1]
         if last.state != "waiting":
             return []
@@ -229,78 +231,83 @@ class Saga:
         self.log = self.log._replace(entries=(*self.log.entries[:-1], started))
         return [Save(self.log), Call(last.step)]
 
-    def _refused(self, reason: str, now_ms: int) -> list[Effect]:
+    def _on_refusal(self, reason: str, now_ms: int) -> list[Effect]:
         if self.log.stage is Stage.BUYING:
-            return [*self._closed("refused", reason, now_ms), *self._undo(reason, now_ms)]
+            return [*self._record_outcome("refused", reason, now_ms), *self._undo(reason, now_ms)]
         if self.log.stage is Stage.CANCELLING:
-            return [*self._closed("refused", reason, now_ms), *self._ended(Stage.CANCELLED)]
-        if self.log.entries[-1].step in MAY_BE_CALLED_OFF:
+            return [
+                *self._record_outcome("refused", reason, now_ms),
+                *self._finish(Stage.CANCELLED),
+            ]
+        if self.log.entries[-1].step in CANCELLABLE_STEPS:
             self.log = self.log._replace(stage=Stage.CANCELLING, reason=reason)
-            return [*self._closed("refused", reason, now_ms), *self._started(Step.RECALL, now_ms)]
-        return self._closed("unknown", f"refused: {reason}", now_ms)
+            return [
+                *self._record_outcome("refused", reason, now_ms),
+                *self._start_step(SagaStep.RECALL, now_ms),
+            ]
+        return self._record_outcome("unknown", f"refused: {reason}", now_ms)
 
-    def _closed(self, state: str, remark: str, now_ms: int) -> list[Effect]:
-        """The open step's entry says how it ended; durable where nothing follows that saves."""
+    def _record_outcome(self, state: str, remark: str, now_ms: int) -> list[Effect]:
+        """Record the step's outcome; save it unless the next transition will."""
         last = self.log.entries[-1]._replace(state=state, remark=remark, at_ms=now_ms)
         self.log = self.log._replace(entries=(*self.log.entries[:-1], last))
         return [] if state in ("done", "refused") else [Save(self.log)]
 
-    def _next(self, now_ms: int) -> list[Effect]:
-        """The step after the one that is done."""
+    def _advance(self, now_ms: int) -> list[Effect]:
+        """Start the next step or finish the saga."""
         stage, step = self.log.stage, self.log.entries[-1].step
         if stage is Stage.UNDOING:
             return self._undo_next(now_ms)
         order = CANCELLING if stage is Stage.CANCELLING else (*BUYING, *FINISHING)
-        place = order.index(step) + 1
-        if place == len(order):
-            return self._ended(Stage.CANCELLED if stage is Stage.CANCELLING else Stage.DONE)
-        if order[place] is Step.CONFIRM:
+        index = order.index(step) + 1
+        if index == len(order):
+            return self._finish(Stage.CANCELLED if stage is Stage.CANCELLING else Stage.DONE)
+        if order[index] is SagaStep.CONFIRM:
             self.log = self.log._replace(stage=Stage.FINISHING)
-        return self._started(order[place], now_ms)
+        return self._start_step(order[index], now_ms)
 
     def _undo(self, reason: str, now_ms: int) -> list[Effect]:
         self.log = self.log._replace(stage=Stage.UNDOING, reason=reason)
         return self._undo_next(now_ms)
 
     def _undo_next(self, now_ms: int) -> list[Effect]:
-        """Undo the latest step that was begun and is not undone."""
-        known = {entry.step for entry in self.log.entries}
-        for step in reversed(self._begun()):
-            undo = UNDOES.get(step)
-            if undo is not None and undo not in known:
-                return self._started(undo, now_ms)
-        return self._ended(Stage.FAILED)
+        """Compensate the latest started step that still needs it."""
+        logged = {entry.step for entry in self.log.entries}
+        for step in reversed(self._attempted_steps()):
+            undo = COMPENSATIONS.get(step)
+            if undo is not None and undo not in logged:
+                return self._start_step(undo, now_ms)
+        return self._finish(Stage.FAILED)
 
-    def _begun(self) -> list[Step]:
-        """Steps that may have had an effect: all but those that were refused at once. Where an
-        earlier attempt had no answer, a refusal of the later one tells nothing about it."""
+    def _attempted_steps(self) -> list[SagaStep]:
+        """Return the steps that may have had an effect. A refused retry counts, because an earlier
+        attempt with an unknown outcome may have succeeded."""
         return [
             entry.step
             for entry in self.log.entries
             if entry.state != "refused" or entry.attempts > 1
         ]
 
-    def _started(self, step: Step, now_ms: int) -> list[Effect]:
-        entry = Entry(step, "started", 1, now_ms)
+    def _start_step(self, step: SagaStep, now_ms: int) -> list[Effect]:
+        entry = LogEntry(step, "started", 1, now_ms)
         self.log = self.log._replace(entries=(*self.log.entries, entry))
         return [Save(self.log), Call(step)]
 
-    def _ended(self, stage: Stage) -> list[Effect]:
+    def _finish(self, stage: Stage) -> list[Effect]:
         self.log = self.log._replace(stage=stage)
         return [Save(self.log)]
 
 
-def as_value(log: Log) -> list[Any]:
-    """What is stored; `from_value` is its inverse."""
+def as_value(log: SagaLog) -> list[Any]:
     entries = [[entry.step.value, *entry[1:]] for entry in log.entries]
     return [log.stage.value, entries, *log[2:]]
 
 
-def from_value(value: Iterable[Any]) -> Log:
-    """The log of a stored value. Raises TypeError, ValueError."""
+def from_value(value: Iterable[Any]) -> SagaLog:
+    """Decode a stored log. Raises TypeError or ValueError."""
     stage, entries, until_ms, reason, challenge, answer = value
-    known = tuple(
-        Entry(Step(step), str(state), int(attempts), int(at_ms), str(remark))
+    logged = tuple(
+        LogEntry(SagaStep(step), str(state), int(attempts), int(at_ms), str(remark))
         for step, state, attempts, at_ms, remark in entries
     )
-    return Log(Stage(stage), known, int(until_ms), str(reason), str(challenge), str(answer))
+    return SagaLog(Stage(stage), logged, int(until_ms), str(reason), str(challenge), str(answer))

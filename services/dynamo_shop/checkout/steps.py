@@ -1,10 +1,7 @@
-"""The steps of a saga as calls of the other services, and their answers as its events.
+"""Execute saga steps as RPCs and translate the responses to saga events.
 
-answer                                  -> Succeeded, Challenged, Refused(reason)
-what a service will never do            -> Refused(its reason)
-no answer, no quorum, too busy, …       -> Failed: nobody knows, ask again with the same key
-
-Each request has a name made of the order's id, the same at every attempt but for CLEAR.
+A permanent error becomes Refused. Any other error becomes Failed, and the step is retried. Request
+ids derive from the order id and are the same in every attempt, except for CLEAR.
 """
 
 import hashlib
@@ -26,34 +23,32 @@ from dynamo_protos.shop import (
     shipping_pb2,
     shipping_pb2_grpc,
 )
-from dynamo_shop.checkout.cancelling import Cancelling, where_legal
-from dynamo_shop.checkout.claims import Claims
+from dynamo_shop.checkout.cancelling import CancellationSteps, ignore_illegal_transition
+from dynamo_shop.checkout.claims import CartClaims
 from dynamo_shop.checkout.purchase import Purchase
 from dynamo_shop.checkout.saga import (
     CHALLENGE_MS,
     Challenged,
-    Event,
     Failed,
     Refused,
-    Step,
+    SagaEvent,
+    SagaStep,
     Succeeded,
 )
-from dynamo_shop.domain.errors import PeerFailed, ShopError, Unsettled
+from dynamo_shop.domain.errors import Indeterminate, PeerFailed, ShopError
 from dynamo_shop.domain.recipients import check_email
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.failures import REFUSALS
-from dynamo_shop.runtime.peers import Peers, asked
+from dynamo_shop.runtime.failures import PERMANENT_CODES
+from dynamo_shop.runtime.peers import Peers, call_peer
 
 HOLD_MS = CHALLENGE_MS + 300_000
-"""Longer than a saga may take before its pivot; then goods that it left held come back."""
+"""Reservation TTL; longer than a saga can take to reach its pivot."""
 
 PaymentState = payment_pb2.PaymentState
 
 
-class Steps:
-    """Calls whoever takes part."""
-
-    def __init__(self, peers: Peers, claims: Claims) -> None:
+class StepExecutor:
+    def __init__(self, peers: Peers, claims: CartClaims) -> None:
         self._claims = claims
         self._stock = peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
         self._payments = peers.stub("payment", payment_pb2_grpc.PaymentServiceStub)
@@ -61,183 +56,187 @@ class Steps:
         self._shipping = peers.stub("shipping", shipping_pb2_grpc.ShippingServiceStub)
         self._carts = peers.stub("cart", cart_pb2_grpc.CartServiceStub)
         self._mails = peers.stub("email", email_pb2_grpc.EmailServiceStub)
-        cancelling = Cancelling(peers)
-        self._calls: dict[Step, Callable[[Purchase, float], Awaitable[Event]]] = {
-            Step.CLAIM: self._claim,
-            Step.RESERVE: self._reserve,
-            Step.FRAUD: self._fraud,
-            Step.AUTHORIZE: self._authorize,
-            Step.TAKE: self._take,
-            Step.CONFIRM: self._confirm,
-            Step.CAPTURE: self._capture,
-            Step.SHIP: self._ship,
-            Step.RECORD: self._record,
-            Step.CLEAR: self._clear,
-            Step.MAIL: self._mail,
-            Step.VOID: self._void,
-            Step.RELEASE: self._release,
-            Step.RECALL: cancelling.recall,
-            Step.RESTOCK: cancelling.restock,
-            Step.CANCEL: cancelling.cancel,
-            Step.REPAY: cancelling.repay,
+        cancelling = CancellationSteps(peers)
+        self._calls: dict[SagaStep, Callable[[Purchase, float], Awaitable[SagaEvent]]] = {
+            SagaStep.CLAIM: self._claim,
+            SagaStep.RESERVE: self._reserve,
+            SagaStep.FRAUD: self._fraud,
+            SagaStep.AUTHORIZE: self._authorize,
+            SagaStep.TAKE: self._take,
+            SagaStep.CONFIRM: self._confirm,
+            SagaStep.CAPTURE: self._capture,
+            SagaStep.SHIP: self._ship,
+            SagaStep.RECORD: self._record,
+            SagaStep.CLEAR: self._clear,
+            SagaStep.MAIL: self._mail,
+            SagaStep.VOID: self._void,
+            SagaStep.RELEASE: self._release,
+            SagaStep.RECALL: cancelling.recall,
+            SagaStep.RESTOCK: cancelling.restock,
+            SagaStep.CANCEL: cancelling.cancel,
+            SagaStep.REPAY: cancelling.repay,
         }
 
-    async def call(self, step: Step, purchase: Purchase, timeout_ms: float) -> Event:
-        """Have a step done, now or before."""
+    async def call(self, step: SagaStep, purchase: Purchase, timeout_ms: float) -> SagaEvent:
         try:
             return await self._calls[step](purchase, timeout_ms)
         except PeerFailed as error:
-            if error.code in REFUSALS:
+            if error.code in PERMANENT_CODES:
                 return Refused(error.reason)
             return Failed(f"{error.reason}: {error}")
 
-    async def _claim(self, purchase: Purchase, timeout_ms: float) -> Event:
+    async def _claim(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
         try:
             return await self._claims.claim(purchase, Deadline(timeout_ms))
-        except (DynamoError, Unsettled) as error:
+        except (DynamoError, Indeterminate) as error:
             return Failed(str(error))
 
-    async def _reserve(self, purchase: Purchase, timeout_ms: float) -> Event:
+    async def _reserve(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
         order = purchase.order
         request = inventory_pb2.ReserveRequest(
             reservation_id=order.order_id, lines=_lines(order), ttl_ms=HOLD_MS
         )
-        await asked(self._stock.Reserve, request, timeout_ms)
+        await call_peer(self._stock.Reserve, request, timeout_ms)
         return Succeeded()
 
-    async def _fraud(self, purchase: Purchase, timeout_ms: float) -> Event:
-        """The place of a fraud service; until there is one its only rule is to approve."""
+    async def _fraud(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
+        """Approve every purchase: the shop has no fraud service."""
         return Succeeded("approved: there are no rules")
 
-    async def _authorize(self, purchase: Purchase, timeout_ms: float) -> Event:
+    async def _authorize(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
         order, answer = purchase.order, purchase.log.answer
         if answer:
-            named = hashlib.sha256(answer.encode()).hexdigest()[:16]
+            digest = hashlib.sha256(answer.encode()).hexdigest()[:16]
             confirm = payment_pb2.ConfirmActionRequest(
                 payment_id=order.payment_id,
                 answer=answer,
-                request_id=f"{order.order_id}:answer:{named}",
+                request_id=f"{order.order_id}:answer:{digest}",
             )
-            return _authorized(await asked(self._payments.ConfirmAction, confirm, timeout_ms))
+            return _to_authorization_event(
+                await call_peer(self._payments.ConfirmAction, confirm, timeout_ms)
+            )
         intent = payment_pb2.CreateIntentRequest(
             payment_id=order.payment_id,
             order_id=order.order_id,
             amount=order.total,
             card_token=purchase.card_token,
         )
-        await asked(self._payments.CreateIntent, intent, timeout_ms)
+        await call_peer(self._payments.CreateIntent, intent, timeout_ms)
         request = payment_pb2.AuthorizeRequest(
             payment_id=order.payment_id, request_id=f"{order.order_id}:authorize"
         )
-        return _authorized(await asked(self._payments.Authorize, request, timeout_ms))
+        return _to_authorization_event(
+            await call_peer(self._payments.Authorize, request, timeout_ms)
+        )
 
-    async def _take(self, purchase: Purchase, timeout_ms: float) -> Event:
-        """The goods are sold. Only the first attempt may find the cart claimed by another purchase:
-        a later one may repeat what was done."""
+    async def _take(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
+        """Commit the reservation. Only the first attempt checks the cart claim, because a retry may
+        follow a commit that succeeded."""
         if purchase.log.answer and purchase.log.entries[-1].attempts == 1:
             try:
-                if not await self._claims.has(purchase, Deadline(timeout_ms)):
+                if not await self._claims.is_held_by(purchase, Deadline(timeout_ms)):
                     return Refused("CART_SOLD")
-            except (DynamoError, Unsettled) as error:
+            except (DynamoError, Indeterminate) as error:
                 return Failed(str(error))
         request = inventory_pb2.CommitRequest(reservation_id=purchase.order.order_id)
-        await asked(self._stock.Commit, request, timeout_ms)
+        await call_peer(self._stock.Commit, request, timeout_ms)
         return Succeeded()
 
-    async def _confirm(self, purchase: Purchase, timeout_ms: float) -> Event:
+    async def _confirm(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
         request = order_pb2.ConfirmOrderRequest(order=purchase.order)
-        await asked(self._orders.ConfirmOrder, request, timeout_ms)
+        await call_peer(self._orders.ConfirmOrder, request, timeout_ms)
         return Succeeded()
 
-    async def _capture(self, purchase: Purchase, timeout_ms: float) -> Event:
+    async def _capture(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
         order = purchase.order
         request = payment_pb2.CaptureRequest(
             payment_id=order.payment_id, request_id=f"{order.order_id}:capture"
         )
-        with where_legal():
-            payment = await asked(self._payments.Capture, request, timeout_ms)
+        with ignore_illegal_transition():
+            payment = await call_peer(self._payments.Capture, request, timeout_ms)
             if payment.captured != order.total:
                 return Failed("the provider has not answered yet")
             return Succeeded()
         get = payment_pb2.GetPaymentRequest(payment_id=order.payment_id)
-        payment = await asked(self._payments.GetPayment, get, timeout_ms)
+        payment = await call_peer(self._payments.GetPayment, get, timeout_ms)
         if payment.captured != order.total:
             return Refused("PAYMENT_VOIDED")
-        return Succeeded("somebody else has captured it")
+        return Succeeded("already captured by another request")
 
-    async def _ship(self, purchase: Purchase, timeout_ms: float) -> Event:
+    async def _ship(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
         order = purchase.order
         request = shipping_pb2.CreateShipmentRequest(
             shipment_id=order.order_id, address=order.address, lines=_lines(order)
         )
-        shipment = await asked(self._shipping.CreateShipment, request, timeout_ms)
+        shipment = await call_peer(self._shipping.CreateShipment, request, timeout_ms)
         return Succeeded(shipment.tracking_id)
 
-    async def _record(self, purchase: Purchase, timeout_ms: float) -> Event:
-        """The order learns that it is paid and sent. Where an earlier attempt has told it, it may
-        have been delivered or paid back since, and does not go back."""
-        (tracking_id,) = (entry.remark for entry in purchase.log.entries if entry.step is Step.SHIP)
+    async def _record(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
+        """Mark the order paid and shipped, keeping any later state such as delivered."""
+        (tracking_id,) = (
+            entry.remark for entry in purchase.log.entries if entry.step is SagaStep.SHIP
+        )
         request = order_pb2.AdvanceRequest(
             order_id=purchase.order.order_id,
             payment_state=order_pb2.ORDER_PAYMENT_STATE_CAPTURED,
             fulfilment_state=order_pb2.FULFILMENT_STATE_SHIPPED,
             tracking_id=tracking_id,
         )
-        with where_legal():
-            await asked(self._orders.Advance, request, timeout_ms)
+        with ignore_illegal_transition():
+            await call_peer(self._orders.Advance, request, timeout_ms)
             return Succeeded()
         get = order_pb2.GetOrderRequest(order_id=request.order_id)
-        order = await asked(self._orders.GetOrder, get, timeout_ms)
-        if _is_called_off(order):
+        order = await call_peer(self._orders.GetOrder, get, timeout_ms)
+        if _is_cancelled(order):
             return Refused("ORDER_CANCELLED")
         if order.payment_state != order_pb2.ORDER_PAYMENT_STATE_AUTHORIZED:
             request.ClearField("payment_state")
         if order.fulfilment_state != order_pb2.FULFILMENT_STATE_UNFULFILLED:
             request.ClearField("fulfilment_state")
-        with where_legal():
-            await asked(self._orders.Advance, request, timeout_ms)
+        with ignore_illegal_transition():
+            await call_peer(self._orders.Advance, request, timeout_ms)
             return Succeeded()
         return Failed("the order was changed meanwhile")
 
-    async def _clear(self, purchase: Purchase, timeout_ms: float) -> Event:
-        """Clearing twice does no harm, so each attempt has a name of its own: a customer chooses
-        names in his cart too, and could take one that he foresees."""
+    async def _clear(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
+        """Clear the purchased items. This is idempotent, so each attempt uses a new request id; a
+        customer could use a predictable one first and block the step."""
         request = cart_pb2.ClearObservedRequest(
             cart_id=purchase.cart_id,
             context=purchase.cart_context,
             request_id=f"{purchase.order.order_id}:clear:{purchase.log.entries[-1].at_ms}",
         )
-        await asked(self._carts.ClearObserved, request, timeout_ms)
+        await call_peer(self._carts.ClearObserved, request, timeout_ms)
         return Succeeded()
 
-    async def _mail(self, purchase: Purchase, timeout_ms: float) -> Event:
+    async def _mail(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
         try:
             check_email("email", purchase.order.email)
         except ShopError:  # An earlier version accepted the address; retrying cannot help.
             return Succeeded("the address is invalid")
         request = email_pb2.SendOrderConfirmationRequest(order=purchase.order)
         try:
-            sent = await asked(self._mails.SendOrderConfirmation, request, timeout_ms)
+            sent = await call_peer(self._mails.SendOrderConfirmation, request, timeout_ms)
         except PeerFailed as error:
             if error.reason != "MAIL_REFUSED":
                 raise
             return Succeeded("the mail server refuses the address")
         return Succeeded(sent.message_id)
 
-    async def _void(self, purchase: Purchase, timeout_ms: float) -> Event:
+    async def _void(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
         order = purchase.order
         request = payment_pb2.VoidRequest(
             payment_id=order.payment_id, request_id=f"{order.order_id}:void"
         )
-        with where_legal():  # else a forgotten purchase of the same key has captured it
-            payment = await asked(self._payments.Void, request, timeout_ms)
+        with ignore_illegal_transition():  # an expired purchase with this key may have captured it
+            payment = await call_peer(self._payments.Void, request, timeout_ms)
             if payment.pending:
                 return Failed("the provider has not answered yet")
         return Succeeded()
 
-    async def _release(self, purchase: Purchase, timeout_ms: float) -> Event:
+    async def _release(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
         request = inventory_pb2.ReleaseRequest(reservation_id=purchase.order.order_id)
-        await asked(self._stock.Release, request, timeout_ms)
+        await call_peer(self._stock.Release, request, timeout_ms)
         return Succeeded()
 
 
@@ -247,16 +246,15 @@ def _lines(order: order_pb2.Order) -> list[common_pb2.Line]:
     ]
 
 
-def _is_called_off(order: order_pb2.Order) -> bool:
-    """Whether an order that was not sent never will be."""
+def _is_cancelled(order: order_pb2.Order) -> bool:
+    """Return whether the order was cancelled before it shipped."""
     if order.fulfilment_state != order_pb2.FULFILMENT_STATE_UNFULFILLED:
         return order.fulfilment_state == order_pb2.FULFILMENT_STATE_CANCELLED
     is_void = order.payment_state == order_pb2.ORDER_PAYMENT_STATE_VOIDED
     return is_void or order.state == order_pb2.ORDER_STATE_CANCELLED
 
 
-def _authorized(payment: payment_pb2.Payment) -> Event:
-    """What an authorization came to."""
+def _to_authorization_event(payment: payment_pb2.Payment) -> SagaEvent:
     if payment.pending:
         return Failed("the provider has not answered yet")
     match payment.state:

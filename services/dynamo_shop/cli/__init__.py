@@ -1,7 +1,4 @@
-"""The door of `dynamo-shop`: runs the command line and turns errors into exit statuses.
-
-0 done · 1 it failed · 2 wrong usage
-"""
+"""Entry point of `dynamo-shop`. Exit status: 0 success, 1 failure, 2 usage error."""
 
 import sys
 from collections.abc import Sequence
@@ -22,7 +19,7 @@ _EXTRA = (
     "structlog",
     "uvloop",
 )
-"""What `dynamo-kv[shop]` installs beyond `dynamo-kv`."""
+"""Modules that the `shop` extra installs."""
 
 
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
@@ -42,11 +39,11 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     except (ShopError, DynamoError) as error:
         _exit(1, str(error))
     except OSError as error:
-        named = f"{error.filename} cannot be used: {error.strerror}"
-        _exit(1, named if error.filename else str(error))
+        message = f"{error.filename} cannot be used: {error.strerror}"
+        _exit(1, message if error.filename else str(error))
     sys.exit(0)
 
 
-def _exit(status: int, sentence: str) -> NoReturn:
-    print(f"dynamo-shop: {escape_controls(sentence)}", file=sys.stderr)
+def _exit(status: int, message: str) -> NoReturn:
+    print(f"dynamo-shop: {escape_controls(message)}", file=sys.stderr)
     sys.exit(status)

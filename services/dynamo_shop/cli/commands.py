@@ -1,10 +1,11 @@
-"""The command line of `dynamo-shop`: what may be said and what it means."""
+"""The `dynamo-shop` command tree and the `serve` command."""
 
 from importlib import metadata
 from typing import Annotated
 
 import typer
 
+from dynamo.terminal.help import group_commands
 from dynamo_shop.cli.demo import demo, learn
 from dynamo_shop.cli.options import (
     Listen,
@@ -14,21 +15,28 @@ from dynamo_shop.cli.options import (
     ReadyFile,
     Seeds,
     log_as_json,
-    peers_of,
+    parse_peers,
 )
 from dynamo_shop.cli.payment import provider, replay, vault
 from dynamo_shop.cli.rebuild import rebuild
 from dynamo_shop.cli.up import sink, up
 from dynamo_shop.runtime.process import run_server
-from dynamo_shop.runtime.serve import ServeOptions
-from dynamo_shop.runtime.serve import serve as run_services
+from dynamo_shop.runtime.serve import ServeOptions, run_services
 from dynamo_shop.runtime.service import Service
-from dynamo_shop.services import ELSEWHERE, SERVICES
+from dynamo_shop.services import DEFAULT_PEERS, SERVICES
 
 ABOUT = "E-commerce services on a dynamo-kv cluster, over gRPC."
 
 app = typer.Typer(
     name="dynamo-shop",
+    cls=group_commands(
+        {
+            "Try the shop": ("up", "demo"),
+            "Run services": ("serve", "vault"),
+            "Simulate external systems": ("provider", "sink"),
+            "Maintain data": ("replay", "rebuild", "learn"),
+        }
+    ),
     help=ABOUT,
     no_args_is_help=True,
     add_completion=False,
@@ -37,8 +45,8 @@ app = typer.Typer(
 )
 
 
-def _say_version(asked: bool) -> None:
-    if asked:
+def _print_version(requested: bool) -> None:
+    if requested:
         typer.echo(f"dynamo-shop {metadata.version('dynamo-kv')}")
         raise typer.Exit
 
@@ -48,18 +56,20 @@ def shop(
     version: Annotated[
         bool,
         typer.Option(
-            "--version", callback=_say_version, is_eager=True, help="Say which version this is."
+            "--version", callback=_print_version, is_eager=True, help="Print the version and exit."
         ),
     ] = False,
 ) -> None:
-    """Every command stands on its own."""
+    """Declare the global options."""
 
 
 @app.command()
 def serve(
     names: Annotated[
         list[str] | None,
-        typer.Argument(metavar="NAME", help=f"Which services: {', '.join(SERVICES)}. All."),
+        typer.Argument(
+            metavar="NAME", help=f"Services to run (default: all): {', '.join(SERVICES)}."
+        ),
     ] = None,
     peer: PeerOptions = None,
     seeds: Seeds = "127.0.0.1:7400",
@@ -68,13 +78,13 @@ def serve(
     ready_file: ReadyFile = None,
     metrics_port: MetricsPort = None,
 ) -> None:
-    """Serve some services, or all, in one process until Ctrl-C or SIGTERM.
+    """Run some or all services in one process.
 
-    Tables that they need and the cluster does not have are created.
+    Creates missing tables, then serves until Ctrl-C or SIGTERM.
     """
     log_as_json()
-    services = [_service(name) for name in names or SERVICES]
-    others = {**ELSEWHERE, **peers_of(peer)}
+    services = [_find_service(name) for name in names or SERVICES]
+    others = {**DEFAULT_PEERS, **parse_peers(peer)}
     run_server(
         run_services(ServeOptions(services, seeds, host, port, others, ready_file, metrics_port))
     )
@@ -84,7 +94,7 @@ for command in (up, demo, learn, sink, vault, provider, replay, rebuild):
     app.command()(command)
 
 
-def _service(name: str) -> Service:
+def _find_service(name: str) -> Service:
     if name not in SERVICES:
-        raise typer.BadParameter(f"no service is called {name!r}; there are {', '.join(SERVICES)}")
+        raise typer.BadParameter(f"unknown service {name!r}; choose from {', '.join(SERVICES)}")
     return SERVICES[name]

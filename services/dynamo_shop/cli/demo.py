@@ -1,4 +1,4 @@
-"""The commands that use a running shop: a walk through purchases, and what is learned from them."""
+"""The `demo` and `learn` commands."""
 
 import asyncio
 import json
@@ -11,9 +11,9 @@ import typer
 from dynamo.terminal import escape_controls
 from dynamo.terminal.console import SafeConsole
 from dynamo_client import connect
-from dynamo_shop.cli.options import Address, PeerOptions, Seeds, beside, peers_of
+from dynamo_shop.cli.options import Address, PeerOptions, Seeds, derive_peer_addresses, parse_peers
 from dynamo_shop.demo.output import as_json, show
-from dynamo_shop.demo.story import Story
+from dynamo_shop.demo.story import DemoScript
 from dynamo_shop.local.plan import USUAL_DIRECTORY
 from dynamo_shop.order.servicer import ORDERS
 from dynamo_shop.recommendation.servicer import RELATED
@@ -26,13 +26,13 @@ def demo(
     address: Address = SHOP,
     peer: PeerOptions = None,
     data: Annotated[
-        Path, typer.Option(help="Of `dynamo-shop up`, to show the mail.")
+        Path, typer.Option(help="Data directory of `dynamo-shop up`, to show the email.")
     ] = USUAL_DIRECTORY,
-    to_machines: Annotated[bool, typer.Option("--json", help="One JSON object.")] = False,
+    json_output: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
 ) -> None:
-    """Buy something in a running shop, and show what every service knows of it."""
-    others = {**beside(address), **peers_of(peer)}
-    asyncio.run(_told(address, others, data / "mails", to_machines))
+    """Make sample purchases and show each service's records."""
+    others = {**derive_peer_addresses(address), **parse_peers(peer)}
+    asyncio.run(_run_demo(address, others, data / "mails", json_output))
 
 
 def learn(
@@ -40,40 +40,48 @@ def learn(
         Path | None,
         typer.Argument(
             metavar="FILE",
-            help="A CSV, also packed (.gz), with the columns InvoiceNo and StockCode. "
+            help="A CSV file, optionally gzipped, with the columns InvoiceNo and StockCode. "
             "[default: the orders of this shop]",
         ),
     ] = None,
     seeds: Seeds = "127.0.0.1:7400",
 ) -> None:
-    """Learn from baskets what is bought together; recommendations follow at once."""
-    # Here, because only this command needs matrices.
-    from dynamo_shop.cli.learn import Learned, baskets_in, baskets_of
-    from dynamo_shop.cli.learn import learn as learn_from
+    """Compute recommendations from orders or a CSV file."""
+    # Imported here because only this command needs NumPy and SciPy.
+    from dynamo_shop.cli.learn import (
+        LearningCounts,
+        read_file_baskets,
+        read_order_baskets,
+        store_recommendations,
+    )
 
-    told = baskets_in(file) if file else None
+    file_baskets = read_file_baskets(file) if file else None
 
-    async def learned() -> Learned:
+    async def run() -> LearningCounts:
         async with connect(seeds) as database:
             tables = await open_tables(database, [RELATED, *(() if file else (ORDERS,))])
-            sold = await baskets_of(tables.strong(ORDERS.name)) if told is None else told
-            return await learn_from(sold, tables.table(RELATED.name))
+            sold = (
+                await read_order_baskets(tables.strong(ORDERS.name))
+                if file_baskets is None
+                else file_baskets
+            )
+            return await store_recommendations(sold, tables.table(RELATED.name))
 
-    baskets, products = asyncio.run(learned())
-    print(f"{baskets:,} baskets; {products:,} products have others that are bought with them")
+    baskets, products = asyncio.run(run())
+    print(f"{baskets:,} baskets; {products:,} products have recommendations")
 
 
-async def _told(address: str, others: dict[str, str], mails: Path, to_machines: bool) -> None:
+async def _run_demo(address: str, others: dict[str, str], mails: Path, json_output: bool) -> None:
     out, scenes = SafeConsole(), {}
     async with Peers(address, others) as peers:
-        async for scene in Story(peers, mails, _say).told():
-            if to_machines:
+        async for scene in DemoScript(peers, mails, _print_status).run():
+            if json_output:
                 scenes[scene.name] = as_json(scene)
             else:
                 show(out, scene)
-    if to_machines:
+    if json_output:
         print(json.dumps(scenes, indent=2))
 
 
-def _say(text: str) -> None:
+def _print_status(text: str) -> None:
     print(f"dynamo-shop: {escape_controls(text)}", file=sys.stderr, flush=True)

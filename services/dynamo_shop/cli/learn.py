@@ -1,8 +1,6 @@
-"""What is bought together, learned anew: baskets from this shop's orders or from a file.
+"""Compute `shop_related` from the shop's orders or a CSV file of invoices.
 
-orders, or a CSV ─▶ baskets ─▶ what goes with what (recommendation/learning.py) ─▶ shop_related
-
-A product that the baskets say nothing of keeps what was learned before.
+Products without new results keep their previous recommendations.
 """
 
 from collections import defaultdict
@@ -16,67 +14,64 @@ from dynamo.inputs.errors import InputError
 from dynamo.inputs.source import open_source
 from dynamo.inputs.tables import read_table
 from dynamo_client import DynamoError, StrongTable, Table
-from dynamo_shop.domain.errors import Refused
+from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.order.logic import from_value
 from dynamo_shop.recommendation.learning import related_products
 
 BASKETS_MAX = 1_000_000
-"""Raising it: more memory, some 2 KB for a basket of 20; further ones are not looked at."""
+"""Further baskets are ignored. Raising it costs about 2 KB per basket of 20 products."""
 BATCH = 500
 ATTEMPTS = 5
 CANCELLED = "C"
-"""What an invoice's number begins with that takes another one back."""
-CALL_MS = 10_000
+"""Invoice number prefix that marks a cancellation."""
+TIMEOUT_MS = 10_000
 _COLUMNS = ("InvoiceNo", "StockCode")
 
 
-class Learned(NamedTuple):
-    """From how much, and for how many products."""
-
+class LearningCounts(NamedTuple):
     baskets: int
     products: int
 
 
-async def baskets_of(orders: StrongTable) -> list[Collection[str]]:
-    """What each order of the shop has. Raises DynamoError, Unreadable."""
+async def read_order_baskets(orders: StrongTable) -> list[Collection[str]]:
+    """Return the product ids of each order."""
     baskets: list[Collection[str]] = []
-    async for entry in orders.scan(limit=BASKETS_MAX, timeout_ms=CALL_MS):
+    async for entry in orders.scan(limit=BASKETS_MAX, timeout_ms=TIMEOUT_MS):
         baskets.append({line.product_id for line in from_value(entry.value).lines})
     return baskets
 
 
-def baskets_in(file: Path) -> list[Collection[str]]:
-    """What each invoice of a CSV has, packed or not. Raises Refused, OSError."""
+def read_file_baskets(file: Path) -> list[Collection[str]]:
+    """Return the product ids of each invoice. Raises InvalidArgument or OSError."""
     baskets: defaultdict[str, set[str]] = defaultdict(set)
     for invoice, product_id in _read_invoice_lines(file):
         if not invoice or invoice.startswith(CANCELLED):
             continue
-        with suppress(Refused):  # no product of a shop is called so
+        with suppress(InvalidArgument):  # skip stock codes that are not valid ids
             check_id("StockCode", product_id)
             baskets[invoice].add(product_id)
     return list(islice(baskets.values(), BASKETS_MAX))
 
 
-async def learn(baskets: list[Collection[str]], related: Table) -> Learned:
-    """Write what goes with what. Raises DynamoError."""
-    products, found = 0, related_products(baskets) if baskets else iter(())
-    while batch := list(islice(found, BATCH)):
+async def store_recommendations(baskets: list[Collection[str]], related: Table) -> LearningCounts:
+    products, rows = 0, related_products(baskets) if baskets else iter(())
+    while batch := list(islice(rows, BATCH)):
         await _write(related, batch)
         products += len(batch)
-    return Learned(len(baskets), products)
+    return LearningCounts(len(baskets), products)
 
 
 async def _write(related: Table, batch: list[tuple[str, list[str]]]) -> None:
-    """All of them, those that fail several times."""
+    """Write a batch, retrying the failed items."""
     failed: list[DynamoError] = []
     for _ in range(ATTEMPTS):
-        answers = await related.batch_put(batch, timeout_ms=CALL_MS)
-        failed = [answer for answer in answers if isinstance(answer, DynamoError)]
+        results = await related.batch_put(batch, timeout_ms=TIMEOUT_MS)
+        failed = [result for result in results if isinstance(result, DynamoError)]
         if not failed:
             return
-        fates = zip(batch, answers, strict=True)
-        batch = [write for write, answer in fates if isinstance(answer, DynamoError)]
+        outcomes = zip(batch, results, strict=True)
+        batch = [write for write, result in outcomes if isinstance(result, DynamoError)]
     raise failed[0]
 
 
@@ -87,4 +82,4 @@ def _read_invoice_lines(file: Path) -> Iterator[tuple[str, str]]:
             for _, (invoice, product) in read_table(source, _COLUMNS, lossy=True).select(_COLUMNS):
                 yield str(invoice).strip(), str(product).strip()
     except InputError as error:
-        raise Refused("FILE", str(error)) from error
+        raise InvalidArgument("FILE", str(error)) from error

@@ -1,4 +1,4 @@
-"""What several commands of `dynamo-shop` take, and how their processes log."""
+"""Options and logging setup shared by the commands."""
 
 import sys
 from collections.abc import Iterable
@@ -8,59 +8,59 @@ from typing import Annotated, TypeAlias
 import structlog
 import typer
 
-from dynamo_shop.services import ELSEWHERE, SERVICES
+from dynamo_shop.services import DEFAULT_PEERS, SERVICES
 
-PEERS = (*SERVICES, *ELSEWHERE, "smtp")
-"""What `--peer` may name."""
+PEERS = (*SERVICES, *DEFAULT_PEERS, "smtp")
+"""The names that `--peer` accepts."""
 
 Seeds: TypeAlias = Annotated[
-    str, typer.Option(envvar="DYNAMO_SEEDS", help="Nodes of the cluster, HOST:PORT[,…].")
+    str, typer.Option(envvar="DYNAMO_SEEDS", help="Nodes to connect to, as HOST:PORT[,...].")
 ]
-Address: TypeAlias = Annotated[str, typer.Option(metavar="HOST:PORT", help="The shop.")]
-Listen: TypeAlias = Annotated[str, typer.Option(help="Where to listen.")]
-Port: TypeAlias = Annotated[int, typer.Option(min=0, max=65_535, help="Port; 0: any free one.")]
+Address: TypeAlias = Annotated[str, typer.Option(metavar="HOST:PORT", help="Address of the shop.")]
+Listen: TypeAlias = Annotated[str, typer.Option(help="Address to listen on.")]
+Port: TypeAlias = Annotated[
+    int, typer.Option(min=0, max=65_535, help="Port to listen on; 0 picks a free one.")
+]
 MetricsPort: TypeAlias = Annotated[
-    int | None, typer.Option(min=1, max=65_535, help="Where Prometheus finds /metrics.")
+    int | None, typer.Option(min=1, max=65_535, help="Serve Prometheus /metrics on this port.")
 ]
 ReadyFile: TypeAlias = Annotated[
     Path | None,
-    typer.Option(help="Written when calls are answered: one JSON object; removed at the end."),
+    typer.Option(help="Write pid, host and port here as JSON when ready; removed on exit."),
 ]
 PeerOptions: TypeAlias = Annotated[
     list[str] | None,
-    typer.Option(metavar="NAME=HOST:PORT", help="Where a service of another process is."),
+    typer.Option(metavar="NAME=HOST:PORT", help="Address of a service in another process."),
 ]
 
 
-def peers_of(said: Iterable[str] | None) -> dict[str, str]:
-    """The addresses of `--peer`, by name."""
-    return dict(_peer(each) for each in said or ())
+def parse_peers(options: Iterable[str] | None) -> dict[str, str]:
+    return dict(_parse_peer(each) for each in options or ())
 
 
-def beside(shop: str) -> dict[str, str]:
-    """Where `dynamo-shop up` has the vault and the provider of the shop at `--address`."""
+def derive_peer_addresses(shop: str) -> dict[str, str]:
+    """Return the vault and provider addresses that `up` uses with this shop address."""
     if not _is_address(shop):
         raise typer.BadParameter(f"--address {shop!r} is not HOST:PORT")
     host, _, port = shop.rpartition(":")
     return {"vault": f"{host}:{int(port) + 1}", "provider": f"{host}:{int(port) + 2}"}
 
 
-def _peer(said: str) -> tuple[str, str]:
-    name, _, address = said.partition("=")
+def _parse_peer(text: str) -> tuple[str, str]:
+    name, _, address = text.partition("=")
     if not name or not _is_address(address):
-        raise typer.BadParameter(f"--peer {said!r} is not NAME=HOST:PORT")
+        raise typer.BadParameter(f"--peer {text!r} is not NAME=HOST:PORT")
     if name not in PEERS:
-        raise typer.BadParameter(f"--peer {name!r} is none of {', '.join(PEERS)}")
+        raise typer.BadParameter(f"unknown --peer {name!r}; choose from {', '.join(PEERS)}")
     return name, address
 
 
-def _is_address(said: str) -> bool:
-    host, _, port = said.rpartition(":")
+def _is_address(text: str) -> bool:
+    host, _, port = text.rpartition(":")
     return bool(host) and port.isdecimal() and 0 < int(port) <= 65_535
 
 
 def log_as_json() -> None:
-    """From now on every line of the log is an object."""
     structlog.configure(
         processors=[
             structlog.processors.add_log_level,

@@ -1,4 +1,4 @@
-"""The commands around payments: the vault and the provider as processes, and the reconciliation."""
+"""The `vault`, `provider` and `replay` commands."""
 
 import asyncio
 import json
@@ -18,34 +18,33 @@ from dynamo_shop.cli.options import (
     Port,
     ReadyFile,
     Seeds,
-    beside,
+    derive_peer_addresses,
     log_as_json,
-    peers_of,
+    parse_peers,
 )
 from dynamo_shop.domain.errors import CannotServe, PeerFailed
 from dynamo_shop.payment.processor import PAYMENTS
-from dynamo_shop.payment.replay import CALL_MS, Account, Replay
+from dynamo_shop.payment.replay import TIMEOUT_MS, PaymentReplay, ReplayReport
 from dynamo_shop.runtime.peers import Peers
 from dynamo_shop.runtime.process import run_server
-from dynamo_shop.runtime.serve import ServeOptions, serve
+from dynamo_shop.runtime.serve import ServeOptions, run_services
 from dynamo_shop.services import SHOP
 from dynamo_shop.simulated.provider.ledger import Ledger
-from dynamo_shop.simulated.provider.servicer import Behaviour, provider_service
+from dynamo_shop.simulated.provider.servicer import ProviderFaults, provider_service
 from dynamo_shop.store.tables import open_tables
-from dynamo_shop.vault.encryption import key_of
+from dynamo_shop.vault.encryption import load_or_create_key
 from dynamo_shop.vault.servicer import CARDS, vault_service
 
-DIFFERENT = 1
-"""The exit status if accounts differ."""
+EXIT_MISMATCH = 1
 
 
-def _share(told: str) -> Any:
-    return typer.Option(min=0, max=1, metavar="0…1", help=told)
+def _fraction_option(help_text: str) -> Any:
+    return typer.Option(min=0, max=1, metavar="0…1", help=help_text)
 
 
 def vault(
     key_file: Annotated[
-        Path, typer.Option(help="The key of all cards; made at the first start. Keep a copy.")
+        Path, typer.Option(help="Encryption key file, created on first start. Back it up.")
     ],
     seeds: Seeds = "127.0.0.1:7400",
     host: Listen = "127.0.0.1",
@@ -53,102 +52,110 @@ def vault(
     ready_file: ReadyFile = None,
     metrics_port: MetricsPort = None,
 ) -> None:
-    """Keep cards, encrypted, in a process that nothing else runs in."""
+    """Run the card vault in a process of its own."""
     log_as_json()
     if key_file.parent.is_dir() and not key_file.exists():
         asyncio.run(_check_no_cards(seeds, key_file))
-    services = [vault_service(key_of(key_file))]
-    run_server(serve(ServeOptions(services, seeds, host, port, {}, ready_file, metrics_port)))
+    services = [vault_service(load_or_create_key(key_file))]
+    run_server(
+        run_services(ServeOptions(services, seeds, host, port, {}, ready_file, metrics_port))
+    )
 
 
 def provider(
-    ledger: Annotated[Path, typer.Option(help="The file of its ledger; made at the first start.")],
-    latency_ms: Annotated[float, typer.Option(min=0, help="Of an answer, on average.")] = 0,
-    lost: Annotated[float, _share("Of requests done and not answered.")] = 0,
-    duplicated: Annotated[float, _share("Of callbacks that come twice.")] = 0,
-    reordered: Annotated[float, _share("Of callbacks that come out of order.")] = 0,
+    ledger: Annotated[Path, typer.Option(help="Ledger file, created on first start.")],
+    latency_ms: Annotated[float, typer.Option(min=0, help="Mean response latency.")] = 0,
+    lost: Annotated[float, _fraction_option("Fraction of responses to drop.")] = 0,
+    duplicated: Annotated[float, _fraction_option("Fraction of callbacks to send twice.")] = 0,
+    reordered: Annotated[float, _fraction_option("Fraction of callback batches to shuffle.")] = 0,
     notify: Annotated[
-        str, typer.Option(metavar="HOST:PORT", help="The payment service; empty: no callbacks.")
+        str,
+        typer.Option(metavar="HOST:PORT", help="Payment service to call back; empty disables it."),
     ] = SHOP,
     host: Listen = "127.0.0.1",
     port: Port = 7902,
     ready_file: ReadyFile = None,
     metrics_port: MetricsPort = None,
 ) -> None:
-    """Play the payment provider: a simulator, as unreliable as asked for."""
+    """Run a simulated payment provider with fault injection."""
     log_as_json()
-    behaviour = Behaviour(latency_ms, lost, duplicated, reordered)
-    with Ledger(ledger) as book:
-        services = [provider_service(book, behaviour, random.Random(), bool(notify))]
+    behaviour = ProviderFaults(latency_ms, lost, duplicated, reordered)
+    with Ledger(ledger) as open_ledger:
+        services = [provider_service(open_ledger, behaviour, random.Random(), bool(notify))]
         peers = {"payment": notify}
-        run_server(serve(ServeOptions(services, "", host, port, peers, ready_file, metrics_port)))
+        run_server(
+            run_services(ServeOptions(services, "", host, port, peers, ready_file, metrics_port))
+        )
 
 
 def replay(
     verify: Annotated[
         bool, typer.Option("--verify", help="Compare with the provider's ledger and the orders.")
     ] = False,
-    as_json: Annotated[bool, typer.Option("--json", help="One JSON object.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
     seeds: Seeds = "127.0.0.1:7400",
     address: Address = SHOP,
     peer: PeerOptions = None,
 ) -> None:
-    """Make all payments anew from their events, and count them.
+    """Replay payment events, count payments and reconcile them.
 
-    Exit status 1 if --verify finds a difference, or cannot ask the provider or the orders.
+    Exits with status 1 if --verify finds a difference or cannot reach the provider or the order
+    service.
     """
-    peers = Peers(address, {**beside(address), **peers_of(peer)})
-    account = asyncio.run(_replayed(verify, seeds, peers))
+    peers = Peers(address, {**derive_peer_addresses(address), **parse_peers(peer)})
+    report = asyncio.run(_replay_payments(verify, seeds, peers))
     if as_json:
-        print(json.dumps(_as_json(account), indent=2))
+        print(json.dumps(_as_json(report), indent=2))
     else:
-        print(escape_controls("\n".join(_as_lines(account))))
-    if verify and account.orders is None:
+        print(escape_controls("\n".join(_as_lines(report))))
+    if verify and report.orders is None:
         missing = f"not verified: no order service answers at {peers.address('order')}"
-        told = f"{missing}; give the shop's --address, or --peer order=HOST:PORT"
-        raise PeerFailed("UNAVAILABLE", "PEER_MISSING", told, unknown=False)
-    if account.differences:
-        raise typer.Exit(DIFFERENT)
+        message = f"{missing}; give the shop's --address, or --peer order=HOST:PORT"
+        raise PeerFailed("UNAVAILABLE", "PEER_MISSING", message, unknown=False)
+    if report.differences:
+        raise typer.Exit(EXIT_MISMATCH)
 
 
 async def _check_no_cards(seeds: str, key_file: Path) -> None:
-    """Before a key is made, which would open none of them. Raises CannotServe, DynamoError."""
+    """Refuse to create a new key while cards encrypted with the old one exist."""
     async with connect(seeds) as database:
         if CARDS.name not in await database.tables():
             return
-        if [card async for card in database.strong(CARDS.name).scan(limit=1, timeout_ms=CALL_MS)]:
+        if [
+            card async for card in database.strong(CARDS.name).scan(limit=1, timeout_ms=TIMEOUT_MS)
+        ]:
             raise CannotServe(
-                f"{key_file} is not there, and the vault has cards that only its key opens; put "
-                f"the file back, or give them up with `dynamo table drop {CARDS.name}`"
+                f"{key_file} is missing but the vault holds cards encrypted with it; put "
+                f"the file back, or discard the cards with `dynamo table drop {CARDS.name}`"
             )
 
 
-async def _replayed(verify: bool, seeds: str, peers: Peers) -> Account:
+async def _replay_payments(verify: bool, seeds: str, peers: Peers) -> ReplayReport:
     async with connect(seeds) as database, peers:
         tables = await open_tables(database, [PAYMENTS])
-        look = Replay(tables.strong(PAYMENTS.name), peers)
-        return await (look.verify() if verify else look.count())
+        replayer = PaymentReplay(tables.strong(PAYMENTS.name), peers)
+        return await (replayer.verify() if verify else replayer.count())
 
 
-def _as_json(account: Account) -> dict[str, Any]:
+def _as_json(report: ReplayReport) -> dict[str, Any]:
     return {
-        "payments": {str(state): count for state, count in sorted(account.states.items())},
-        "open": account.open,
-        "events": account.events,
-        "ledger_entries": account.entries,
-        "orders": account.orders,
-        "differences": [each._asdict() for each in account.differences],
+        "payments": {str(state): count for state, count in sorted(report.states.items())},
+        "open": report.open,
+        "events": report.events,
+        "ledger_entries": report.entries,
+        "orders": report.orders,
+        "differences": [each._asdict() for each in report.differences],
     }
 
 
-def _as_lines(account: Account) -> list[str]:
-    """A table of counts, then every difference."""
-    counts: list[tuple[str, int | str]] = [("payments", account.states.total())]
-    counts += [(f"  {state}", count) for state, count in sorted(account.states.items())]
-    counts += [("waiting for the provider", account.open), ("events", account.events)]
-    if account.entries is not None:
-        orders = "no service" if account.orders is None else account.orders
-        counts += [("entries of the provider's ledger", account.entries), ("orders", orders)]
-        counts += [("differences", len(account.differences))]
+def _as_lines(report: ReplayReport) -> list[str]:
+    """Format the counts, followed by every difference."""
+    counts: list[tuple[str, int | str]] = [("payments", report.states.total())]
+    counts += [(f"  {state}", count) for state, count in sorted(report.states.items())]
+    counts += [("waiting for the provider", report.open), ("events", report.events)]
+    if report.entries is not None:
+        orders = "no service" if report.orders is None else report.orders
+        counts += [("provider ledger entries", report.entries), ("orders", orders)]
+        counts += [("differences", len(report.differences))]
     lines = [f"{what:<34}{count:>12}" for what, count in counts]
-    return lines + [f"{id}: {what}" for id, what in account.differences]
+    return lines + [f"{id}: {what}" for id, what in report.differences]

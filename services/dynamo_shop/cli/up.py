@@ -1,4 +1,4 @@
-"""The commands that run a whole shop on this machine, and the mail server of one."""
+"""The `up` and `sink` commands."""
 
 from pathlib import Path
 from typing import Annotated
@@ -19,52 +19,53 @@ STOCK_MAX = 1_000_000_000
 def up(
     port: Annotated[
         int,
-        typer.Option(min=PORT_MIN, max=PORT_MAX, help="Of all services; the rest is around it."),
+        typer.Option(min=PORT_MIN, max=PORT_MAX, help="Service port; other ports derive from it."),
     ] = USUAL_PORT,
-    data: Annotated[
-        Path, typer.Option(help="Directory of everything that is kept.")
-    ] = USUAL_DIRECTORY,
+    data: Annotated[Path, typer.Option(help="Data directory.")] = USUAL_DIRECTORY,
     stock: Annotated[
         int | None,
         typer.Option(
             min=0,
             max=STOCK_MAX,
-            help="Have so many of each product. [default: plenty of what is new]",
+            help="Set each sample product's stock. [default: 1,000,000, new products only]",
         ),
     ] = None,
     apart: Annotated[
         list[str] | None,
         typer.Option(
             metavar="NAME",
-            help="Run this service also in a process of its own, which the others use: to kill it.",
+            help="Route this service to a separate process, so that it can be killed alone.",
         ),
     ] = None,
     ready_file: Annotated[
         Path | None,
-        typer.Option(help="Written when the shop is open: one JSON object; removed at the end."),
+        typer.Option(help="Write the addresses here as JSON when ready; removed on exit."),
     ] = None,
     verbose: Annotated[
-        bool, typer.Option("--verbose", help="All that is logged, not warnings only.")
+        bool, typer.Option("--verbose", help="Show all log events, not only warnings.")
     ] = False,
 ) -> None:
-    """Open a whole shop on this machine: store, services, vault, payment provider and mails.
+    """Run a complete shop on this machine.
 
-    What dies is started again. Ctrl-C stops everything; the data is found again next time.
+    Starts the store, services, vault, payment provider and mail sink, and restarts any that exit.
+    Ctrl-C stops them all; the data is kept.
     """
     names = tuple(dict.fromkeys(apart or ()))
     if unknown := [name for name in names if name not in SERVICES]:
-        raise typer.BadParameter(f"{unknown[0]!r} is none of {', '.join(SERVICES)}")
+        raise typer.BadParameter(
+            f"unknown service {unknown[0]!r}; choose from {', '.join(SERVICES)}"
+        )
     if len(names) > APART_MAX:
-        raise typer.BadParameter(f"{len(names)} services apart are more than {APART_MAX}")
+        raise typer.BadParameter(f"--apart accepts at most {APART_MAX} services, got {len(names)}")
     plan = Plan(port, data.absolute(), names)
     raise typer.Exit(run_shop(UpOptions(plan, stock, ready_file, verbose)))
 
 
 def sink(
-    directory: Annotated[Path, typer.Option(help="Where mails are kept.")] = Path("mails"),
+    directory: Annotated[Path, typer.Option(help="Directory for emails.")] = Path("mails"),
     host: Listen = "127.0.0.1",
     port: Port = 7903,
     ready_file: ReadyFile = None,
 ) -> None:
-    """Play the mail server: keep every mail as one file, however often it comes."""
+    """Run an SMTP server that saves each email as a file."""
     run_server(serve_mailbox(directory, host, port, ready_file))

@@ -1,1 +1,1 @@
-"""Money in other currencies."""
+"""Currency conversion."""

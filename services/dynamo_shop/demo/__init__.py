@@ -1,1 +1,1 @@
-"""`dynamo-shop demo`: purchases made before one's eyes, and what every service knows of them."""
+"""`dynamo-shop demo`: sample purchases and the records they leave in each service."""

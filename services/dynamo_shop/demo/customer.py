@@ -1,4 +1,4 @@
-"""A customer: the calls that a front end makes for one, repeated where an answer is missing."""
+"""A demo customer: the calls a front end would make, with retries."""
 
 import secrets
 
@@ -12,20 +12,24 @@ from dynamo_protos.shop import (
     vault_pb2_grpc,
 )
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.peers import Peers, patiently
+from dynamo_shop.runtime.peers import Peers, call_with_retries
 
 CURRENCY = "EUR"
 ADDRESS = common_pb2.Address(
     street_address="Keizersgracht 1", postal_code="1015 CC", city="Amsterdam", country="NL"
 )
-GOOD, ASKS_FIRST, WITHOUT_MONEY = "4242424242424242", "4000002500003155", "4000000000009995"
-"""Test cards, as payment providers publish them: no bank has issued these numbers."""
-TIME_MS = 30_000
-"""For one thing that the customer does."""
+GOOD_CARD, CHALLENGED_CARD, DECLINED_CARD = (
+    "4242424242424242",
+    "4000002500003155",
+    "4000000000009995",
+)
+"""Test card numbers published by payment providers; no bank has issued them."""
+TIMEOUT_MS = 30_000
+"""Timeout of one customer action, including retries."""
 
 
 class Customer:
-    """Somebody new, with an empty cart."""
+    """A new user with an empty cart."""
 
     def __init__(self, peers: Peers) -> None:
         self.user_id = f"demo-{secrets.token_hex(4)}"
@@ -34,30 +38,33 @@ class Customer:
         self._vault = peers.stub("vault", vault_pb2_grpc.VaultServiceStub)
 
     async def add(self, product_id: str, quantity: int, times: int = 1) -> cart_pb2.Cart:
-        """Put something into the cart; the same request, sent so many times."""
+        """Add an item, sending the same request `times` times."""
         request = cart_pb2.AddItemRequest(
             cart_id=self.user_id,
             product_id=product_id,
             quantity=quantity,
             request_id=secrets.token_hex(16),
         )
-        until = Deadline(TIME_MS)
-        carts = [await patiently(self._carts.AddItem, request, until) for _ in range(times)]
+        deadline = Deadline(TIMEOUT_MS)
+        carts = [
+            await call_with_retries(self._carts.AddItem, request, deadline) for _ in range(times)
+        ]
         return carts[-1]
 
     async def quote(self) -> checkout_pb2.Quote:
-        """What the cart would cost."""
         request = checkout_pb2.CreateQuoteRequest(
             cart_id=self.user_id, address=ADDRESS, currency_code=CURRENCY
         )
-        return await patiently(self._checkout.CreateQuote, request, Deadline(TIME_MS))
+        return await call_with_retries(self._checkout.CreateQuote, request, Deadline(TIMEOUT_MS))
 
-    async def order_form(self, card_number: str) -> checkout_pb2.PlaceOrderRequest:
-        """What a press on `buy` sends; the card itself goes to the vault only."""
+    async def build_order(self, card_number: str) -> checkout_pb2.PlaceOrderRequest:
+        """Tokenize the card and build a PlaceOrder request."""
         card = vault_pb2.TokenizeRequest(
             number=card_number, security_code="123", expiration_year=2099, expiration_month=12
         )
-        token = (await patiently(self._vault.Tokenize, card, Deadline(TIME_MS))).card_token
+        token = (
+            await call_with_retries(self._vault.Tokenize, card, Deadline(TIMEOUT_MS))
+        ).card_token
         return checkout_pb2.PlaceOrderRequest(
             idempotency_key=secrets.token_hex(16),
             user_id=self.user_id,
@@ -71,11 +78,11 @@ class Customer:
     async def buy(
         self, form: checkout_pb2.PlaceOrderRequest, answer: str = ""
     ) -> checkout_pb2.Checkout:
-        """How the purchase ends, or what the card's holder is asked."""
-        request, until = checkout_pb2.PlaceOrderRequest(), Deadline(TIME_MS)
+        """Place the order and wait for a result or a challenge."""
+        request, deadline = checkout_pb2.PlaceOrderRequest(), Deadline(TIMEOUT_MS)
         request.CopyFrom(form)
         request.challenge_answer = answer
         while True:
-            checkout = await patiently(self._checkout.PlaceOrder, request, until)
-            if checkout.state != checkout_pb2.CHECKOUT_STATE_PENDING or until.is_over():
+            checkout = await call_with_retries(self._checkout.PlaceOrder, request, deadline)
+            if checkout.state != checkout_pb2.CHECKOUT_STATE_PENDING or deadline.is_over():
                 return checkout

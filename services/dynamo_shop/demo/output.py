@@ -1,4 +1,4 @@
-"""Scenes for people, as tables; for machines, as one object."""
+"""Render demo scenes as tables or JSON."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
@@ -26,15 +26,15 @@ Row = Sequence[str]
 
 
 def show(out: Console, scene: Scene) -> None:
-    """One scene, with a table for each kind of thing that was seen."""
-    out.print(Text(scene.sentence, "bold"))
-    for kind, (heads, rows_of) in TABLES.items():
+    """Print a scene with one table per message type."""
+    out.print(Text(scene.title, "bold"))
+    for kind, (headers, rows_of) in TABLES.items():
         rows = [row for fact in scene.facts if isinstance(fact, kind) for row in rows_of(fact)]
         if rows:
             table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="dim")
-            for head in heads.split(","):
-                is_number = head.startswith("#")
-                table.add_column(head.lstrip("#"), justify="right" if is_number else "left")
+            for header in headers.split(","):
+                is_number = header.startswith("#")
+                table.add_column(header.lstrip("#"), justify="right" if is_number else "left")
             for row in rows:
                 table.add_row(*map(Text, row))
             out.print(Padding(table, (0, 0, 1, 2), expand=False))
@@ -43,19 +43,18 @@ def show(out: Console, scene: Scene) -> None:
 
 
 def as_json(scene: Scene) -> dict[str, Any]:
-    """The shape that scripts rely on: the messages of `shop.v1` as JSON knows them."""
+    """Return the stable `--json` form, using the protobuf JSON mapping."""
     facts = [MessageToDict(fact, preserving_proto_field_name=True) for fact in scene.facts]
-    return {"what": scene.sentence, "facts": facts, **({"text": scene.text} if scene.text else {})}
+    return {"what": scene.title, "facts": facts, **({"text": scene.text} if scene.text else {})}
 
 
-def money(said: common_pb2.Money) -> str:
-    """An amount with its decimals."""
-    known = from_message("money", said)
-    return f"{known.amount:,.{DECIMALS.get(known.currency_code, 2)}f} {known.currency_code}"
+def format_money(proto: common_pb2.Money) -> str:
+    parsed = from_message("money", proto)
+    return f"{parsed.amount:,.{DECIMALS.get(parsed.currency_code, 2)}f} {parsed.currency_code}"
 
 
 def _product(product: catalog_pb2.Product) -> Iterable[Row]:
-    yield product.product_id, product.name, money(product.price)
+    yield product.product_id, product.name, format_money(product.price)
 
 
 def _cart(cart: cart_pb2.Cart) -> Iterable[Row]:
@@ -65,9 +64,9 @@ def _cart(cart: cart_pb2.Cart) -> Iterable[Row]:
 
 def _quote(quote: checkout_pb2.Quote | order_pb2.Order) -> Iterable[Row]:
     for line in quote.lines:
-        yield line.product_id, str(line.quantity), money(line.price)
-    yield "delivery", "", money(quote.shipping_cost)
-    yield "total", "", money(quote.total)
+        yield line.product_id, str(line.quantity), format_money(line.price)
+    yield "delivery", "", format_money(quote.shipping_cost)
+    yield "total", "", format_money(quote.total)
 
 
 def _stock(stock: inventory_pb2.Stock) -> Iterable[Row]:
@@ -83,7 +82,7 @@ def _saga(saga: checkout_pb2.Saga) -> Iterable[Row]:
 
 
 def _event(event: payment_pb2.PaymentEvent) -> Iterable[Row]:
-    amount = money(event.amount) if event.HasField("amount") else ""
+    amount = format_money(event.amount) if event.HasField("amount") else ""
     yield str(event.sequence), event.kind, amount, event.remark
 
 
@@ -93,7 +92,7 @@ def _order(order: order_pb2.Order) -> Iterable[Row]:
         order_pb2.OrderPaymentState.Name(order.payment_state).removeprefix("ORDER_PAYMENT_STATE_"),
         order_pb2.FulfilmentState.Name(order.fulfilment_state).removeprefix("FULFILMENT_STATE_"),
     )
-    yield order.order_id, money(order.total), *(name.lower() for name in names)
+    yield order.order_id, format_money(order.total), *(name.lower() for name in names)
 
 
 TABLES: dict[type[Message], tuple[str, Callable[[Any], Iterable[Row]]]] = {
@@ -105,4 +104,4 @@ TABLES: dict[type[Message], tuple[str, Callable[[Any], Iterable[Row]]]] = {
     payment_pb2.PaymentEvent: ("#,event,#amount,remark", _event),
     order_pb2.Order: ("order,#total,state,payment,fulfilment", _order),
 }
-"""The heads of each kind's table (`#`: numbers), and its rows."""
+"""Column headers (`#` marks a numeric column) and the row builder for each message type."""

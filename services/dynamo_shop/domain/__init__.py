@@ -1,0 +1,1 @@
+"""Types and validation shared by the services."""

@@ -1,102 +1,90 @@
-"""What the rules of the shop refuse, each with a sentence for the caller.
-
-whose fault      exception             gRPC status (failures.py)
-caller           Refused               INVALID_ARGUMENT
-caller           NotThere              NOT_FOUND
-caller           Precluded             FAILED_PRECONDITION
-caller           Underway              ABORTED
-a bound          Full, Busy            RESOURCE_EXHAUSTED
-the world        Stopping              UNAVAILABLE
-the world        PeerFailed            what the other service said
-the world        TooLate, Unsettled    DEADLINE_EXCEEDED
-data             Unreadable            DATA_LOSS
-"""
+"""Shop errors. runtime/failures.py maps them to gRPC status codes."""
 
 
 class ShopError(Exception):
-    """The root of all errors of the shop; `reason` is a short stable word for programs."""
+    """Base class. `reason` is a stable, machine-readable code."""
 
     reason = "INTERNAL"
     unknown = False
-    """Whether a change may have been applied all the same."""
+    """Whether a write may have been applied despite the error."""
 
 
-class Refused(ShopError):
-    """The request asks for what cannot be; `field` says which part of it."""
+class InvalidArgument(ShopError):
+    """The caller sent an invalid value in `field`."""
 
     reason = "INVALID"
 
-    def __init__(self, field: str, sentence: str) -> None:
-        super().__init__(sentence)
+    def __init__(self, field: str, message: str) -> None:
+        super().__init__(message)
         self.field = field
 
 
-class NotThere(ShopError):
-    """There is no such thing."""
+class NotFound(ShopError):
+    """The requested resource does not exist."""
 
     reason = "NOT_FOUND"
 
 
-class Precluded(ShopError):
-    """The state of things forbids it; `reason` says what does, such as OUT_OF_STOCK."""
+class FailedPrecondition(ShopError):
+    """The current state forbids the request; `reason` is a code such as OUT_OF_STOCK."""
 
-    def __init__(self, reason: str, sentence: str) -> None:
-        super().__init__(sentence)
+    def __init__(self, reason: str, message: str) -> None:
+        super().__init__(message)
         self.reason = reason
 
 
-class Underway(ShopError):
-    """Another call does just this at this moment; repeat it to learn what came of it."""
+class InProgress(ShopError):
+    """The same request is in progress elsewhere; retry to get its result."""
 
     reason = "IN_PROGRESS"
 
 
 class PeerFailed(ShopError):
-    """Another service refused or could not be reached; `code` is the name of its gRPC status."""
+    """A call to another service failed; `code` is the name of its gRPC status."""
 
     code = "UNKNOWN"
 
-    def __init__(self, code: str, reason: str, sentence: str, unknown: bool) -> None:
-        super().__init__(sentence)
+    def __init__(self, code: str, reason: str, message: str, unknown: bool) -> None:
+        super().__init__(message)
         self.code, self.reason, self.unknown = code, reason, unknown
 
 
-class Full(ShopError):
-    """A bound of what is kept was reached; nothing was changed."""
+class LimitExceeded(ShopError):
+    """A size or count limit was reached; nothing was changed."""
 
     reason = "FULL"
 
 
 class Busy(ShopError):
-    """Too many calls are underway; a later one may be served."""
+    """The service is overloaded; retry later."""
 
     reason = "BUSY"
 
 
 class Stopping(ShopError):
-    """The service is about to end; another one may serve."""
+    """The process is shutting down; retry on another instance."""
 
     reason = "STOPPING"
 
 
-class TooLate(ShopError):
-    """The caller's time ran out before anything was done."""
+class DeadlineExpired(ShopError):
+    """The deadline expired before anything was written."""
 
     reason = "DEADLINE_EXCEEDED"
 
 
-class Unsettled(ShopError):
-    """The caller's time ran out while the change was underway."""
+class Indeterminate(ShopError):
+    """A write started but did not finish in time; it may have been applied."""
 
     reason = "OUTCOME_UNKNOWN"
     unknown = True
 
 
-class Unreadable(ShopError):
-    """A stored value is none of this shop's."""
+class UnreadableValue(ShopError):
+    """A stored value cannot be decoded."""
 
     reason = "UNREADABLE"
 
 
 class CannotServe(ShopError):
-    """The services cannot be started here."""
+    """The process cannot start, for example because its port is in use."""

@@ -1,1 +1,1 @@
-"""Mails to customers, over SMTP."""
+"""Order confirmation emails over SMTP."""

@@ -1,7 +1,6 @@
-"""The confirmation of an order as a mail: the same bytes however often it is made.
+"""Build an order's confirmation email deterministically.
 
-Its Message-ID is made of the order's id. Who sends again after a lost answer sends the same mail,
-and mail servers and readers that know the id show it once.
+The Message-ID derives from the order id, so mail servers and clients can deduplicate retries.
 """
 
 import re
@@ -13,7 +12,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from dynamo_protos.shop import common_pb2
 from dynamo_protos.shop.order_pb2 import Order
-from dynamo_shop.domain.errors import Refused
+from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import DECIMALS, from_message
 from dynamo_shop.domain.recipients import check_email
@@ -24,8 +23,8 @@ _MESSAGE_ID = re.compile(r"[\w+-]+(\.[\w+-]+)*")
 """The order ids that are valid before the @ of a Message-ID."""
 
 
-def _money(said: common_pb2.Money) -> str:
-    money = from_message("money", said)
+def _format_money(proto: common_pb2.Money) -> str:
+    money = from_message("money", proto)
     return f"{money.amount:,.{DECIMALS.get(money.currency_code, 2)}f} {money.currency_code}"
 
 
@@ -36,26 +35,30 @@ _TEMPLATES = Environment(
     auto_reload=False,
     trim_blocks=False,
 )
-_TEMPLATES.filters["money"] = _money
+_TEMPLATES.filters["money"] = _format_money
 
 
-def confirmation(order: Order) -> EmailMessage:
-    """The mail of an order. Raises Refused for what no header can say."""
+def build_confirmation(order: Order) -> EmailMessage:
+    """Build the email. Raises InvalidArgument for values that a header cannot hold."""
     check_email("order.email", order.email)
     check_id("order.order_id", order.order_id)
     if not _MESSAGE_ID.fullmatch(order.order_id):
-        raise Refused("order.order_id", f"{order.order_id!r} cannot stand in a Message-ID")
+        raise InvalidArgument(
+            "order.order_id", f"order id {order.order_id!r} is not valid in a Message-ID"
+        )
     mail = EmailMessage()
     mail["From"], mail["To"] = SENDER, order.email
     mail["Subject"] = f"Your order {order.order_id}"
     mail["Message-ID"] = f"<{order.order_id}@{DOMAIN}>"
-    mail["Date"] = _date(order.placed_ms)
+    mail["Date"] = _format_date(order.placed_ms)
     mail.set_content(_TEMPLATES.get_template("confirmation.txt.j2").render(order=order))
     return mail
 
 
-def _date(placed_ms: int) -> str:
+def _format_date(placed_ms: int) -> str:
     try:
         return format_datetime(datetime.fromtimestamp(placed_ms / 1000, UTC))
     except ValueError:
-        raise Refused("order.placed_ms", f"{placed_ms} is in no calendar") from None
+        raise InvalidArgument(
+            "order.placed_ms", f"placed_ms {placed_ms} is out of range; use Unix milliseconds"
+        ) from None

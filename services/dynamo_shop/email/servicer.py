@@ -1,35 +1,32 @@
-"""The method of `shop.v1.EmailService`: make the mail, hand it to the SMTP server `smtp`.
+"""gRPC handlers for `shop.v1.EmailService`; see email.proto.
 
-Nothing is stored here: who wants a mail repeats the call until a server has taken it.
+The service is stateless: the caller retries until the SMTP server accepts the email.
 """
 
 import aiosmtplib
 
 from dynamo_protos.shop import email_pb2, email_pb2_grpc
-from dynamo_shop.domain.errors import PeerFailed, Precluded
-from dynamo_shop.email.logic import DOMAIN, confirmation
-from dynamo_shop.runtime.calls import changes
-from dynamo_shop.runtime.peers import nowhere
-from dynamo_shop.runtime.service import Host, Service
+from dynamo_shop.domain.errors import FailedPrecondition, PeerFailed
+from dynamo_shop.email.logic import DOMAIN, build_confirmation
+from dynamo_shop.runtime.calls import write_rpc
+from dynamo_shop.runtime.peers import missing_peers_error
+from dynamo_shop.runtime.service import Service, ServiceHost
 
 SMTP = "smtp"
-"""What `--peer` calls the mail server."""
+"""The mail server's name in `--peer`."""
 
 
 class EmailService(email_pb2_grpc.EmailServiceServicer):
-    """The servicer."""
-
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: ServiceHost) -> None:
         self.calls, self._peers = host.calls, host.peers
 
-    @changes
+    @write_rpc
     async def SendOrderConfirmation(
         self, request: email_pb2.SendOrderConfirmationRequest, timeout_ms: float
     ) -> email_pb2.SendOrderConfirmationResponse:
-        """Until a server has taken it."""
-        mail = confirmation(request.order)
+        mail = build_confirmation(request.order)
         if missing := self._peers.missing(SMTP):
-            raise nowhere(missing)
+            raise missing_peers_error(missing)
         host, _, port = self._peers.address(SMTP).rpartition(":")
         try:
             await aiosmtplib.send(
@@ -40,16 +37,16 @@ class EmailService(email_pb2_grpc.EmailServiceServicer):
                 timeout=timeout_ms / 1000,
             )
         except (aiosmtplib.SMTPException, OSError) as error:
-            if _is_refused_for_good(error):
-                told = f"the mail server refuses the address: {error}"
-                raise Precluded("MAIL_REFUSED", told) from None
-            told = f"the mail server at {host}:{port} did not take it: {error}"
-            raise PeerFailed("UNAVAILABLE", "MAIL_NOT_SENT", told, unknown=True) from None
+            if _is_permanent_rejection(error):
+                message = f"the mail server refuses the address: {error}"
+                raise FailedPrecondition("MAIL_REFUSED", message) from None
+            message = f"cannot send through the mail server at {host}:{port}: {error}"
+            raise PeerFailed("UNAVAILABLE", "MAIL_NOT_SENT", message, unknown=True) from None
         return email_pb2.SendOrderConfirmationResponse(message_id=mail["Message-ID"])
 
 
-def _is_refused_for_good(error: Exception) -> bool:
-    """Codes below 500 mean "later": many servers say so to every sender who is new to them."""
+def _is_permanent_rejection(error: Exception) -> bool:
+    """SMTP codes below 500 are temporary, for example greylisting."""
     return isinstance(error, aiosmtplib.SMTPRecipientsRefused) and all(
         recipient.code >= 500 for recipient in error.recipients
     )

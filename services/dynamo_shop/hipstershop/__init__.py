@@ -1,1 +1,1 @@
-"""The API of a public shop demo, translated to the services of this shop."""
+"""An adapter from the Online Boutique demo's API to the shop's services."""

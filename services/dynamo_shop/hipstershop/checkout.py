@@ -1,11 +1,8 @@
-"""`PlaceOrder` of the demo's API has no name for a purchase: one is made of what is asked for.
+"""Idempotent `PlaceOrder` for the Online Boutique API, which has no idempotency key.
 
-user, currency, address, email, card, and what is in the cart ─▶ idempotency key
-
-So a caller that asks twice, because an answer was lost or a button was pressed twice, buys once. If
-the cart was emptied by then, by the purchase itself, its newest order is the answer. If nothing
-could be bought, that is told again for a while; then the next key is tried, for the goods may be
-there by now, or the bank.
+The key is a hash of the user, currency, address, email, card and cart context, so a retry or double
+click buys once. If the purchase has already emptied the cart, the newest order is returned. A
+failure is replayed for a while; then a derived key is tried, since its cause may be gone.
 """
 
 import hashlib
@@ -23,21 +20,18 @@ from dynamo_protos.shop import (
     shipping_pb2_grpc,
     vault_pb2_grpc,
 )
-from dynamo_shop.domain.errors import PeerFailed, Precluded, Unsettled
+from dynamo_shop.domain.errors import FailedPrecondition, Indeterminate, PeerFailed
 from dynamo_shop.hipstershop import translated
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.peers import asked
-from dynamo_shop.runtime.service import Host
+from dynamo_shop.runtime.peers import call_peer
+from dynamo_shop.runtime.service import ServiceHost
 
-JUST_NOW_MS = 120_000
-"""So long after an order the same request with an empty cart means that order, and so long after a
-failure the same request is told of it."""
+RETRY_WINDOW_MS = 120_000
+"""How long after a purchase an identical request counts as a retry."""
 
 
-class Purchases:
-    """Buys what is in a user's cart."""
-
-    def __init__(self, host: Host) -> None:
+class CheckoutAdapter:
+    def __init__(self, host: ServiceHost) -> None:
         peers, self._wall_ms = host.peers, host.wall_ms
         self._carts = peers.stub("cart", cart_pb2_grpc.CartServiceStub)
         self._vault = peers.stub("vault", vault_pb2_grpc.VaultServiceStub)
@@ -45,75 +39,83 @@ class Purchases:
         self._orders = peers.stub("order", order_pb2_grpc.OrderServiceStub)
         self._shipping = peers.stub("shipping", shipping_pb2_grpc.ShippingServiceStub)
 
-    async def placed(self, request: demo.PlaceOrderRequest, until: Deadline) -> demo.OrderResult:
-        """The order. Raises Precluded, PeerFailed, Unsettled."""
-        user_id = translated.id_of(request.user_id)
-        cart = await asked(
-            self._carts.GetCart, cart_pb2.GetCartRequest(cart_id=user_id), until.left_ms()
+    async def place_order(
+        self, request: demo.PlaceOrderRequest, deadline: Deadline
+    ) -> demo.OrderResult:
+        """Buy the user's cart. Raises FailedPrecondition, PeerFailed or Indeterminate."""
+        user_id = translated.to_native_id(request.user_id)
+        cart = await call_peer(
+            self._carts.GetCart, cart_pb2.GetCartRequest(cart_id=user_id), deadline.left_ms()
         )
         if not cart.lines:
-            order = await self._just_bought(user_id, request, until)
+            order = await self._find_recent_order(user_id, request, deadline)
         else:
-            card = translated.native_card(request.credit_card)
-            token = (await asked(self._vault.Tokenize, card, until.left_ms())).card_token
-            wanted = checkout_pb2.PlaceOrderRequest(
+            card = translated.to_native_card(request.credit_card)
+            token = (await call_peer(self._vault.Tokenize, card, deadline.left_ms())).card_token
+            purchase = checkout_pb2.PlaceOrderRequest(
                 user_id=user_id,
                 cart_id=user_id,
                 currency_code=request.user_currency,
-                address=translated.native_address(request.address),
+                address=translated.to_native_address(request.address),
                 email=request.email,
                 card_token=token,
             )
-            named = wanted.SerializeToString(deterministic=True) + cart.context
-            wanted.idempotency_key = hashlib.sha256(named).hexdigest()
-            order = await self._bought(wanted, until)
-        return translated.order(order, request.address, await self._tracking_id(order, until))
+            fingerprint = purchase.SerializeToString(deterministic=True) + cart.context
+            purchase.idempotency_key = hashlib.sha256(fingerprint).hexdigest()
+            order = await self._buy(purchase, deadline)
+        return translated.to_demo_order(
+            order, request.address, await self._tracking_id(order, deadline)
+        )
 
-    async def _bought(
-        self, wanted: checkout_pb2.PlaceOrderRequest, until: Deadline
+    async def _buy(
+        self, purchase: checkout_pb2.PlaceOrderRequest, deadline: Deadline
     ) -> order_pb2.Order:
         while True:
-            answer = await asked(self._checkout.PlaceOrder, wanted, until.left_ms())
-            match answer.state:
+            response = await call_peer(self._checkout.PlaceOrder, purchase, deadline.left_ms())
+            match response.state:
                 case checkout_pb2.CHECKOUT_STATE_CONFIRMED:
-                    return answer.order
+                    return response.order
                 case checkout_pb2.CHECKOUT_STATE_FAILED:
-                    if await self._is_new(answer.order_id, until):
-                        raise Precluded(answer.reason, f"nothing was bought: {answer.reason}")
-                    last = wanted.idempotency_key.encode()
-                    wanted.idempotency_key = hashlib.sha256(last).hexdigest()
+                    if await self._is_recent(response.order_id, deadline):
+                        raise FailedPrecondition(
+                            response.reason, f"the purchase failed: {response.reason}"
+                        )
+                    last = purchase.idempotency_key.encode()
+                    purchase.idempotency_key = hashlib.sha256(last).hexdigest()
                     continue
                 case checkout_pb2.CHECKOUT_STATE_REQUIRES_ACTION:
-                    told = "the card's holder has to confirm, which this API cannot ask for"
-                    raise Precluded("CHALLENGE_REQUIRED", told)
-            if until.is_over(100):
-                raise Unsettled("the purchase is underway; repeat the call to learn how it ends")
+                    message = "this API does not support card challenges; use another card"
+                    raise FailedPrecondition("CHALLENGE_REQUIRED", message)
+            if deadline.is_over(100):
+                raise Indeterminate("the purchase is still in progress")
 
-    async def _is_new(self, order_id: str, until: Deadline) -> bool:
-        """Whether a purchase has ended just now."""
+    async def _is_recent(self, order_id: str, deadline: Deadline) -> bool:
+        """Return whether the purchase finished within the retry window."""
         request = checkout_pb2.GetSagaRequest(order_id=order_id)
-        saga = await asked(self._checkout.GetSaga, request, until.left_ms())
-        return saga.steps[-1].at_ms > self._wall_ms() - JUST_NOW_MS
+        saga = await call_peer(self._checkout.GetSaga, request, deadline.left_ms())
+        return saga.steps[-1].at_ms > self._wall_ms() - RETRY_WINDOW_MS
 
-    async def _just_bought(
-        self, user_id: str, request: demo.PlaceOrderRequest, until: Deadline
+    async def _find_recent_order(
+        self, user_id: str, request: demo.PlaceOrderRequest, deadline: Deadline
     ) -> order_pb2.Order:
-        """The newest order, if this request may have made it. Raises Precluded."""
+        """Return the newest order if this request could be a retry of it."""
         newest = order_pb2.ListOrdersRequest(user_id=user_id, limit=1)
-        answer = await asked(self._orders.ListOrders, newest, until.left_ms())
-        for order in answer.orders:
-            is_new = order.placed_ms > self._wall_ms() - JUST_NOW_MS
-            asked_for = (
+        response = await call_peer(self._orders.ListOrders, newest, deadline.left_ms())
+        for order in response.orders:
+            is_new = order.placed_ms > self._wall_ms() - RETRY_WINDOW_MS
+            requested = (
                 request.email,
                 request.user_currency,
-                translated.native_address(request.address),
+                translated.to_native_address(request.address),
             )
-            if is_new and asked_for == (order.email, order.total.currency_code, order.address):
+            if is_new and requested == (order.email, order.total.currency_code, order.address):
                 return order
-        raise Precluded("CART_EMPTY", f"there is nothing in the cart of {request.user_id!r}")
+        raise FailedPrecondition(
+            "CART_EMPTY", f"the cart of {request.user_id!r} is empty; add an item first"
+        )
 
-    async def _tracking_id(self, order: order_pb2.Order, until: Deadline) -> str:
-        """The parcel's, which the purchase makes as well, under the same id."""
+    async def _tracking_id(self, order: order_pb2.Order, deadline: Deadline) -> str:
+        """Create the shipment for its tracking id. The saga uses the same shipment id."""
         parcel = shipping_pb2.CreateShipmentRequest(
             shipment_id=order.order_id,
             address=order.address,
@@ -123,7 +125,7 @@ class Purchases:
             ],
         )
         try:
-            sent = await asked(self._shipping.CreateShipment, parcel, until.left_ms())
+            sent = await call_peer(self._shipping.CreateShipment, parcel, deadline.left_ms())
         except PeerFailed:
-            return ""  # it is bought all the same, and sent later
+            return ""  # the order stands; the saga will ship it
         return sent.tracking_id

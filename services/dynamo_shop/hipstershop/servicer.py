@@ -1,7 +1,6 @@
-"""All nine services of the demo's API, translated: ask the shop's own service, render its answer.
+"""The nine Online Boutique services, forwarded to the shop's own.
 
-Each method is one call of another service, with the caller's deadline; what they refuse is refused
-here with the same status. `checkout.py` has the one that is more.
+Deadlines and error statuses pass through unchanged. checkout.py implements PlaceOrder.
 """
 
 import secrets
@@ -30,19 +29,19 @@ from dynamo_protos.shop import (
     shipping_pb2_grpc,
     vault_pb2_grpc,
 )
-from dynamo_shop.domain.errors import Precluded, Unsettled
+from dynamo_shop.domain.errors import FailedPrecondition, Indeterminate
 from dynamo_shop.hipstershop import translated
-from dynamo_shop.hipstershop.checkout import Purchases
-from dynamo_shop.runtime.calls import changes, reads
+from dynamo_shop.hipstershop.checkout import CheckoutAdapter
+from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.failures import once_begun
-from dynamo_shop.runtime.peers import asked
-from dynamo_shop.runtime.service import Host, Service
+from dynamo_shop.runtime.failures import after_first_write
+from dynamo_shop.runtime.peers import call_peer
+from dynamo_shop.runtime.service import Service, ServiceHost
 
-RECOMMENDED = 5
+RECOMMENDATION_COUNT = 5
 
 
-class Demo(
+class BoutiqueService(
     demo_grpc.CartServiceServicer,
     demo_grpc.RecommendationServiceServicer,
     demo_grpc.ProductCatalogServiceServicer,
@@ -53,9 +52,7 @@ class Demo(
     demo_grpc.CheckoutServiceServicer,
     demo_grpc.AdServiceServicer,
 ):
-    """The servicer of them all."""
-
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: ServiceHost) -> None:
         peers, self.calls = host.peers, host.calls
         self._carts = peers.stub("cart", cart_pb2_grpc.CartServiceStub)
         self._recommendations = peers.stub(
@@ -68,179 +65,179 @@ class Demo(
         self._vault = peers.stub("vault", vault_pb2_grpc.VaultServiceStub)
         self._mails = peers.stub("email", email_pb2_grpc.EmailServiceStub)
         self._ads = peers.stub("ads", ads_pb2_grpc.AdsServiceStub)
-        self._purchases = Purchases(host)
+        self._purchases = CheckoutAdapter(host)
 
-    @changes
+    @write_rpc
     async def AddItem(self, request: demo.AddItemRequest, timeout_ms: float) -> demo.Empty:
-        """Each call adds: there is nothing by which a repetition could be known."""
+        """Not idempotent: the API has no request id."""
         add = cart_pb2.AddItemRequest(
-            cart_id=translated.id_of(request.user_id),
+            cart_id=translated.to_native_id(request.user_id),
             product_id=request.item.product_id,
             quantity=request.item.quantity,
             request_id=secrets.token_hex(16),
         )
-        await asked(self._carts.AddItem, add, timeout_ms)
+        await call_peer(self._carts.AddItem, add, timeout_ms)
         return demo.Empty()
 
-    @reads
+    @read_rpc
     async def GetCart(self, request: demo.GetCartRequest, timeout_ms: float) -> demo.Cart:
-        """Empty if nobody has filled it."""
-        get = cart_pb2.GetCartRequest(cart_id=translated.id_of(request.user_id))
-        cart = await asked(self._carts.GetCart, get, timeout_ms)
+        get = cart_pb2.GetCartRequest(cart_id=translated.to_native_id(request.user_id))
+        cart = await call_peer(self._carts.GetCart, get, timeout_ms)
         items = [
             demo.CartItem(product_id=line.product_id, quantity=line.quantity) for line in cart.lines
         ]
         return demo.Cart(user_id=request.user_id, items=items)
 
-    @changes
+    @write_rpc
     async def EmptyCart(self, request: demo.EmptyCartRequest, timeout_ms: float) -> demo.Empty:
-        """What is in it now; what is added meanwhile stays."""
-        cart_id, until = translated.id_of(request.user_id), Deadline(timeout_ms)
+        """Remove the observed items; concurrent additions survive."""
+        cart_id, deadline = translated.to_native_id(request.user_id), Deadline(timeout_ms)
         get = cart_pb2.GetCartRequest(cart_id=cart_id)
-        cart = await asked(self._carts.GetCart, get, until.left_ms())
+        cart = await call_peer(self._carts.GetCart, get, deadline.left_ms())
         if cart.lines:
             clear = cart_pb2.ClearObservedRequest(
                 cart_id=cart_id, context=cart.context, request_id=secrets.token_hex(16)
             )
-            await asked(self._carts.ClearObserved, clear, until.left_ms())
+            await call_peer(self._carts.ClearObserved, clear, deadline.left_ms())
         return demo.Empty()
 
-    @reads
+    @read_rpc
     async def ListRecommendations(
         self, request: demo.ListRecommendationsRequest, timeout_ms: float
     ) -> demo.ListRecommendationsResponse:
-        """None of those asked with."""
-        wanted = recommendation_pb2.ListRecommendationsRequest(
-            product_ids=request.product_ids, limit=RECOMMENDED
+        forwarded = recommendation_pb2.ListRecommendationsRequest(
+            product_ids=request.product_ids, limit=RECOMMENDATION_COUNT
         )
-        found = await asked(self._recommendations.ListRecommendations, wanted, timeout_ms)
-        return demo.ListRecommendationsResponse(product_ids=found.product_ids)
+        response = await call_peer(self._recommendations.ListRecommendations, forwarded, timeout_ms)
+        return demo.ListRecommendationsResponse(product_ids=response.product_ids)
 
-    @reads
+    @read_rpc
     async def ListProducts(
         self, request: demo.Empty, timeout_ms: float
     ) -> demo.ListProductsResponse:
-        """The featured ones: callers convert each price in turn."""
-        found = await asked(
+        """Return featured products only, because front ends convert each price serially."""
+        response = await call_peer(
             self._catalog.ListFeatured, catalog_pb2.ListFeaturedRequest(), timeout_ms
         )
-        return demo.ListProductsResponse(products=map(translated.product, found.products))
+        return demo.ListProductsResponse(
+            products=map(translated.to_demo_product, response.products)
+        )
 
-    @reads
+    @read_rpc
     async def GetProduct(self, request: demo.GetProductRequest, timeout_ms: float) -> demo.Product:
-        """Also one that is not sold any more: carts may hold it."""
+        """Include removed products, which carts may still hold."""
         get = catalog_pb2.GetProductRequest(product_id=request.id, even_removed=True)
-        return translated.product(await asked(self._catalog.GetProduct, get, timeout_ms))
+        return translated.to_demo_product(
+            await call_peer(self._catalog.GetProduct, get, timeout_ms)
+        )
 
-    @reads
+    @read_rpc
     async def SearchProducts(
         self, request: demo.SearchProductsRequest, timeout_ms: float
     ) -> demo.SearchProductsResponse:
-        """Featured products whose name or description has the words."""
-        found = await asked(
+        """Search the names and descriptions of featured products."""
+        response = await call_peer(
             self._catalog.ListFeatured, catalog_pb2.ListFeaturedRequest(), timeout_ms
         )
         words = request.query.lower().split()
         results = [
             product
-            for product in found.products
+            for product in response.products
             if all(word in f"{product.name} {product.description}".lower() for word in words)
         ]
-        return demo.SearchProductsResponse(results=map(translated.product, results))
+        return demo.SearchProductsResponse(results=map(translated.to_demo_product, results))
 
-    @reads
+    @read_rpc
     async def GetQuote(
         self, request: demo.GetQuoteRequest, timeout_ms: float
     ) -> demo.GetQuoteResponse:
-        """The address may be absent."""
-        wanted = shipping_pb2.GetQuoteRequest(
-            address=translated.native_address(request.address),
-            lines=translated.native_lines(request.items),
+        forwarded = shipping_pb2.GetQuoteRequest(
+            address=translated.to_native_address(request.address),
+            lines=translated.to_native_lines(request.items),
         )
-        quote = await asked(self._shipping.GetQuote, wanted, timeout_ms)
-        return demo.GetQuoteResponse(cost_usd=translated.money(quote.cost))
+        quote = await call_peer(self._shipping.GetQuote, forwarded, timeout_ms)
+        return demo.GetQuoteResponse(cost_usd=translated.to_demo_money(quote.cost))
 
-    @changes
+    @write_rpc
     async def ShipOrder(
         self, request: demo.ShipOrderRequest, timeout_ms: float
     ) -> demo.ShipOrderResponse:
-        """Each call sends a parcel."""
+        """Not idempotent: each call creates a shipment."""
         parcel = shipping_pb2.CreateShipmentRequest(
             shipment_id=secrets.token_hex(16),
-            address=translated.native_address(request.address),
-            lines=translated.native_lines(request.items),
+            address=translated.to_native_address(request.address),
+            lines=translated.to_native_lines(request.items),
         )
-        sent = await asked(self._shipping.CreateShipment, parcel, timeout_ms)
+        sent = await call_peer(self._shipping.CreateShipment, parcel, timeout_ms)
         return demo.ShipOrderResponse(tracking_id=sent.tracking_id)
 
-    @reads
+    @read_rpc
     async def GetSupportedCurrencies(
         self, request: demo.Empty, timeout_ms: float
     ) -> demo.GetSupportedCurrenciesResponse:
-        """All that there is a rate for."""
-        known = currency_pb2.ListCurrenciesRequest()
-        found = await asked(self._currencies.ListCurrencies, known, timeout_ms)
-        return demo.GetSupportedCurrenciesResponse(currency_codes=found.currency_codes)
+        forwarded = currency_pb2.ListCurrenciesRequest()
+        response = await call_peer(self._currencies.ListCurrencies, forwarded, timeout_ms)
+        return demo.GetSupportedCurrenciesResponse(currency_codes=response.currency_codes)
 
-    @reads
+    @read_rpc
     async def Convert(
         self, request: demo.CurrencyConversionRequest, timeout_ms: float
     ) -> demo.Money:
-        """The field is called `from`, which Python does not let one write."""
-        wanted = currency_pb2.ConvertRequest(
-            amount=translated.native_money(getattr(request, "from")),
+        forwarded = currency_pb2.ConvertRequest(
+            amount=translated.to_native_money(getattr(request, "from")),
             to_currency_code=request.to_code,
         )
-        return translated.money(await asked(self._currencies.Convert, wanted, timeout_ms))
+        return translated.to_demo_money(
+            await call_peer(self._currencies.Convert, forwarded, timeout_ms)
+        )
 
-    @changes
+    @write_rpc
     async def Charge(self, request: demo.ChargeRequest, timeout_ms: float) -> demo.ChargeResponse:
-        """Each call is a payment of its own, taken at once."""
-        until, payment_id = Deadline(timeout_ms), secrets.token_hex(16)
-        card = await asked(
-            self._vault.Tokenize, translated.native_card(request.credit_card), until.left_ms()
+        """Not idempotent: each call creates and captures a payment."""
+        deadline, payment_id = Deadline(timeout_ms), secrets.token_hex(16)
+        card = await call_peer(
+            self._vault.Tokenize, translated.to_native_card(request.credit_card), deadline.left_ms()
         )
         intent = payment_pb2.CreateIntentRequest(
             payment_id=payment_id,
-            amount=translated.native_money(request.amount),
+            amount=translated.to_native_money(request.amount),
             card_token=card.card_token,
         )
-        await asked(self._payments.CreateIntent, intent, until.left_ms())
+        await call_peer(self._payments.CreateIntent, intent, deadline.left_ms())
         authorize = payment_pb2.AuthorizeRequest(payment_id=payment_id, request_id="authorize")
-        payment = await asked(self._payments.Authorize, authorize, until.left_ms())
+        payment = await call_peer(self._payments.Authorize, authorize, deadline.left_ms())
         if payment.state != payment_pb2.PAYMENT_STATE_AUTHORIZED:
             if payment.pending:
-                raise Unsettled("the provider has not answered yet")
-            raise Precluded(payment.decline_reason or "CARD_DECLINED", "the card was not charged")
+                raise Indeterminate("the provider has not answered yet")
+            raise FailedPrecondition(
+                payment.decline_reason or "CARD_DECLINED", "the card was not charged"
+            )
         capture = payment_pb2.CaptureRequest(payment_id=payment_id, request_id="capture")
-        with once_begun():
-            await asked(self._payments.Capture, capture, until.left_ms())
+        with after_first_write():
+            await call_peer(self._payments.Capture, capture, deadline.left_ms())
         return demo.ChargeResponse(transaction_id=payment_id)
 
-    @changes
+    @write_rpc
     async def SendOrderConfirmation(
         self, request: demo.SendOrderConfirmationRequest, timeout_ms: float
     ) -> demo.Empty:
-        """A mail about an order."""
-        order = translated.native_order(request.email, request.order)
+        order = translated.to_native_order(request.email, request.order)
         mail = email_pb2.SendOrderConfirmationRequest(order=order)
-        await asked(self._mails.SendOrderConfirmation, mail, timeout_ms)
+        await call_peer(self._mails.SendOrderConfirmation, mail, timeout_ms)
         return demo.Empty()
 
-    @changes
+    @write_rpc
     async def PlaceOrder(
         self, request: demo.PlaceOrderRequest, timeout_ms: float
     ) -> demo.PlaceOrderResponse:
-        """What is in the cart."""
-        order = await self._purchases.placed(request, Deadline(timeout_ms))
+        order = await self._purchases.place_order(request, Deadline(timeout_ms))
         return demo.PlaceOrderResponse(order=order)
 
-    @reads
+    @read_rpc
     async def GetAds(self, request: demo.AdRequest, timeout_ms: float) -> demo.AdResponse:
-        """Never none."""
-        wanted = ads_pb2.GetAdsRequest(context_keys=request.context_keys)
-        found = await asked(self._ads.GetAds, wanted, timeout_ms)
-        ads = [demo.Ad(redirect_url=ad.redirect_url, text=ad.text) for ad in found.ads]
+        forwarded = ads_pb2.GetAdsRequest(context_keys=request.context_keys)
+        response = await call_peer(self._ads.GetAds, forwarded, timeout_ms)
+        ads = [demo.Ad(redirect_url=ad.redirect_url, text=ad.text) for ad in response.ads]
         return demo.AdResponse(ads=ads)
 
 
@@ -265,6 +262,6 @@ SERVICE = Service(
         "shipping",
         "vault",
     ),
-    make=Demo,
+    make=BoutiqueService,
     register=_register,
 )

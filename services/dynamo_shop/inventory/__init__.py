@@ -1,1 +1,1 @@
-"""Stock: what is held is never sold twice, and no hold outlives its deadline."""
+"""Stock and expiring reservations; nothing is sold twice."""

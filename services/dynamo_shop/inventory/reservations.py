@@ -1,14 +1,14 @@
-"""Reservations over several products: all are held or none, and they end together.
+"""All-or-nothing reservations across products.
 
-    alarm ─▶ HOLDING ─▶ scarce stocks in the order of the products ─▶ the others at once ─▶ HELD
-                          └─ one is short ─▶ REFUSED ─▶ each stock gives back
+    timer ─▶ HOLDING ─▶ hold scarce products in id order ─▶ hold the rest concurrently ─▶ HELD
+                          └─ out of stock ─▶ REFUSED ─▶ release every hold
 
-The order keeps two who want the last of two products from getting one each and both giving up.
+The ordering stops two buyers of the last units of two products from taking one each and both
+failing.
 
-A stock takes a hold only if it did not change since the reservation was last seen HOLDING (the
-versions of a strong table say so). So a repetition that was long on its way cannot hold again what
-has been sold meanwhile; what it can leave behind is a hold of a reservation that was released.
-Whoever needs the goods, or the alarm at its deadline, asks the reservation and gives it back.
+Invariant: a hold is written by compare-and-set on a stock version from before the reservation was
+last seen HOLDING. A delayed retry therefore cannot hold sold units again. It can leave a hold for a
+released reservation, which the timer or the next buyer reclaims.
 """
 
 import asyncio
@@ -16,238 +16,255 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
 from dynamo_client import Conflict
-from dynamo_shop.domain.errors import Busy, Precluded, Refused
-from dynamo_shop.inventory.logic import Hold, Reservation, Short, State, Stock, as_value, from_value
-from dynamo_shop.inventory.stocks import AT_ONCE, Seen, Stocks
+from dynamo_shop.domain.errors import Busy, FailedPrecondition, InvalidArgument
+from dynamo_shop.inventory.logic import (
+    Hold,
+    OutOfStock,
+    Reservation,
+    ReservationState,
+    Stock,
+    as_value,
+    from_value,
+)
+from dynamo_shop.inventory.stocks import STOCK_CONCURRENCY, StockTable, VersionedStock
 from dynamo_shop.runtime.concurrency import for_each
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.failures import once_begun
-from dynamo_shop.runtime.service import Host
+from dynamo_shop.runtime.failures import after_first_write
+from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.store.tables import TableSpec
-from dynamo_shop.store.timers import ALARMS, Alarms
+from dynamo_shop.store.timers import TIMERS, DurableTimers
 
 STOCKS = TableSpec("shop_stock", "strong")
 RESERVATIONS = TableSpec("shop_reservation", "strong")
 
-KEPT_MS = 24 * 3600 * 1000
-"""So long after its deadline a reservation is remembered: later calls learn how it ended."""
-LOOK_MS = 10_000
-"""What an alarm's look may take."""
+RETENTION_MS = 24 * 3600 * 1000
+"""How long a reservation is kept after expiry, so that late calls get its outcome."""
+TIMER_TIMEOUT_MS = 10_000
 
 
 class Reservations:
-    """All reservations, and the stocks that follow them."""
-
-    def __init__(self, host: Host) -> None:
-        self._stocks = Stocks(host.tables.strong(STOCKS.name))
+    def __init__(self, host: ServiceHost) -> None:
+        self._stocks = StockTable(host.tables.strong(STOCKS.name))
         self._records = host.tables.strong(RESERVATIONS.name)
-        self.alarms = Alarms(host.tables.table(ALARMS.name), "reservation", host.wall_ms)
+        self.timers = DurableTimers(host.tables.table(TIMERS.name), "reservation", host.wall_ms)
         self._wall_ms = host.wall_ms
 
-    async def reserve(self, id: str, wanted: Reservation, until: Deadline) -> Reservation:
-        """Hold all or nothing. Raises Precluded, Refused, DynamoError."""
-        await self.alarms.set(id, wanted.expires_ms, until.left_ms())
-        seen = await self._stocks.guesses([product_id for product_id, _ in wanted.lines], id, until)
+    async def reserve(self, id: str, requested: Reservation, deadline: Deadline) -> Reservation:
+        """Hold all lines or none. Raises FailedPrecondition, InvalidArgument or DynamoError."""
+        await self.timers.set(id, requested.expires_ms, deadline.left_ms())
+        seen = await self._stocks.read_cached(
+            [product_id for product_id, _ in requested.lines], id, deadline
+        )
         try:
             version = await self._records.put(
-                id, as_value(wanted), if_absent=True, timeout_ms=until.left_ms()
+                id, as_value(requested), if_absent=True, timeout_ms=deadline.left_ms()
             )
         except Conflict as conflict:
-            known = from_value(conflict.item.value)
-            if known.lines and known.lines != wanted.lines:
-                told = f"reservation {id!r} is for other products"
-                raise Refused("reservation_id", told) from None
-            if known.state is not State.HOLDING:
-                return known.checked(id)
-            wanted, version = known, conflict.item.version
-        with once_begun():
+            current = from_value(conflict.item.value)
+            if current.lines and current.lines != requested.lines:
+                message = f"reservation {id!r} has different lines; use a new id"
+                raise InvalidArgument("reservation_id", message) from None
+            if current.state is not ReservationState.HOLDING:
+                return current.require_valid(id)
+            requested, version = current, conflict.item.version
+        with after_first_write():
             try:
-                await self._hold(id, wanted, seen, until)
-                record = await self._held(id, wanted, version, until)
-            except Short as short:
-                record = await self._ended(id, partial(_refused, str(short)), until)
-            return record.checked(id)
+                await self._hold(id, requested, seen, deadline)
+                record = await self._mark_held(id, requested, version, deadline)
+            except OutOfStock as short:
+                record = await self._update_and_settle(
+                    id, partial(_mark_refused, str(short)), deadline
+                )
+            return record.require_valid(id)
 
-    async def release(self, id: str, until: Deadline) -> Reservation:
-        """Give back what is held; one that nobody has heard of is over before it begins."""
+    async def release(self, id: str, deadline: Deadline) -> Reservation:
+        """Release the holds. An unknown id is stored as RELEASED to block a late Reserve."""
 
         now_ms = self._wall_ms()
 
-        def released(known: Reservation | None) -> Reservation:
-            if known is None:
-                return Reservation(State.RELEASED, (), now_ms)
-            if known.state is State.COMMITTED:
-                raise Precluded("COMMITTED", f"what reservation {id!r} held was sold")
-            return known if known.is_over else known._replace(state=State.RELEASED)
+        def mark_released(current: Reservation | None) -> Reservation:
+            if current is None:
+                return Reservation(ReservationState.RELEASED, (), now_ms)
+            if current.state is ReservationState.COMMITTED:
+                raise FailedPrecondition(
+                    "COMMITTED", f"reservation {id!r} is committed and cannot be released"
+                )
+            return current if current.is_over else current._replace(state=ReservationState.RELEASED)
 
-        if not (await self._records.get(id, timeout_ms=until.left_ms())).found:
-            await self.alarms.set(id, now_ms + KEPT_MS, until.left_ms())
-        return await self._ended(id, released, until)
+        if not (await self._records.get(id, timeout_ms=deadline.left_ms())).found:
+            await self.timers.set(id, now_ms + RETENTION_MS, deadline.left_ms())
+        return await self._update_and_settle(id, mark_released, deadline)
 
-    async def commit(self, id: str, until: Deadline) -> Reservation:
-        """Sell what is held. Raises Precluded if it is not held any more."""
+    async def commit(self, id: str, deadline: Deadline) -> Reservation:
+        """Sell the held units. Raises FailedPrecondition if they are not held."""
 
-        def committed(known: Reservation | None) -> Reservation:
-            if known is None or known.state is State.HOLDING:
-                raise Precluded("NOT_HELD", f"reservation {id!r} holds nothing yet")
-            return known.checked(id)._replace(state=State.COMMITTED)
+        def mark_committed(current: Reservation | None) -> Reservation:
+            if current is None or current.state is ReservationState.HOLDING:
+                raise FailedPrecondition(
+                    "NOT_HELD", f"reservation {id!r} is not held; call Reserve first"
+                )
+            return current.require_valid(id)._replace(state=ReservationState.COMMITTED)
 
-        return await self._ended(id, committed, until)
+        return await self._update_and_settle(id, mark_committed, deadline)
 
     async def extend(
-        self, id: str, change: Callable[[Reservation], Reservation], until: Deadline
+        self, id: str, change: Callable[[Reservation], Reservation], deadline: Deadline
     ) -> Reservation:
-        """Let it live on."""
 
-        def extended(known: Reservation | None) -> Reservation:
-            if known is None:
-                raise Precluded("RESERVATION_OVER", f"there is no reservation {id!r}")
-            return change(known)
+        def apply(current: Reservation | None) -> Reservation:
+            if current is None:
+                raise FailedPrecondition("RESERVATION_OVER", f"there is no reservation {id!r}")
+            return change(current)
 
-        return await self._changed(id, extended, until)
+        return await self._update(id, apply, deadline)
 
-    async def look(self, id: str, since_ms: int) -> int | None:
-        """What an alarm does: end what is over its time, tell the stocks, in the end forget it."""
-        until, now_ms = Deadline(LOOK_MS), self._wall_ms()
-        item = await self._records.get(id, timeout_ms=until.left_ms())
-        known = from_value(item.value) if item.found else None
-        if known is None and since_ms + KEPT_MS <= now_ms:
-            return None  # another process has just forgotten it
-        if known is not None and known.is_over and known.expires_ms + KEPT_MS <= now_ms:
-            await self._follow(id, known, until)
-            await self._records.delete(id, if_version=item.version, timeout_ms=until.left_ms())
+    async def on_timer(self, id: str, since_ms: int) -> int | None:
+        """Expire the reservation, settle its holds and eventually delete it."""
+        deadline, now_ms = Deadline(TIMER_TIMEOUT_MS), self._wall_ms()
+        item = await self._records.get(id, timeout_ms=deadline.left_ms())
+        current = from_value(item.value) if item.found else None
+        if current is None and since_ms + RETENTION_MS <= now_ms:
+            return None  # another process has just deleted it
+        if current is not None and current.is_over and current.expires_ms + RETENTION_MS <= now_ms:
+            await self._settle_holds(id, current, deadline)
+            await self._records.delete(id, if_version=item.version, timeout_ms=deadline.left_ms())
             return None
-        if known is not None and known.is_over:
-            await self._follow(id, known, until)
+        if current is not None and current.is_over:
+            await self._settle_holds(id, current, deadline)
         else:
-            known = await self._expired(id, until)
-        return known.expires_ms + (KEPT_MS if known.is_over else 0)
+            current = await self._expire(id, deadline)
+        return current.expires_ms + (RETENTION_MS if current.is_over else 0)
 
-    async def stocks(self, product_ids: Iterable[str], until: Deadline) -> list[Stock]:
-        """What is there of each."""
-        found = await asyncio.gather(*(self._stocks.read(id, until) for id in product_ids))
+    async def stocks(self, product_ids: Iterable[str], deadline: Deadline) -> list[Stock]:
+        found = await asyncio.gather(*(self._stocks.read(id, deadline) for id in product_ids))
         return [seen.stock for seen in found]
 
     async def change_stock(
-        self, product_id: str, change: Callable[[Stock], Stock], until: Deadline
+        self, product_id: str, change: Callable[[Stock], Stock], deadline: Deadline
     ) -> Stock:
-        """Receive or adjust."""
-        return await self._stocks.change(product_id, change, until)
+        return await self._stocks.change(product_id, change, deadline)
 
-    async def _expired(self, id: str, until: Deadline) -> Reservation:
-        """The reservation, released if its time is over. Where there is none yet, the call that
-        would write it is still on its way, and comes too late."""
+    async def _expire(self, id: str, deadline: Deadline) -> Reservation:
+        """Release the reservation if it has expired or its creation is still in flight."""
         now_ms = self._wall_ms()
 
-        def released(known: Reservation | None) -> Reservation:
-            if known is None:
-                return Reservation(State.RELEASED, (), now_ms)
-            if known.is_over or known.expires_ms > now_ms:
-                return known
-            return known._replace(state=State.RELEASED)
+        def mark_released(current: Reservation | None) -> Reservation:
+            if current is None:
+                return Reservation(ReservationState.RELEASED, (), now_ms)
+            if current.is_over or current.expires_ms > now_ms:
+                return current
+            return current._replace(state=ReservationState.RELEASED)
 
-        return await self._ended(id, released, until)
+        return await self._update_and_settle(id, mark_released, deadline)
 
     async def _hold(
-        self, id: str, wanted: Reservation, seen: Mapping[str, Seen], until: Deadline
+        self,
+        id: str,
+        requested: Reservation,
+        seen: Mapping[str, VersionedStock],
+        deadline: Deadline,
     ) -> None:
-        """Every stock holds its part, unless the reservation is not HOLDING any more. `seen`: the
-        stocks at a time before it was known to be. Raises Short."""
-        quantities = dict(wanted.lines)
+        """Hold every line while the reservation is HOLDING. Raises OutOfStock.
+
+        `seen` must predate the last time the reservation was seen HOLDING.
+        """
+        quantities = dict(requested.lines)
 
         async def hold(product_id: str) -> None:
-            part = Hold(quantities[product_id], wanted.expires_ms)
-            await self._hold_one(id, product_id, part, seen[product_id], until)
+            part = Hold(quantities[product_id], requested.expires_ms)
+            await self._hold_one(id, product_id, part, seen[product_id], deadline)
 
-        scarce = {each for each, count in wanted.lines if seen[each].stock.is_scarce(count)}
+        scarce = {each for each, count in requested.lines if seen[each].stock.is_scarce(count)}
         await for_each(sorted(scarce), hold, 1)
-        await for_each(sorted(quantities.keys() - scarce), hold, AT_ONCE)
+        await for_each(sorted(quantities.keys() - scarce), hold, STOCK_CONCURRENCY)
 
     async def _hold_one(
-        self, id: str, product_id: str, hold: Hold, seen: Seen, until: Deadline
+        self, id: str, product_id: str, hold: Hold, seen: VersionedStock, deadline: Deadline
     ) -> None:
-        """A hold that was seen is still there, for it goes only after its reservation has ended."""
+        """An observed hold still exists: holds are removed only after their reservation ends."""
         is_fresh = False
         while id not in seen.stock.holds:
             try:
                 after = seen.stock.with_hold(id, hold)
-            except (Short, Busy) as error:
-                if is_fresh and not await self._reclaimed(product_id, seen.stock, until):
-                    raise (Short(product_id) if isinstance(error, Short) else error) from None
-                seen = await self._stocks.read(product_id, until)
+            except (OutOfStock, Busy) as error:
+                if is_fresh and not await self._reclaim_expired(product_id, seen.stock, deadline):
+                    raise (
+                        OutOfStock(product_id) if isinstance(error, OutOfStock) else error
+                    ) from None
+                seen = await self._stocks.read(product_id, deadline)
             else:
-                other = await self._stocks.replace(product_id, seen, after, until)
+                other = await self._stocks.replace(product_id, seen, after, deadline)
                 if other is None:
                     return
                 seen = other
-            record, is_fresh = await self._records.get(id, timeout_ms=until.left_ms()), True
-            if from_value(record.value).state is not State.HOLDING:
+            record, is_fresh = await self._records.get(id, timeout_ms=deadline.left_ms()), True
+            if from_value(record.value).state is not ReservationState.HOLDING:
                 return
 
-    async def _held(
-        self, id: str, holding: Reservation, version: int, until: Deadline
+    async def _mark_held(
+        self, id: str, holding: Reservation, version: int, deadline: Deadline
     ) -> Reservation:
-        """The reservation says that all is held, unless another call has gone further."""
-        known = holding
-        while known.state is State.HOLDING:
-            known = known._replace(state=State.HELD)
+        """Move the reservation to HELD unless another call has advanced it."""
+        current = holding
+        while current.state is ReservationState.HOLDING:
+            current = current._replace(state=ReservationState.HELD)
             try:
                 await self._records.put(
-                    id, as_value(known), if_version=version, timeout_ms=until.left_ms()
+                    id, as_value(current), if_version=version, timeout_ms=deadline.left_ms()
                 )
             except Conflict as conflict:
-                known, version = from_value(conflict.item.value), conflict.item.version
-        if known.is_over:
-            await self._follow(id, known, until)
-        return known
+                current, version = from_value(conflict.item.value), conflict.item.version
+        if current.is_over:
+            await self._settle_holds(id, current, deadline)
+        return current
 
-    async def _reclaimed(self, product_id: str, stock: Stock, until: Deadline) -> bool:
-        """Whether anything that is held past its time was given back."""
+    async def _reclaim_expired(self, product_id: str, stock: Stock, deadline: Deadline) -> bool:
+        """Settle expired holds and return whether any was removed."""
         now_ms = self._wall_ms()
-        over = [id for id, hold in stock.holds.items() if hold.expires_ms <= now_ms]
-        if not over:
+        expired = [id for id, hold in stock.holds.items() if hold.expires_ms <= now_ms]
+        if not expired:
             return False
-        for id in over:
-            item = await self._records.get(id, timeout_ms=until.left_ms())
-            known = from_value(item.value) if item.found else None
-            if known is not None and not known.is_over:
-                await self._expired(id, until)
+        for id in expired:
+            item = await self._records.get(id, timeout_ms=deadline.left_ms())
+            current = from_value(item.value) if item.found else None
+            if current is not None and not current.is_over:
+                await self._expire(id, deadline)
             else:
-                is_sold = known is not None and known.state is State.COMMITTED
-                await self._stocks.free(product_id, id, is_sold, until)
-        after = await self.stocks([product_id], until)
-        return len(after[0].holds.keys() & set(over)) < len(over)
+                is_sold = current is not None and current.state is ReservationState.COMMITTED
+                await self._stocks.free(product_id, id, is_sold, deadline)
+        after = await self.stocks([product_id], deadline)
+        return len(after[0].holds.keys() & set(expired)) < len(expired)
 
-    async def _ended(
-        self, id: str, change: Callable[[Reservation | None], Reservation], until: Deadline
+    async def _update_and_settle(
+        self, id: str, change: Callable[[Reservation | None], Reservation], deadline: Deadline
     ) -> Reservation:
-        """The reservation after a change that may end it, and its stocks after it."""
-        known = await self._changed(id, change, until)
-        if known.is_over:
-            with once_begun():
-                await self._follow(id, known, until)
-        return known
+        """Update the reservation and, if that ends it, settle its holds."""
+        current = await self._update(id, change, deadline)
+        if current.is_over:
+            with after_first_write():
+                await self._settle_holds(id, current, deadline)
+        return current
 
-    async def _changed(
-        self, id: str, change: Callable[[Reservation | None], Reservation], until: Deadline
+    async def _update(
+        self, id: str, change: Callable[[Reservation | None], Reservation], deadline: Deadline
     ) -> Reservation:
         item = await self._records.update(
             id,
             lambda value: as_value(change(None if value is None else from_value(value))),
-            timeout_ms=until.left_ms(),
+            timeout_ms=deadline.left_ms(),
         )
         return from_value(item.value)
 
-    async def _follow(self, id: str, known: Reservation, until: Deadline) -> None:
-        """Every stock learns how it ended; those that know change nothing."""
-        is_sold = known.state is State.COMMITTED
-        free = partial(self._stocks.free, id=id, is_sold=is_sold, until=until)
-        await for_each([product_id for product_id, _ in known.lines], free, AT_ONCE)
+    async def _settle_holds(self, id: str, current: Reservation, deadline: Deadline) -> None:
+        """Commit or release the hold on every product, idempotently."""
+        is_sold = current.state is ReservationState.COMMITTED
+        free = partial(self._stocks.free, id=id, is_sold=is_sold, deadline=deadline)
+        await for_each([product_id for product_id, _ in current.lines], free, STOCK_CONCURRENCY)
 
 
-def _refused(short: str, known: Reservation | None) -> Reservation:
-    """What was being held is given up, unless another call has gone further meanwhile."""
-    assert known is not None, "it was written before anything was held"
-    if known.state is not State.HOLDING:
-        return known
-    return known._replace(state=State.REFUSED, short=short)
+def _mark_refused(short: str, current: Reservation | None) -> Reservation:
+    """Move the reservation to REFUSED unless another call has advanced it."""
+    assert current is not None, "the reservation is stored before its holds"
+    if current.state is not ReservationState.HOLDING:
+        return current
+    return current._replace(state=ReservationState.REFUSED, short=short)

@@ -1,1 +1,1 @@
-"""`dynamo-shop up`: a whole shop on this machine, each part a process of its own."""
+"""`dynamo-shop up`: a complete shop as supervised local processes."""

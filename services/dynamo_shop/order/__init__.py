@@ -1,1 +1,1 @@
-"""Orders: what was bought, and how far it, its payment and its delivery are."""
+"""Orders and their payment and fulfilment states."""

@@ -1,1 +1,1 @@
-"""Payments: streams of events, of which no repetition moves money twice."""
+"""Event-sourced payments; no retry moves money twice."""

@@ -1,25 +1,23 @@
-"""What may happen to a payment, each a value of its own in the table, never altered.
+"""Immutable payment events, each stored as one item.
 
-    AUTHORIZE_REQUESTED   before the provider is asked
-    AUTHORIZE_SUCCEEDED   or _FAILED, or _CHALLENGED: what it answered
-    AUTHORIZE_UNKNOWN     no answer came; it will be asked again
+    AUTHORIZE_REQUESTED   written before the provider is called
+    AUTHORIZE_SUCCEEDED   or _FAILED or _CHALLENGED: the provider's response
+    AUTHORIZE_UNKNOWN     no response; the request will be retried
 
-The same for CONFIRM, CAPTURE, VOID and REFUND. CREATED, EXPIRED, DISPUTED, and VOID_SUCCEEDED where
-nothing was set aside yet, happen without a request to the provider.
+CONFIRM, CAPTURE, VOID and REFUND follow the same pattern. CREATED, EXPIRED, DISPUTED and a void
+before authorization need no provider request.
 """
 
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from dynamo_shop.domain.errors import Unreadable
+from dynamo_shop.domain.errors import UnreadableValue
 from dynamo_shop.domain.money import Money
 
 _FORMAT = 1
 
 
-class Step(StrEnum):
-    """What is to be done."""
-
+class PaymentStep(StrEnum):
     CREATE = "CREATE"
     AUTHORIZE = "AUTHORIZE"
     CONFIRM = "CONFIRM"
@@ -31,8 +29,6 @@ class Step(StrEnum):
 
 
 class Phase(StrEnum):
-    """How far it is."""
-
     REQUESTED = "REQUESTED"
     UNKNOWN = "UNKNOWN"
     CHALLENGED = "CHALLENGED"
@@ -41,13 +37,13 @@ class Phase(StrEnum):
 
 
 NO_MONEY = Money("", 0)
-"""Of a payment that was voided before it was created."""
+"""No amount, as in a payment that was voided before it was created."""
 OPEN = (Phase.REQUESTED, Phase.UNKNOWN)
 """Phases in which the provider's answer is not known."""
 
 
 class Intent(NamedTuple):
-    """What is to be paid for, and with which card."""
+    """The order being paid for and the card to charge."""
 
     order_id: str
     card_token: str
@@ -57,43 +53,38 @@ class Intent(NamedTuple):
 NO_INTENT = Intent("", "", "")
 
 
-class Event(NamedTuple):
-    """One thing that happened."""
-
-    step: Step
+class PaymentEvent(NamedTuple):
+    step: PaymentStep
     phase: Phase
     request_id: str
     """Empty for CREATED."""
     at_ms: int
     amount: Money = NO_MONEY
     remark: str = ""
-    """Why something failed, what the card's holder was asked, or what a request said beside the
-    amount: the answer to a challenge, or `all`."""
+    """The failure reason, the challenge, the challenge answer, or `all` in place of an amount."""
     intent: Intent = NO_INTENT
-    """Of CREATED."""
+    """Set only for CREATED."""
 
     @property
     def kind(self) -> str:
-        """Such as CREATED, or CAPTURE_FAILED."""
-        if self.step in (Step.CREATE, Step.EXPIRE, Step.DISPUTE):
+        """The public event name, such as CREATED or CAPTURE_FAILED."""
+        if self.step in (PaymentStep.CREATE, PaymentStep.EXPIRE, PaymentStep.DISPUTE):
             return f"{self.step}D"
         return f"{self.step}_{self.phase}"
 
 
-def as_value(event: Event) -> list[Any]:
-    """What is stored; `from_value` is its inverse."""
-    step, phase, *told, amount, remark, intent = event
-    said = [amount.currency_code, str(amount.nanos)]  # more than 64 bits
-    return [_FORMAT, str(step), str(phase), *told, said, remark, list(intent)]
+def as_value(event: PaymentEvent) -> list[Any]:
+    step, phase, *fields, amount, remark, intent = event
+    encoded_amount = [amount.currency_code, str(amount.nanos)]  # nanos can exceed 64 bits
+    return [_FORMAT, str(step), str(phase), *fields, encoded_amount, remark, list(intent)]
 
 
-def from_value(value: Any) -> Event:
-    """The event of a stored value. Raises Unreadable."""
+def from_value(value: Any) -> PaymentEvent:
     try:
         format, step, phase, request_id, at_ms, (currency, nanos), remark, intent = value
         if format != _FORMAT:
-            raise Unreadable(f"an event of format {format!r}; this service reads {_FORMAT}")
-        told = (str(request_id), int(at_ms), Money(str(currency), int(nanos)), str(remark))
-        return Event(Step(step), Phase(phase), *told, Intent(*intent))
+            raise UnreadableValue(f"unsupported event format {format!r}; upgrade the shop")
+        fields = (str(request_id), int(at_ms), Money(str(currency), int(nanos)), str(remark))
+        return PaymentEvent(PaymentStep(step), Phase(phase), *fields, Intent(*intent))
     except (TypeError, ValueError) as error:
-        raise Unreadable(f"the table holds what is no payment's event: {error}") from error
+        raise UnreadableValue(f"cannot decode the stored payment event: {error}") from error

@@ -1,42 +1,49 @@
-"""A payment is the fold of its events, and what it is decides which event may come next.
+"""The payment state machine: state is the fold of the events.
 
-    NOTHING ─CREATED─▶ created ─AUTHORIZE_REQUESTED─▶ the same ─AUTHORIZE_SUCCEEDED─▶ authorized
+Invariant: a request is stored before the provider sees it, and at most one request is open. The
+next caller first resolves it by retrying with the same key, so money never moves twice.
 
-    next_move(payment, wish) = an event to write, unless somebody wrote another one meanwhile
-                             | a question to the provider, also one that somebody else left open
-                             | nothing: the wish is fulfilled
-
-So a request is written before the provider hears of it, at most one is open at a time, and whoever
-comes next ends it first: by asking again with the same key, which moves no money twice.
+A command is represented by the first event that it would append.
 """
 
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import NamedTuple
 
-from dynamo_shop.domain.errors import Full, NotThere, Precluded, Refused, Unreadable
+from dynamo_shop.domain.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    LimitExceeded,
+    NotFound,
+    UnreadableValue,
+)
 from dynamo_shop.domain.money import Money
-from dynamo_shop.payment.events import NO_INTENT, NO_MONEY, OPEN, Event, Intent, Phase, Step
+from dynamo_shop.payment.events import (
+    NO_INTENT,
+    NO_MONEY,
+    OPEN,
+    Intent,
+    PaymentEvent,
+    PaymentStep,
+    Phase,
+)
 
 EVENTS_MAX = 120
-"""Of one payment; what ends an open request, and a void, always has room. Raising it: more parts in
-which a payment may be captured and refunded; one page of a query has 128."""
+"""Events per payment; voids and responses to open requests are exempt. Raising it allows more
+partial captures and refunds; one query page holds 128."""
 ALL = "all"
-"""What a request says in place of an amount."""
-EXPIRED_THERE = "AUTHORIZATION_EXPIRED"
-"""The provider's word that it sets the amount aside no more."""
+"""The remark that requests the whole remaining amount."""
+AUTHORIZATION_EXPIRED = "AUTHORIZATION_EXPIRED"
+"""The provider's decline reason for an expired authorization."""
 
-LOOK_AFTER_MS = 90_000
-"""When somebody looks after a payment that was left as it is; then after twice the time, and so on.
-Longer than a call may last, so that what is looked at is no call's affair any more. Raising it:
-what a crash left open stays so for longer."""
-UNANSWERED_MS = 16 * LOOK_AFTER_MS
-"""After this a payment expires that nobody authorizes, or whose challenge nobody answers."""
+RECOVERY_DELAY_MS = 90_000
+"""Delay before an idle payment is first checked; it then doubles. Exceeds the longest call, so
+recovery does not race with one. Raising it delays crash recovery."""
+IDLE_EXPIRY_MS = 16 * RECOVERY_DELAY_MS
+"""A payment that awaits authorization or a challenge answer expires after this."""
 
 
-class State(StrEnum):
-    """What a payment has come to."""
-
+class PaymentState(StrEnum):
     NONE = "NONE"
     CREATED = "CREATED"
     REQUIRES_ACTION = "REQUIRES_ACTION"
@@ -51,71 +58,77 @@ class State(StrEnum):
     DISPUTED = "DISPUTED"
 
 
-UNANSWERED = frozenset({State.CREATED, State.REQUIRES_ACTION})
-"""Somebody else has to go on; they expire if nobody does."""
-RELEASED = frozenset({State.VOIDED, State.DECLINED, State.EXPIRED})
-"""Nothing is set aside, and nothing ever will be."""
-ALLOWED: Mapping[Step, frozenset[State]] = {
-    Step.CREATE: frozenset({State.NONE}),
-    Step.AUTHORIZE: frozenset({State.CREATED}),
-    Step.CONFIRM: frozenset({State.REQUIRES_ACTION}),
-    Step.CAPTURE: frozenset({State.AUTHORIZED, State.PARTIALLY_CAPTURED}),
-    Step.VOID: UNANSWERED | {State.NONE, State.AUTHORIZED, State.PARTIALLY_CAPTURED},
-    Step.REFUND: frozenset({State.CAPTURED, State.PARTIALLY_REFUNDED}),
-    Step.EXPIRE: UNANSWERED,
-    Step.DISPUTE: frozenset(
-        {State.PARTIALLY_CAPTURED, State.CAPTURED, State.PARTIALLY_REFUNDED, State.REFUNDED}
+AWAITING_CALLER = frozenset({PaymentState.CREATED, PaymentState.REQUIRES_ACTION})
+"""States that expire unless the caller continues."""
+RELEASED = frozenset({PaymentState.VOIDED, PaymentState.DECLINED, PaymentState.EXPIRED})
+"""Final states in which no funds are held."""
+ALLOWED: Mapping[PaymentStep, frozenset[PaymentState]] = {
+    PaymentStep.CREATE: frozenset({PaymentState.NONE}),
+    PaymentStep.AUTHORIZE: frozenset({PaymentState.CREATED}),
+    PaymentStep.CONFIRM: frozenset({PaymentState.REQUIRES_ACTION}),
+    PaymentStep.CAPTURE: frozenset({PaymentState.AUTHORIZED, PaymentState.PARTIALLY_CAPTURED}),
+    PaymentStep.VOID: AWAITING_CALLER
+    | {PaymentState.NONE, PaymentState.AUTHORIZED, PaymentState.PARTIALLY_CAPTURED},
+    PaymentStep.REFUND: frozenset({PaymentState.CAPTURED, PaymentState.PARTIALLY_REFUNDED}),
+    PaymentStep.EXPIRE: AWAITING_CALLER,
+    PaymentStep.DISPUTE: frozenset(
+        {
+            PaymentState.PARTIALLY_CAPTURED,
+            PaymentState.CAPTURED,
+            PaymentState.PARTIALLY_REFUNDED,
+            PaymentState.REFUNDED,
+        }
     ),
 }
-"""In which states a step may begin; all others are refused."""
-UNASKED = frozenset({Step.CREATE, Step.EXPIRE, Step.DISPUTE, Step.VOID})
-"""What may happen without a request to the provider."""
+"""The states in which each step may start."""
+LOCAL_STEPS = frozenset(
+    {PaymentStep.CREATE, PaymentStep.EXPIRE, PaymentStep.DISPUTE, PaymentStep.VOID}
+)
+"""Steps that can complete without a provider request."""
 
 
-class Request(NamedTuple):
-    """A request, and how far it is."""
+class PaymentRequest(NamedTuple):
+    """A request's first event and its current phase."""
 
-    asked: Event
+    first_event: PaymentEvent
     phase: Phase
     reason: str = ""
 
 
 class Payment(NamedTuple):
-    """Everything that its events say."""
-
     sequence: int = 0
-    """Of the last event; the first has 1."""
-    state: State = State.NONE
+    """Number of the last event, starting at 1."""
+    state: PaymentState = PaymentState.NONE
     intent: Intent = NO_INTENT
     amount: Money = NO_MONEY
-    aside: Money = NO_MONEY
-    """Authorized, and neither captured nor given back."""
+    held: Money = NO_MONEY
+    """Authorized but neither captured nor voided."""
     captured: Money = NO_MONEY
     refunded: Money = NO_MONEY
     remark: str = ""
     """The challenge, or why it was declined."""
     changed_ms: int = 0
-    requests: Mapping[str, Request] = {}
+    requests: Mapping[str, PaymentRequest] = {}
     open_id: str = ""
-    """The request whose answer is not known."""
+    """Id of the request whose outcome is unknown, if any."""
 
     @property
-    def open(self) -> Request | None:
-        """What was asked of the provider, and has no answer yet."""
+    def open(self) -> PaymentRequest | None:
+        """The request that awaits the provider's response."""
         return self.requests[self.open_id] if self.open_id else None
 
 
 NOTHING = Payment()
 
 
-def applied(payment: Payment, event: Event) -> Payment:
-    """The payment after one more event. Raises Unreadable if that cannot come next."""
+def apply_event(payment: Payment, event: PaymentEvent) -> Payment:
+    """Fold one event into the payment. Raises UnreadableValue if it is illegal here."""
     if not _may_follow(payment, event):
-        raise Unreadable(f"{event.kind} cannot come after event {payment.sequence}")
+        raise UnreadableValue(f"{event.kind} cannot come after event {payment.sequence}")
     is_open = event.phase in OPEN
-    asked = event if payment.open is None else payment.open.asked
-    request = Request(asked, event.phase, "" if is_open else event.remark)
-    return (payment if is_open else _after(payment, event))._replace(
+    first_event = event if payment.open is None else payment.open.first_event
+    request = PaymentRequest(first_event, event.phase, "" if is_open else event.remark)
+    return (payment if is_open else _apply_outcome(payment, event))._replace(
         sequence=payment.sequence + 1,
         changed_ms=event.at_ms,
         requests={**payment.requests, event.request_id: request},
@@ -123,154 +136,171 @@ def applied(payment: Payment, event: Event) -> Payment:
     )
 
 
-def _may_follow(payment: Payment, event: Event) -> bool:
-    """While a request is open, only what becomes of it; else what the state allows."""
+def _may_follow(payment: Payment, event: PaymentEvent) -> bool:
+    """An open request admits only its own outcome; otherwise the state decides."""
     if payment.open_id:
         return event.request_id == payment.open_id and event.phase is not Phase.REQUESTED
     begins = event.phase is Phase.REQUESTED
-    alone = event.phase is Phase.SUCCEEDED and event.step in UNASKED
-    return (begins or alone) and payment.state in ALLOWED[event.step]
+    is_local = event.phase is Phase.SUCCEEDED and event.step in LOCAL_STEPS
+    return (begins or is_local) and payment.state in ALLOWED[event.step]
 
 
-def _after(payment: Payment, event: Event) -> Payment:
-    """What an answer makes of state and money."""
-    amount, none = event.amount, payment.amount.times(0)
+def _apply_outcome(payment: Payment, event: PaymentEvent) -> Payment:
+    """Update the state and amounts for a completed step."""
+    amount, zero = event.amount, payment.amount.times(0)
     match event.step, event.phase:
-        case Step.CREATE, _:
-            none = amount.times(0)
-            return Payment(0, State.CREATED, event.intent, amount, none, none, none)
-        case ((Step.AUTHORIZE | Step.CONFIRM), Phase.SUCCEEDED):
-            return payment._replace(state=State.AUTHORIZED, aside=payment.amount, remark="")
-        case Step.AUTHORIZE, Phase.CHALLENGED:
-            return payment._replace(state=State.REQUIRES_ACTION, remark=event.remark)
-        case ((Step.AUTHORIZE | Step.CONFIRM), _):
-            return payment._replace(state=State.DECLINED, remark=event.remark)
-        case Step.CAPTURE, Phase.SUCCEEDED:
-            aside, captured = payment.aside - amount, payment.captured + amount
-            state = State.PARTIALLY_CAPTURED if aside.nanos else State.CAPTURED
-            return payment._replace(state=state, aside=aside, captured=captured)
-        case Step.CAPTURE, _ if event.remark == EXPIRED_THERE:
-            return payment._replace(state=_released(payment, State.EXPIRED), aside=none)
-        case Step.VOID, Phase.SUCCEEDED:
-            return payment._replace(state=_released(payment, State.VOIDED), aside=none, remark="")
-        case Step.REFUND, Phase.SUCCEEDED:
+        case PaymentStep.CREATE, _:
+            zero = amount.times(0)
+            return Payment(0, PaymentState.CREATED, event.intent, amount, zero, zero, zero)
+        case ((PaymentStep.AUTHORIZE | PaymentStep.CONFIRM), Phase.SUCCEEDED):
+            return payment._replace(state=PaymentState.AUTHORIZED, held=payment.amount, remark="")
+        case PaymentStep.AUTHORIZE, Phase.CHALLENGED:
+            return payment._replace(state=PaymentState.REQUIRES_ACTION, remark=event.remark)
+        case ((PaymentStep.AUTHORIZE | PaymentStep.CONFIRM), _):
+            return payment._replace(state=PaymentState.DECLINED, remark=event.remark)
+        case PaymentStep.CAPTURE, Phase.SUCCEEDED:
+            held, captured = payment.held - amount, payment.captured + amount
+            state = PaymentState.PARTIALLY_CAPTURED if held.nanos else PaymentState.CAPTURED
+            return payment._replace(state=state, held=held, captured=captured)
+        case PaymentStep.CAPTURE, _ if event.remark == AUTHORIZATION_EXPIRED:
+            return payment._replace(
+                state=_state_after_release(payment, PaymentState.EXPIRED), held=zero
+            )
+        case PaymentStep.VOID, Phase.SUCCEEDED:
+            return payment._replace(
+                state=_state_after_release(payment, PaymentState.VOIDED), held=zero, remark=""
+            )
+        case PaymentStep.REFUND, Phase.SUCCEEDED:
             refunded = payment.refunded + amount
             whole = refunded == payment.captured
-            state = State.REFUNDED if whole else State.PARTIALLY_REFUNDED
+            state = PaymentState.REFUNDED if whole else PaymentState.PARTIALLY_REFUNDED
             return payment._replace(state=state, refunded=refunded)
-        case Step.EXPIRE, _:
-            return payment._replace(state=State.EXPIRED, remark="")
-        case Step.DISPUTE, _:
-            return payment._replace(state=State.DISPUTED)
+        case PaymentStep.EXPIRE, _:
+            return payment._replace(state=PaymentState.EXPIRED, remark="")
+        case PaymentStep.DISPUTE, _:
+            return payment._replace(state=PaymentState.DISPUTED)
     return payment  # a capture, void or refund that failed
 
 
-def _released(payment: Payment, otherwise: State) -> State:
-    """Without anything set aside, a payment is what was captured of it."""
-    return State.CAPTURED if payment.captured.nanos else otherwise
+def _state_after_release(payment: Payment, otherwise: PaymentState) -> PaymentState:
+    """Return the state after the remaining authorization is released."""
+    return PaymentState.CAPTURED if payment.captured.nanos else otherwise
 
 
-def next_move(payment: Payment, wish: Event) -> Event | Request | None:
-    """What brings a wish nearer, which is the event that it would begin with.
+def plan_next_action(
+    payment: Payment, command: PaymentEvent
+) -> PaymentEvent | PaymentRequest | None:
+    """Return an event to append, a request to send to the provider, or None when done.
 
-    An event: to be written as the next. A request: the provider is to be asked for it. None: the
-    wish is fulfilled. Raises NotThere, Precluded, Refused, Full.
+    Raises NotFound, FailedPrecondition, InvalidArgument or LimitExceeded.
     """
-    known = payment.requests.get(wish.request_id)
-    if known is not None:
-        _check_same(known.asked, wish)
-        if known.phase not in OPEN:
-            _check_done(known)
+    existing = payment.requests.get(command.request_id)
+    if existing is not None:
+        _check_same(existing.first_event, command)
+        if existing.phase not in OPEN:
+            _check_done(existing)
             return None
     if payment.open is not None:
         return payment.open
-    if wish.step is Step.VOID and payment.state in RELEASED:
+    if command.step is PaymentStep.VOID and payment.state in RELEASED:
         return None
-    if payment.state not in ALLOWED[wish.step]:
-        raise _illegal(payment, wish.step)
-    return _begun(payment, wish)
+    if payment.state not in ALLOWED[command.step]:
+        raise _transition_error(payment, command.step)
+    return _build_first_event(payment, command)
 
 
-def left_to_do(payment: Payment, now_ms: int) -> Event | None:
-    """What is to be done for a payment that its callers have left: end the open request, or let it
-    expire."""
+def plan_recovery(payment: Payment, now_ms: int) -> PaymentEvent | None:
+    """Return the command that resolves an open request or expires an idle payment."""
     if payment.open is not None:
-        return payment.open.asked
-    if payment.state in UNANSWERED and now_ms >= payment.changed_ms + UNANSWERED_MS:
-        return Event(Step.EXPIRE, Phase.SUCCEEDED, "(expired)", now_ms)  # no caller's id
+        return payment.open.first_event
+    if payment.state in AWAITING_CALLER and now_ms >= payment.changed_ms + IDLE_EXPIRY_MS:
+        return PaymentEvent(
+            PaymentStep.EXPIRE, Phase.SUCCEEDED, "(expired)", now_ms
+        )  # not a valid caller id
     return None
 
 
-def next_look_ms(payment: Payment, now_ms: int) -> int | None:
-    """When to look after a payment again; None: there is no need. All who ask at about the same
-    time are told the same."""
-    if payment.open is None and payment.state not in UNANSWERED:
+def next_recovery_ms(payment: Payment, now_ms: int) -> int | None:
+    """Return the next recovery time, or None. Concurrent callers get the same time."""
+    if payment.open is None and payment.state not in AWAITING_CALLER:
         return None
-    wait_ms = LOOK_AFTER_MS
+    wait_ms = RECOVERY_DELAY_MS
     while payment.changed_ms + wait_ms <= now_ms:
-        wait_ms += min(wait_ms, UNANSWERED_MS)
+        wait_ms += min(wait_ms, IDLE_EXPIRY_MS)
     return payment.changed_ms + wait_ms
 
 
-def _check_same(asked: Event, wish: Event) -> None:
-    """Raise Precluded if a request id comes again with something else."""
-    if _said(asked) != _said(wish):
-        name = f"request {wish.request_id!r}" if wish.request_id else "the payment"
-        raise Precluded("IDEMPOTENCY_MISMATCH", f"{name} was another one when it first came")
+def _check_same(first_event: PaymentEvent, command: PaymentEvent) -> None:
+    """Reject a request id that is reused with different arguments."""
+    if _caller_fields(first_event) != _caller_fields(command):
+        name = f"request {command.request_id!r}" if command.request_id else "the payment"
+        raise FailedPrecondition(
+            "IDEMPOTENCY_MISMATCH", f"{name} exists with different arguments; use a new id"
+        )
 
 
-def _said(event: Event) -> tuple[object, ...]:
-    """What a request consists of, without what the payment added to it."""
-    has_amount = event.step in (Step.CREATE, Step.CAPTURE, Step.REFUND) and event.remark != ALL
+def _caller_fields(event: PaymentEvent) -> tuple[object, ...]:
+    """Return only the fields that the caller supplied."""
+    has_amount = (
+        event.step in (PaymentStep.CREATE, PaymentStep.CAPTURE, PaymentStep.REFUND)
+        and event.remark != ALL
+    )
     return event.step, event.remark, event.intent, event.amount if has_amount else NO_MONEY
 
 
-def _check_done(known: Request) -> None:
-    """Raise Precluded if a request that is over failed; a payment that was declined is an answer,
-    and no failure."""
-    if known.phase is Phase.FAILED and known.asked.step not in (Step.AUTHORIZE, Step.CONFIRM):
-        what = known.asked.step.lower()
-        raise Precluded(known.reason, f"the provider declined to {what}: {known.reason}")
+def _check_done(existing: PaymentRequest) -> None:
+    """Raise if the request failed. A declined authorization is a result, not an error."""
+    if existing.phase is Phase.FAILED and existing.first_event.step not in (
+        PaymentStep.AUTHORIZE,
+        PaymentStep.CONFIRM,
+    ):
+        what = existing.first_event.step.lower()
+        raise FailedPrecondition(
+            existing.reason, f"the provider declined to {what}: {existing.reason}"
+        )
 
 
-def _illegal(payment: Payment, step: Step) -> NotThere | Precluded:
-    if payment.state is State.NONE:
-        return NotThere("there is no such payment")
+def _transition_error(payment: Payment, step: PaymentStep) -> NotFound | FailedPrecondition:
+    if payment.state is PaymentState.NONE:
+        return NotFound("there is no such payment")
     what = f"{step.lower()} a payment that is {payment.state}"
-    return Precluded("ILLEGAL_TRANSITION", f"nobody can {what}")
+    return FailedPrecondition("ILLEGAL_TRANSITION", f"cannot {what}")
 
 
-def _begun(payment: Payment, wish: Event) -> Event:
-    """The first event of a request that its state allows, with the amount that it is about."""
-    match wish.step:
-        case Step.CREATE:
-            _check_amount(wish.amount)
-            return wish
-        case Step.EXPIRE | Step.DISPUTE:
-            return wish
-        case Step.VOID:
-            asks = payment.state not in (State.NONE, State.CREATED)
-            phase = Phase.REQUESTED if asks else Phase.SUCCEEDED
-            return wish._replace(phase=phase, amount=payment.aside)
-        case Step.AUTHORIZE | Step.CONFIRM:
-            return wish._replace(amount=payment.amount)
+def _build_first_event(payment: Payment, command: PaymentEvent) -> PaymentEvent:
+    """Validate the command and fill in its amount."""
+    match command.step:
+        case PaymentStep.CREATE:
+            _check_amount(command.amount)
+            return command
+        case PaymentStep.EXPIRE | PaymentStep.DISPUTE:
+            return command
+        case PaymentStep.VOID:
+            needs_provider = payment.state not in (PaymentState.NONE, PaymentState.CREATED)
+            phase = Phase.REQUESTED if needs_provider else Phase.SUCCEEDED
+            return command._replace(phase=phase, amount=payment.held)
+        case PaymentStep.AUTHORIZE | PaymentStep.CONFIRM:
+            return command._replace(amount=payment.amount)
     if payment.sequence >= EVENTS_MAX:
-        raise Full(f"the payment has {EVENTS_MAX} events")
-    left = payment.aside if wish.step is Step.CAPTURE else payment.captured - payment.refunded
-    amount = left if wish.remark == ALL else wish.amount
+        raise LimitExceeded(f"the payment has reached the limit of {EVENTS_MAX} events")
+    left = (
+        payment.held if command.step is PaymentStep.CAPTURE else payment.captured - payment.refunded
+    )
+    amount = left if command.remark == ALL else command.amount
     if amount.currency_code != left.currency_code:
-        raise Refused("amount", f"the payment is in {left.currency_code}")
+        raise InvalidArgument(
+            "amount", f"the payment is in {left.currency_code}, not {amount.currency_code}"
+        )
     # The exact remainder is always payable, even if it was stored with other decimals.
     if amount != left:
         _check_amount(amount)
     if amount.nanos > left.nanos:
-        told = f"{left.amount} {left.currency_code} is left to {wish.step.lower()}"
-        raise Precluded("AMOUNT_EXCEEDED", told)
-    return wish._replace(amount=amount)
+        message = f"only {left.amount} {left.currency_code} is left to {command.step.lower()}"
+        raise FailedPrecondition("AMOUNT_EXCEEDED", message)
+    return command._replace(amount=amount)
 
 
 def _check_amount(amount: Money) -> None:
-    """Raise Refused unless money can be moved by it."""
     if amount.nanos <= 0 or amount != amount.rounded():
-        told = f"{amount.amount} {amount.currency_code} cannot be paid"
-        raise Refused("amount", f"{told}: above zero, in whole cents or what the currency has")
+        message = f"{amount.amount} {amount.currency_code} cannot be paid"
+        raise InvalidArgument("amount", f"{message}: use a positive amount in whole minor units")

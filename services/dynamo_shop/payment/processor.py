@@ -1,142 +1,139 @@
-"""Wishes fulfilled: events written and the provider asked, in turn, until nothing is left to do.
+"""Execute payment commands by appending events and calling the provider.
 
-    Authorize:  AUTHORIZE_REQUESTED ──▶ provider ──▶ AUTHORIZE_SUCCEEDED        two writes, no read
+    Authorize:  AUTHORIZE_REQUESTED ──▶ provider ──▶ AUTHORIZE_SUCCEEDED     two writes, no read
 
-Any number of processes may do so for one payment at once, and each may die anywhere. What a payment
-was when this process last saw it may decide which event to write, for writing it proves that right.
-An answer without a write, and a question to the provider, follow only from what was read meanwhile.
+Several processes may work on one payment and crash at any point. Cached state may decide which
+event to append, because the append validates it. Calling the provider, or responding without a
+write, requires fresh state.
 """
 
 from contextlib import suppress
 
 from dynamo_client import DynamoError, OutcomeUnknown, Unavailable
-from dynamo_shop.domain.errors import PeerFailed, ShopError, Unsettled
-from dynamo_shop.payment.events import Event, Phase
+from dynamo_shop.domain.errors import Indeterminate, PeerFailed, ShopError
+from dynamo_shop.payment.events import PaymentEvent, Phase
 from dynamo_shop.payment.logic import (
-    LOOK_AFTER_MS,
-    UNANSWERED,
+    AWAITING_CALLER,
+    RECOVERY_DELAY_MS,
     Payment,
-    Request,
-    left_to_do,
-    next_look_ms,
-    next_move,
+    PaymentRequest,
+    next_recovery_ms,
+    plan_next_action,
+    plan_recovery,
 )
 from dynamo_shop.payment.provider_client import Provider
-from dynamo_shop.payment.streams import Streams
+from dynamo_shop.payment.streams import EventStreams
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.service import Host
+from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.store.tables import TableSpec
-from dynamo_shop.store.timers import ALARMS, Alarms
+from dynamo_shop.store.timers import TIMERS, DurableTimers
 
 PAYMENTS = TableSpec("shop_payment", "strong")
 
 RESERVE_MS = 100.0
-"""What the provider leaves of a call's time, at most a quarter, to write that it did not answer."""
-LOOK_MS = 10_000
-"""What an alarm's look may take."""
+"""Time kept back from the provider call (at most a quarter) to record a missing response."""
+TIMER_TIMEOUT_MS = 10_000
 
 
-class Payments:
-    """All payments."""
-
-    def __init__(self, host: Host, provider: Provider) -> None:
-        self.streams = Streams(host.tables.strong(PAYMENTS.name))
-        self.alarms = Alarms(host.tables.table(ALARMS.name), "payment", host.wall_ms)
+class PaymentProcessor:
+    def __init__(self, host: ServiceHost, provider: Provider) -> None:
+        self.streams = EventStreams(host.tables.strong(PAYMENTS.name))
+        self.timers = DurableTimers(host.tables.table(TIMERS.name), "payment", host.wall_ms)
         self._provider, self._wall_ms = provider, host.wall_ms
 
-    async def watched(self, id: str, until: Deadline) -> None:
-        """Have somebody look after what this call is about to write. Raises DynamoError."""
-        await self.alarms.set(id, self._wall_ms() + LOOK_AFTER_MS, until.left_ms())
+    async def schedule_recovery(self, id: str, deadline: Deadline) -> None:
+        """Set the recovery timer. Call this before the write that it protects."""
+        await self.timers.set(id, self._wall_ms() + RECOVERY_DELAY_MS, deadline.left_ms())
 
-    async def look(self, id: str, _: int) -> int | None:
-        """Do what the callers of a payment left to do; when to look again. Several processes may do
-        so at once: they are told the same time. Raises DynamoError."""
-        payment = await self.streams.load(id, LOOK_MS)
-        wish = left_to_do(payment, self._wall_ms())
-        if wish is not None:
-            with suppress(ShopError):  # declined, or no answer again: the payment says which
-                await self.fulfilled(id, wish, Deadline(LOOK_MS))
-            payment = await self.streams.load(id, LOOK_MS)
-        return next_look_ms(payment, self._wall_ms())
+    async def on_timer(self, id: str, _: int) -> int | None:
+        """Recover an abandoned payment and return when to check it again."""
+        payment = await self.streams.load(id, TIMER_TIMEOUT_MS)
+        command = plan_recovery(payment, self._wall_ms())
+        if command is not None:
+            with suppress(ShopError):  # the reloaded payment shows the outcome
+                await self.execute(id, command, Deadline(TIMER_TIMEOUT_MS))
+            payment = await self.streams.load(id, TIMER_TIMEOUT_MS)
+        return next_recovery_ms(payment, self._wall_ms())
 
-    async def fulfilled(self, id: str, wish: Event, until: Deadline) -> Payment:
-        """The payment once the wish is done, by whomever. Raises ShopError, DynamoError.
+    async def execute(self, id: str, command: PaymentEvent, deadline: Deadline) -> Payment:
+        """Drive the command to completion. Raises ShopError or DynamoError.
 
-        What is written will be carried out, by the next who asks or by who looks after it: from
-        there on a failure leaves the outcome unknown, whatever it was that failed.
+        Once its request is stored, the next caller or the timer will complete it, so any later
+        failure has an unknown outcome.
         """
-        payment, is_fresh = self.streams.guess(id), False
+        payment, is_fresh = self.streams.get_cached(id), False
         while True:
             try:
-                after = await self._nearer(id, payment, is_fresh, wish, until)
+                after = await self._advance(id, payment, is_fresh, command, deadline)
             except (Unavailable, PeerFailed) as error:
-                raise _told(error, wish.request_id in payment.requests) from None
+                raise _classify_error(error, command.request_id in payment.requests) from None
             if after is None:
                 return payment
             payment, is_fresh = after, True
 
-    async def _nearer(
-        self, id: str, payment: Payment, is_fresh: bool, wish: Event, until: Deadline
+    async def _advance(
+        self, id: str, payment: Payment, is_fresh: bool, command: PaymentEvent, deadline: Deadline
     ) -> Payment | None:
-        """The payment one step further; None: the wish is fulfilled."""
-        move: Event | Request | None = None
+        """Take one step and return the new state, or None if the command is complete."""
+        action: PaymentEvent | PaymentRequest | None = None
         try:
-            move = next_move(payment, wish)
+            action = plan_next_action(payment, command)
         except ShopError:
             if is_fresh:
                 raise
         after: Payment | None = None
-        if isinstance(move, Event):
-            after = await self._begun(id, payment, move, until)
+        if isinstance(action, PaymentEvent):
+            after = await self._start_request(id, payment, action, deadline)
         elif is_fresh:
-            if move is None:
+            if action is None:
                 return None
-            after = await self._ended(id, payment, move, until)
-        return after or await self.streams.load(id, until.left_ms())
+            after = await self._resolve_request(id, payment, action, deadline)
+        return after or await self.streams.load(id, deadline.left_ms())
 
-    async def _begun(
-        self, id: str, payment: Payment, event: Event, until: Deadline
+    async def _start_request(
+        self, id: str, payment: Payment, event: PaymentEvent, deadline: Deadline
     ) -> Payment | None:
-        """The payment with a new request or fact; None if others were quicker."""
-        if event.phase is Phase.REQUESTED and payment.state not in UNANSWERED:
-            await self.watched(id, until)  # the others have been since they were created
-        return await self.streams.append(id, payment, event, until.left_ms())
+        """Append a command's first event; return None on a conflict."""
+        if event.phase is Phase.REQUESTED and payment.state not in AWAITING_CALLER:
+            await self.schedule_recovery(id, deadline)  # other states still have their first timer
+        return await self.streams.append(id, payment, event, deadline.left_ms())
 
-    async def _ended(
-        self, id: str, payment: Payment, request: Request, until: Deadline
+    async def _resolve_request(
+        self, id: str, payment: Payment, request: PaymentRequest, deadline: Deadline
     ) -> Payment | None:
-        """The payment with the provider's answer; None if others were quicker. Raises PeerFailed if
-        there is no answer: the request stays open."""
-        reserve_ms = min(RESERVE_MS, until.left_ms() / 4)
+        """Call the provider and append its response; return None on a conflict.
+
+        Without a response, raise PeerFailed and leave the request open.
+        """
+        reserve_ms = min(RESERVE_MS, deadline.left_ms() / 4)
         try:
             phase, remark = await self._provider.ask(
-                id, payment, request, until.left_ms() - reserve_ms
+                id, payment, request, deadline.left_ms() - reserve_ms
             )
         except PeerFailed:
             if request.phase is not Phase.UNKNOWN:
-                with suppress(DynamoError, ShopError):  # it is as open without
-                    await self._written(id, payment, request, Phase.UNKNOWN, "", until)
+                with suppress(DynamoError, ShopError):  # the request stays open either way
+                    await self._append_outcome(id, payment, request, Phase.UNKNOWN, "", deadline)
             raise
-        return await self._written(id, payment, request, phase, remark, until)
+        return await self._append_outcome(id, payment, request, phase, remark, deadline)
 
-    async def _written(
+    async def _append_outcome(
         self,
         id: str,
         payment: Payment,
-        request: Request,
+        request: PaymentRequest,
         phase: Phase,
         remark: str,
-        until: Deadline,
+        deadline: Deadline,
     ) -> Payment | None:
-        """The payment with what became of a request."""
-        event = request.asked._replace(phase=phase, remark=remark, at_ms=self._wall_ms())
-        return await self.streams.append(id, payment, event, until.left_ms())
+        event = request.first_event._replace(phase=phase, remark=remark, at_ms=self._wall_ms())
+        return await self.streams.append(id, payment, event, deadline.left_ms())
 
 
-def _told(error: Unavailable | PeerFailed, is_written: bool) -> DynamoError | ShopError:
-    """A failure, with what it means for a request that is written, or is not."""
+def _classify_error(error: Unavailable | PeerFailed, is_written: bool) -> DynamoError | ShopError:
+    """Mark the error's outcome as unknown if the request was stored."""
     if isinstance(error, PeerFailed):
         return PeerFailed(error.code, error.reason, f"the payment provider: {error}", is_written)
     if not is_written or isinstance(error, OutcomeUnknown):
         return error
-    return Unsettled(f"the request was written and is not over: {error}")
+    return Indeterminate(f"the request was stored but did not finish: {error}")

@@ -1,10 +1,7 @@
-"""What the events of a payment say, held against what others say of the same money.
+"""Compare a payment with the provider's ledger and with its order.
 
-    events ──fold──▶ payment ──┬── the provider's ledger: authorized, captured, refunded, disputed
-                               └── the order: what it believes of its payment, and its total
-
-Each account is summed up by itself. A request that is open counts in none: its money may have moved
-or not, and whoever ends it finds out.
+Each side is totalled independently. An open request is excluded from both, because its money may or
+may not have moved.
 """
 
 from collections import Counter
@@ -14,31 +11,37 @@ from typing import NamedTuple
 
 from dynamo_protos.shop import order_pb2, provider_pb2
 from dynamo_shop.domain.money import Money, as_message, from_message
-from dynamo_shop.payment.logic import Payment, State
+from dynamo_shop.payment.logic import Payment, PaymentState
 
-ORDERS_SAY = {
-    State.AUTHORIZED: order_pb2.ORDER_PAYMENT_STATE_AUTHORIZED,
-    State.CAPTURED: order_pb2.ORDER_PAYMENT_STATE_CAPTURED,
-    State.VOIDED: order_pb2.ORDER_PAYMENT_STATE_VOIDED,
-    State.PARTIALLY_REFUNDED: order_pb2.ORDER_PAYMENT_STATE_PARTIALLY_REFUNDED,
-    State.REFUNDED: order_pb2.ORDER_PAYMENT_STATE_REFUNDED,
+ORDER_STATES = {
+    PaymentState.AUTHORIZED: order_pb2.ORDER_PAYMENT_STATE_AUTHORIZED,
+    PaymentState.CAPTURED: order_pb2.ORDER_PAYMENT_STATE_CAPTURED,
+    PaymentState.VOIDED: order_pb2.ORDER_PAYMENT_STATE_VOIDED,
+    PaymentState.PARTIALLY_REFUNDED: order_pb2.ORDER_PAYMENT_STATE_PARTIALLY_REFUNDED,
+    PaymentState.REFUNDED: order_pb2.ORDER_PAYMENT_STATE_REFUNDED,
 }
-"""What an order believes of a payment in this state; for others it has no word."""
+"""The order's expected payment state. Other states have no equivalent."""
 MAY_HAVE_EXPIRED = frozenset(
-    {State.EXPIRED, State.CAPTURED, State.PARTIALLY_REFUNDED, State.REFUNDED, State.DISPUTED}
+    {
+        PaymentState.EXPIRED,
+        PaymentState.CAPTURED,
+        PaymentState.PARTIALLY_REFUNDED,
+        PaymentState.REFUNDED,
+        PaymentState.DISPUTED,
+    }
 )
-"""The rest of an authorization may have ended by itself: the ledger has no entry for that."""
+"""States in which the remaining authorization may have expired without a ledger entry."""
 
 
 class Difference(NamedTuple):
-    """Where two accounts do not agree."""
+    """A mismatch. The field names are keys in `replay --json`."""
 
     payment_id: str
     what: str
 
 
-class Ledger:
-    """What the provider's ledger says moved, by payment."""
+class LedgerIndex:
+    """The provider's successful operations, grouped by payment."""
 
     def __init__(self) -> None:
         self.entries = self.last = 0
@@ -46,71 +49,72 @@ class Ledger:
 
     @property
     def payment_ids(self) -> set[str]:
-        """All that it has an entry of."""
         return set(self._moves)
 
     def add(self, entry: provider_pb2.LedgerEntry) -> None:
-        """The next entry."""
         self.entries, self.last = self.entries + 1, entry.entry
         moves = self._moves.setdefault(entry.payment_id, [])
         if entry.result == "succeeded":
             amount = from_message("amount", entry.amount).nanos
             moves.append((entry.key.removeprefix(f"{entry.payment_id}/"), entry.kind, amount))
 
-    def moved(self, payment_id: str, without: str) -> Counter[str]:
-        """So many billionths of each kind, without those of one request."""
-        moved: Counter[str] = Counter()
+    def totals(self, payment_id: str, without: str) -> Counter[str]:
+        """Total the nanos (`capture`) and counts (`captures`) per kind, omitting one request."""
+        totals: Counter[str] = Counter()
         for request_id, kind, nanos in self._moves.get(payment_id, ()):
             if request_id != without:
-                moved[kind] += nanos
-                moved[f"{kind}s"] += 1
-        return moved
+                totals[kind] += nanos
+                totals[f"{kind}s"] += 1
+        return totals
 
 
-def differences(
-    id: str, payment: Payment, ledger: Ledger | None, order: order_pb2.Order | None
+def find_differences(
+    id: str, payment: Payment, ledger: LedgerIndex | None, order: order_pb2.Order | None
 ) -> Iterator[Difference]:
-    """All that is wrong with a payment; `None`: there is nothing to hold it against."""
-    told = chain(
-        () if ledger is None else _by_ledger(payment, ledger.moved(id, payment.open_id)),
-        () if order is None or payment.open_id else _by_order(payment, order),
+    """Yield all mismatches. A ledger or order of None is skipped."""
+    mismatches = chain(
+        () if ledger is None else _compare_ledger(payment, ledger.totals(id, payment.open_id)),
+        () if order is None or payment.open_id else _compare_order(payment, order),
     )
-    for what in told:
+    for what in mismatches:
         yield Difference(id, what)
 
 
-def _by_ledger(payment: Payment, moved: Counter[str]) -> Iterator[str]:
-    authorized = moved["authorize"] + moved["confirm"]
-    aside = 0 if moved["voids"] else authorized - moved["capture"]
+def _compare_ledger(payment: Payment, totals: Counter[str]) -> Iterator[str]:
+    authorized = totals["authorize"] + totals["confirm"]
+    held = 0 if totals["voids"] else authorized - totals["capture"]
     if payment.state in MAY_HAVE_EXPIRED:
-        aside = payment.aside.nanos
-    for what, here, there in (
-        ("set aside", payment.aside, aside),
-        ("captured", payment.captured, moved["capture"]),
-        ("refunded", payment.refunded, moved["refund"]),
+        held = payment.held.nanos
+    for what, recorded, ledger_nanos in (
+        ("set aside", payment.held, held),
+        ("captured", payment.captured, totals["capture"]),
+        ("refunded", payment.refunded, totals["refund"]),
     ):
-        if here.nanos != there:
-            known = Money(here.currency_code, there)
-            yield f"{what}: {_told(here)} by its events, {_told(known)} by the provider's ledger"
-    if bool(moved["disputes"]) != (payment.state is State.DISPUTED):
-        yield f"{payment.state} by its events, disputed or not by the provider's ledger"
+        if recorded.nanos != ledger_nanos:
+            ledger_amount = Money(recorded.currency_code, ledger_nanos)
+            yield (
+                f"{what}: {_format_money(recorded)} by its events, "
+                f"{_format_money(ledger_amount)} by the provider's ledger"
+            )
+    if bool(totals["disputes"]) != (payment.state is PaymentState.DISPUTED):
+        yield f"{payment.state} by its events, but the provider's ledger disagrees about a dispute"
 
 
-def _by_order(payment: Payment, order: order_pb2.Order) -> Iterator[str]:
-    """An order without an id is none: nothing was confirmed, so nothing must have been taken."""
+def _compare_order(payment: Payment, order: order_pb2.Order) -> Iterator[str]:
+    """An order with an empty id was never confirmed, so no money may remain captured."""
     if not order.order_id:
         if payment.captured.nanos > payment.refunded.nanos:
-            yield f"captured: {_told(payment.captured)}, and there is no order"
+            yield f"captured: {_format_money(payment.captured)}, and there is no order"
         return
     if order.total != as_message(payment.amount):
         total = from_message("total", order.total)
-        yield f"{_told(payment.amount)} by its events, {_told(total)} by its order"
-    believed = ORDERS_SAY.get(payment.state)
-    if believed not in (None, order.payment_state):
+        yield f"{_format_money(payment.amount)} by its events, {_format_money(total)} by its order"
+    expected = ORDER_STATES.get(payment.state)
+    if expected not in (None, order.payment_state):
         name = order_pb2.OrderPaymentState.Name(order.payment_state)
-        said = name.removeprefix("ORDER_PAYMENT_STATE_")
-        yield f"{payment.state} by its events, {said} by its order"
+        actual = name.removeprefix("ORDER_PAYMENT_STATE_")
+        yield f"{payment.state} by its events, {actual} by its order"
 
 
-def _told(money: Money) -> str:
+def _format_money(money: Money) -> str:
     return f"{money.amount} {money.currency_code}".strip()

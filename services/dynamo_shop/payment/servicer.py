@@ -1,24 +1,24 @@
-"""The methods of `shop.v1.PaymentService`: parse, fulfil a wish, render. No rule is here."""
+"""gRPC handlers for `shop.v1.PaymentService`; see payment.proto."""
 
 import asyncio
 from typing import TypeAlias
 
 from dynamo_protos.shop import payment_pb2, payment_pb2_grpc, vault_pb2, vault_pb2_grpc
-from dynamo_shop.domain.errors import NotThere
+from dynamo_shop.domain.errors import NotFound
 from dynamo_shop.domain.ids import check_answer, check_id
 from dynamo_shop.domain.money import Money, as_message, from_message
-from dynamo_shop.payment.events import NO_MONEY, OPEN, Event, Intent, Phase, Step
-from dynamo_shop.payment.logic import ALL, Payment, State
-from dynamo_shop.payment.processor import PAYMENTS, Payments
-from dynamo_shop.payment.provider_client import ProviderOverGrpc
-from dynamo_shop.runtime.calls import changes, reads
+from dynamo_shop.payment.events import NO_MONEY, OPEN, Intent, PaymentEvent, PaymentStep, Phase
+from dynamo_shop.payment.logic import ALL, Payment, PaymentState
+from dynamo_shop.payment.processor import PAYMENTS, PaymentProcessor
+from dynamo_shop.payment.provider_client import GrpcProvider
+from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.peers import asked
-from dynamo_shop.runtime.service import Host, Service
-from dynamo_shop.store.timers import ALARMS
+from dynamo_shop.runtime.peers import call_peer
+from dynamo_shop.runtime.service import Service, ServiceHost
+from dynamo_shop.store.timers import TIMERS
 
-RING_INTERVAL_S = 5.0
-"""Between two looks for what callers have left. Raising it: it stays open for longer."""
+TIMER_POLL_S = 5.0
+"""Raising it delays the recovery of abandoned payments."""
 
 
 Request: TypeAlias = (
@@ -31,127 +31,125 @@ Request: TypeAlias = (
 
 
 class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
-    """The servicer."""
-
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: ServiceHost) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._vault: vault_pb2_grpc.VaultServiceAsyncStub = host.peers.stub(
             "vault", vault_pb2_grpc.VaultServiceStub
         )
-        self._provider = ProviderOverGrpc(host.peers)
-        self._payments = Payments(host, self._provider)
+        self._provider = GrpcProvider(host.peers)
+        self._payments = PaymentProcessor(host, self._provider)
         self._streams = self._payments.streams
 
-    @changes
+    @write_rpc
     async def CreateIntent(
         self, request: payment_pb2.CreateIntentRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
-        """A payment, of a card that the vault has."""
         check_id("payment_id", request.payment_id)
         if request.order_id:
             check_id("order_id", request.order_id)
-        amount, until = from_message("amount", request.amount), Deadline(timeout_ms)
+        amount, deadline = from_message("amount", request.amount), Deadline(timeout_ms)
         describe = vault_pb2.DescribeRequest(card_token=request.card_token)
         card, _ = await asyncio.gather(
-            asked(self._vault.Describe, describe, until.left_ms()),
-            self._payments.watched(request.payment_id, until),
+            call_peer(self._vault.Describe, describe, deadline.left_ms()),
+            self._payments.schedule_recovery(request.payment_id, deadline),
         )
         intent = Intent(request.order_id, card.card_token, card.last_four)
-        wish = Event(Step.CREATE, Phase.SUCCEEDED, "", self._wall_ms(), amount, "", intent)
-        payment = await self._payments.fulfilled(request.payment_id, wish, until)
-        return _rendered(request.payment_id, payment)
+        command = PaymentEvent(
+            PaymentStep.CREATE, Phase.SUCCEEDED, "", self._wall_ms(), amount, "", intent
+        )
+        payment = await self._payments.execute(request.payment_id, command, deadline)
+        return _to_proto(request.payment_id, payment)
 
-    @changes
+    @write_rpc
     async def Authorize(
         self, request: payment_pb2.AuthorizeRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
-        """The amount set aside."""
-        return await self._done(Step.AUTHORIZE, request, NO_MONEY, ALL, timeout_ms)
+        return await self._execute(PaymentStep.AUTHORIZE, request, NO_MONEY, ALL, timeout_ms)
 
-    @changes
+    @write_rpc
     async def ConfirmAction(
         self, request: payment_pb2.ConfirmActionRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
-        """The answer to a challenge."""
         check_answer("answer", request.answer)
-        return await self._done(Step.CONFIRM, request, NO_MONEY, request.answer, timeout_ms)
+        return await self._execute(
+            PaymentStep.CONFIRM, request, NO_MONEY, request.answer, timeout_ms
+        )
 
-    @changes
+    @write_rpc
     async def Capture(
         self, request: payment_pb2.CaptureRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
-        """Money taken."""
-        return await self._done(Step.CAPTURE, request, *_amount(request), timeout_ms)
+        return await self._execute(
+            PaymentStep.CAPTURE, request, *_parse_amount(request), timeout_ms
+        )
 
-    @changes
+    @write_rpc
     async def Void(
         self, request: payment_pb2.VoidRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
-        """Nothing set aside, now or later."""
-        return await self._done(Step.VOID, request, NO_MONEY, ALL, timeout_ms)
+        return await self._execute(PaymentStep.VOID, request, NO_MONEY, ALL, timeout_ms)
 
-    @changes
+    @write_rpc
     async def Refund(
         self, request: payment_pb2.RefundRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
-        """Money paid back."""
-        return await self._done(Step.REFUND, request, *_amount(request), timeout_ms)
+        return await self._execute(PaymentStep.REFUND, request, *_parse_amount(request), timeout_ms)
 
-    @reads
+    @read_rpc
     async def GetPayment(
         self, request: payment_pb2.GetPaymentRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
-        """What all events say."""
         check_id("payment_id", request.payment_id)
         payment = await self._streams.load(request.payment_id, timeout_ms)
-        if payment.state is State.NONE:
-            raise NotThere(f"there is no payment {request.payment_id!r}")
-        return _rendered(request.payment_id, payment)
+        if payment.state is PaymentState.NONE:
+            raise NotFound(f"there is no payment {request.payment_id!r}")
+        return _to_proto(request.payment_id, payment)
 
-    @reads
+    @read_rpc
     async def ListEvents(
         self, request: payment_pb2.ListEventsRequest, timeout_ms: float
     ) -> payment_pb2.ListEventsResponse:
-        """All events."""
         check_id("payment_id", request.payment_id)
         events = await self._streams.events(request.payment_id, timeout_ms)
-        shown = [_event(number, event) for number, event in enumerate(events, 1)]
-        return payment_pb2.ListEventsResponse(events=shown)
+        messages = [_event_to_proto(number, event) for number, event in enumerate(events, 1)]
+        return payment_pb2.ListEventsResponse(events=messages)
 
-    @changes
+    @write_rpc
     async def Notify(
         self, request: payment_pb2.NotifyRequest, timeout_ms: float
     ) -> payment_pb2.NotifyResponse:
-        """The provider has done something: an answer that was lost, or one of its own accord."""
+        """Resolve a request whose response was lost, or record a dispute."""
         check_id("payment_id", request.payment_id)
-        id, until = request.payment_id, Deadline(timeout_ms)
+        id, deadline = request.payment_id, Deadline(timeout_ms)
         if request.kind == "dispute":
-            wish = await self._dispute(request, until)
+            command = await self._verify_dispute(request, deadline)
         else:
             request_id = request.key.removeprefix(f"{id}/")
-            known = self._streams.guess(id).requests.get(request_id)
-            if known is None or known.phase in OPEN:
-                known = (await self._streams.load(id, until.left_ms())).requests.get(request_id)
-            wish = known.asked if known and known.phase in OPEN else None
-        if wish is not None:
-            await self._payments.fulfilled(id, wish, until)
+            stored = self._streams.get_cached(id).requests.get(request_id)
+            if stored is None or stored.phase in OPEN:
+                stored = (await self._streams.load(id, deadline.left_ms())).requests.get(request_id)
+            command = stored.first_event if stored and stored.phase in OPEN else None
+        if command is not None:
+            await self._payments.execute(id, command, deadline)
         return payment_pb2.NotifyResponse()
 
     async def work(self) -> None:
-        """End what callers have left open, and let expire what nobody goes on with."""
-        await self._payments.alarms.watch(self._payments.look, RING_INTERVAL_S)
+        """Resolve abandoned requests and expire idle payments."""
+        await self._payments.timers.watch(self._payments.on_timer, TIMER_POLL_S)
 
-    async def _dispute(self, request: payment_pb2.NotifyRequest, until: Deadline) -> Event | None:
-        """A dispute, if the provider's ledger has it."""
-        entry = await self._provider.entry(request.entry, until.left_ms())
+    async def _verify_dispute(
+        self, request: payment_pb2.NotifyRequest, deadline: Deadline
+    ) -> PaymentEvent | None:
+        """Return a dispute event only if the provider's ledger confirms it."""
+        entry = await self._provider.entry(request.entry, deadline.left_ms())
         if entry is None or (entry.kind, entry.payment_id) != ("dispute", request.payment_id):
             return None
         amount, id = from_message("amount", entry.amount), f"(entry {entry.entry})"
-        return Event(Step.DISPUTE, Phase.SUCCEEDED, id, self._wall_ms(), amount)
+        return PaymentEvent(PaymentStep.DISPUTE, Phase.SUCCEEDED, id, self._wall_ms(), amount)
 
-    async def _done(
+    async def _execute(
         self,
-        step: Step,
+        step: PaymentStep,
         request: Request,
         amount: Money,
         remark: str,
@@ -159,35 +157,39 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
     ) -> payment_pb2.Payment:
         check_id("payment_id", request.payment_id)
         check_id("request_id", request.request_id)
-        wish = Event(step, Phase.REQUESTED, request.request_id, self._wall_ms(), amount, remark)
-        payment = await self._payments.fulfilled(request.payment_id, wish, Deadline(timeout_ms))
-        return _rendered(request.payment_id, payment)
+        command = PaymentEvent(
+            step, Phase.REQUESTED, request.request_id, self._wall_ms(), amount, remark
+        )
+        payment = await self._payments.execute(request.payment_id, command, Deadline(timeout_ms))
+        return _to_proto(request.payment_id, payment)
 
 
-def _amount(request: payment_pb2.CaptureRequest | payment_pb2.RefundRequest) -> tuple[Money, str]:
-    """An amount and nothing beside it, or all."""
+def _parse_amount(
+    request: payment_pb2.CaptureRequest | payment_pb2.RefundRequest,
+) -> tuple[Money, str]:
+    """Return (amount, remark); an absent amount means all that remains."""
     if not request.HasField("amount"):
         return NO_MONEY, ALL
     return from_message("amount", request.amount), ""
 
 
-def _rendered(payment_id: str, payment: Payment) -> payment_pb2.Payment:
-    told = payment_pb2.Payment(
+def _to_proto(payment_id: str, payment: Payment) -> payment_pb2.Payment:
+    message = payment_pb2.Payment(
         payment_id=payment_id,
         order_id=payment.intent.order_id,
         state=payment_pb2.PaymentState.Value(f"PAYMENT_STATE_{payment.state}"),
-        challenge=payment.remark if payment.state is State.REQUIRES_ACTION else "",
-        decline_reason=payment.remark if payment.state is State.DECLINED else "",
+        challenge=payment.remark if payment.state is PaymentState.REQUIRES_ACTION else "",
+        decline_reason=payment.remark if payment.state is PaymentState.DECLINED else "",
         pending=payment.open is not None,
     )
     if payment.amount != NO_MONEY:
-        told.amount.CopyFrom(as_message(payment.amount))
-        told.captured.CopyFrom(as_message(payment.captured))
-        told.refunded.CopyFrom(as_message(payment.refunded))
-    return told
+        message.amount.CopyFrom(as_message(payment.amount))
+        message.captured.CopyFrom(as_message(payment.captured))
+        message.refunded.CopyFrom(as_message(payment.refunded))
+    return message
 
 
-def _event(number: int, event: Event) -> payment_pb2.PaymentEvent:
+def _event_to_proto(number: int, event: PaymentEvent) -> payment_pb2.PaymentEvent:
     return payment_pb2.PaymentEvent(
         sequence=number,
         kind=event.kind,
@@ -204,6 +206,6 @@ SERVICE = Service(
     needs=("provider", "vault"),
     make=PaymentService,
     register=payment_pb2_grpc.add_PaymentServiceServicer_to_server,
-    tables=(PAYMENTS, ALARMS),
+    tables=(PAYMENTS, TIMERS),
     work=PaymentService.work,
 )

@@ -1,1 +1,1 @@
-"""What others bought beside it."""
+"""Recommendations of products that are bought together."""

@@ -1,29 +1,27 @@
-"""Which products to show beside some: what was bought with them, then what is like them.
-
-bought together (learning.py) ─▶ votes, 1 / (1 + place) ─▶ best first ─┬─▶ the first few
-the same category, then the rest of what is featured ──────────────────┘
-"""
+"""Rank recommendations by co-purchases, falling back to featured products by category."""
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 
-ASKED_MAX = 50
-"""Products that are looked at; further ones are not."""
+INPUT_PRODUCTS_MAX = 50
+"""Input products considered per request; the rest are ignored."""
 LIMIT_DEFAULT, LIMIT_MAX = 5, 50
 
 
-def voted(related: Sequence[Sequence[str]], asked: Collection[str]) -> list[str]:
-    """What several lists recommend together, best first; nothing that was asked with."""
+def merge_rankings(related: Sequence[Sequence[str]], inputs: Collection[str]) -> list[str]:
+    """Merge ranked lists by reciprocal rank, excluding the input products."""
     votes: dict[str, float] = defaultdict(float)
     for others in related:
-        for place, product_id in enumerate(others):
-            votes[product_id] += 1 / (1 + place)
-    known = [id for id in votes if id not in asked]
-    return sorted(known, key=lambda id: (-votes[id], id))
+        for rank, product_id in enumerate(others):
+            votes[product_id] += 1 / (1 + rank)
+    candidates = [id for id in votes if id not in inputs]
+    return sorted(candidates, key=lambda id: (-votes[id], id))
 
 
-def alike(categories: Mapping[str, Collection[str]], asked: Collection[str]) -> list[str]:
-    """Other products, those first that share categories with what was asked with."""
-    wanted = {category for id in asked for category in categories.get(id, ())}
-    others = [id for id in categories if id not in asked]
-    return sorted(others, key=lambda id: (-len(wanted & set(categories[id])), id))
+def rank_by_category(
+    categories: Mapping[str, Collection[str]], inputs: Collection[str]
+) -> list[str]:
+    """Rank other products by the number of categories they share with the inputs."""
+    input_categories = {category for id in inputs for category in categories.get(id, ())}
+    others = [id for id in categories if id not in inputs]
+    return sorted(others, key=lambda id: (-len(input_categories & set(categories[id])), id))

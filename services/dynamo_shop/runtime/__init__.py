@@ -1,1 +1,1 @@
-"""What all services stand on: calls, errors, tables, money, the server. No rule is here."""
+"""The gRPC runtime shared by all services: server, deadlines, error mapping and peers."""

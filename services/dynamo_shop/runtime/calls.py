@@ -1,9 +1,7 @@
-"""What every call of the shop goes through: its deadline, its place among the others, its errors.
+"""Admission control, deadlines and error mapping for every RPC.
 
-call -> counted in -> method(request, milliseconds that it has) -> answer
-                 '-> ShopError, DynamoError --------------------> status
-
-A servicer's methods are written as what happens between, and decorated with `reads` or `changes`.
+Servicer methods take `(request, timeout_ms)`, are decorated with `read_rpc` or `write_rpc`, and
+raise ShopError or DynamoError to fail the call.
 """
 
 import asyncio
@@ -14,119 +12,119 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 from grpc.aio import ServicerContext
 
 from dynamo_client import DynamoError
-from dynamo_shop.domain.errors import Busy, ShopError, Stopping, TooLate
-from dynamo_shop.runtime.failures import status_of
+from dynamo_shop.domain.errors import Busy, DeadlineExpired, ShopError, Stopping
+from dynamo_shop.runtime.failures import build_status
 from dynamo_shop.runtime.metrics import Metrics
 
 TIMEOUT_MS_DEFAULT = 1000
 TIMEOUT_MS_MAX = 60_000
-"""A call may hold its place no longer. Raising it: dead clients hold places longer."""
+"""Raising it lets calls from dead clients occupy a slot for longer."""
 MARGIN_MS_MAX = 40
-"""The store gets a tenth less time than the caller has, at most this, so that an answer with its
-reason arrives before gRPC's bare DEADLINE_EXCEEDED."""
-ROUNDED_UP = 0.01
-"""gRPC tells a server the time that is left to two or three digits, rounded up by at most this."""
+"""The store's timeout is 10% shorter than the caller's, by at most this much, so that a detailed
+error arrives before gRPC's bare DEADLINE_EXCEEDED."""
+GRPC_ROUNDING = 0.01
+"""gRPC rounds the transmitted timeout up by at most this fraction."""
 CALLS_MAX = 512
-"""Calls at once. Raising it: more memory; lowering it: bursts are shed sooner."""
+"""Concurrent calls. Raising it uses more memory; lowering it sheds bursts sooner."""
 
 AnyRequest = TypeVar("AnyRequest")
 AnyResponse = TypeVar("AnyResponse")
 Context: TypeAlias = ServicerContext[AnyRequest, AnyResponse]
 
 
-class Answering(Protocol):
-    """A servicer."""
-
+class Servicer(Protocol):
     calls: "Calls"
 
 
-AnyServicer = TypeVar("AnyServicer", bound=Answering)
+AnyServicer = TypeVar("AnyServicer", bound=Servicer)
 Method: TypeAlias = Callable[[AnyServicer, AnyRequest, float], Awaitable[AnyResponse]]
-"""(servicer, request, milliseconds that it has) -> answer. Raises ShopError, DynamoError."""
+"""(servicer, request, timeout_ms) -> response."""
 Handler: TypeAlias = Callable[
     [AnyServicer, AnyRequest, Context[AnyRequest, AnyResponse]], Coroutine[Any, Any, AnyResponse]
 ]
 
 
-def reads(
+def read_rpc(
     method: Method[AnyServicer, AnyRequest, AnyResponse],
 ) -> Handler[AnyServicer, AnyRequest, AnyResponse]:
-    """A method of gRPC that changes nothing."""
-    return _handler(method, False)
+    """Decorate an RPC that changes nothing."""
+    return _wrap_method(method, False)
 
 
-def changes(
+def write_rpc(
     method: Method[AnyServicer, AnyRequest, AnyResponse],
 ) -> Handler[AnyServicer, AnyRequest, AnyResponse]:
-    """A method of gRPC whose failures say whether it may have been applied."""
-    return _handler(method, True)
+    """Decorate an RPC whose errors report whether the write may have been applied."""
+    return _wrap_method(method, True)
 
 
-def _handler(
+def _wrap_method(
     method: Method[AnyServicer, AnyRequest, AnyResponse], writes: bool
 ) -> Handler[AnyServicer, AnyRequest, AnyResponse]:
     @wraps(method)
     async def handler(
         self: AnyServicer, request: AnyRequest, context: Context[AnyRequest, AnyResponse]
     ) -> AnyResponse:
-        return await self.calls.answer(context, lambda ms: method(self, request, ms), writes=writes)
+        return await self.calls.handle(context, lambda ms: method(self, request, ms), writes=writes)
 
     return handler
 
 
 class Calls:
-    """All calls underway in one process; they can be waited for."""
+    """Tracks and limits the in-flight calls of one process."""
 
     def __init__(self, calls_max: int = CALLS_MAX) -> None:
         self.calls_max = calls_max
         self.metrics = Metrics()
-        self._open = 0
+        self._in_flight = 0
         self._stopping = False
         self._idle = asyncio.Event()
         self._idle.set()
 
-    async def drained(self) -> None:
-        """Refuse calls from now on, and return once none is open."""
+    async def drain(self) -> None:
+        """Reject new calls and wait for in-flight calls to finish."""
         self._stopping = True
         await self._idle.wait()
 
-    async def answer(
+    async def handle(
         self,
         context: Context[AnyRequest, AnyResponse],
-        act: Callable[[float], Awaitable[AnyResponse]],
+        action: Callable[[float], Awaitable[AnyResponse]],
         *,
         writes: bool,
     ) -> AnyResponse:
-        """`act` with the time it has, or the end of the call with a status."""
+        """Run `action(timeout_ms)` and turn its errors into a gRPC status."""
         try:
-            timeout_ms = self._entered(context)
-            return await act(timeout_ms)
+            timeout_ms = self._admit(context)
+            return await action(timeout_ms)
         except (ShopError, DynamoError) as error:
-            await context.abort_with_status(status_of(error, writes))
+            await context.abort_with_status(build_status(error, writes))
 
-    def _entered(self, context: Context[AnyRequest, AnyResponse]) -> float:
-        """Count the call in until its last byte is sent; raises Stopping, Busy, TooLate."""
+    def _admit(self, context: Context[AnyRequest, AnyResponse]) -> float:
+        """Take a slot until the response is sent; return the timeout in ms."""
         if self._stopping:
-            raise Stopping("the service is stopping; ask another")
-        if self._open >= self.calls_max:
-            raise Busy(f"{self.calls_max} calls are underway; try again later")
-        self._open += 1
+            raise Stopping("the service is shutting down; retry on another instance")
+        if self._in_flight >= self.calls_max:
+            raise Busy(f"{self.calls_max} calls are in flight; retry later")
+        self._in_flight += 1
         self._idle.clear()
-        context.add_done_callback(self._left)  # type: ignore[arg-type]  # stubs want a class
-        timeout_ms = timeout_of(context.time_remaining())
+        context.add_done_callback(self._release)  # type: ignore[arg-type]  # stubs want a class
+        timeout_ms = store_timeout_ms(context.time_remaining())
         if timeout_ms <= 0:
-            raise TooLate("the deadline had passed on arrival")
+            raise DeadlineExpired(
+                "the deadline expired before the call arrived; use a longer timeout"
+            )
         return timeout_ms
 
-    def _left(self, _: object) -> None:
-        self._open -= 1
-        if not self._open:
+    def _release(self, _: object) -> None:
+        self._in_flight -= 1
+        if not self._in_flight:
             self._idle.set()
 
 
-def timeout_of(remaining_s: float | None) -> float:
-    """The milliseconds that the store gets of what a caller still has; None: no deadline."""
+def store_timeout_ms(remaining_s: float | None) -> float:
+    """Derive the store's timeout from the caller's remaining time (None: no deadline)."""
     if remaining_s is None:
         return TIMEOUT_MS_DEFAULT
-    remaining_ms = min(remaining_s * 1000 * (1 - ROUNDED_UP), float(TIMEOUT_MS_MAX))
+    remaining_ms = min(remaining_s * 1000 * (1 - GRPC_ROUNDING), float(TIMEOUT_MS_MAX))
     return remaining_ms - min(remaining_ms / 10, MARGIN_MS_MAX)

@@ -1,29 +1,32 @@
-"""The same for many things, some at a time: what goes together shares packets and syncs."""
+"""Bounded concurrency. Concurrent store requests share packets and disk syncs."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
-Thing = TypeVar("Thing")
+T = TypeVar("T")
 
 
 async def for_each(
-    things: Sequence[Thing], act: Callable[[Thing], Awaitable[object]], at_once: int
+    items: Sequence[T], action: Callable[[T], Awaitable[object]], concurrency: int
 ) -> None:
-    """Begun in their order. After a failure no more is begun; it is raised when those underway have
-    ended, so that nothing goes on behind the back of who cleans up."""
-    waiting = iter(things)
+    """Run `action` on each item, starting them in order.
+
+    After a failure no more start. The first error is raised once the running ones have finished, so
+    none races with the caller's cleanup.
+    """
+    waiting = iter(items)
     failures: list[Exception] = []
 
     async def work() -> None:
         try:
-            for thing in waiting:
+            for item in waiting:
                 if not failures:
-                    await act(thing)
+                    await action(item)
         except Exception as error:
             failures.append(error)
 
-    workers = min(at_once, len(things))
+    workers = min(concurrency, len(items))
     await (asyncio.gather(*(work() for _ in range(workers))) if workers > 1 else work())
     if failures:
         raise failures[0]

@@ -1,9 +1,9 @@
-"""Every error as a gRPC status: a code, a sentence, and details for programs.
+"""Translate errors to and from gRPC statuses with these details:
 
-every error  -> google.rpc.ErrorInfo: a reason, and of a change what became of it
-Refused      -> google.rpc.BadRequest: the field
-Unavailable  -> dynamo.v1.FailureInfo: the counts and causes of the store
-Busy, …      -> google.rpc.RetryInfo: how long to wait
+every error      google.rpc.ErrorInfo: the reason and, for a write, its outcome
+InvalidArgument  google.rpc.BadRequest: the field
+Unavailable      dynamo.v1.FailureInfo: the store's replica counts and causes
+Busy and others  google.rpc.RetryInfo: the backoff
 """
 
 from collections.abc import Iterator
@@ -34,30 +34,30 @@ from dynamo_client import (
 from dynamo_protos import kv_pb2
 from dynamo_shop.domain.errors import (
     Busy,
-    Full,
-    NotThere,
+    DeadlineExpired,
+    FailedPrecondition,
+    Indeterminate,
+    InProgress,
+    InvalidArgument,
+    LimitExceeded,
+    NotFound,
     PeerFailed,
-    Precluded,
-    Refused,
     ShopError,
     Stopping,
-    TooLate,
-    Underway,
-    Unreadable,
-    Unsettled,
+    UnreadableValue,
 )
 
 STATUS: tuple[tuple[type[Exception], StatusCode], ...] = (
-    (Refused, StatusCode.INVALID_ARGUMENT),
-    (NotThere, StatusCode.NOT_FOUND),
-    (Precluded, StatusCode.FAILED_PRECONDITION),
-    (Underway, StatusCode.ABORTED),
-    (Full, StatusCode.RESOURCE_EXHAUSTED),
+    (InvalidArgument, StatusCode.INVALID_ARGUMENT),
+    (NotFound, StatusCode.NOT_FOUND),
+    (FailedPrecondition, StatusCode.FAILED_PRECONDITION),
+    (InProgress, StatusCode.ABORTED),
+    (LimitExceeded, StatusCode.RESOURCE_EXHAUSTED),
     (Busy, StatusCode.RESOURCE_EXHAUSTED),
     (Stopping, StatusCode.UNAVAILABLE),
-    (TooLate, StatusCode.DEADLINE_EXCEEDED),
-    (Unsettled, StatusCode.DEADLINE_EXCEEDED),
-    (Unreadable, StatusCode.DATA_LOSS),
+    (DeadlineExpired, StatusCode.DEADLINE_EXCEEDED),
+    (Indeterminate, StatusCode.DEADLINE_EXCEEDED),
+    (UnreadableValue, StatusCode.DATA_LOSS),
     (DeadlineExceeded, StatusCode.DEADLINE_EXCEEDED),
     (Overloaded, StatusCode.RESOURCE_EXHAUSTED),
     (Unavailable, StatusCode.UNAVAILABLE),
@@ -69,23 +69,23 @@ STATUS: tuple[tuple[type[Exception], StatusCode], ...] = (
     (DynamoError, StatusCode.INTERNAL),
     (ShopError, StatusCode.INTERNAL),
 )
-"""The first row that fits counts. What the store calls an invalid request is none of the caller's:
-the rules have looked at that; so it is INTERNAL."""
+"""The first match wins. The store's InvalidRequest maps to INTERNAL: the service has already
+validated the caller's input, so the fault is its own."""
 
-REFUSALS = ("FAILED_PRECONDITION", "INVALID_ARGUMENT", "NOT_FOUND")
-"""Codes of what was not done, and will not be if it is asked for again."""
+PERMANENT_CODES = ("FAILED_PRECONDITION", "INVALID_ARGUMENT", "NOT_FOUND")
+"""Codes that mean the request was not applied and a retry will not help."""
 
 DOMAIN = "shop.v1"
 RETRY_AFTER_MS = 50
-"""What a caller is asked to wait where the shop itself is busy."""
-REPEAT = "; repeat the call to be sure"
+"""Backoff suggested when the shop itself is overloaded."""
+RETRY_SUFFIX = "; repeat the call to be sure"
+"""Released services match this suffix to avoid appending it twice; do not reword it."""
 MESSAGE_BYTES_MAX = 1024
 OPERATION_CHARS_MAX = 4096
-"""Trailers above 8 KiB would be refused as a whole."""
+"""gRPC rejects trailers above 8 KiB entirely."""
 
 
 def code_of(error: Exception) -> StatusCode:
-    """The status code of an error of the shop or the store."""
     if isinstance(error, OutcomeUnknown):
         late = isinstance(error.failure.error(), DeadlineExceeded)
         return StatusCode.DEADLINE_EXCEEDED if late else StatusCode.UNAVAILABLE
@@ -94,13 +94,13 @@ def code_of(error: Exception) -> StatusCode:
     return next(code for kind, code in STATUS if isinstance(error, kind))
 
 
-def status_of(error: DynamoError | ShopError, writes: bool) -> grpc.Status:
-    """What `abort_with_status` wants; `writes`: the call changes something."""
+def build_status(error: DynamoError | ShopError, writes: bool) -> grpc.Status:
+    """Build the status for `abort_with_status`. `writes` adds the write outcome."""
     message = str(error)
-    if _is_open(error) and not message.endswith(REPEAT):  # another service may have said it
-        message += REPEAT
+    if _is_outcome_unknown(error) and not message.endswith(RETRY_SUFFIX):
+        message += RETRY_SUFFIX
     message = message.encode()[:MESSAGE_BYTES_MAX].decode(errors="ignore")
-    details = [_packed(detail) for detail in _details(error, writes)]
+    details = [_pack(detail) for detail in _build_details(error, writes)]
     status: grpc.Status = rpc_status.to_status(
         Status(code=code_of(error).value[0], message=message, details=details)
     )
@@ -108,30 +108,34 @@ def status_of(error: DynamoError | ShopError, writes: bool) -> grpc.Status:
 
 
 @contextmanager
-def once_begun() -> Iterator[None]:
-    """Around what follows the first write of a change: a part of it is there, and will go on or be
-    taken back by itself. So a failure, whatever it was, leaves the outcome unknown."""
+def after_first_write() -> Iterator[None]:
+    """Wrap the steps after an operation's first write, marking failures as outcome unknown.
+
+    The partial write will be completed or rolled back later, so "not applied" would be wrong.
+    """
     try:
         yield
-    except (OutcomeUnknown, Refused, NotThere, Precluded):
+    except (OutcomeUnknown, InvalidArgument, NotFound, FailedPrecondition):
         raise
     except ShopError as error:
         error.unknown = True
         raise
     except DynamoError as error:
-        raise Unsettled(f"it was begun and is not over: {error}") from error
+        raise Indeterminate(f"the operation started but did not finish: {error}") from error
 
 
-def _details(error: DynamoError | ShopError, writes: bool) -> Iterator[Message]:
+def _build_details(error: DynamoError | ShopError, writes: bool) -> Iterator[Message]:
     reason = error.reason if isinstance(error, ShopError) else error.kind.upper().replace(" ", "_")
-    known = {"outcome": "unknown" if _is_open(error) else "not applied"} if writes else {}
-    yield ErrorInfo(reason=reason, domain=DOMAIN, metadata=known)
-    if isinstance(error, Refused):
+    metadata = (
+        {"outcome": "unknown" if _is_outcome_unknown(error) else "not applied"} if writes else {}
+    )
+    yield ErrorInfo(reason=reason, domain=DOMAIN, metadata=metadata)
+    if isinstance(error, InvalidArgument):
         violation = BadRequest.FieldViolation(field=error.field, description=str(error))
         yield BadRequest(field_violations=[violation])
-    wait_ms = RETRY_AFTER_MS if isinstance(error, Busy | Underway) else 0
+    wait_ms = RETRY_AFTER_MS if isinstance(error, Busy | InProgress) else 0
     if isinstance(error, Unavailable):
-        yield _info(error, writes)
+        yield _build_failure_info(error, writes)
         wait_ms = error.failure.retry_after_ms
     if wait_ms:
         wait = Duration()
@@ -139,12 +143,11 @@ def _details(error: DynamoError | ShopError, writes: bool) -> Iterator[Message]:
         yield RetryInfo(retry_delay=wait)
 
 
-def _is_open(error: DynamoError | ShopError) -> bool:
-    """Whether a change may have been applied."""
+def _is_outcome_unknown(error: DynamoError | ShopError) -> bool:
     return error.unknown if isinstance(error, ShopError) else isinstance(error, OutcomeUnknown)
 
 
-def _info(error: Unavailable, writes: bool) -> kv_pb2.FailureInfo:
+def _build_failure_info(error: Unavailable, writes: bool) -> kv_pb2.FailureInfo:
     failure = error.failure
     outcome: kv_pb2.Outcome.ValueType = kv_pb2.OUTCOME_UNSPECIFIED
     if writes:
@@ -163,21 +166,20 @@ def _info(error: Unavailable, writes: bool) -> kv_pb2.FailureInfo:
     )
 
 
-def _packed(message: Message) -> Any:
+def _pack(message: Message) -> Any:
     packed = Any()
     packed.Pack(message)
     return packed
 
 
 def peer_error(error: grpc.aio.AioRpcError) -> PeerFailed:
-    """What another service of the shop answered, as an error of ours. Without an answer, or where
-    it cannot say more, a change may have been applied."""
-    known = ErrorInfo()
-    with suppress(ValueError):  # the status says something else than its details
+    """Convert a peer's status. A missing or ambiguous response leaves the outcome unknown."""
+    info = ErrorInfo()
+    with suppress(ValueError):  # the status code and its details disagree
         status = rpc_status.from_call(error)
         for detail in status.details if status else ():
-            detail.Unpack(known)
-    unsaid = "not applied" if error.code().name in REFUSALS else "unknown"
-    unknown = known.metadata.get("outcome", unsaid) == "unknown"
-    reason = known.reason or error.code().name
+            detail.Unpack(info)
+    default_outcome = "not applied" if error.code().name in PERMANENT_CODES else "unknown"
+    unknown = info.metadata.get("outcome", default_outcome) == "unknown"
+    reason = info.reason or error.code().name
     return PeerFailed(error.code().name, reason, error.details() or reason, unknown)

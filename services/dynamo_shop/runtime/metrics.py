@@ -1,7 +1,7 @@
-"""What a process of the shop tells Prometheus: its calls, by method and status.
+"""Prometheus metrics of a shop process.
 
-Labels are names of methods and of codes. Nothing that a caller says becomes one, so there is a
-fixed number of them, and none holds a secret.
+Labels are method names and status codes, never caller input, so their cardinality is fixed and they
+cannot leak secrets.
 """
 
 from collections.abc import Iterator
@@ -12,35 +12,32 @@ from prometheus_client import CollectorRegistry, Histogram, ProcessCollector, st
 from dynamo_shop.domain.errors import CannotServe
 
 BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10)
-"""What carts and checkouts promise, 50 and 500 ms, are borders."""
+"""Includes the latency targets of carts (50 ms) and checkout (500 ms)."""
 
 
 class Metrics:
-    """Of one server."""
-
     def __init__(self) -> None:
         self._registry = CollectorRegistry()
         ProcessCollector(registry=self._registry)
         self._calls = Histogram(
             "shop_call_seconds",
-            "How long calls took, by method and by the status with which they ended.",
+            "RPC latency by method and status code.",
             ("method", "code"),
             registry=self._registry,
             buckets=BUCKETS_S,
         )
 
-    def ended(self, method: str, code: str, seconds: float) -> None:
-        """One call more."""
+    def observe(self, method: str, code: str, seconds: float) -> None:
         self._calls.labels(method, code).observe(seconds)
 
     @contextmanager
-    def served(self, host: str, port: int) -> Iterator[int]:
-        """Over HTTP meanwhile; at which port. Raises CannotServe."""
+    def serve_http(self, host: str, port: int) -> Iterator[int]:
+        """Serve /metrics within the context and yield the port. Raises CannotServe."""
         try:
             server, thread = start_http_server(port, host, self._registry)
         except OSError as error:
-            told = f"{host}:{port} cannot be used for metrics: {error.strerror}"
-            raise CannotServe(told) from error
+            message = f"cannot listen on {host}:{port}: {error.strerror}; change --metrics-port"
+            raise CannotServe(message) from error
         try:
             yield server.server_port
         finally:

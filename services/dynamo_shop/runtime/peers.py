@@ -1,8 +1,6 @@
-"""The other services, by name: one connection to each address, a deadline for every call.
+"""gRPC clients for other services: one channel per address, a deadline on every call.
 
-    host.peers.stub("inventory", InventoryServiceStub)      asked(stub.Reserve, request, timeout_ms)
-
-No service imports another one: what they know of each other are the .proto files.
+Services never import each other; they share only the .proto files.
 """
 
 import asyncio
@@ -18,26 +16,25 @@ from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import peer_error
 
 Stub = TypeVar("Stub")
-Answer = TypeVar("Answer")
+Response = TypeVar("Response")
 
-PASSING = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
-"""With these the same request may go well a moment later."""
-CALL_MS, AGAIN_MS = 5_000, 100
-"""Of one attempt, and between two."""
+RETRYABLE_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
+ATTEMPT_TIMEOUT_MS, RETRY_DELAY_MS = 5_000, 100
+"""Timeout of one attempt, and the pause between attempts."""
 
-_ARGUMENTS = [("grpc.enable_retries", 0), ("grpc.max_reconnect_backoff_ms", 1_000)]
-"""Who calls repeats, with the same request id; gRPC must not do so by itself. And who was away for
-long is found a second after it is back; by itself gRPC looks every two minutes then."""
+_CHANNEL_OPTIONS = [("grpc.enable_retries", 0), ("grpc.max_reconnect_backoff_ms", 1_000)]
+"""Callers retry with the same request id, so gRPC must not. The backoff cap reconnects within a
+second after a long outage; gRPC's default grows to two minutes."""
 
 
 class Peers:
-    """Where the others are: `HOST:PORT` by name, and where all are that have no name here."""
+    """Maps service names to `HOST:PORT`; names not in `others` use `default`."""
 
     def __init__(self, default: str = "", others: Mapping[str, str] | None = None) -> None:
         self._default, self._others = default, dict(others or {})
         self._channels: dict[str, grpc.aio.Channel] = {}
-        self._here: frozenset[str] | None = None
-        """The services at the default address, where that is known."""
+        self._local: frozenset[str] | None = None
+        """The services at the default address, if known."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -51,62 +48,64 @@ class Peers:
         for channel in self._channels.values():
             await channel.close()
 
-    def found_at(self, address: str, names: Iterable[str]) -> None:
-        """From now on these services are here, unless they have an address of their own."""
+    def register_local(self, address: str, names: Iterable[str]) -> None:
+        """Register the services of this process. Explicit addresses take precedence."""
         if not self._default:
-            self._default, self._here = address, frozenset(names)
+            self._default, self._local = address, frozenset(names)
 
     def missing(self, *names: str) -> list[str]:
-        """Those of these that are neither in this process nor said to be elsewhere."""
-        if self._here is None:
+        """Return the names that are neither local nor configured."""
+        if self._local is None:
             return []
-        return [name for name in names if name not in self._here and name not in self._others]
+        return [name for name in names if name not in self._local and name not in self._others]
 
     def address(self, name: str) -> str:
-        """Where a service is; also one that does not speak gRPC, such as `smtp`."""
+        """Return a peer's address. The peer need not use gRPC (`smtp`)."""
         return self._others.get(name, self._default)
 
     def stub(self, name: str, kind: Callable[[grpc.aio.Channel], Stub]) -> Stub:
-        """A stub for a service, over the one connection to where it is."""
+        """Return a stub on the shared channel to the service."""
         if self.missing(name):
-            return cast(Stub, _Nowhere(name))
+            return cast(Stub, _MissingStub(name))
         address = self.address(name)
         if address not in self._channels:
-            self._channels[address] = grpc.aio.insecure_channel(address, options=_ARGUMENTS)
+            self._channels[address] = grpc.aio.insecure_channel(address, options=_CHANNEL_OPTIONS)
         return kind(self._channels[address])
 
 
-def nowhere(names: Iterable[str]) -> PeerFailed:
-    """What a call is told that needs peers which are missing."""
-    told = f"neither served by this process nor named by --peer NAME=HOST:PORT: {', '.join(names)}"
-    return PeerFailed("UNAVAILABLE", "PEER_MISSING", told, unknown=False)
+def missing_peers_error(names: Iterable[str]) -> PeerFailed:
+    """Build the error for a call that needs unconfigured peers."""
+    message = (
+        f"neither served by this process nor named by --peer NAME=HOST:PORT: {', '.join(names)}"
+    )
+    return PeerFailed("UNAVAILABLE", "PEER_MISSING", message, unknown=False)
 
 
-async def asked(
-    method: Callable[..., Awaitable[Answer]], request: Any, timeout_ms: float
-) -> Answer:
-    """The answer of another service. Raises PeerFailed."""
+async def call_peer(
+    method: Callable[..., Awaitable[Response]], request: Any, timeout_ms: float
+) -> Response:
+    """Call another service once. Raises PeerFailed."""
     try:
         return await method(request, timeout=timeout_ms / 1000)
     except grpc.aio.AioRpcError as error:
         raise peer_error(error) from None
 
 
-async def patiently(
-    method: Callable[..., Awaitable[Answer]], request: Any, until: Deadline
-) -> Answer:
-    """The same, asked again while something passing is in the way. Raises PeerFailed, Unsettled."""
+async def call_with_retries(
+    method: Callable[..., Awaitable[Response]], request: Any, deadline: Deadline
+) -> Response:
+    """Retry transient failures until the deadline. Raises PeerFailed or Indeterminate."""
     while True:
         try:
-            return await asked(method, request, min(CALL_MS, until.left_ms()))
+            return await call_peer(method, request, min(ATTEMPT_TIMEOUT_MS, deadline.left_ms()))
         except PeerFailed as error:
-            if error.code not in PASSING or until.is_over(AGAIN_MS):
+            if error.code not in RETRYABLE_CODES or deadline.is_over(RETRY_DELAY_MS):
                 raise
-        await asyncio.sleep(AGAIN_MS / 1000)
+        await asyncio.sleep(RETRY_DELAY_MS / 1000)
 
 
-class _Nowhere:
-    """The stub of a missing service: every method says so."""
+class _MissingStub:
+    """Stub of an unconfigured service; every method raises PEER_MISSING."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -115,4 +114,4 @@ class _Nowhere:
         return self._refuse
 
     async def _refuse(self, request: object, timeout: float) -> None:
-        raise nowhere([self._name])
+        raise missing_peers_error([self._name])

@@ -1,4 +1,4 @@
-"""What every process of the shop does: say when it is ready, and end when it is told to."""
+"""Process plumbing: event loop, ready file and shutdown signals."""
 
 import asyncio
 import gc
@@ -12,16 +12,16 @@ from typing import Any
 
 import uvloop
 
-GARBAGE_OBJECTS = 20_000
-"""New objects between two searches for cycles. Lowering it: calls underway are searched again and
-again; raising it: more memory, and longer pauses."""
+GC_THRESHOLD = 20_000
+"""Allocations between garbage collections. Lowering it rescans in-flight calls more often; raising
+it uses more memory and lengthens pauses."""
 
 
 def run_server(serving: Coroutine[Any, Any, None]) -> None:
-    """Be a process that answers calls: on the quick loop, and what was imported is no garbage."""
+    """Run a server on uvloop, excluding import-time objects from garbage collection."""
     before = gc.get_threshold()
     gc.freeze()
-    gc.set_threshold(GARBAGE_OBJECTS)
+    gc.set_threshold(GC_THRESHOLD)
     try:
         uvloop.run(serving)
     finally:
@@ -31,7 +31,7 @@ def run_server(serving: Coroutine[Any, Any, None]) -> None:
 
 @contextmanager
 def ready_file(file: Path | None, host: str, port: int) -> Iterator[None]:
-    """A file that is there, complete, while the process answers."""
+    """Create the ready file atomically and remove it on exit."""
     if file is None:
         yield
         return
@@ -43,21 +43,21 @@ def ready_file(file: Path | None, host: str, port: int) -> Iterator[None]:
 
 
 def write_whole(file: Path, text: str) -> None:
-    """Nobody ever sees a part of it."""
-    fresh = file.with_name(f"{file.name}.{os.getpid()}")
-    fresh.write_text(text, encoding="utf-8")
-    fresh.replace(file)
+    """Replace the file so that readers never see partial content."""
+    temporary = file.with_name(f"{file.name}.{os.getpid()}")
+    temporary.write_text(text, encoding="utf-8")
+    temporary.replace(file)
 
 
 def stop_signal() -> "asyncio.Future[None]":
-    """Done at the first SIGTERM or SIGINT."""
+    """Return a future that completes on the first SIGTERM or SIGINT."""
     loop = asyncio.get_running_loop()
     stop: asyncio.Future[None] = loop.create_future()
 
-    def stopped() -> None:
+    def on_signal() -> None:
         if not stop.done():
             stop.set_result(None)
 
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stopped)
+        loop.add_signal_handler(number, on_signal)
     return stop

@@ -1,7 +1,7 @@
-"""`dynamo-shop serve`: some services in one process, until SIGTERM or Ctrl-C, then drain.
+"""Run services in one process until SIGTERM or Ctrl-C, then drain.
 
-While the store has no quorum for a read, health says NOT_SERVING: a load balancer may then prefer
-another process, and calls that come all the same are told why.
+Health is NOT_SERVING while the store lacks a read quorum, so a load balancer can prefer another
+process. Calls are still accepted and return the store's error.
 """
 
 import asyncio
@@ -14,43 +14,45 @@ import structlog
 
 from dynamo_client import connect
 from dynamo_shop.runtime.calls import Calls
-from dynamo_shop.runtime.peers import Peers, nowhere
+from dynamo_shop.runtime.peers import Peers, missing_peers_error
 from dynamo_shop.runtime.process import ready_file, stop_signal
 from dynamo_shop.runtime.server import ShopServer, start_server
-from dynamo_shop.runtime.service import Host, Running, Service
+from dynamo_shop.runtime.service import RunningService, Service, ServiceHost
 from dynamo_shop.store.tables import Tables, open_tables
 
 GRACE_S = 10.0
-"""What calls underway get at the end. Raising it: a stop may take longer."""
+"""Time for in-flight calls at shutdown. Raising it can delay the exit."""
 PROBE_INTERVAL_S, PROBE_TIMEOUT_MS = 1.0, 1000
 
 
 class ServeOptions(NamedTuple):
-    """What the command line said."""
-
     services: Sequence[Service]
     seeds: str
     host: str
     port: int
     peers: Mapping[str, str] = {}
-    """Where services of other processes are, `HOST:PORT` by name; by default they are here."""
+    """`HOST:PORT` by service name; other services are expected in this process."""
     ready_file: Path | None = None
     metrics_port: int | None = None
 
 
-async def serve(options: ServeOptions) -> None:
+async def run_services(options: ServeOptions) -> None:
     """Serve until a signal. Raises CannotServe, DynamoError."""
     log, stop = structlog.get_logger(), stop_signal()
     async with AsyncExitStack() as stack:
-        tables = await stack.enter_async_context(_tables(options))
+        tables = await stack.enter_async_context(_connect_tables(options))
         peers = await stack.enter_async_context(Peers(others=options.peers))
-        world = Host(Calls(), tables, peers)
+        service_host = ServiceHost(Calls(), tables, peers)
         if options.metrics_port is not None:
-            stack.enter_context(world.calls.metrics.served(options.host, options.metrics_port))
-        server = await start_server(options.services, world, options.host, options.port)
+            stack.enter_context(
+                service_host.calls.metrics.serve_http(options.host, options.metrics_port)
+            )
+        server = await start_server(options.services, service_host, options.host, options.port)
         stack.push_async_callback(server.stop, GRACE_S)
-        await stack.enter_async_context(_working(_able(server.running, peers)))
-        await stack.enter_async_context(_watched(server, tables))
+        await stack.enter_async_context(
+            _run_background_tasks(_select_runnable(server.running, peers))
+        )
+        await stack.enter_async_context(_monitor_health(server, tables))
         with ready_file(options.ready_file, options.host, server.port):
             log.info("serving", host=options.host, port=server.port)
             await stop
@@ -58,8 +60,8 @@ async def serve(options: ServeOptions) -> None:
 
 
 @asynccontextmanager
-async def _tables(options: ServeOptions) -> AsyncIterator[Tables]:
-    """What the services need; where that is nothing, no cluster is asked."""
+async def _connect_tables(options: ServeOptions) -> AsyncIterator[Tables]:
+    """Open the services' tables, connecting to the cluster only if there are any."""
     needed = [spec for service in options.services for spec in service.tables]
     if not needed:
         yield Tables(None, {})
@@ -68,24 +70,25 @@ async def _tables(options: ServeOptions) -> AsyncIterator[Tables]:
         yield await open_tables(database, needed)
 
 
-def _able(running: Sequence[Running], peers: Peers) -> list[Running]:
-    """Those that have all their peers. Others would take work from processes that can finish it."""
-    able = []
+def _select_runnable(running: Sequence[RunningService], peers: Peers) -> list[RunningService]:
+    """Select the services that have all their peers. The others must not claim background work that
+    they cannot finish."""
+    runnable = []
     for each in running:
         if missing := peers.missing(*each.service.needs):
-            told = f"calls of {each.service.name} fail where they need what is {nowhere(missing)}"
-            structlog.get_logger().warning(told)
+            message = f"{each.service.name} needs services that are {missing_peers_error(missing)}"
+            structlog.get_logger().warning(message)
         else:
-            able.append(each)
-    return able
+            runnable.append(each)
+    return runnable
 
 
 @asynccontextmanager
-async def _working(running: Sequence[Running]) -> AsyncIterator[None]:
-    """What services do beside calls goes on meanwhile."""
+async def _run_background_tasks(running: Sequence[RunningService]) -> AsyncIterator[None]:
+    """Run the services' background tasks within the context."""
     loop = asyncio.get_running_loop()
     tasks = [
-        loop.create_task(_work(service, servicer), name=service.name)
+        loop.create_task(_run_with_restarts(service, servicer), name=service.name)
         for service, servicer in running
         if service.work is not None
     ]
@@ -98,23 +101,23 @@ async def _working(running: Sequence[Running]) -> AsyncIterator[None]:
             await asyncio.wait(tasks)
 
 
-async def _work(service: Service, servicer: object) -> None:
-    """A defect in one service's work must not end the others; it is begun again, and told."""
-    assert service.work is not None, "only those are begun"
+async def _run_with_restarts(service: Service, servicer: object) -> None:
+    """Log and restart a failed background task, so that it cannot stop other services."""
+    assert service.work is not None, "the service has no background task"
     while True:
         try:
             await service.work(servicer)
         except Exception:
-            structlog.get_logger().exception("the work failed", service=service.name)
+            structlog.get_logger().exception("background task failed", service=service.name)
         await asyncio.sleep(PROBE_INTERVAL_S)
 
 
 @asynccontextmanager
-async def _watched(server: ShopServer, tables: Tables) -> AsyncIterator[None]:
-    """Health follows the store, from the first look on."""
-    serving = await tables.answers(PROBE_TIMEOUT_MS)
+async def _monitor_health(server: ShopServer, tables: Tables) -> AsyncIterator[None]:
+    """Probe the store now and periodically, and report the result as gRPC health."""
+    serving = await tables.is_available(PROBE_TIMEOUT_MS)
     await server.set_serving(serving)
-    watch = asyncio.get_running_loop().create_task(_watch(server, tables, serving))
+    watch = asyncio.get_running_loop().create_task(_probe_store(server, tables, serving))
     try:
         yield
     finally:
@@ -122,11 +125,11 @@ async def _watched(server: ShopServer, tables: Tables) -> AsyncIterator[None]:
         await asyncio.wait([watch])
 
 
-async def _watch(server: ShopServer, tables: Tables, serving: bool) -> None:
+async def _probe_store(server: ShopServer, tables: Tables, serving: bool) -> None:
     while True:
         await asyncio.sleep(PROBE_INTERVAL_S)
-        answers = await tables.answers(PROBE_TIMEOUT_MS)
-        if answers is not serving:
-            structlog.get_logger().warning("the store", answers=answers)
-            await server.set_serving(answers)
-        serving = answers
+        available = await tables.is_available(PROBE_TIMEOUT_MS)
+        if available is not serving:
+            structlog.get_logger().warning("store availability changed", answers=available)
+            await server.set_serving(available)
+        serving = available

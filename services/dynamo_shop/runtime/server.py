@@ -1,9 +1,7 @@
-"""The gRPC server: services on one port, with health and reflection beside them.
+"""The gRPC server: services, health and reflection on one port.
 
-    started -> NOT_SERVING --set_serving(True)--> SERVING --stop(grace)--> NOT_SERVING, drained
-
-Everything a client can make this process hold has a bound; at it calls and messages are refused
-(RESOURCE_EXHAUSTED), connections closed.
+Every resource that a client can consume is bounded. Excess calls and oversized messages get
+RESOURCE_EXHAUSTED; excess connections are closed.
 """
 
 import asyncio
@@ -17,25 +15,25 @@ from grpc_reflection.v1alpha import reflection
 
 from dynamo_shop.domain.errors import CannotServe
 from dynamo_shop.runtime.calls import Calls
-from dynamo_shop.runtime.parsing import Parsing
-from dynamo_shop.runtime.service import Host, Running, Service
+from dynamo_shop.runtime.parsing import ParsingInterceptor
+from dynamo_shop.runtime.service import RunningService, Service, ServiceHost
 
 OVERALL = ""
-"""The name under which health knows the whole server."""
+"""The health service's name for the whole server."""
 OTHER_CALLS_MAX = 128
-"""Calls of health and reflection on top of the shop's. Lowering it: fewer watchers of health."""
+"""Extra slots for health and reflection. Lowering it allows fewer health watchers."""
 CALLS_PER_CONNECTION_MAX = 256
 CONNECTIONS_MAX = 1024
 MESSAGE_BYTES_MAX = 4 << 20
-"""Above the largest legal message, so that bounds are told by rules and not by the transport."""
+"""Above the largest valid request, so that validation reports limits before the transport does."""
 KEEPALIVE_MS = 20_000
 IDLE_MS = 300_000
 HANDSHAKE_TIMEOUT_MS = 5000
-"""A connection must speak HTTP/2 within this."""
-LAST_WORDS_S = 0.1
-"""For refusals and watchers at the very end, while nobody can connect any more."""
+"""Time allowed for the HTTP/2 handshake."""
+FLUSH_GRACE_S = 0.1
+"""Time to flush rejections and health updates after the listener closes."""
 
-_ARGUMENTS = [
+_SERVER_OPTIONS = [
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_concurrent_streams", CALLS_PER_CONNECTION_MAX),
@@ -52,67 +50,69 @@ _ARGUMENTS = [
 
 
 class ShopServer:
-    """A listening server; `start_server` makes it."""
+    """A listening server, created by `start_server`."""
 
     def __init__(
         self,
         server: grpc.aio.Server,
         calls: Calls,
-        watch: health.aio.HealthServicer,
+        health_servicer: health.aio.HealthServicer,
         names: Iterable[str],
     ) -> None:
-        self._server, self._calls, self._health = server, calls, watch
+        self._server, self._calls, self._health = server, calls, health_servicer
         self._names = (OVERALL, *names)
         self.port = 0
-        """Where it listens, also where port 0 was asked for."""
-        self.running: list[Running] = []
+        """The bound port, useful when port 0 was requested."""
+        self.running: list[RunningService] = []
 
     async def set_serving(self, serving: bool) -> None:
-        """Tell whoever asks for health; calls are answered either way."""
-        known = health_pb2.HealthCheckResponse
+        """Set the health status. Calls are served either way."""
+        status = health_pb2.HealthCheckResponse
         for name in self._names:
-            await self._health.set(name, known.SERVING if serving else known.NOT_SERVING)
+            await self._health.set(name, status.SERVING if serving else status.NOT_SERVING)
 
     async def stop(self, grace_s: float) -> None:
-        """Say NOT_SERVING, refuse new calls, give those underway so many seconds."""
+        """Report NOT_SERVING, reject new calls and wait up to `grace_s` for in-flight ones."""
         await self._health.enter_graceful_shutdown()
         with suppress(TimeoutError):
             async with asyncio.timeout(grace_s):
-                await self._calls.drained()
-        # gRPC's own grace would wait for watchers of health, who never leave.
-        await self._server.stop(LAST_WORDS_S)
+                await self._calls.drain()
+        # gRPC's own grace period would wait for health watchers, which never disconnect.
+        await self._server.stop(FLUSH_GRACE_S)
 
 
 def new_server(calls: Calls) -> grpc.aio.Server:
-    """A server with the bounds of the shop, and nothing on it."""
+    """Create an empty server with the shop's limits."""
     return grpc.aio.server(
-        interceptors=[Parsing(calls.metrics)],
-        options=_ARGUMENTS,
+        interceptors=[ParsingInterceptor(calls.metrics)],
+        options=_SERVER_OPTIONS,
         maximum_concurrent_rpcs=calls.calls_max + OTHER_CALLS_MAX,
     )
 
 
 async def start_server(
-    services: Sequence[Service], world: Host, host: str, port: int
+    services: Sequence[Service], service_host: ServiceHost, host: str, port: int
 ) -> ShopServer:
-    """Listen and answer; healthy only after `set_serving(True)`. Raises CannotServe."""
-    server, watch = new_server(world.calls), health.aio.HealthServicer()
-    place = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    """Start listening; health is NOT_SERVING until `set_serving(True)`. Raises CannotServe."""
+    server, health_servicer = new_server(service_host.calls), health.aio.HealthServicer()
+    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     try:
-        port = server.add_insecure_port(place)
+        port = server.add_insecure_port(address)
     except RuntimeError as error:
-        why = "it is in use, or not ours to listen on; choose another --port or --host"
-        raise CannotServe(f"{place} cannot be used for gRPC: {why}") from error
-    world.peers.found_at(f"{place.rpartition(':')[0]}:{port}", (each.name for each in services))
-    running = [Running(service, service.make(world)) for service in services]
+        cause = "it is in use or not permitted; choose another --port or --host"
+        raise CannotServe(f"{address} cannot be used for gRPC: {cause}") from error
+    service_host.peers.register_local(
+        f"{address.rpartition(':')[0]}:{port}", (each.name for each in services)
+    )
+    running = [RunningService(service, service.make(service_host)) for service in services]
     for service, servicer in running:
         service.register(servicer, server)
     names = [name for service in services for name in service.grpc_names]
-    health_pb2_grpc.add_HealthServicer_to_server(watch, server)
+    health_pb2_grpc.add_HealthServicer_to_server(health_servicer, server)
     reflection.enable_server_reflection(
         (*names, health.SERVICE_NAME, reflection.SERVICE_NAME), server
     )
-    shop = ShopServer(server, world.calls, watch, names)
+    shop = ShopServer(server, service_host.calls, health_servicer, names)
     shop.port, shop.running = port, running
     await server.start()
     await shop.set_serving(False)

@@ -1,8 +1,6 @@
-"""How a service says what it is and needs, and what the process that hosts it gives it.
+"""Service declarations and the dependencies that a process injects.
 
-    Service(name, tables, make, …) --dynamo-shop serve--> Host(calls, tables, peers) -> servicer
-
-Every `servicer.py` ends with its `SERVICE`; `dynamo_shop.services` lists them all.
+Each `servicer.py` ends with its `SERVICE`; `dynamo_shop.services` lists them.
 """
 
 import time
@@ -22,43 +20,38 @@ WallClock: TypeAlias = Callable[[], int]
 
 
 def wall_ms() -> int:
-    """The machine's clock."""
     return time.time_ns() // 1_000_000
 
 
 @dataclass(frozen=True)
-class Host:
-    """What a process gives to the services that it runs."""
+class ServiceHost:
+    """The dependencies passed to every servicer."""
 
     calls: Calls
     tables: Tables
     peers: Peers
-    """The other services; also those of the same process are called over gRPC."""
+    """Other services. Those in the same process are also called over gRPC."""
     wall_ms: WallClock = wall_ms
 
 
 @dataclass(frozen=True)
 class Service:
-    """One service of the shop."""
-
     name: str
-    """What `dynamo-shop serve` calls it."""
+    """The name that `dynamo-shop serve` accepts."""
     grpc_names: tuple[str, ...]
-    make: Callable[[Host], Any]
-    """Its servicer."""
+    make: Callable[[ServiceHost], Any]
+    """Creates the servicer."""
     register: Callable[[Any, grpc.aio.Server], None]
-    """`add_…_to_server` of the generated code."""
+    """The generated `add_…_to_server` function."""
     tables: tuple[TableSpec, ...] = ()
     read_models: tuple[ReadModel, ...] = ()
-    """Those of its tables that can be made anew from the others."""
+    """The tables that can be rebuilt from the others."""
     needs: tuple[str, ...] = ()
-    """The peers that it calls; while one of them is nowhere, its work is not begun."""
+    """The peers it calls. Its background task starts only if all are configured."""
     work: Callable[[Any], Awaitable[None]] | None = None
-    """What its servicer does beside calls, until it is cancelled."""
+    """The servicer's background task; runs until cancelled."""
 
 
-class Running(NamedTuple):
-    """A service and its servicer."""
-
+class RunningService(NamedTuple):
     service: Service
     servicer: Any

@@ -1,1 +1,1 @@
-"""Sessions: what is revoked stays revoked."""
+"""Login sessions with permanent revocation."""

@@ -1,146 +1,157 @@
-"""The methods of `shop.v1.SessionService`: parse, read or change the item, render. No rule is here.
+"""gRPC handlers for `shop.v1.SessionService`; see session.proto.
 
-A session's id leaves this file only in answers to whoever has it, its idempotency key, or has just
-made it.
+A session id is returned only to its creator or to a caller that has the id or its idempotency key.
 """
 
 import secrets
 from collections.abc import Callable
 
 from dynamo_protos.shop import session_pb2, session_pb2_grpc
-from dynamo_shop.domain.errors import NotThere, Underway
+from dynamo_shop.domain.errors import InProgress, NotFound
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.runtime.calls import changes, reads
+from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.service import Host, Service
+from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.session.logic import (
     ID_BYTES,
     Session,
-    State,
-    as_of,
+    SessionState,
+    apply_generation,
     as_value,
-    created,
+    create_session,
+    derive_session_id,
     from_value,
-    merged,
-    revoked,
-    session_id_of,
+    merge_sessions,
+    revoke_session,
     store_key,
-    touched,
+    touch_session,
 )
-from dynamo_shop.store.coalescer import Joined
-from dynamo_shop.store.idempotency import first_choice, first_time
+from dynamo_shop.store.coalescer import WriteCoalescer
+from dynamo_shop.store.idempotency import choose_once, get_first_call_ms
 from dynamo_shop.store.tables import KEYS, TableSpec
 
 SESSIONS = TableSpec("shop_session", "siblings", {"ttl": "31d"})
-"""What is left of a session goes after the longest life that one may have."""
-ERAS = TableSpec("shop_session_era", "siblings")
-"""User id -> when all of his sessions were last ended, so that of two such orders the later one
-counts also where neither side had heard of the other's."""
+"""The table's TTL exceeds the longest session TTL."""
+GENERATIONS = TableSpec("shop_session_era", "siblings")
+"""User id -> generation. It is the time of the last RevokeAll rather than a counter, so the later
+call wins across a partition."""
 
 _STATES = {
-    State.ACTIVE: session_pb2.SESSION_STATE_ACTIVE,
-    State.EXPIRED: session_pb2.SESSION_STATE_EXPIRED,
-    State.REVOKED: session_pb2.SESSION_STATE_REVOKED,
+    SessionState.ACTIVE: session_pb2.SESSION_STATE_ACTIVE,
+    SessionState.EXPIRED: session_pb2.SESSION_STATE_EXPIRED,
+    SessionState.REVOKED: session_pb2.SESSION_STATE_REVOKED,
 }
 
 
 class SessionService(session_pb2_grpc.SessionServiceServicer):
-    """The servicer."""
-
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: ServiceHost) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._table = host.tables.table(SESSIONS.name)
-        self._sessions = Joined(
-            self._table, lambda values: merged(map(from_value, values)), as_value
+        self._sessions = WriteCoalescer(
+            self._table, lambda values: merge_sessions(map(from_value, values)), as_value
         )
-        eras = host.tables.table(ERAS.name)
-        self._eras = Joined[int](eras, lambda values: max(values, default=0), int)
+        generations = host.tables.table(GENERATIONS.name)
+        self._generations = WriteCoalescer[int](
+            generations, lambda values: max(values, default=0), int
+        )
         self._keys = host.tables.strong(KEYS.name)
 
-    @changes
+    @write_rpc
     async def Create(
         self, request: session_pb2.CreateSessionRequest, timeout_ms: float
     ) -> session_pb2.Session:
-        """A session with a new id, or the one that its key has made."""
         check_id("user_id", request.user_id)
-        until, key = Deadline(timeout_ms), request.idempotency_key
-        session = created(request.user_id, request.ttl_ms, self._wall_ms())
+        deadline, key = Deadline(timeout_ms), request.idempotency_key
+        session = create_session(request.user_id, request.ttl_ms, self._wall_ms())
         salt = secrets.token_bytes(ID_BYTES)
 
-        async def opened() -> bytes:
-            era = await self._eras.read(request.user_id, until.left_ms())
-            place, value = store_key(session_id_of(key, salt)), as_value(session._replace(era=era))
-            await self._table.put(place, value, timeout_ms=until.left_ms())
+        async def write_session() -> bytes:
+            generation = await self._generations.read(request.user_id, deadline.left_ms())
+            item_key, value = (
+                store_key(derive_session_id(key, salt)),
+                as_value(session._replace(generation=generation)),
+            )
+            await self._table.put(item_key, value, timeout_ms=deadline.left_ms())
             return salt
 
-        # The session is written before its key: a repetition only reads it, and revives nothing.
-        asked = ["create", session.user_id, session.ttl_ms]
-        first = await (first_choice(self._keys, key, asked, opened, until) if key else opened())
-        session_id = session_id_of(key, first)
+        # Write the session before its key, so that a retry only reads and cannot revive it.
+        fingerprint = ["create", session.user_id, session.ttl_ms]
+        first = await (
+            choose_once(self._keys, key, fingerprint, write_session, deadline)
+            if key
+            else write_session()
+        )
+        session_id = derive_session_id(key, first)
         if first != salt:
             try:
-                session = await self._read(session_id, until)
-            except NotThere:
-                raise Underway("the session of this key has not reached all replicas") from None
-        return self._rendered(session_id, session)
+                session = await self._read(session_id, deadline)
+            except NotFound:
+                raise InProgress("the session is still replicating; retry") from None
+        return self._to_proto(session_id, session)
 
-    @reads
+    @read_rpc
     async def Get(
         self, request: session_pb2.GetSessionRequest, timeout_ms: float
     ) -> session_pb2.Session:
-        """What all siblings know."""
         session = await self._read(request.session_id, Deadline(timeout_ms))
-        return self._rendered(request.session_id, session)
+        return self._to_proto(request.session_id, session)
 
-    @changes
+    @write_rpc
     async def Touch(
         self, request: session_pb2.TouchSessionRequest, timeout_ms: float
     ) -> session_pb2.Session:
-        """A longer life."""
-        now_ms, until = self._wall_ms(), Deadline(timeout_ms)
-        touched(await self._read(request.session_id, until), now_ms)
-        asked = ["touch", store_key(request.session_id)]
-        first_ms = await first_time(self._keys, request.idempotency_key, asked, now_ms, until)
-        return await self._changed(
-            request.session_id, lambda session: touched(session, first_ms), until.left_ms()
+        now_ms, deadline = self._wall_ms(), Deadline(timeout_ms)
+        touch_session(await self._read(request.session_id, deadline), now_ms)
+        fingerprint = ["touch", store_key(request.session_id)]
+        first_ms = await get_first_call_ms(
+            self._keys, request.idempotency_key, fingerprint, now_ms, deadline
+        )
+        return await self._update(
+            request.session_id, lambda session: touch_session(session, first_ms), deadline.left_ms()
         )
 
-    @changes
+    @write_rpc
     async def Revoke(
         self, request: session_pb2.RevokeSessionRequest, timeout_ms: float
     ) -> session_pb2.Session:
-        """The end."""
-        return await self._changed(request.session_id, revoked, timeout_ms)
+        return await self._update(request.session_id, revoke_session, timeout_ms)
 
-    @changes
+    @write_rpc
     async def RevokeAll(
         self, request: session_pb2.RevokeAllRequest, timeout_ms: float
     ) -> session_pb2.RevokeAllResponse:
-        """A new era for a user."""
         check_id("user_id", request.user_id)
-        user_id, now_ms, until = request.user_id, self._wall_ms(), Deadline(timeout_ms)
+        user_id, now_ms, deadline = request.user_id, self._wall_ms(), Deadline(timeout_ms)
 
-        async def next_era() -> int:
-            return max(await self._eras.read(user_id, until.left_ms()) + 1, now_ms)
+        async def next_generation() -> int:
+            return max(await self._generations.read(user_id, deadline.left_ms()) + 1, now_ms)
 
         if key := request.idempotency_key:
-            first = await first_choice(self._keys, key, ["revoke all", user_id], next_era, until)
-            await self._eras.changed(user_id, lambda era: max(era, first), until.left_ms())
+            first = await choose_once(
+                self._keys, key, ["revoke all", user_id], next_generation, deadline
+            )
+            await self._generations.apply_change(
+                user_id, lambda generation: max(generation, first), deadline.left_ms()
+            )
         else:
-            await self._eras.changed(user_id, lambda era: max(era + 1, now_ms), timeout_ms)
+            await self._generations.apply_change(
+                user_id, lambda generation: max(generation + 1, now_ms), timeout_ms
+            )
         return session_pb2.RevokeAllResponse()
 
-    async def _read(self, session_id: str, until: Deadline) -> Session:
-        session = await self._sessions.read(store_key(session_id), until.left_ms())
-        return as_of(session, await self._eras.read(session.user_id, until.left_ms()))
+    async def _read(self, session_id: str, deadline: Deadline) -> Session:
+        session = await self._sessions.read(store_key(session_id), deadline.left_ms())
+        return apply_generation(
+            session, await self._generations.read(session.user_id, deadline.left_ms())
+        )
 
-    async def _changed(
+    async def _update(
         self, session_id: str, change: Callable[[Session], Session], timeout_ms: float
     ) -> session_pb2.Session:
-        session = await self._sessions.changed(store_key(session_id), change, timeout_ms)
-        return self._rendered(session_id, session)
+        session = await self._sessions.apply_change(store_key(session_id), change, timeout_ms)
+        return self._to_proto(session_id, session)
 
-    def _rendered(self, session_id: str, session: Session) -> session_pb2.Session:
+    def _to_proto(self, session_id: str, session: Session) -> session_pb2.Session:
         return session_pb2.Session(
             session_id=session_id,
             user_id=session.user_id,
@@ -155,5 +166,5 @@ SERVICE = Service(
     grpc_names=("shop.v1.SessionService",),
     make=SessionService,
     register=session_pb2_grpc.add_SessionServiceServicer_to_server,
-    tables=(SESSIONS, ERAS, KEYS),
+    tables=(SESSIONS, GENERATIONS, KEYS),
 )

@@ -1,1 +1,1 @@
-"""Shipping: what it costs, and where a parcel is."""
+"""Shipping quotes and shipment tracking."""

@@ -1,0 +1,1 @@
+"""Simulators of external systems: a payment provider and a mail server."""

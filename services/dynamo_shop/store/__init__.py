@@ -1,0 +1,1 @@
+"""Storage patterns shared by the services."""

@@ -1,15 +1,10 @@
-"""Items whose values are joined, changed by many calls at once: one write of each at a time.
+"""Write coalescing: a process has at most one write per item in flight.
 
-call: change --.
-call: change --+--> waiting --turn--> update(values -> joined -> all changes) -> all answered
-call: change --'
+Changes that arrive during a write are batched into the next. Otherwise fifty concurrent calls would
+leave fifty siblings of a session, or read and write one cart fifty times.
 
-What comes while an item is written travels together in the next write. Without turns fifty calls
-on one session at once leave fifty siblings, and fifty on one cart read and write it fifty times.
-
-Nothing is kept here: what waits belongs to calls that are underway. A change must have its effect
-once however often it is made, for a turn that fails is the failure of the one call whose turn it
-was; the changes of the others are made again in the next, while those calls have time.
+Changes must be idempotent. A failed write fails only the call that led the batch; the other changes
+are retried in the next batch until their deadlines. No state outlives the calls.
 """
 
 import asyncio
@@ -18,193 +13,198 @@ from contextlib import asynccontextmanager
 from typing import Any, Generic, Protocol, TypeVar
 
 from dynamo_client import Item, OutcomeUnknown, Unavailable
-from dynamo_shop.domain.errors import ShopError, TooLate, Unsettled
+from dynamo_shop.domain.errors import DeadlineExpired, Indeterminate, ShopError
 
-CHANGES_PER_TURN_MAX = 64
-"""Raising it: fewer writes of a hot item, but longer turns (each change of the fullest cart takes
-about 0.3 ms) in which this process does nothing else."""
+CHANGES_PER_WRITE_MAX = 64
+"""Raising it means fewer writes to a hot item but blocks the event loop for longer (about 0.3 ms
+per change to a full cart)."""
 
 State = TypeVar("State")
 
 
-class Values(Protocol):
-    """What is joined: a table with siblings, or one that looks like it."""
+class SiblingTable(Protocol):
+    """A table whose items can have several values."""
 
     async def get(self, key: str | bytes, *, timeout_ms: float) -> Item:
-        """All values of an item."""
+        """Read all values of an item."""
 
     async def update(
         self, key: str | bytes, fn: Callable[[list[Any]], Any], *, timeout_ms: float
     ) -> Item:
-        """Write what `fn` makes of them."""
+        """Replace the values with `fn(values)`."""
 
 
-class Joined(Generic[State]):
-    """One table; `join` makes one state of all values of an item, `as_value` a value of it."""
+class WriteCoalescer(Generic[State]):
+    """Coalesces writes to one table. `join` merges siblings; `as_value` encodes the result."""
 
     def __init__(
-        self, table: Values, join: Callable[[list[Any]], State], as_value: Callable[[State], Any]
+        self,
+        table: SiblingTable,
+        join: Callable[[list[Any]], State],
+        as_value: Callable[[State], Any],
     ) -> None:
         self._table, self._join, self._as_value = table, join, as_value
-        self._queues: dict[str | bytes, _Queue[State]] = {}
+        self._queues: dict[str | bytes, _ItemQueue[State]] = {}
 
     async def read(self, key: str | bytes, timeout_ms: float) -> State:
-        """What all values say together. Raises ShopError, DynamoError."""
+        """Read and merge an item's siblings. Raises ShopError or DynamoError."""
         return self._join((await self._table.get(key, timeout_ms=timeout_ms)).values)
 
-    async def changed(
+    async def apply_change(
         self, key: str | bytes, change: Callable[[State], State], timeout_ms: float
     ) -> State:
-        """The item as this change left it. Raises ShopError, DynamoError.
+        """Apply `change` and return the state right after it. Raises ShopError or DynamoError.
 
-        It is written also where a read shows the change already: perhaps one replica alone has it.
+        Writes even if the read already shows the change, since only one replica may have it.
         """
         deadline_s = _now_s() + timeout_ms / 1000
-        wish = _Wish(change)
-        queue = self._queues.setdefault(key, _Queue())
-        queue.entered(wish)
+        pending = _PendingChange(change)
+        queue = self._queues.setdefault(key, _ItemQueue())
+        queue.add(pending)
         try:
-            async with queue.turn(deadline_s) as in_time:
-                if wish.verdict is None:
-                    if not in_time:
-                        raise queue.late(wish)
-                    await self._write(key, queue.taken(wish), queue, deadline_s)
+            async with queue.lock(deadline_s) as acquired:
+                if pending.outcome is None:
+                    if not acquired:
+                        raise queue.time_out(pending)
+                    await self._write(key, queue.take_batch(pending), queue, deadline_s)
         finally:
-            queue.left(wish)
+            queue.remove(pending)
             if not queue.calls:
                 del self._queues[key]
-        return wish.answer()
+        return pending.result()
 
     async def _write(
         self,
         key: str | bytes,
-        wishes: "list[_Wish[State]]",
-        queue: "_Queue[State]",
+        batch: "list[_PendingChange[State]]",
+        queue: "_ItemQueue[State]",
         deadline_s: float,
     ) -> None:
-        """All changes in one write, in the time of the first. Raises the failure of the first."""
-        verdicts: list[State | ShopError] = []
+        """Write a batch under the first change's deadline, raising only that change's error."""
+        outcomes: list[State | ShopError] = []
 
-        def value(values: list[Any]) -> Any:
-            state, verdicts[:] = self._join(values), []
-            for wish in wishes:
-                wish.is_underway = True
+        def apply_batch(values: list[Any]) -> Any:
+            state, outcomes[:] = self._join(values), []
+            for pending in batch:
+                pending.in_flight = True
                 try:
-                    state = wish.change(state)
+                    state = pending.change(state)
                 except ShopError as error:
-                    verdicts.append(error)
+                    outcomes.append(error)
                 else:
-                    verdicts.append(state)
-            if all(isinstance(verdict, ShopError) for verdict in verdicts):
+                    outcomes.append(state)
+            if all(isinstance(outcome, ShopError) for outcome in outcomes):
                 raise _AllRefused
             return self._as_value(state)
 
         left_ms = max(1.0, (deadline_s - _now_s()) * 1000)
         try:
-            await self._table.update(key, value, timeout_ms=left_ms)
+            await self._table.update(key, apply_batch, timeout_ms=left_ms)
         except _AllRefused:
             pass
         except BaseException as error:
-            queue.put_back(wishes[1:], error)
-            raise wishes[0].told(error) from None
-        for wish, verdict in zip(wishes, verdicts, strict=True):
-            wish.verdict = verdict
+            queue.requeue(batch[1:], error)
+            raise batch[0].choose_error(error) from None
+        for pending, outcome in zip(batch, outcomes, strict=True):
+            pending.outcome = outcome
 
 
-class _Wish(Generic[State]):
-    """The change of one call, and what is known of its fate."""
+class _PendingChange(Generic[State]):
+    """One call's change and its outcome so far."""
 
     def __init__(self, change: Callable[[State], State]) -> None:
         self.change = change
-        self.is_over = False
-        """Whether nobody waits for it any more."""
-        self.is_underway = False
-        """Whether a turn has read the item and may be writing it."""
-        self.verdict: State | ShopError | None = None
+        self.is_abandoned = False
+        """Whether the caller has stopped waiting."""
+        self.in_flight = False
+        """Whether a batch has read the item and may be writing this change."""
+        self.outcome: State | ShopError | None = None
         self._failure: Exception | None = None
 
-    def failed(self, error: BaseException) -> None:
-        """A turn failed, or goes on without the call; a fate once open stays so."""
-        if not isinstance(error, Exception) and self.is_underway:
-            error = Unsettled("the write was left underway; whether it was applied is unknown")
-        self.is_underway = False
-        if isinstance(error, Unavailable | Unsettled) and not self._is_open:
+    def record_failure(self, error: BaseException) -> None:
+        """Record a failed or abandoned write. An unknown outcome is never downgraded."""
+        if not isinstance(error, Exception) and self.in_flight:
+            error = Indeterminate("the write was interrupted; whether it was applied is unknown")
+        self.in_flight = False
+        if isinstance(error, Unavailable | Indeterminate) and not self._may_be_applied:
             self._failure = error
 
-    def told(self, error: BaseException) -> BaseException:
-        """What its call is told in place of this."""
+    def choose_error(self, error: BaseException) -> BaseException:
+        """Choose between `error` and an earlier, more informative failure."""
         if self._failure is None or not isinstance(error, Exception):
             return error
-        return self._failure if self._is_open or isinstance(error, TooLate) else error
+        return (
+            self._failure if self._may_be_applied or isinstance(error, DeadlineExpired) else error
+        )
 
-    def answer(self) -> State:
-        """What a turn made of it. Raises ShopError, OutcomeUnknown."""
-        assert self.verdict is not None, "a turn has gone well"
-        if isinstance(self.verdict, ShopError):
-            raise self.told(self.verdict)
-        return self.verdict
+    def result(self) -> State:
+        """Return the resulting state, or raise the error that rejected the change."""
+        assert self.outcome is not None, "no batch has completed this change"
+        if isinstance(self.outcome, ShopError):
+            raise self.choose_error(self.outcome)
+        return self.outcome
 
     @property
-    def _is_open(self) -> bool:
-        """Whether a turn that failed may have applied it."""
-        return isinstance(self._failure, OutcomeUnknown | Unsettled)
+    def _may_be_applied(self) -> bool:
+        """Whether a failed write may have applied the change."""
+        return isinstance(self._failure, OutcomeUnknown | Indeterminate)
 
 
-class _Queue(Generic[State]):
-    """The calls that change one item."""
+class _ItemQueue(Generic[State]):
+    """The pending changes to one item."""
 
     def __init__(self) -> None:
         self.calls = 0
-        self._waiting: list[_Wish[State]] = []
-        self._turn = asyncio.Lock()
+        self._waiting: list[_PendingChange[State]] = []
+        self._lock = asyncio.Lock()
 
-    def entered(self, wish: _Wish[State]) -> None:
-        """A call wants its turn."""
+    def add(self, pending: _PendingChange[State]) -> None:
         self.calls += 1
-        self._waiting.append(wish)
+        self._waiting.append(pending)
 
-    def left(self, wish: _Wish[State]) -> None:
-        """The call is over."""
+    def remove(self, pending: _PendingChange[State]) -> None:
         self.calls -= 1
-        wish.is_over = True
-        if wish in self._waiting:
-            self._waiting.remove(wish)
+        pending.is_abandoned = True
+        if pending in self._waiting:
+            self._waiting.remove(pending)
 
     @asynccontextmanager
-    async def turn(self, deadline_s: float) -> AsyncIterator[bool]:
-        """Alone with the item; false, and not alone, if the time runs out before."""
+    async def lock(self, deadline_s: float) -> AsyncIterator[bool]:
+        """Acquire the item's lock; yield False, without the lock, on timeout."""
         try:
             async with asyncio.timeout_at(deadline_s):
-                await self._turn.acquire()
+                await self._lock.acquire()
         except TimeoutError:
             yield False
             return
         try:
             yield True
         finally:
-            self._turn.release()
+            self._lock.release()
 
-    def late(self, wish: _Wish[State]) -> BaseException:
-        """What a call is told whose turn has not come in its time."""
-        wish.failed(asyncio.CancelledError())
-        return wish.told(TooLate("changes that came before took all the time"))
+    def time_out(self, pending: _PendingChange[State]) -> BaseException:
+        """Return the error for a call that timed out waiting for the lock."""
+        pending.record_failure(asyncio.CancelledError())
+        return pending.choose_error(
+            DeadlineExpired("timed out behind earlier writes to the item; retry")
+        )
 
-    def taken(self, first: _Wish[State]) -> list[_Wish[State]]:
-        """What one turn takes: a wish and those that wait with it."""
+    def take_batch(self, first: _PendingChange[State]) -> list[_PendingChange[State]]:
+        """Dequeue a batch led by `first`."""
         self._waiting.remove(first)
-        others = self._waiting[: CHANGES_PER_TURN_MAX - 1]
-        del self._waiting[: CHANGES_PER_TURN_MAX - 1]
+        others = self._waiting[: CHANGES_PER_WRITE_MAX - 1]
+        del self._waiting[: CHANGES_PER_WRITE_MAX - 1]
         return [first, *others]
 
-    def put_back(self, wishes: list[_Wish[State]], error: BaseException) -> None:
-        """Their turn failed; they go before all others."""
-        for wish in wishes:
-            wish.failed(error)
-        self._waiting[:0] = [wish for wish in wishes if not wish.is_over]
+    def requeue(self, batch: list[_PendingChange[State]], error: BaseException) -> None:
+        """Return the changes of a failed batch to the front of the queue."""
+        for pending in batch:
+            pending.record_failure(error)
+        self._waiting[:0] = [pending for pending in batch if not pending.is_abandoned]
 
 
 class _AllRefused(Exception):
-    """There is nothing to write."""
+    """Every change in the batch was rejected, so there is nothing to write."""
 
 
 def _now_s() -> float:

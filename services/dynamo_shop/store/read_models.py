@@ -1,9 +1,6 @@
-"""Read models: tables that say nothing which other tables do not say, made for those who look.
+"""Read models: tables derived from authoritative tables to serve queries.
 
-    truth ─▶ rows ─▶ what is missing is written, what nobody vouches for is removed
-
-They may be dropped at any time, and made anew while all goes on. `digest` tells whether two are
-equal, whoever made them and in whatever order.
+They can be dropped and rebuilt online. Digests compare them regardless of row order.
 """
 
 import hashlib
@@ -26,48 +23,46 @@ Source: TypeAlias = Callable[[Tables], AsyncIterator[Row]]
 
 
 class ReadModel(NamedTuple):
-    """A table, and what it is made of."""
+    """A derived table and the function that computes its rows."""
 
     table: TableSpec
     rows: Source
 
 
-class Rebuilt(NamedTuple):
-    """What making it anew came to."""
-
+class RebuildCounts(NamedTuple):
     rows: int
     written: int
     removed: int
 
 
-async def rebuild(model: ReadModel, tables: Tables) -> Rebuilt:
-    """Bring a read model in line with what it is made of. Raises DynamoError."""
+async def rebuild_model(model: ReadModel, tables: Tables) -> RebuildCounts:
+    """Write missing rows and delete stale ones. Raises DynamoError."""
     table = tables.table(model.table.name)
-    known = {(entry.key, entry.sort_key): entry async for entry in table.scan()}
+    stored = {(entry.key, entry.sort_key): entry async for entry in table.scan()}
     rows = written = 0
     async for key, sort_key, value in model.rows(tables):
         rows += 1
-        entry = known.pop((key, sort_key), None)
+        entry = stored.pop((key, sort_key), None)
         if entry is None or entry.values != [value]:
             context = None if entry is None else entry.context
             await table.put(key, value, context, sort_key=sort_key)
             written += 1
-    if known:  # services write here first, so what seemed to be left behind may be new
+    if stored:  # Services write the read model first, so recheck apparent orphans.
         async for key, sort_key, _ in model.rows(tables):
-            known.pop((key, sort_key), None)
-    for (key, sort_key), entry in known.items():
+            stored.pop((key, sort_key), None)
+    for (key, sort_key), entry in stored.items():
         await table.delete(key, entry.context, sort_key=sort_key)
-    return Rebuilt(rows, written, len(known))
+    return RebuildCounts(rows, written, len(stored))
 
 
 async def digest(model: ReadModel, tables: Tables) -> str:
-    """The same for equal tables."""
+    """Hash the rows currently stored."""
     entries = tables.table(model.table.name).scan()
     return await _digest([entry.key, entry.sort_key, *entry.values] async for entry in entries)
 
 
-async def digest_of_truth(model: ReadModel, tables: Tables) -> str:
-    """What `digest` is once the table says what it is made of."""
+async def digest_source(model: ReadModel, tables: Tables) -> str:
+    """Hash the rows that the authoritative tables imply."""
     return await _digest([*row] async for row in model.rows(tables))
 
 

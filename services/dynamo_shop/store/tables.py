@@ -1,10 +1,7 @@
-"""The tables of the shop: made at the first start of whoever needs one, opened ever after.
+"""Open the shop's tables, creating missing ones and checking their conflict rules.
 
-    spec -> is there one of that name? -> no: create it, unless another process was quicker
-                                       -> its rule must be the one that the service merges by
-
-N, R and W are the store's defaults (3/2/2, or as many as there are nodes) where a spec does not say
-otherwise, and the operator's to alter afterwards.
+Unless a spec overrides them, N/R/W are the store's defaults (3/2/2, capped by the node count).
+Operators may alter them later.
 """
 
 from collections.abc import Iterable, Mapping
@@ -14,7 +11,7 @@ from dynamo_client import Database, DynamoError, InvalidRequest, StrongTable, Ta
 from dynamo_shop.domain.errors import CannotServe
 
 PROBE_KEY = "health probe"
-"""Nobody's: an id has no spaces."""
+"""Cannot collide with data: ids contain no spaces."""
 
 
 class TableSpec(NamedTuple):
@@ -23,39 +20,40 @@ class TableSpec(NamedTuple):
     name: str
     conflict_rule: str
     fields: Mapping[str, Any] = {}
-    """What differs from the defaults, as in cluster.yml."""
+    """Non-default table settings, as in cluster.yml."""
 
 
 KEYS = TableSpec("shop_key", "strong", {"ttl": "1h"})
-"""Of `dynamo_shop.store.idempotency`; long enough for retries. Only calls that bring a key need it."""
+"""Idempotency records (idempotency.py). Only calls that carry a key use this table."""
 
 
 class Tables:
     """The open tables of one process, by name."""
 
-    def __init__(self, database: Database | None, known: Mapping[str, Mapping[str, Any]]) -> None:
-        """`database`: None where no service has a table."""
-        self._database, self._known = database, known
+    def __init__(
+        self, database: Database | None, settings: Mapping[str, Mapping[str, Any]]
+    ) -> None:
+        """`database` is None if no service needs a table."""
+        self._database, self._settings = database, settings
 
     def table(self, name: str) -> Table:
-        """A table of any rule but `strong`."""
-        assert self._database is not None, f"{name} is no table of these services"
+        """Return an eventually consistent table."""
+        assert self._database is not None, f"no service declares the table {name}"
         return self._database.table(name)
 
     def strong(self, name: str) -> StrongTable:
-        """A strong table."""
-        assert self._database is not None, f"{name} is no table of these services"
+        assert self._database is not None, f"no service declares the table {name}"
         return self._database.strong(name)
 
-    def r_of_last_write(self, name: str) -> int:
-        """How many replicas to ask so that one of them has the last write: N-W+1."""
-        numbers = self._known[name]
-        return int(numbers["n"]) - int(numbers["w"]) + 1
+    def overlapping_r(self, name: str) -> int:
+        """Return N-W+1, the read quorum that overlaps every acknowledged write."""
+        quorums = self._settings[name]
+        return int(quorums["n"]) - int(quorums["w"]) + 1
 
-    async def answers(self, timeout_ms: float) -> bool:
-        """Whether the store has a quorum for a read of the strictest kind that is used here."""
-        needed = [name for name in self._known if name != KEYS.name]
-        strong = [name for name in needed if self._known[name]["conflict_rule"] == "strong"]
+    async def is_available(self, timeout_ms: float) -> bool:
+        """Probe the store with the strictest kind of read that these tables use."""
+        needed = [name for name in self._settings if name != KEYS.name]
+        strong = [name for name in needed if self._settings[name]["conflict_rule"] == "strong"]
         try:
             if strong:
                 await self.strong(strong[0]).get(PROBE_KEY, timeout_ms=timeout_ms)
@@ -67,28 +65,28 @@ class Tables:
 
 
 async def open_tables(database: Database, specs: Iterable[TableSpec]) -> Tables:
-    """All of these. Raises CannotServe if one has another rule, DynamoError."""
-    known = await database.tables()
-    wanted = {spec.name: spec for spec in specs}
-    for spec in wanted.values():
-        if spec.name not in known:
-            known = await _created(database, spec)
-        rule = known[spec.name]["conflict_rule"]
+    """Open or create the tables. Raises CannotServe if one has a different conflict rule."""
+    settings = await database.tables()
+    required = {spec.name: spec for spec in specs}
+    for spec in required.values():
+        if spec.name not in settings:
+            settings = await _create_table(database, spec)
+        rule = settings[spec.name]["conflict_rule"]
         if rule != spec.conflict_rule:
             raise CannotServe(
                 f"the table {spec.name} has conflict_rule: {rule}, the shop needs "
                 f"{spec.conflict_rule}; `dynamo table drop {spec.name}` removes it and its items"
             )
-    return Tables(database, {name: known[name] for name in wanted})
+    return Tables(database, {name: settings[name] for name in required})
 
 
-async def _created(database: Database, spec: TableSpec) -> dict[str, dict[str, Any]]:
-    """All tables, with this one among them."""
+async def _create_table(database: Database, spec: TableSpec) -> dict[str, dict[str, Any]]:
+    """Create a table, tolerating a concurrent creation; return all table settings."""
     try:
         await database.create_table(spec.name, conflict_rule=spec.conflict_rule, **spec.fields)
     except InvalidRequest:
-        known = await database.tables()
-        if spec.name not in known:
+        settings = await database.tables()
+        if spec.name not in settings:
             raise
-        return known
+        return settings
     return await database.tables()

@@ -1,1 +1,1 @@
-"""The card vault: the one process that ever sees a card's number."""
+"""The card vault: exchanges card numbers for tokens and stores them encrypted."""

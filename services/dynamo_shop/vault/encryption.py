@@ -1,12 +1,10 @@
-"""Cards encrypted: AES-256-GCM, each under a random nonce and bound to its token.
+"""Card encryption: AES-256-GCM with a random nonce and the token as associated data.
 
-    token  -> [format, which key, nonce, encrypted "number year month"]
+    token -> [format, key id, nonce, encrypted "number year month"]
 
-The token is a keyed hash of the same, so that a card has one however often it is given, and whoever
-lacks the key cannot try numbers.
-
-A value that was altered, or stands under another token, does not open. One key may encrypt 2^32
-cards before two nonces are likely to meet.
+The token is an HMAC of the plaintext: a card always gets the same token, and numbers cannot be
+guessed from it without the key. A value that is altered or moved to another token fails to decrypt.
+Random nonces limit one key to 2^32 encryptions.
 """
 
 import hashlib
@@ -18,61 +16,61 @@ from typing import Any
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from dynamo_shop.domain.errors import CannotServe, Unreadable
+from dynamo_shop.domain.errors import CannotServe, UnreadableValue
 from dynamo_shop.runtime.durable import create_private_file
-from dynamo_shop.vault.logic import Card, Hidden
+from dynamo_shop.vault.logic import Card, Redacted
 
-KEY_BYTES, NONCE_BYTES, KEY_NAME_BYTES, TOKEN_BYTES = 32, 12, 4, 16
+KEY_BYTES, NONCE_BYTES, KEY_ID_BYTES, TOKEN_BYTES = 32, 12, 4, 16
 
 _FORMAT = 1
 
 
-class Seal:
-    """One key, and what it encrypts."""
+class CardCipher:
+    """Tokenizes, encrypts and decrypts cards with one key."""
 
     def __init__(self, key: bytes) -> None:
         self._cipher = AESGCM(key)
-        self._naming = hmac.digest(key, b"dynamo-shop token", "sha256")
-        self._name = hashlib.sha256(b"dynamo-shop vault" + key).digest()[:KEY_NAME_BYTES]
+        self._token_key = hmac.digest(key, b"dynamo-shop token", "sha256")
+        self._key_id = hashlib.sha256(b"dynamo-shop vault" + key).digest()[:KEY_ID_BYTES]
 
-    def token_of(self, card: Card) -> str:
-        """What stands for a card everywhere else."""
-        named = hmac.digest(self._naming, _plain(card), "sha256")
-        return f"card-{named[:TOKEN_BYTES].hex()}"
+    def tokenize(self, card: Card) -> str:
+        digest = hmac.digest(self._token_key, _serialize(card), "sha256")
+        return f"card-{digest[:TOKEN_BYTES].hex()}"
 
-    def sealed(self, token: str, card: Card, nonce: bytes) -> list[Any]:
-        """What is stored under a token; `nonce`: NONCE_BYTES that were never used before."""
-        secret = self._cipher.encrypt(nonce, _plain(card), token.encode())
-        return [_FORMAT, self._name, nonce, secret]
+    def encrypt(self, token: str, card: Card, nonce: bytes) -> list[Any]:
+        """Return the value to store. `nonce` must be NONCE_BYTES long and never reused."""
+        ciphertext = self._cipher.encrypt(nonce, _serialize(card), token.encode())
+        return [_FORMAT, self._key_id, nonce, ciphertext]
 
-    def opened(self, token: str, value: Any) -> Card:
-        """The card of a stored value. Raises Unreadable."""
+    def decrypt(self, token: str, value: Any) -> Card:
+        """Decrypt a stored value. Raises UnreadableValue."""
         try:
-            format, name, nonce, secret = value
+            format, key_id, nonce, ciphertext = value
         except (TypeError, ValueError) as error:
-            raise Unreadable("the table holds what is no card") from error
+            raise UnreadableValue("cannot decode the stored card") from error
         if format != _FORMAT:
-            raise Unreadable(f"a card of format {format!r}; this service reads {_FORMAT}")
-        if name != self._name:
-            raise Unreadable("the card was encrypted with the key of another key file")
+            raise UnreadableValue(f"unsupported card format {format!r}; upgrade the shop")
+        if key_id != self._key_id:
+            raise UnreadableValue("the card was encrypted with another key file; check --key-file")
         try:
-            return _parsed(self._cipher.decrypt(nonce, secret, token.encode()))
+            return _parse(self._cipher.decrypt(nonce, ciphertext, token.encode()))
         except InvalidTag:
-            raise Unreadable("the stored card was altered, or belongs to another token") from None
+            raise UnreadableValue(
+                "the stored card was altered, or belongs to another token"
+            ) from None
 
 
-def _plain(card: Card) -> bytes:
+def _serialize(card: Card) -> bytes:
     return b"%b %d %d" % (card.number.encode(), card.expiration_year, card.expiration_month)
 
 
-def _parsed(plain: bytes) -> Card:
+def _parse(plain: bytes) -> Card:
     number, year, month = plain.decode().split()
-    return Card(Hidden(number), int(year), int(month))
+    return Card(Redacted(number), int(year), int(month))
 
 
-def key_of(file: Path) -> bytes:
-    """The key in a file that only its owner may read; it is made if there is none. Raises
-    CannotServe, OSError."""
+def load_or_create_key(file: Path) -> bytes:
+    """Read the key, creating it if absent. Raises CannotServe if others can access the file."""
     if not file.exists():
         try:
             create_private_file(file, f"{os.urandom(KEY_BYTES).hex()}\n".encode())
@@ -85,5 +83,5 @@ def key_of(file: Path) -> bytes:
     except ValueError:
         key = b""
     if len(key) != KEY_BYTES:
-        raise CannotServe(f"{file} holds no key: {2 * KEY_BYTES} hexadecimal digits")
+        raise CannotServe(f"{file} holds no key: expected {2 * KEY_BYTES} hexadecimal digits")
     return key

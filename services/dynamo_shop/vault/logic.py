@@ -1,28 +1,27 @@
-"""What can be a card, and what may be known of it outside the vault: brand and last four digits.
+"""Card validation.
 
-    "4242 4242 4242 4242" -> Hidden -> Card -> checked -> sealed (sealing.py)
-
-A number is `Hidden` from the first line on: neither formatting nor a traceback that shows its
-variables tells it. Functions that look at digits do not raise, so no traceback stands in them.
+Numbers are wrapped in `Redacted` on arrival, so formatting and tracebacks with local variables
+cannot reveal them. Functions that handle raw digits never raise, which keeps them out of
+tracebacks.
 """
 
 import re
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from dynamo_shop.domain.errors import Refused
+from dynamo_shop.domain.errors import InvalidArgument
 
 SECURITY_CODE_DIGITS = 3
 
 
-class CardInvalid(Refused):
-    """What was given is no card that can be paid with."""
+class CardInvalid(InvalidArgument):
+    """The card is malformed, expired or of an unsupported brand."""
 
     reason = "CARD_INVALID"
 
 
-class Hidden(str):
-    """Text that does not tell itself; `encode` and slices do."""
+class Redacted(str):
+    """A string that prints as "(hidden)". `encode` and slices expose its content."""
 
     __slots__ = ()
 
@@ -39,18 +38,17 @@ class Hidden(str):
 class Card(NamedTuple):
     """A card; its number has digits only."""
 
-    number: Hidden
+    number: Redacted
     expiration_year: int
     expiration_month: int
 
     @property
     def last_four(self) -> str:
-        """What a customer knows the card by."""
         return self.number[-4:]
 
     @property
     def brand(self) -> str:
-        """`visa`, `mastercard`, or nothing if it is another one."""
+        """`visa`, `mastercard`, or empty for any other brand."""
         length, first = len(self.number), self.number[:4]
         if first[:1] == "4" and length in (13, 16, 19):
             return "visa"
@@ -59,29 +57,29 @@ class Card(NamedTuple):
         return ""
 
 
-def without_spaces(said: str) -> Hidden:
-    """A number as people write it, in groups."""
-    return Hidden(re.sub(r"[ -]", "", said))
+def strip_separators(number: str) -> Redacted:
+    return Redacted(re.sub(r"[ -]", "", number))
 
 
-def check(card: Card, security_code: Hidden, now_ms: int) -> None:
-    """Raise CardInvalid, without a word of the number, unless the card can be paid with."""
+def check_card(card: Card, security_code: Redacted, now_ms: int) -> None:
+    """Raise CardInvalid, without echoing the number, unless the card is usable."""
     if not _has_check_digit(card.number):
-        raise CardInvalid("number", "the number is none of a card: a digit is wrong or missing")
+        raise CardInvalid("number", "invalid card number: a digit is wrong or missing")
     if not card.brand:
         raise CardInvalid("number", "the card is neither a Visa nor a MasterCard")
     if not re.fullmatch(rf"[0-9]{{{SECURITY_CODE_DIGITS}}}", security_code):
-        raise CardInvalid("security_code", f"a security code has {SECURITY_CODE_DIGITS} digits")
+        raise CardInvalid("security_code", f"security_code must have {SECURITY_CODE_DIGITS} digits")
     if not 1 <= card.expiration_month <= 12:
-        raise CardInvalid("expiration_month", f"there is no month {card.expiration_month}")
+        raise CardInvalid(
+            "expiration_month", f"expiration_month must be 1 to 12, got {card.expiration_month}"
+        )
     now = datetime.fromtimestamp(now_ms / 1000, UTC)
     if (card.expiration_year, card.expiration_month) < (now.year, now.month):
         raise CardInvalid("expiration_year", "the card has expired")
 
 
-def _has_check_digit(number: Hidden) -> bool:
-    """Luhn's test: every second digit from the right is doubled, and the sum of all digits ends in
-    0. It finds each single wrong digit, and most that changed places."""
+def _has_check_digit(number: Redacted) -> bool:
+    """The Luhn checksum, which detects any single wrong digit and most transpositions."""
     if not re.fullmatch(r"[0-9]{12,19}", number):
         return False
     doubled = (sum(divmod(2 * int(digit), 10)) for digit in number[-2::-2])

@@ -1,27 +1,27 @@
-"""A customer whose bank asks first, and who meanwhile buys the same in another tab."""
+"""Cart claims prevent buying the same items from two tabs."""
 
 import asyncio
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from shop_payments import Payments
+from shop_payments import FakePayments
+from shop_scenario import ShopScenario, purchase
 from shop_store import MemoryStore
-from shop_town import Town, purchase
 from virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2, checkout_pb2, payment_pb2
-from dynamo_shop.checkout.claims import Claims
+from dynamo_shop.checkout.claims import CartClaims
 from dynamo_shop.checkout.saga import Refused, Stage, Succeeded
-from dynamo_shop.domain.cart_contexts import as_context
+from dynamo_shop.domain.cart_contexts import encode_context
 from dynamo_shop.runtime.deadline import Deadline
 
 CONFIRMED = checkout_pb2.CHECKOUT_STATE_CONFIRMED
-ASKED = checkout_pb2.CHECKOUT_STATE_REQUIRES_ACTION
+CHALLENGED = checkout_pb2.CHECKOUT_STATE_REQUIRES_ACTION
 
 
-class Asking(Payments):
-    """The card `asking` has a holder who is asked first."""
+class ChallengingPayments(FakePayments):
+    """Challenges the card token `asking`."""
 
     async def Authorize(self, request: Any, timeout_ms: float) -> payment_pb2.Payment:
         if self._cards[request.payment_id] != "asking":
@@ -36,70 +36,70 @@ class Asking(Payments):
         return payment
 
 
-async def add(town: Town, request_id: str) -> None:
+async def add(scenario: ShopScenario, request_id: str) -> None:
     request = cart_pb2.AddItemRequest(
         cart_id="ann", product_id="mug", quantity=1, request_id=request_id
     )
-    await town.ask("cart", "AddItem", request)
+    await scenario.ask("cart", "AddItem", request)
 
 
 @pytest.mark.parametrize("adds_more", [False, True])
-def test_who_pays_in_another_tab_does_not_buy_twice(adds_more: bool) -> None:
+def test_challenged_purchase_fails_after_another_tab_buys(adds_more: bool) -> None:
     async def run() -> None:
-        town = Town(1, faults=0.0)
-        payments = town.payments = town.front.servicers["payment"] = Asking()
-        await town.open()
+        scenario = ShopScenario(1, faults=0.0)
+        payments = scenario.payments = scenario.front.servicers["payment"] = ChallengingPayments()
+        await scenario.open()
         waiting, other = purchase("ann", "asking"), purchase("ann")
-        await add(town, "a")
-        assert (await town.ask("checkout", "PlaceOrder", waiting)).state == ASKED
+        await add(scenario, "a")
+        assert (await scenario.ask("checkout", "PlaceOrder", waiting)).state == CHALLENGED
         if adds_more:
-            await add(town, "b")
+            await add(scenario, "b")
         other.idempotency_key = "another"
-        assert (await town.ask("checkout", "PlaceOrder", other)).state == CONFIRMED
+        assert (await scenario.ask("checkout", "PlaceOrder", other)).state == CONFIRMED
 
         waiting.challenge_answer = "yes"
-        answer = await town.ask("checkout", "PlaceOrder", waiting)
+        answer = await scenario.ask("checkout", "PlaceOrder", waiting)
         assert (answer.state, answer.reason) == (checkout_pb2.CHECKOUT_STATE_FAILED, "CART_SOLD")
-        assert len(town.shop.store.strong("shop_order").told()) == 1
-        assert not payments.open(), "nothing stays set aside"
+        assert len(scenario.shop.store.strong("shop_order").dump()) == 1
+        assert not payments.open(), "an authorization leaked"
 
     run_virtually(run())
 
 
-class Slow(Payments):
-    """The bank takes a second."""
+class SlowPayments(FakePayments):
+    """Takes a second to authorize."""
 
     async def Authorize(self, request: Any, timeout_ms: float) -> payment_pb2.Payment:
         await passing(1)
         return await super().Authorize(request, timeout_ms)
 
 
-def test_who_adds_more_while_the_bank_is_slow_does_not_buy_the_first_twice() -> None:
+def test_overlapping_purchase_fails_during_a_slow_authorization() -> None:
     async def run() -> None:
-        town = Town(1, faults=0.0)
-        town.front.servicers["payment"] = Slow()
-        await town.open()
-        await add(town, "a")
-        first = asyncio.ensure_future(town.tab("ann", purchase("ann")))
+        scenario = ShopScenario(1, faults=0.0)
+        scenario.front.servicers["payment"] = SlowPayments()
+        await scenario.open()
+        await add(scenario, "a")
+        first = asyncio.ensure_future(scenario.place_order("ann", purchase("ann")))
         await passing(0.5)
-        await add(town, "b")
+        await add(scenario, "b")
         other = purchase("ann")
         other.idempotency_key = "too-early"
-        assert (await town.ask("checkout", "PlaceOrder", other, 5)).reason == "CART_SOLD"
+        assert (await scenario.ask("checkout", "PlaceOrder", other, 5)).reason == "CART_SOLD"
         await first
         other.idempotency_key = "the-rest"
-        assert (await town.ask("checkout", "PlaceOrder", other, 5)).order.lines[0].quantity == 1
+        assert (await scenario.ask("checkout", "PlaceOrder", other, 5)).order.lines[0].quantity == 1
 
     run_virtually(run())
 
 
-async def test_who_read_the_cart_two_purchases_ago_does_not_buy_that_again() -> None:
+async def test_stalled_purchase_is_checked_against_older_claims() -> None:
     log = SimpleNamespace(stage=Stage.DONE, entries=[SimpleNamespace(state="done")])
     purchases: dict[str, Any] = {
         id: SimpleNamespace(
             order=SimpleNamespace(order_id=id),
             cart_id="ann",
-            cart_context=as_context([what]),
+            cart_context=encode_context([what]),
             log=log,
         )
         for id, what in (("first", "mug"), ("second", "hat"), ("stalled", "mug"))
@@ -108,6 +108,6 @@ async def test_who_read_the_cart_two_purchases_ago_does_not_buy_that_again() -> 
     async def find(id: str, until: Deadline) -> Any:
         return purchases[id]
 
-    claims = Claims(SimpleNamespace(tables=MemoryStore()), find)  # type: ignore[arg-type]
-    told = [await claims.claim(each, Deadline(10_000)) for each in purchases.values()]
-    assert told == [Succeeded(), Succeeded(), Refused("CART_SOLD")]
+    claims = CartClaims(SimpleNamespace(tables=MemoryStore()), find)  # type: ignore[arg-type]
+    events = [await claims.claim(each, Deadline(10_000)) for each in purchases.values()]
+    assert events == [Succeeded(), Succeeded(), Refused("CART_SOLD")]

@@ -1,4 +1,4 @@
-"""`dynamo-shop demo` waits for a shop that is opening, and not for ever."""
+"""`dynamo-shop demo` waits a bounded time for a starting shop."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -10,18 +10,17 @@ import pytest
 
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.demo import story
-from dynamo_shop.demo.story import Story
-from dynamo_shop.domain.errors import Precluded
+from dynamo_shop.demo.story import DemoScript
+from dynamo_shop.domain.errors import FailedPrecondition
 
 
-class Opening:
-    """Peers of a shop that is a step further at every look: how many products there are, or the
-    status that gRPC has instead."""
+class StartingShop:
+    """Fake peers. Each call returns the next scripted product count or gRPC error."""
 
     def __init__(self, *steps: int | grpc.StatusCode) -> None:
         self._steps = list(steps)
 
-    def stub(self, name: str, kind: Any) -> "Opening":
+    def stub(self, name: str, kind: Any) -> "StartingShop":
         return self
 
     def __getattr__(self, name: str) -> Any:
@@ -39,31 +38,33 @@ class Opening:
         return catalog_pb2.ListFeaturedResponse(products=products)
 
 
-async def first_scene(shop: Any, said: list[str]) -> Sequence[Any]:
-    scene = await anext(Story(shop, Path("mails"), said.append).told())
+async def first_scene(shop: Any, messages: list[str]) -> Sequence[Any]:
+    scene = await anext(DemoScript(shop, Path("mails"), messages.append).run())
     return scene.facts
 
 
-async def test_it_waits_for_a_shop_that_is_opening() -> None:
-    said: list[str] = []
-    assert len(await first_scene(Opening(grpc.StatusCode.UNAVAILABLE, 0, 3), said)) == 3
-    (told,) = said
-    assert told.startswith("no shop answers at 127.0.0.1:7900; `dynamo-shop up` opens one; waiting")
+async def test_demo_waits_for_startup() -> None:
+    messages: list[str] = []
+    assert len(await first_scene(StartingShop(grpc.StatusCode.UNAVAILABLE, 0, 3), messages)) == 3
+    (message,) = messages
+    assert message.startswith(
+        "no shop answers at 127.0.0.1:7900; start one with `dynamo-shop up`; wait"
+    )
 
 
 @pytest.mark.parametrize(
-    ("step", "told", "waits"),
+    ("step", "message", "waits"),
     [
         (grpc.StatusCode.UNAVAILABLE, "no shop answers at", 1),
         (grpc.StatusCode.UNIMPLEMENTED, "no shop answers at", 0),
-        (1, "no two products", 1),
+        (1, "at least two featured products", 1),
     ],
 )
-async def test_it_says_what_is_missing_in_the_end(
-    step: int | grpc.StatusCode, told: str, waits: int, monkeypatch: pytest.MonkeyPatch
+async def test_demo_reports_why_it_gave_up(
+    step: int | grpc.StatusCode, message: str, waits: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(story, "OPENING_MS", 150)
-    said: list[str] = []
-    with pytest.raises(Precluded, match=told):
-        await first_scene(Opening(step), said)
-    assert len(said) == waits
+    monkeypatch.setattr(story, "STARTUP_TIMEOUT_MS", 150)
+    messages: list[str] = []
+    with pytest.raises(FailedPrecondition, match=message):
+        await first_scene(StartingShop(step), messages)
+    assert len(messages) == waits

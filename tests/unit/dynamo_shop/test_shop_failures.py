@@ -1,4 +1,4 @@
-"""Every error has a status of its own, and a failure of the store says what became of the write."""
+"""Mapping of errors to gRPC statuses and details."""
 
 from typing import Any
 
@@ -13,15 +13,27 @@ from dynamo.errors import Code, Failure
 from dynamo_client import DynamoError, OutcomeUnknown, Overloaded, QuorumNotReached
 from dynamo_protos import kv_pb2
 from dynamo_shop.domain import errors
-from dynamo_shop.domain.errors import Busy, Full, NotThere, Refused, ShopError, Unsettled
-from dynamo_shop.runtime.calls import MARGIN_MS_MAX, TIMEOUT_MS_DEFAULT, TIMEOUT_MS_MAX, timeout_of
-from dynamo_shop.runtime.failures import code_of, status_of
+from dynamo_shop.domain.errors import (
+    Busy,
+    Indeterminate,
+    InvalidArgument,
+    LimitExceeded,
+    NotFound,
+    ShopError,
+)
+from dynamo_shop.runtime.calls import (
+    MARGIN_MS_MAX,
+    TIMEOUT_MS_DEFAULT,
+    TIMEOUT_MS_MAX,
+    store_timeout_ms,
+)
+from dynamo_shop.runtime.failures import build_status, code_of
 
 NO_QUORUM = Failure(Code.QUORUM_NOT_REACHED, needed=2, got=1, asked=3, causes=(("n2", "dead"),))
 
 
 def detail_of(status: grpc.Status, kind: Any) -> Any:
-    """The one detail of a kind; None without."""
+    """Return the status's single detail of this type, or None."""
     (trailer,) = [value for key, value in status.trailing_metadata if key.startswith("grpc-status")]
     assert len(trailer) < 6 * 1024, "clients refuse trailers above 8 KiB, and this one is encoded"
     found = [detail for detail in Status.FromString(trailer).details if detail.Is(kind.DESCRIPTOR)]
@@ -36,11 +48,11 @@ def detail_of(status: grpc.Status, kind: Any) -> Any:
 @pytest.mark.parametrize(
     ("error", "code"),
     [
-        (Refused("f", "x"), StatusCode.INVALID_ARGUMENT),
-        (NotThere("x"), StatusCode.NOT_FOUND),
-        (Full("x"), StatusCode.RESOURCE_EXHAUSTED),
+        (InvalidArgument("f", "x"), StatusCode.INVALID_ARGUMENT),
+        (NotFound("x"), StatusCode.NOT_FOUND),
+        (LimitExceeded("x"), StatusCode.RESOURCE_EXHAUSTED),
         (Busy("x"), StatusCode.RESOURCE_EXHAUSTED),
-        (Unsettled("x"), StatusCode.DEADLINE_EXCEEDED),
+        (Indeterminate("x"), StatusCode.DEADLINE_EXCEEDED),
         (QuorumNotReached(NO_QUORUM), StatusCode.UNAVAILABLE),
         (Overloaded(Failure(Code.OVERLOADED)), StatusCode.RESOURCE_EXHAUSTED),
         (Failure(Code.DEADLINE_EXCEEDED).error(), StatusCode.DEADLINE_EXCEEDED),
@@ -68,9 +80,9 @@ def test_no_error_is_without_a_code() -> None:
             assert isinstance(code_of(kind.__new__(kind)), StatusCode)
 
 
-def test_an_unknown_outcome_is_said() -> None:
+def test_unknown_outcome_is_reported() -> None:
     error = OutcomeUnknown(NO_QUORUM._replace(retry_after_ms=50), "the-operation")
-    status = status_of(error, writes=True)
+    status = build_status(error, writes=True)
     assert "whether the write was applied is unknown; repeat the call" in status.details
     assert detail_of(status, ErrorInfo).metadata["outcome"] == "unknown"
     assert detail_of(status, RetryInfo).retry_delay.ToMilliseconds() == 50
@@ -80,9 +92,9 @@ def test_an_unknown_outcome_is_said() -> None:
     assert (info.causes[0].node, info.retry_after_ms) == ("n2", 50)
 
 
-def test_a_failed_write_and_a_failed_read_are_told_apart() -> None:
+def test_only_writes_report_an_outcome() -> None:
     error = QuorumNotReached(NO_QUORUM)
-    write, read = status_of(error, writes=True), status_of(error, writes=False)
+    write, read = build_status(error, writes=True), build_status(error, writes=False)
     assert detail_of(write, kv_pb2.FailureInfo).outcome == kv_pb2.OUTCOME_NOT_APPLIED
     assert detail_of(read, kv_pb2.FailureInfo).outcome == kv_pb2.OUTCOME_UNSPECIFIED
     assert detail_of(write, ErrorInfo).metadata["outcome"] == "not applied"
@@ -92,34 +104,36 @@ def test_a_failed_write_and_a_failed_read_are_told_apart() -> None:
 @pytest.mark.parametrize(
     ("error", "reason", "outcome"),
     [
-        (Refused("f", "x"), "INVALID", "not applied"),
-        (Full("x"), "FULL", "not applied"),
-        (Unsettled("x"), "OUTCOME_UNKNOWN", "unknown"),
+        (InvalidArgument("f", "x"), "INVALID", "not applied"),
+        (LimitExceeded("x"), "FULL", "not applied"),
+        (Indeterminate("x"), "OUTCOME_UNKNOWN", "unknown"),
         (QuorumNotReached(NO_QUORUM), "QUORUM_NOT_REACHED", "not applied"),
         (OutcomeUnknown(NO_QUORUM, "op"), "OUTCOME_UNKNOWN", "unknown"),
     ],
 )
-def test_each_error_has_a_reason_and_of_a_change_the_outcome(
+def test_error_info_has_reason_and_outcome(
     error: ShopError | DynamoError, reason: str, outcome: str
 ) -> None:
-    info = detail_of(status_of(error, writes=True), ErrorInfo)
+    info = detail_of(build_status(error, writes=True), ErrorInfo)
     assert (info.domain, info.reason, info.metadata["outcome"]) == ("shop.v1", reason, outcome)
 
 
 def test_a_refusal_names_the_field() -> None:
-    status = status_of(Refused("price.units", "units -1 of the price …"), writes=True)
+    status = build_status(InvalidArgument("price.units", "units -1 of the price …"), writes=True)
     (violation,) = detail_of(status, BadRequest).field_violations
     assert (violation.field, violation.description) == ("price.units", "units -1 of the price …")
 
 
-def test_who_meets_a_busy_shop_is_told_when_to_come_again() -> None:
-    assert detail_of(status_of(Busy("x"), writes=False), RetryInfo).retry_delay.ToMilliseconds() > 0
-    assert detail_of(status_of(Full("x"), writes=False), RetryInfo) is None
+def test_busy_error_has_a_retry_delay() -> None:
+    assert (
+        detail_of(build_status(Busy("x"), writes=False), RetryInfo).retry_delay.ToMilliseconds() > 0
+    )
+    assert detail_of(build_status(LimitExceeded("x"), writes=False), RetryInfo) is None
 
 
-def test_the_longest_error_reaches_a_client() -> None:
+def test_long_error_fits_the_trailer_limit() -> None:
     failure = NO_QUORUM._replace(message="\N{OGHAM LETTER BEITH}" * 4000, unknown=True)
-    status = status_of(OutcomeUnknown(failure, "o" * 5000), writes=True)
+    status = build_status(OutcomeUnknown(failure, "o" * 5000), writes=True)
     assert len(status.details.encode()) <= 1024
     assert detail_of(status, kv_pb2.FailureInfo).operation_id == ""
 
@@ -134,5 +148,5 @@ def test_the_longest_error_reaches_a_client() -> None:
         (0.0, 0),
     ],
 )
-def test_the_store_gets_what_is_left(remaining_s: float | None, timeout_ms: float) -> None:
-    assert timeout_of(remaining_s) == pytest.approx(timeout_ms)
+def test_store_timeout_leaves_a_margin(remaining_s: float | None, timeout_ms: float) -> None:
+    assert store_timeout_ms(remaining_s) == pytest.approx(timeout_ms)

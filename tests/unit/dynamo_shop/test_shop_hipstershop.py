@@ -1,4 +1,4 @@
-"""What callers of the demo API rely on, through its generated stubs, on the whole shop."""
+"""The Online Boutique API, through its generated stubs, against the whole shop."""
 
 import asyncio
 import json
@@ -11,7 +11,7 @@ import grpc
 import grpc.aio
 import pytest
 import pytest_asyncio
-from shop_world import Shop, whole_shop
+from shop_server import Shop, whole_shop
 
 from dynamo_bench.shop.boutique import visits
 from dynamo_protos import hipstershop_pb2 as demo
@@ -31,8 +31,8 @@ ADDRESS = demo.Address(street_address="1 Road", city="Paris", country="France", 
 PURCHASES = 10
 
 
-class Front:
-    """Stubs as the demo's front end has them."""
+class Frontend:
+    """The stubs that the demo's front end uses."""
 
     def __init__(self, shop: Shop) -> None:
         channel = shop.channel
@@ -48,26 +48,26 @@ class Front:
         self.ads: Any = demo_grpc.AdServiceStub(channel)
 
     async def open(self) -> None:
-        """The boutique's products, five of each."""
+        """Add the sample products with a million units each."""
         text = files("dynamo_shop").joinpath("data/products.json").read_text(encoding="utf-8")
         stock: Any = inventory_pb2_grpc.InventoryServiceStub(self.shop.channel)
-        for said in json.loads(text)["products"]:
+        for fields in json.loads(text)["products"]:
             price = common_pb2.Money(
                 currency_code="USD",
-                units=said["priceUsd"]["units"],
-                nanos=said["priceUsd"]["nanos"],
+                units=fields["priceUsd"]["units"],
+                nanos=fields["priceUsd"]["nanos"],
             )
             product = catalog_pb2.Product(
-                product_id=said["id"],
-                name=said["name"],
-                description=said["description"],
+                product_id=fields["id"],
+                name=fields["name"],
+                description=fields["description"],
                 price=price,
-                categories=said["categories"],
+                categories=fields["categories"],
                 featured=True,
             )
             await self.shop.catalog.PutProduct(catalog_pb2.PutProductRequest(product=product))
             received = inventory_pb2.ReceiveRequest(
-                product_id=said["id"], quantity=10**6, request_id="first"
+                product_id=fields["id"], quantity=10**6, request_id="first"
             )
             await stock.Receive(received)
 
@@ -91,11 +91,11 @@ class Front:
 
 
 @pytest_asyncio.fixture
-async def front(tmp_path: Path) -> AsyncIterator[Front]:
+async def frontend(tmp_path: Path) -> AsyncIterator[Frontend]:
     async with whole_shop(tmp_path / "ledger") as shop:
-        front = Front(shop)
-        await front.open()
-        yield front
+        frontend = Frontend(shop)
+        await frontend.open()
+        yield frontend
 
 
 async def refusal(call: Any) -> grpc.StatusCode:
@@ -104,67 +104,67 @@ async def refusal(call: Any) -> grpc.StatusCode:
     return refused.value.code()
 
 
-async def test_a_visitor_is_shown_something(front: Front) -> None:
-    products = (await front.catalog.ListProducts(EMPTY)).products
+async def test_browsing_returns_products_ads_and_recommendations(frontend: Frontend) -> None:
+    products = (await frontend.catalog.ListProducts(EMPTY)).products
     assert len(products) == 9
     for keys in ([], ["nothing"], ["kitchen"]):
-        assert (await front.ads.GetAds(demo.AdRequest(context_keys=keys), timeout=0.1)).ads
+        assert (await frontend.ads.GetAds(demo.AdRequest(context_keys=keys), timeout=0.1)).ads
     seen = [products[0].id, products[1].id]
     request = demo.ListRecommendationsRequest(user_id="u", product_ids=seen)
-    best = list((await front.recommendations.ListRecommendations(request)).product_ids)
+    best = list((await frontend.recommendations.ListRecommendations(request)).product_ids)
     assert len(best) == 5
     assert set(best) <= {product.id for product in products} - set(seen)
-    found = await front.catalog.SearchProducts(demo.SearchProductsRequest(query="MUG"))
+    found = await frontend.catalog.SearchProducts(demo.SearchProductsRequest(query="MUG"))
     assert [product.name for product in found.results] == ["Mug"]
 
 
-async def test_prices_are_converted(front: Front) -> None:
-    known = set((await front.currencies.GetSupportedCurrencies(EMPTY)).currency_codes)
+async def test_prices_are_converted(frontend: Frontend) -> None:
+    known = set((await frontend.currencies.GetSupportedCurrencies(EMPTY)).currency_codes)
     assert {"USD", "EUR", "CAD", "JPY", "GBP", "TRY"} <= known
     price = demo.Money(currency_code="USD", units=19, nanos=990_000_000)
     for code in known:
         request = demo.CurrencyConversionRequest(**{"from": price}, to_code=code)
-        said = await front.currencies.Convert(request)
-        assert said.currency_code == code
-        assert 0 <= said.nanos <= NANOS_MAX
-        assert said.units >= 0
+        converted = await frontend.currencies.Convert(request)
+        assert converted.currency_code == code
+        assert 0 <= converted.nanos <= NANOS_MAX
+        assert converted.units >= 0
     debt = demo.Money(currency_code="USD", units=-19, nanos=-990_000_000)
     request = demo.CurrencyConversionRequest(**{"from": debt}, to_code="EUR")
-    said = await front.currencies.Convert(request)
-    assert said.units < 0
-    assert -NANOS_MAX <= said.nanos < 0
+    converted = await frontend.currencies.Convert(request)
+    assert converted.units < 0
+    assert -NANOS_MAX <= converted.nanos < 0
     wrong = demo.CurrencyConversionRequest(**{"from": price}, to_code="XXX")
-    assert await refusal(front.currencies.Convert(wrong)) is grpc.StatusCode.INVALID_ARGUMENT
+    assert await refusal(frontend.currencies.Convert(wrong)) is grpc.StatusCode.INVALID_ARGUMENT
 
 
-async def test_a_cart_of_nobody_is_empty_and_additions_add_up(front: Front) -> None:
+async def test_boutique_cart_operations(frontend: Frontend) -> None:
     user = "somebody with spaces"
-    assert await front.cart(user) == {}
-    await front.carts.EmptyCart(demo.EmptyCartRequest(user_id=user))
-    await front.add(user, "6E92ZMYYFZ", 2)
-    await front.add(user, "6E92ZMYYFZ", 3)
-    assert await front.cart(user) == {"6E92ZMYYFZ": 5}
+    assert await frontend.cart(user) == {}
+    await frontend.carts.EmptyCart(demo.EmptyCartRequest(user_id=user))
+    await frontend.add(user, "6E92ZMYYFZ", 2)
+    await frontend.add(user, "6E92ZMYYFZ", 3)
+    assert await frontend.cart(user) == {"6E92ZMYYFZ": 5}
     gone = catalog_pb2.DeleteProductRequest(product_id="6E92ZMYYFZ")
-    await front.shop.catalog.DeleteProduct(gone)
-    held = await front.catalog.GetProduct(demo.GetProductRequest(id="6E92ZMYYFZ"))
+    await frontend.shop.catalog.DeleteProduct(gone)
+    held = await frontend.catalog.GetProduct(demo.GetProductRequest(id="6E92ZMYYFZ"))
     assert held.name == "Mug", "carts may still hold it"
-    await front.carts.EmptyCart(demo.EmptyCartRequest(user_id=user))
-    assert await front.cart(user) == {}
+    await frontend.carts.EmptyCart(demo.EmptyCartRequest(user_id=user))
+    assert await frontend.cart(user) == {}
 
 
-async def test_delivery_has_a_price_without_an_address(front: Front) -> None:
+async def test_delivery_has_a_price_without_an_address(frontend: Frontend) -> None:
     items = [demo.CartItem(product_id="6E92ZMYYFZ", quantity=1)]
-    quote = await front.shipping.GetQuote(demo.GetQuoteRequest(items=items))
+    quote = await frontend.shipping.GetQuote(demo.GetQuoteRequest(items=items))
     assert (quote.cost_usd.units, quote.cost_usd.nanos) == (8, 990_000_000)
-    nothing = await front.shipping.GetQuote(demo.GetQuoteRequest())
+    nothing = await frontend.shipping.GetQuote(demo.GetQuoteRequest())
     assert (nothing.cost_usd.units, nothing.cost_usd.nanos) == (0, 0)
-    assert (await front.shipping.ShipOrder(demo.ShipOrderRequest(items=items))).tracking_id
+    assert (await frontend.shipping.ShipOrder(demo.ShipOrderRequest(items=items))).tracking_id
 
 
-async def test_an_order_is_in_the_customers_currency_and_bought_once(front: Front) -> None:
-    assert await refusal(front.buy("ann")) is grpc.StatusCode.FAILED_PRECONDITION
-    await front.add("ann", "6E92ZMYYFZ", 2)
-    orders = await asyncio.gather(front.buy("ann"), front.buy("ann"))
+async def test_an_order_is_in_the_customers_currency_and_bought_once(frontend: Frontend) -> None:
+    assert await refusal(frontend.buy("ann")) is grpc.StatusCode.FAILED_PRECONDITION
+    await frontend.add("ann", "6E92ZMYYFZ", 2)
+    orders = await asyncio.gather(frontend.buy("ann"), frontend.buy("ann"))
     order = orders[0]
     assert orders[1].order_id == order.order_id, "a double click"
     assert order.shipping_tracking_id
@@ -172,44 +172,44 @@ async def test_an_order_is_in_the_customers_currency_and_bought_once(front: Fron
     codes = {order.shipping_cost.currency_code, *(each.cost.currency_code for each in order.items)}
     assert codes == {"EUR"}
     assert [(each.item.quantity, each.cost.units) for each in order.items] == [(2, 7)]
-    while await front.cart("ann"):
+    while await frontend.cart("ann"):
         await asyncio.sleep(0)
-    assert (await front.buy("ann")).order_id == order.order_id, "a late retry"
+    assert (await frontend.buy("ann")).order_id == order.order_id, "a late retry"
     mail = demo.SendOrderConfirmationRequest(email="ann@example.com", order=order)
-    await front.mails.SendOrderConfirmation(mail)
+    await frontend.mails.SendOrderConfirmation(mail)
 
 
-async def test_cards_and_stock_that_will_not_do(front: Front) -> None:
-    await front.add("ann", "6E92ZMYYFZ")
+async def test_invalid_cards_and_missing_stock_are_rejected(frontend: Frontend) -> None:
+    await frontend.add("ann", "6E92ZMYYFZ")
     wrong = demo.CreditCardInfo()
     wrong.CopyFrom(CARD)
     wrong.credit_card_number = "4432-8015-6152-0455"
-    assert await refusal(front.buy("ann", card=wrong)) is grpc.StatusCode.INVALID_ARGUMENT
-    wrong.credit_card_number = "378282246310005"  # a right number, of American Express
-    assert await refusal(front.buy("ann", card=wrong)) is grpc.StatusCode.INVALID_ARGUMENT
+    assert await refusal(frontend.buy("ann", card=wrong)) is grpc.StatusCode.INVALID_ARGUMENT
+    wrong.credit_card_number = "378282246310005"  # a valid American Express number
+    assert await refusal(frontend.buy("ann", card=wrong)) is grpc.StatusCode.INVALID_ARGUMENT
     old = demo.CreditCardInfo()
     old.CopyFrom(CARD)
     old.credit_card_expiration_year = 2020
-    assert await refusal(front.buy("ann", card=old)) is grpc.StatusCode.INVALID_ARGUMENT
+    assert await refusal(frontend.buy("ann", card=old)) is grpc.StatusCode.INVALID_ARGUMENT
     amount = demo.Money(currency_code="USD", units=5)
     charge = demo.ChargeRequest(amount=amount, credit_card=CARD)
-    assert (await front.payments.Charge(charge)).transaction_id
+    assert (await frontend.payments.Charge(charge)).transaction_id
     charge.credit_card.credit_card_number = "5555555555554444"
-    assert (await front.payments.Charge(charge)).transaction_id
-    await front.add("bob", "6E92ZMYYFZ", 101)
-    stock: Any = inventory_pb2_grpc.InventoryServiceStub(front.shop.channel)
+    assert (await frontend.payments.Charge(charge)).transaction_id
+    await frontend.add("bob", "6E92ZMYYFZ", 101)
+    stock: Any = inventory_pb2_grpc.InventoryServiceStub(frontend.shop.channel)
     count = inventory_pb2.AdjustRequest(
         product_id="6E92ZMYYFZ", difference=100 - 10**6, reason="theft", request_id="count"
     )
     await stock.Adjust(count)
     with pytest.raises(grpc.aio.AioRpcError) as refused:
-        await front.buy("bob")
-    told = peer_error(refused.value)
-    assert (told.code, told.reason) == ("FAILED_PRECONDITION", "OUT_OF_STOCK")
+        await frontend.buy("bob")
+    error = peer_error(refused.value)
+    assert (error.code, error.reason) == ("FAILED_PRECONDITION", "OUT_OF_STOCK")
 
 
 @pytest.mark.slow
-async def test_a_shopper_goes_through_all_pages_again_and_again(front: Front) -> None:
+async def test_repeated_shopper_visits_succeed(frontend: Frontend) -> None:
     """`dynamo-bench boutique` does it a thousand times, with real processes."""
-    found = await visits(front.shop.channel, PURCHASES, 2)
+    found = await visits(frontend.shop.channel, PURCHASES, 2)
     assert (found.orders, found.errors) == (PURCHASES, {})

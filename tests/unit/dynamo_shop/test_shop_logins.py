@@ -1,45 +1,47 @@
-"""Logins at several processes at once: one cart, and one end of a session."""
+"""Cart merges and session expiry across several processes."""
 
 import asyncio
 from typing import Any
 
 import pytest
+from shop_scenario import ShopScenario
 from shop_store import MemoryStore
-from shop_town import Town
 from virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2, session_pb2
-from dynamo_shop.runtime.service import Host
+from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.session.servicer import SessionService
 
 HOUR_MS = 3_600_000
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_eight_logins_at_once_merge_a_guests_cart_once(seed: int) -> None:
+def test_concurrent_logins_merge_the_guest_cart_once(seed: int) -> None:
     async def run() -> None:
-        town = Town(seed, faults=0.05)
-        town.shop.start()
+        scenario = ShopScenario(seed, faults=0.05)
+        scenario.shop.start()
         for cart, id, count in (("ann", "mug", 2), ("guest", "mug", 1), ("guest", "pot", 4)):
             add = cart_pb2.AddItemRequest(
                 cart_id=cart, product_id=id, quantity=count, request_id=id
             )
-            await town.ask("cart", "AddItem", add)
+            await scenario.ask("cart", "AddItem", add)
         merge = cart_pb2.MergeCartsRequest(source_cart_id="guest", cart_id="ann")
-        told = await asyncio.gather(*(town.ask("cart", "MergeCarts", merge) for _ in range(8)))
+        responses = await asyncio.gather(
+            *(scenario.ask("cart", "MergeCarts", merge) for _ in range(8))
+        )
         await passing(5)
-        last = await town.ask("cart", "GetCart", cart_pb2.GetCartRequest(cart_id="ann"))
-        for each in (*told, last):
+        last = await scenario.ask("cart", "GetCart", cart_pb2.GetCartRequest(cart_id="ann"))
+        for each in (*responses, last):
             assert {line.product_id: line.quantity for line in each.lines} == {"mug": 3, "pot": 4}
-        guest = await town.ask("cart", "GetCart", cart_pb2.GetCartRequest(cart_id="guest"))
+        guest = await scenario.ask("cart", "GetCart", cart_pb2.GetCartRequest(cart_id="guest"))
         assert not guest.lines
 
     run_virtually(run())
 
 
-async def test_a_session_ends_at_all_processes_24_hours_after_its_last_touch() -> None:
+async def test_session_expires_everywhere_24_hours_after_its_last_touch() -> None:
     store, now_ms = MemoryStore(), 0
-    host: Any = Host(None, store, None, lambda: now_ms)  # type: ignore[arg-type]
+    host: Any = ServiceHost(None, store, None, lambda: now_ms)  # type: ignore[arg-type]
     processes = [SessionService(host) for _ in range(3)]
 
     async def ask(process: int, method: str, request: Any) -> Any:

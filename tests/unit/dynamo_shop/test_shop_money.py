@@ -1,4 +1,4 @@
-"""Amounts: exact sums, the decimals of each currency, and what a request may not say."""
+"""Money arithmetic, rounding and validation."""
 
 from decimal import Decimal
 
@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo_protos.shop import common_pb2
-from dynamo_shop.domain.errors import Full, Refused
+from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.money import NANOS, Money, as_message, from_message, total
 
 AMOUNTS = st.builds(Money, st.just("EUR"), st.integers(-(10**15) * NANOS, 10**15 * NANOS))
@@ -35,15 +35,15 @@ def test_each_currency_has_its_decimals(code: str, amount: str, rounded: str) ->
 
 
 @given(AMOUNTS)
-def test_an_amount_travels_and_both_numbers_have_one_sign(money: Money) -> None:
-    said = as_message(money)
-    assert abs(said.nanos) < NANOS
-    assert said.units * said.nanos >= 0
-    assert from_message("price", said) == money
+def test_protobuf_round_trip_keeps_one_sign(money: Money) -> None:
+    proto = as_message(money)
+    assert abs(proto.nanos) < NANOS
+    assert proto.units * proto.nanos >= 0
+    assert from_message("price", proto) == money
 
 
 @pytest.mark.parametrize(
-    ("said", "field"),
+    ("proto", "field"),
     [
         (common_pb2.Money(currency_code="usd", units=1), "price.currency_code"),
         (common_pb2.Money(units=1), "price.currency_code"),
@@ -52,14 +52,14 @@ def test_an_amount_travels_and_both_numbers_have_one_sign(money: Money) -> None:
         (common_pb2.Money(currency_code="USD", units=1, nanos=-1), "price.nanos"),
     ],
 )
-def test_what_is_no_amount_is_refused(said: common_pb2.Money, field: str) -> None:
-    with pytest.raises(Refused) as refused:
-        from_message("price", said)
+def test_invalid_amount_is_rejected(proto: common_pb2.Money, field: str) -> None:
+    with pytest.raises(InvalidArgument) as refused:
+        from_message("price", proto)
     assert refused.value.field == field
 
 
-def test_a_sum_that_nobody_would_take_is_refused() -> None:
-    with pytest.raises(Full, match="beyond 1,000,000,000,000,000"):
+def test_oversized_sum_is_rejected() -> None:
+    with pytest.raises(LimitExceeded, match="exceeds 1,000,000,000,000,000"):
         as_message(Money.of("USD", 10**15).times(10_000))
 
 

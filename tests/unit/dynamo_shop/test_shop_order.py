@@ -1,18 +1,18 @@
-"""Orders: every pair of states, one order for one id, and a customer's list."""
+"""Order state transitions, idempotent confirmation and listing."""
 
 from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
 import pytest
 import pytest_asyncio
-from shop_world import Shop, running_shop
+from shop_server import Shop, running_shop
 
 from dynamo_protos.shop import common_pb2, order_pb2, order_pb2_grpc
-from dynamo_shop.domain.errors import Full, PeerFailed, Precluded, Refused
+from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded, PeerFailed
 from dynamo_shop.domain.recipients import TEXT_CHARS_MAX
 from dynamo_shop.order import logic
 from dynamo_shop.order.servicer import PAGE_MAX
-from dynamo_shop.runtime.peers import asked
+from dynamo_shop.runtime.peers import call_peer
 
 
 def usd(units: int) -> common_pb2.Money:
@@ -47,70 +47,70 @@ def test_every_pair_of_states_is_legal_or_refused(
     assert set(legal) | {each for after in legal.values() for each in after} == set(known)
     for before in known:
         for after in known:
-            # What the machines forbid each other is tested below.
-            at = logic.confirmed(order())
-            at.payment_state = order_pb2.ORDER_PAYMENT_STATE_CAPTURED
+            # Constraints between the state machines are tested below.
+            current = logic.confirm_order(order())
+            current.payment_state = order_pb2.ORDER_PAYMENT_STATE_CAPTURED
             if field == "state":
-                at.fulfilment_state = order_pb2.FULFILMENT_STATE_RETURNED
-            setattr(at, field, before)
-            wanted = order_pb2.AdvanceRequest(order_id="o1", **{field: after})
+                current.fulfilment_state = order_pb2.FULFILMENT_STATE_RETURNED
+            setattr(current, field, before)
+            transition = order_pb2.AdvanceRequest(order_id="o1", **{field: after})
             if after == before or after in legal.get(before, ()):
-                assert getattr(logic.advanced(at, wanted), field) == after
+                assert getattr(logic.advance_order(current, transition), field) == after
             else:
-                with pytest.raises(Precluded, match="cannot go from"):
-                    logic.advanced(at, wanted)
+                with pytest.raises(FailedPrecondition, match="cannot go from"):
+                    logic.advance_order(current, transition)
 
 
-def test_what_was_sent_is_not_cancelled_and_what_is_open_not_completed() -> None:
-    at = logic.confirmed(order())
+def test_shipped_order_cannot_cancel_and_open_order_cannot_complete() -> None:
+    current = logic.confirm_order(order())
     complete = order_pb2.AdvanceRequest(state=order_pb2.ORDER_STATE_COMPLETED)
-    with pytest.raises(Precluded, match="delivered and paid"):
-        logic.advanced(at, complete)
+    with pytest.raises(FailedPrecondition, match="delivered and paid"):
+        logic.advance_order(current, complete)
     shipped = order_pb2.AdvanceRequest(
         fulfilment_state=order_pb2.FULFILMENT_STATE_SHIPPED, tracking_id="t1"
     )
-    sent = logic.advanced(at, shipped)
+    sent = logic.advance_order(current, shipped)
     assert sent.tracking_id == "t1"
-    with pytest.raises(Precluded, match="was sent"):
-        logic.advanced(sent, order_pb2.AdvanceRequest(state=order_pb2.ORDER_STATE_CANCELLED))
+    with pytest.raises(FailedPrecondition, match="shipped order cannot be cancelled"):
+        logic.advance_order(sent, order_pb2.AdvanceRequest(state=order_pb2.ORDER_STATE_CANCELLED))
 
 
 def test_a_total_is_the_sum_in_one_currency() -> None:
     wrong = order()
     wrong.total.units = 24
-    with pytest.raises(Refused, match="not the sum"):
-        logic.confirmed(wrong)
+    with pytest.raises(InvalidArgument, match="not the sum"):
+        logic.confirm_order(wrong)
     wrong.total.CopyFrom(common_pb2.Money(currency_code="EUR", units=25))
-    with pytest.raises(Refused, match="one currency"):
-        logic.confirmed(wrong)
+    with pytest.raises(InvalidArgument, match="one currency"):
+        logic.confirm_order(wrong)
 
 
-def test_an_order_has_so_many_lines() -> None:
+def test_order_size_limits() -> None:
     many = order()
     many.lines.extend([many.lines[0]] * logic.LINES_MAX)
-    with pytest.raises(Full):
-        logic.confirmed(many)
+    with pytest.raises(LimitExceeded):
+        logic.confirm_order(many)
     many = order()
     many.address.city = "x" * (TEXT_CHARS_MAX + 1)
-    with pytest.raises(Full):
-        logic.confirmed(many)
+    with pytest.raises(LimitExceeded):
+        logic.confirm_order(many)
 
 
 class Client:
-    """Calls of the service."""
-
     def __init__(self, shop: Shop) -> None:
         self._stub: Any = order_pb2_grpc.OrderServiceStub(shop.channel)
 
-    async def confirm(self, said: order_pb2.Order) -> Any:
-        return await asked(self._stub.ConfirmOrder, order_pb2.ConfirmOrderRequest(order=said), 1000)
+    async def confirm(self, submitted: order_pb2.Order) -> Any:
+        return await call_peer(
+            self._stub.ConfirmOrder, order_pb2.ConfirmOrderRequest(order=submitted), 1000
+        )
 
-    async def listed(self, user_id: str, limit: int = 0, token: str = "") -> Any:
+    async def list_orders(self, user_id: str, limit: int = 0, token: str = "") -> Any:
         request = order_pb2.ListOrdersRequest(user_id=user_id, limit=limit, page_token=token)
-        return await asked(self._stub.ListOrders, request, 1000)
+        return await call_peer(self._stub.ListOrders, request, 1000)
 
-    async def advance(self, **wanted: Any) -> Any:
-        return await asked(self._stub.Advance, order_pb2.AdvanceRequest(**wanted), 1000)
+    async def advance(self, **transition: Any) -> Any:
+        return await call_peer(self._stub.Advance, order_pb2.AdvanceRequest(**transition), 1000)
 
 
 @pytest_asyncio.fixture
@@ -119,7 +119,7 @@ async def client() -> AsyncIterator[Client]:
         yield Client(shop)
 
 
-async def test_one_id_is_one_order_however_far_it_is(client: Client) -> None:
+async def test_confirm_is_idempotent_after_the_order_advances(client: Client) -> None:
     first = await client.confirm(order())
     assert first.state == order_pb2.ORDER_STATE_CONFIRMED
     sent = order_pb2.FULFILMENT_STATE_SHIPPED
@@ -129,22 +129,24 @@ async def test_one_id_is_one_order_however_far_it_is(client: Client) -> None:
     with pytest.raises(PeerFailed) as failed:
         await client.confirm(order(user_id="bob"))
     assert failed.value.reason == "IDEMPOTENCY_MISMATCH"
-    assert list((await client.listed("bob")).orders) == [], "another customer's order is not his"
+    assert list((await client.list_orders("bob")).orders) == [], (
+        "the index entry must not expose Ann's order"
+    )
     with pytest.raises(PeerFailed, match="there is no order"):
         await client.advance(order_id="o2", fulfilment_state=sent)
 
 
-async def test_a_customers_orders_come_in_pages(client: Client) -> None:
+async def test_orders_are_paginated(client: Client) -> None:
     for number in range(5):
         await client.confirm(order(f"o{number}", placed_ms=number))
     seen, token = [], ""
     while True:
-        page = await client.listed("ann", 2, token)
+        page = await client.list_orders("ann", 2, token)
         seen += [each.order_id for each in page.orders]
         token = page.next_page_token
         if not token:
             break
     assert seen == ["o4", "o3", "o2", "o1", "o0"]
-    for limit, said in ((PAGE_MAX + 1, ""), (2, "nonsense")):
+    for limit, page_token in ((PAGE_MAX + 1, ""), (2, "nonsense")):
         with pytest.raises(PeerFailed):
-            await client.listed("ann", limit, said)
+            await client.list_orders("ann", limit, page_token)

@@ -1,4 +1,4 @@
-"""What the vault takes for a card, how it keeps it, and that nothing it does tells the number."""
+"""Card validation, encryption and redaction."""
 
 import re
 import traceback
@@ -10,21 +10,21 @@ import grpc
 import grpc.aio
 import pytest
 import pytest_asyncio
-from shop_world import FakeTables, Shop, running_shop
+from shop_server import FakeTables, Shop, running_shop
 
 from dynamo_client import MSGPACK
 from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
-from dynamo_shop.domain.errors import CannotServe, Refused, Unreadable
+from dynamo_shop.domain.errors import CannotServe, InvalidArgument, UnreadableValue
 from dynamo_shop.domain.ids import check_card_token
-from dynamo_shop.vault.encryption import KEY_BYTES, NONCE_BYTES, Seal, key_of
-from dynamo_shop.vault.logic import Card, CardInvalid, Hidden, check, without_spaces
+from dynamo_shop.vault.encryption import KEY_BYTES, NONCE_BYTES, CardCipher, load_or_create_key
+from dynamo_shop.vault.logic import Card, CardInvalid, Redacted, check_card, strip_separators
 from dynamo_shop.vault.servicer import VaultService, vault_service
 
 VISA, MASTERCARD = "4242424242424242", "5555555555554444"
 NOW_MS = 1_798_000_000_000
 """In December 2026."""
-CARD = Card(Hidden(VISA), 2027, 1)
-SEAL = Seal(bytes(KEY_BYTES))
+CARD = Card(Redacted(VISA), 2027, 1)
+CIPHER = CardCipher(bytes(KEY_BYTES))
 GOOD = vault_pb2.TokenizeRequest(
     number="4242-4242 4242-4242", security_code="123", expiration_year=2099, expiration_month=12
 )
@@ -42,13 +42,13 @@ GOOD = vault_pb2.TokenizeRequest(
     ],
 )
 def test_brands(number: str, brand: str) -> None:
-    card = CARD._replace(number=Hidden(number))
+    card = CARD._replace(number=Redacted(number))
     assert card.brand == brand
     if brand:
-        check(card, Hidden("123"), NOW_MS)
+        check_card(card, Redacted("123"), NOW_MS)
     else:
         with pytest.raises(CardInvalid, match="neither a Visa nor"):
-            check(card, Hidden("123"), NOW_MS)
+            check_card(card, Redacted("123"), NOW_MS)
 
 
 def test_every_wrong_digit_is_found() -> None:
@@ -56,16 +56,16 @@ def test_every_wrong_digit_is_found() -> None:
         for digit in set("0123456789") - {VISA[place]}:
             wrong = VISA[:place] + digit + VISA[place + 1 :]
             with pytest.raises(CardInvalid) as refused:
-                check(CARD._replace(number=Hidden(wrong)), Hidden("123"), NOW_MS)
+                check_card(CARD._replace(number=Redacted(wrong)), Redacted("123"), NOW_MS)
             assert refused.value.field == "number"
 
 
 @pytest.mark.parametrize(
     ("change", "code", "field"),
     [
-        ({"number": Hidden("")}, "123", "number"),
-        ({"number": Hidden("4242x")}, "123", "number"),
-        ({"number": Hidden("٤" * 16)}, "123", "number"),
+        ({"number": Redacted("")}, "123", "number"),
+        ({"number": Redacted("4242x")}, "123", "number"),
+        ({"number": Redacted("٤" * 16)}, "123", "number"),
         ({}, "12", "security_code"),
         ({}, "12a", "security_code"),
         ({"expiration_month": 0}, "123", "expiration_month"),
@@ -73,65 +73,65 @@ def test_every_wrong_digit_is_found() -> None:
         ({"expiration_year": 2026, "expiration_month": 11}, "123", "expiration_year"),
     ],
 )
-def test_what_cannot_be_paid_with_is_refused(change: Any, code: str, field: str) -> None:
+def test_invalid_card_is_rejected(change: Any, code: str, field: str) -> None:
     with pytest.raises(CardInvalid) as refused:
-        check(CARD._replace(**change), Hidden(code), NOW_MS)
+        check_card(CARD._replace(**change), Redacted(code), NOW_MS)
     assert (refused.value.field, refused.value.reason) == (field, "CARD_INVALID")
 
 
 def test_a_card_is_good_to_the_end_of_its_month() -> None:
-    check(CARD._replace(expiration_year=2026, expiration_month=12), Hidden("000"), NOW_MS)
+    check_card(CARD._replace(expiration_year=2026, expiration_month=12), Redacted("000"), NOW_MS)
 
 
-def test_a_hidden_text_does_not_tell_itself() -> None:
-    number = without_spaces("4242 4242-4242 4242")
+def test_redacted_string_is_not_printed() -> None:
+    number = strip_separators("4242 4242-4242 4242")
     assert number == VISA
     assert VISA not in f"{number} {number!r} {number!s:>20} {CARD}" + str([number]) + repr(CARD)
     with pytest.raises(ValueError) as caught:
-        int(Hidden("4242x"))
+        int(Redacted("4242x"))
     assert "4242" not in str(caught.value)
 
 
-def test_a_card_opens_with_its_key_and_token_only() -> None:
-    value = MSGPACK.decode(MSGPACK.encode(SEAL.sealed("card-1", CARD, bytes(NONCE_BYTES))))
-    assert SEAL.opened("card-1", value) == CARD
+def test_decryption_needs_the_right_key_and_token() -> None:
+    value = MSGPACK.decode(MSGPACK.encode(CIPHER.encrypt("card-1", CARD, bytes(NONCE_BYTES))))
+    assert CIPHER.decrypt("card-1", value) == CARD
     assert VISA[4:12].encode() not in MSGPACK.encode(value)
-    with pytest.raises(Unreadable, match="altered, or belongs"):
-        SEAL.opened("card-2", value)
-    with pytest.raises(Unreadable, match="altered, or belongs"):
-        SEAL.opened("card-1", [*value[:3], bytes([value[3][0] ^ 1]) + value[3][1:]])
-    with pytest.raises(Unreadable, match="another key file"):
-        Seal(b"x" * KEY_BYTES).opened("card-1", value)
+    with pytest.raises(UnreadableValue, match="altered, or belongs"):
+        CIPHER.decrypt("card-2", value)
+    with pytest.raises(UnreadableValue, match="altered, or belongs"):
+        CIPHER.decrypt("card-1", [*value[:3], bytes([value[3][0] ^ 1]) + value[3][1:]])
+    with pytest.raises(UnreadableValue, match="another key file"):
+        CardCipher(b"x" * KEY_BYTES).decrypt("card-1", value)
     for wrong in (None, [], [2, *value[1:]]):
-        with pytest.raises(Unreadable):
-            SEAL.opened("card-1", wrong)
+        with pytest.raises(UnreadableValue):
+            CIPHER.decrypt("card-1", wrong)
 
 
 @pytest.mark.parametrize(
     "token", ["", VISA, "4242 4242 4242 4242", "4242-4242-4242-4242", f"card-{VISA}", "x" * 65]
 )
-def test_a_number_is_no_token(token: str) -> None:
-    """Whoever confuses the two has neither repeated nor stored what was meant to stay here."""
-    with pytest.raises(Refused) as refused:
+def test_card_number_is_rejected_as_a_token(token: str) -> None:
+    """A card number passed as a token must be neither echoed nor stored."""
+    with pytest.raises(InvalidArgument) as refused:
         check_card_token(token)
     assert "4242" not in str(refused.value)
     check_card_token(f"card-{'0' * 32}")
 
 
-def test_the_key_is_made_once_and_for_its_owner(tmp_path: Path) -> None:
+def test_key_file_is_private_and_created_once(tmp_path: Path) -> None:
     file = tmp_path / "key"
-    key = key_of(file)
+    key = load_or_create_key(file)
     assert len(key) == KEY_BYTES
     assert file.stat().st_mode & 0o777 == 0o600
-    assert key_of(file) == key
-    assert key_of(tmp_path / "another") != key
+    assert load_or_create_key(file) == key
+    assert load_or_create_key(tmp_path / "another") != key
     file.chmod(0o640)
     with pytest.raises(CannotServe, match="others may read"):
-        key_of(file)
+        load_or_create_key(file)
     file.chmod(0o600)
     file.write_text("a key")
     with pytest.raises(CannotServe, match="holds no key"):
-        key_of(file)
+        load_or_create_key(file)
 
 
 @pytest_asyncio.fixture
@@ -140,7 +140,7 @@ async def shop() -> AsyncIterator[Shop]:
         yield shop
 
 
-async def test_a_card_has_one_token_however_often_it_is_given(shop: Shop) -> None:
+async def test_tokenize_is_idempotent(shop: Shop) -> None:
     vault: Any = vault_pb2_grpc.VaultServiceStub(shop.channel)  # type: ignore[no-untyped-call]
     card, again = await vault.Tokenize(GOOD), await vault.Tokenize(GOOD)
     assert (card.brand, card.last_four, card.expiration_year) == ("visa", "4242", 2099)
@@ -156,9 +156,8 @@ async def test_a_card_has_one_token_however_often_it_is_given(shop: Shop) -> Non
     assert "4243" not in str(refused.value)
 
 
-def told(error: BaseException) -> str:
-    """As reporters of errors show it: with the variables of every function on the way; but without
-    addresses, in which any digits may stand."""
+def format_with_locals(error: BaseException) -> str:
+    """Format a traceback with locals, dropping memory addresses, which may contain any digits."""
     shown = traceback.TracebackException.from_exception(error, capture_locals=True).format()
     return re.sub("0x[0-9a-f]+", "", "".join(shown))
 
@@ -167,13 +166,13 @@ async def test_no_traceback_has_a_variable_with_the_number(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     reports: list[str] = []
-    whole = VaultService.Tokenize
+    original = VaultService.Tokenize
 
     async def reported(self: Any, request: Any, context: Any) -> Any:
         try:
-            return await whole(self, request, context)
+            return await original(self, request, context)
         except BaseException as error:
-            reports.append(told(error))
+            reports.append(format_with_locals(error))
             raise
 
     class Broken(FakeTables):
@@ -188,11 +187,13 @@ async def test_no_traceback_has_a_variable_with_the_number(
         for request in (GOOD, wrong):
             with pytest.raises(grpc.aio.AioRpcError):
                 await vault.Tokenize(request)
-    reports += [told(record.exc_info[1]) for record in caplog.records if record.exc_info]  # type: ignore[arg-type]
-    _, refusal, whole_way = reports
+    reports += [
+        format_with_locals(record.exc_info[1]) for record in caplog.records if record.exc_info
+    ]  # type: ignore[arg-type]
+    _, refusal, full_trace = reports
     assert "a digit is wrong" in refusal
-    assert "card = Card(number=(hidden), expiration_year=2099" in whole_way
-    assert "in parsed" in whole_way, "from the first function that had the request"
+    assert "card = Card(number=(hidden), expiration_year=2099" in full_trace
+    assert "in parse_and_call" in full_trace, "the trace starts at the interceptor"
     for report in reports:
         assert "4242424" not in report.replace("-", "").replace(" ", "")
         assert "987" not in refusal

@@ -1,4 +1,4 @@
-"""Real invoices as purchases: what becomes of odd lines, and a shop that agrees with the file."""
+"""Replay of real invoices: handling of irregular lines, and agreement with the file."""
 
 from decimal import Decimal
 from importlib.resources import as_file, files
@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_world import whole_shop
+from shop_server import whole_shop
 
 from dynamo_bench.retail.accounts import NOBODY, Line, Order, orders
 from dynamo_bench.retail.dataset import read_rows
@@ -20,7 +20,7 @@ def order(*lines: tuple[str, int, str], invoice: str = "1", customer: str = "ann
     return Order(customer, "2010-12-01 08:00:00", invoice, "UK", found)
 
 
-def test_odd_lines_are_left_out_and_counted() -> None:
+def test_irregular_lines_are_skipped_and_counted() -> None:
     plan = Plan(
         [
             order(("A", 1, "2.55"), customer=NOBODY),
@@ -34,7 +34,7 @@ def test_odd_lines_are_left_out_and_counted() -> None:
     assert len(plan.left_out) == 6
 
 
-def test_an_article_at_another_price_is_another_product_and_equal_lines_are_one() -> None:
+def test_products_are_keyed_by_code_and_price() -> None:
     plan = Plan([order(("A b", 1, "2.55"), ("A b", 2, "2.55"), ("A b", 1, "3.0"))])
     (purchase,) = plan.steps
     assert isinstance(purchase, Purchase)
@@ -44,7 +44,7 @@ def test_an_article_at_another_price_is_another_product_and_equal_lines_are_one(
     assert len(many.steps) == 2
 
 
-def test_what_comes_back_is_taken_from_the_newest_purchases() -> None:
+def test_returns_refund_the_newest_purchases() -> None:
     bought = [order(("A", 3, "2.0"), invoice=invoice) for invoice in ("1", "2")]
     plan = Plan([*bought, order(("A", -4, "2.0"), invoice="C3")])
     backs = [step for step in plan.steps if isinstance(step, Return)]
@@ -52,8 +52,8 @@ def test_what_comes_back_is_taken_from_the_newest_purchases() -> None:
     assert (plan.spent["ann"], plan.sold["A@2.0"]) == (Decimal(4), 2)
 
 
-def test_a_cancelled_invoice_is_one_refund_however_many_lines_it_has() -> None:
-    """The file has one of 101 lines, and a payment has no room for so many refunds."""
+def test_cancelled_invoice_is_one_refund() -> None:
+    """The data set has a cancellation of 101 lines, more refunds than a payment allows."""
     codes = [f"p{number}" for number in range(101)]
     cancelled = order(*((code, -1, "1.0") for code in codes), invoice="C2")
     purchase, back = Plan([order(*((code, 1, "1.0") for code in codes)), cancelled]).steps

@@ -1,1 +1,1 @@
-"""The payment provider, simulated: a durable ledger of its own, and answers that get lost."""
+"""A simulated payment provider with a durable ledger and fault injection."""

@@ -1,9 +1,6 @@
-"""The provider's ledger: a file of SQLite that only grows, synced before anything is answered.
+"""The provider's append-only SQLite ledger, synced before any response.
 
-    request -.                    .-> BEGIN -> entered, entered, … -> COMMIT (one sync) -> answered
-    request --+-> waiting -group-'                    in a thread
-
-What comes while a group is written travels together in the next: one sync for all of them.
+A worker thread does group commit: requests that arrive during one transaction share the next.
 """
 
 import asyncio
@@ -15,12 +12,12 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple, Self, TypeVar
 
-from dynamo_shop.domain.errors import CannotServe, Precluded, ShopError, Unsettled
+from dynamo_shop.domain.errors import CannotServe, FailedPrecondition, Indeterminate, ShopError
 from dynamo_shop.domain.money import Money
-from dynamo_shop.simulated.provider.logic import Entry, Request, answered
+from dynamo_shop.simulated.provider.logic import Entry, Request, process_request
 
 ENTRIES_MAX = 1_000
-"""In one answer about the ledger."""
+"""Entries per page."""
 
 _FORMAT = 1
 _TABLES = """
@@ -40,37 +37,37 @@ _COLUMNS = (
 )
 _INSERT = f"INSERT INTO entries ({_COLUMNS}) VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 
-Answer = TypeVar("Answer")
+Result = TypeVar("Result")
 
 
-class Numbered(NamedTuple):
-    """An entry and its number."""
-
+class NumberedEntry(NamedTuple):
     number: int
     entry: Entry
 
 
 class Ledger:
-    """The ledger in a file, for one process; closed at the end of the context."""
+    """A context manager with exclusive access to a ledger file."""
 
     def __init__(self, file: Path) -> None:
-        """Raises CannotServe if the file is none of ours."""
+        """Open or create the file. Raises CannotServe if it is not a ledger."""
         self._waiting: list[tuple[Callable[[], Any], asyncio.Future[Any]]] = []
         self._writer: asyncio.Task[None] | None = None
         self._thread = ThreadPoolExecutor(1, "ledger")
         try:
-            self._base = sqlite3.connect(file, isolation_level=None, check_same_thread=False)
-            self._opened()
+            self._connection = sqlite3.connect(file, isolation_level=None, check_same_thread=False)
+            self._initialize()
         except sqlite3.Error as error:
             raise CannotServe(f"{file} cannot be used as a ledger: {error}") from error
 
-    def _opened(self) -> None:
-        self._base.execute("PRAGMA journal_mode = WAL")
-        self._base.execute("PRAGMA synchronous = FULL")
-        self._base.execute("PRAGMA locking_mode = EXCLUSIVE")
-        (format,) = self._base.execute("PRAGMA user_version").fetchone()
+    def _initialize(self) -> None:
+        self._connection.execute("PRAGMA journal_mode = WAL")
+        self._connection.execute("PRAGMA synchronous = FULL")
+        self._connection.execute("PRAGMA locking_mode = EXCLUSIVE")
+        (format,) = self._connection.execute("PRAGMA user_version").fetchone()
         if format == 0:
-            self._base.executescript(f"BEGIN; {_TABLES} PRAGMA user_version = {_FORMAT}; COMMIT;")
+            self._connection.executescript(
+                f"BEGIN; {_TABLES} PRAGMA user_version = {_FORMAT}; COMMIT;"
+            )
         elif format != _FORMAT:
             raise sqlite3.DatabaseError(f"its format is {format}, this provider reads {_FORMAT}")
 
@@ -84,94 +81,100 @@ class Ledger:
         at: TracebackType | None,
     ) -> None:
         self._thread.shutdown()
-        self._base.close()
+        self._connection.close()
 
-    async def entered(self, request: Request, now_ms: int) -> Numbered:
-        """What became of a request, now or when its key first came. Raises Precluded, Unsettled."""
-        return await self._done(partial(self._enter, request, now_ms))
+    async def record(self, request: Request, now_ms: int) -> NumberedEntry:
+        """Process a request once per key and return its entry."""
+        return await self._submit(partial(self._record, request, now_ms))
 
-    async def listed(self, after: int, limit: int, until_ms: int = 1 << 62) -> list[Numbered]:
-        """The entries behind a number, oldest first; only those written by `until_ms`."""
-        asked = (after, until_ms, min(limit, ENTRIES_MAX))
+    async def list_entries(
+        self, after: int, limit: int, until_ms: int = 1 << 62
+    ) -> list[NumberedEntry]:
+        """Return the entries after a number and written by `until_ms`, oldest first."""
+        parameters = (after, until_ms, min(limit, ENTRIES_MAX))
         where = "entry > ? AND at_ms <= ? ORDER BY entry LIMIT ?"
-        return await self._done(partial(self._found, where, asked))
+        return await self._submit(partial(self._select, where, parameters))
 
-    async def told(self) -> int:
-        """Up to which entry the merchant was told."""
-        row = await self._done(self._base.execute("SELECT upto FROM told").fetchone)
+    async def read_callback_cursor(self) -> int:
+        """Return the number of the last entry whose callback was delivered."""
+        row = await self._submit(self._connection.execute("SELECT upto FROM told").fetchone)
         return int(row[0])
 
-    async def tell(self, upto: int) -> None:
-        """The merchant was told up to this entry."""
-        await self._done(partial(self._base.execute, "UPDATE told SET upto = ?", (upto,)))
+    async def save_callback_cursor(self, upto: int) -> None:
+        await self._submit(partial(self._connection.execute, "UPDATE told SET upto = ?", (upto,)))
 
-    async def _done(self, act: Callable[[], Answer]) -> Answer:
-        """What `act` returns, once it is durable."""
+    async def _submit(self, action: Callable[[], Result]) -> Result:
+        """Queue `action` and return its result after the commit."""
         loop = asyncio.get_running_loop()
-        future: asyncio.Future[Answer] = loop.create_future()
-        self._waiting.append((act, future))
+        future: asyncio.Future[Result] = loop.create_future()
+        self._waiting.append((action, future))
         if self._writer is None:
             self._writer = loop.create_task(self._write())
         return await future
 
     async def _write(self) -> None:
-        """One group after the other, until nobody waits."""
+        """Commit groups until the queue is empty."""
         loop = asyncio.get_running_loop()
         while self._waiting:
             group, self._waiting = self._waiting, []
-            acts = [act for act, _ in group]
-            outcomes = await loop.run_in_executor(self._thread, self._committed, acts)
+            actions = [action for action, _ in group]
+            outcomes = await loop.run_in_executor(self._thread, self._commit, actions)
             for (_, future), outcome in zip(group, outcomes, strict=True):
                 if future.done():
-                    continue  # its call has ended
+                    continue  # the call was cancelled
                 if isinstance(outcome, Exception):
                     future.set_exception(outcome)
                 else:
                     future.set_result(outcome)
         self._writer = None
 
-    def _committed(self, acts: Sequence[Callable[[], Any]]) -> list[Any]:
-        """What each returns or raises. A ShopError is one call's affair, any other error that of
-        the whole group, of which nothing is written."""
+    def _commit(self, actions: Sequence[Callable[[], Any]]) -> list[Any]:
+        """Run one transaction and return each action's result or exception.
+
+        A ShopError fails only its action; any other error rolls back the group.
+        """
         outcomes: list[Any] = []
         try:
-            self._base.execute("BEGIN")
-            for act in acts:
+            self._connection.execute("BEGIN")
+            for action in actions:
                 try:
-                    outcomes.append(act())
+                    outcomes.append(action())
                 except ShopError as error:
                     outcomes.append(error)
-            self._base.execute("COMMIT")
+            self._connection.execute("COMMIT")
         except Exception as error:
-            if self._base.in_transaction:
-                self._base.execute("ROLLBACK")
-            return [Unsettled(f"the ledger was not written: {error!r}") for _ in acts]
+            if self._connection.in_transaction:
+                self._connection.execute("ROLLBACK")
+            return [Indeterminate(f"the ledger was not written: {error!r}") for _ in actions]
         return outcomes
 
-    def _enter(self, request: Request, now_ms: int) -> Numbered:
-        known = self._found("key = ?", (request.key,))
-        if not known:
-            earlier = self._found("payment_id = ? ORDER BY entry", (request.payment_id,))
-            for entry in answered([each.entry for each in earlier], request, now_ms):
-                self._base.execute(_INSERT, _row(entry))
-            known = self._found("key = ?", (request.key,))
-        if known[0].entry.request != request:
-            raise Precluded("IDEMPOTENCY_MISMATCH", f"{request.key!r} was the key of another one")
-        return known[0]
+    def _record(self, request: Request, now_ms: int) -> NumberedEntry:
+        existing = self._select("key = ?", (request.key,))
+        if not existing:
+            earlier = self._select("payment_id = ? ORDER BY entry", (request.payment_id,))
+            for entry in process_request([each.entry for each in earlier], request, now_ms):
+                self._connection.execute(_INSERT, _to_row(entry))
+            existing = self._select("key = ?", (request.key,))
+        if existing[0].entry.request != request:
+            raise FailedPrecondition(
+                "IDEMPOTENCY_MISMATCH",
+                f"key {request.key!r} was used for another request; use a new key",
+            )
+        return existing[0]
 
-    def _found(self, where: str, values: Sequence[Any]) -> list[Numbered]:
-        rows = self._base.execute(f"SELECT {_COLUMNS} FROM entries WHERE {where}", values)
-        return [_numbered(*row) for row in rows]
+    def _select(self, where: str, values: Sequence[Any]) -> list[NumberedEntry]:
+        rows = self._connection.execute(f"SELECT {_COLUMNS} FROM entries WHERE {where}", values)
+        return [_from_row(*row) for row in rows]
 
 
-def _row(entry: Entry) -> list[Any]:
+def _to_row(entry: Entry) -> list[Any]:
     key, payment_id, kind, amount, *card = entry.request
-    told = [key, payment_id, kind, amount.currency_code, str(amount.amount), *card]
-    return [*told, entry.result, entry.reason, entry.challenge, entry.at_ms]
+    fields = [key, payment_id, kind, amount.currency_code, str(amount.amount), *card]
+    return [*fields, entry.result, entry.reason, entry.challenge, entry.at_ms]
 
 
-def _numbered(number: int, key: str, payment_id: str, kind: str, *rest: Any) -> Numbered:
+def _from_row(number: int, key: str, payment_id: str, kind: str, *rest: Any) -> NumberedEntry:
     currency, amount, card_token, last_four, answer, *outcome = rest
     money = Money.of(currency, amount)
     request = Request(key, payment_id, kind, money, card_token, last_four, answer)
-    return Numbered(number, Entry(request, *outcome))
+    return NumberedEntry(number, Entry(request, *outcome))

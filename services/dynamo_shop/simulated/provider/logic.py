@@ -1,10 +1,9 @@
-"""What the provider decides: from what its ledger says of a payment, and from the card.
+"""The provider's decisions, based only on its ledger and the card.
 
     authorize [-> confirm] -> capture … -> refund …
-                           -> void          gives back what was not captured
+                           -> void          releases the uncaptured amount
 
-It knows nothing of the shop's own states, and moves money by its ledger alone. The last four digits
-of a card say how it behaves, as with the test cards of providers that exist.
+As with real providers' test cards, the last four digits select the behaviour.
 """
 
 from collections.abc import Sequence
@@ -14,9 +13,9 @@ from dynamo_shop.domain.money import Money
 
 SUCCEEDED, DECLINED, REQUIRES_ACTION = "succeeded", "declined", "requires_action"
 YES = "yes"
-"""The answer to a challenge with which the card's holder agrees."""
+"""The answer that passes a challenge."""
 AUTHORIZED_MS = 7 * 24 * 3600 * 1000
-"""For so long an amount stays set aside."""
+"""Lifetime of an authorization."""
 
 DECLINES = {
     "0002": "CARD_DECLINED",
@@ -26,13 +25,13 @@ DECLINES = {
     "0069": "EXPIRED_CARD",
     "0119": "PROCESSING_ERROR",
 }
-"""Cards whose payments are not authorized."""
+"""Decline reasons by the card's last four digits."""
 CHALLENGED, DISPUTED, NO_REFUND = "3155", "0259", "5126"
-"""The holder is asked first · has the money taken back later · cannot be paid back."""
+"""Cards that trigger a challenge, a chargeback and a failing refund."""
 
 
 class Request(NamedTuple):
-    """What a merchant asks for; all of it must be the same when its key comes again."""
+    """A merchant request. A retry with the same key must be identical."""
 
     key: str
     payment_id: str
@@ -44,7 +43,7 @@ class Request(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """A line of the ledger: a request and what became of it."""
+    """A request and its result."""
 
     request: Request
     result: str
@@ -54,28 +53,27 @@ class Entry(NamedTuple):
 
 
 class Account(NamedTuple):
-    """How much of a payment is where."""
+    """The balances of one payment."""
 
     last_four: str
-    asked: Money
-    """What a challenge is about that nobody has answered."""
-    aside: Money
+    challenged: Money
+    """The amount that awaits a challenge answer."""
+    held: Money
     captured: Money
     refunded: Money
     is_disputed: bool = False
     authorized_ms: int = 0
 
 
-def answered(entries: Sequence[Entry], request: Request, now_ms: int) -> list[Entry]:
-    """What is written for a new request of a payment that has these entries; the first is the
-    answer."""
-    account = _account(entries)
-    reason = _refusal(account, request, now_ms)
+def process_request(entries: Sequence[Entry], request: Request, now_ms: int) -> list[Entry]:
+    """Return the entries to append to a payment's `entries`; the first is the response."""
+    account = _build_account(entries)
+    reason = _decline_reason(account, request, now_ms)
     if reason:
         return [Entry(request, DECLINED, reason, at_ms=now_ms)]
     if request.kind == "authorize" and request.last_four == CHALLENGED:
-        asked = f"{request.amount.amount} {request.amount.currency_code}"
-        challenge = f"Your bank asks: is it you who pays {asked}? Answer {YES} or no."
+        challenged = f"{request.amount.amount} {request.amount.currency_code}"
+        challenge = f"Your bank asks you to confirm a payment of {challenged}. Answer {YES} or no."
         return [Entry(request, REQUIRES_ACTION, challenge=challenge, at_ms=now_ms)]
     entry = Entry(request, SUCCEEDED, at_ms=now_ms)
     if account is None or account.last_four != DISPUTED or request.kind != "capture":
@@ -84,63 +82,63 @@ def answered(entries: Sequence[Entry], request: Request, now_ms: int) -> list[En
     return [entry, Entry(dispute, SUCCEEDED, at_ms=now_ms)]
 
 
-def _account(entries: Sequence[Entry]) -> Account | None:
-    """Nothing if the payment was never heard of."""
+def _build_account(entries: Sequence[Entry]) -> Account | None:
+    """Fold a payment's entries; return None if there are none."""
     if not entries:
         return None
     first = entries[0].request
-    none = first.amount.times(0)
-    account = Account(first.last_four, none, none, none, none)
+    zero = first.amount.times(0)
+    account = Account(first.last_four, zero, zero, zero, zero)
     for entry in entries:
-        account = _after(account, entry)
+        account = _apply_entry(account, entry)
     return account
 
 
-def _after(account: Account, entry: Entry) -> Account:
-    kind, amount, none = entry.request.kind, entry.request.amount, account.asked.times(0)
+def _apply_entry(account: Account, entry: Entry) -> Account:
+    kind, amount, zero = entry.request.kind, entry.request.amount, account.challenged.times(0)
     if entry.result == REQUIRES_ACTION:
-        return account._replace(asked=amount)
+        return account._replace(challenged=amount)
     if kind == "confirm":
-        account = account._replace(asked=none)  # it is asked once
+        account = account._replace(challenged=zero)  # a challenge allows one answer
     if entry.result != SUCCEEDED:
         return account
     match kind:
         case "authorize" | "confirm":
-            return account._replace(aside=amount, authorized_ms=entry.at_ms)
+            return account._replace(held=amount, authorized_ms=entry.at_ms)
         case "capture":
-            left = account.aside - amount
-            return account._replace(aside=left, captured=account.captured + amount)
+            left = account.held - amount
+            return account._replace(held=left, captured=account.captured + amount)
         case "refund":
             return account._replace(refunded=account.refunded + amount)
         case "void":
-            return account._replace(asked=none, aside=none)
+            return account._replace(challenged=zero, held=zero)
     return account._replace(is_disputed=True)
 
 
-def _refusal(account: Account | None, request: Request, now_ms: int) -> str:
-    """Why a request is declined; empty: it is not."""
+def _decline_reason(account: Account | None, request: Request, now_ms: int) -> str:
+    """Return the decline reason, or an empty string to approve."""
     if request.kind == "authorize":
         return "PAYMENT_EXISTS" if account else DECLINES.get(request.last_four, "")
     if account is None:
         return "NOTHING_AUTHORIZED"
-    if account.asked.currency_code != request.amount.currency_code:
+    if account.challenged.currency_code != request.amount.currency_code:
         return "OTHER_CURRENCY"
     match request.kind:
         case "confirm":
-            if account.asked != request.amount or not request.amount.nanos:
+            if account.challenged != request.amount or not request.amount.nanos:
                 return "NOTHING_ASKED"
             return "" if request.answer == YES else "AUTHENTICATION_FAILED"
         case "capture":
             if now_ms - account.authorized_ms > AUTHORIZED_MS:
                 return "AUTHORIZATION_EXPIRED"
-            return _beyond(request.amount, account.aside)
+            return _check_amount(request.amount, account.held)
         case "refund":
             if account.last_four == NO_REFUND:
                 return "REFUND_FAILED"
             left = account.captured - account.refunded
-            return "DISPUTED" if account.is_disputed else _beyond(request.amount, left)
+            return "DISPUTED" if account.is_disputed else _check_amount(request.amount, left)
     return ""
 
 
-def _beyond(amount: Money, left: Money) -> str:
+def _check_amount(amount: Money, left: Money) -> str:
     return "" if 0 < amount.nanos <= left.nanos else "AMOUNT_EXCEEDED"

@@ -1,8 +1,4 @@
-"""The methods of `shop.v1.ProviderService`, as unreliable as asked for, and its callbacks.
-
-request ──▶ latency ──▶ ledger ──▶ answer, or lost
-                          └──▶ a second later: Notify, perhaps twice, perhaps out of order
-"""
+"""gRPC handlers and callbacks of `shop.v1.ProviderService`, with fault injection."""
 
 import asyncio
 import random
@@ -11,153 +7,147 @@ from functools import partial
 from typing import NamedTuple
 
 from dynamo_protos.shop import payment_pb2, payment_pb2_grpc, provider_pb2, provider_pb2_grpc
-from dynamo_shop.domain.errors import PeerFailed, Refused, Unsettled
+from dynamo_shop.domain.errors import Indeterminate, InvalidArgument, PeerFailed
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import as_message, from_message
-from dynamo_shop.runtime.calls import changes, reads
-from dynamo_shop.runtime.peers import asked
-from dynamo_shop.runtime.service import Host, Service
-from dynamo_shop.simulated.provider.ledger import ENTRIES_MAX, Ledger, Numbered
+from dynamo_shop.runtime.calls import read_rpc, write_rpc
+from dynamo_shop.runtime.peers import call_peer
+from dynamo_shop.runtime.service import Service, ServiceHost
+from dynamo_shop.simulated.provider.ledger import ENTRIES_MAX, Ledger, NumberedEntry
 from dynamo_shop.simulated.provider.logic import Request
 
 CALLBACK_MS = 1000
-"""How old an entry is when the merchant is told; who asked has long had an answer then."""
-CALLBACKS_AT_ONCE = 32
+"""Delay before a callback, so that it normally follows the response."""
+CALLBACK_BATCH_SIZE = 32
 CALLBACK_TIMEOUT_MS = 2000
-WORTH_REPEATING = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
+RETRYABLE_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
 
 
-class Behaviour(NamedTuple):
-    """How unreliable the provider is; shares are from 0 to 1."""
+class ProviderFaults(NamedTuple):
+    """Injected faults. Fractions range from 0 to 1."""
 
     latency_ms: float = 0.0
-    """On average; each answer takes up to twice as long."""
+    """Mean of a uniform distribution that starts at 0."""
     lost: float = 0.0
-    """Of requests that are carried out and not answered."""
+    """Fraction of requests that are executed but get no response."""
     duplicated: float = 0.0
-    """Of callbacks that come twice."""
+    """Fraction of callbacks sent twice."""
     reordered: float = 0.0
-    """Of groups of callbacks that come in any order."""
+    """Fraction of callback batches that are shuffled."""
 
 
 class ProviderService(provider_pb2_grpc.ProviderServiceServicer):
-    """The servicer."""
-
     def __init__(
-        self, ledger: Ledger, behaviour: Behaviour, chance: random.Random, host: Host
+        self, ledger: Ledger, behaviour: ProviderFaults, rng: random.Random, host: ServiceHost
     ) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
-        self._ledger, self.behaviour, self._chance = ledger, behaviour, chance
+        self._ledger, self.behaviour, self._rng = ledger, behaviour, rng
         self._payments: payment_pb2_grpc.PaymentServiceAsyncStub = host.peers.stub(
             "payment", payment_pb2_grpc.PaymentServiceStub
         )
 
-    @changes
+    @write_rpc
     async def Authorize(
         self, request: provider_pb2.ProviderRequest, timeout_ms: float
     ) -> provider_pb2.ProviderAnswer:
-        """An amount set aside."""
-        return await self._answer("authorize", request)
+        return await self._process("authorize", request)
 
-    @changes
+    @write_rpc
     async def Confirm(
         self, request: provider_pb2.ProviderRequest, timeout_ms: float
     ) -> provider_pb2.ProviderAnswer:
-        """The answer to a challenge."""
-        return await self._answer("confirm", request)
+        return await self._process("confirm", request)
 
-    @changes
+    @write_rpc
     async def Capture(
         self, request: provider_pb2.ProviderRequest, timeout_ms: float
     ) -> provider_pb2.ProviderAnswer:
-        """Money taken."""
-        return await self._answer("capture", request)
+        return await self._process("capture", request)
 
-    @changes
+    @write_rpc
     async def Void(
         self, request: provider_pb2.ProviderRequest, timeout_ms: float
     ) -> provider_pb2.ProviderAnswer:
-        """Nothing set aside any more."""
-        return await self._answer("void", request)
+        return await self._process("void", request)
 
-    @changes
+    @write_rpc
     async def Refund(
         self, request: provider_pb2.ProviderRequest, timeout_ms: float
     ) -> provider_pb2.ProviderAnswer:
-        """Money paid back."""
-        return await self._answer("refund", request)
+        return await self._process("refund", request)
 
-    @reads
+    @read_rpc
     async def ListLedger(
         self, request: provider_pb2.ListLedgerRequest, timeout_ms: float
     ) -> provider_pb2.ListLedgerResponse:
-        """A page of the ledger."""
         if not 0 <= request.limit <= ENTRIES_MAX:
-            raise Refused("limit", f"limit {request.limit} is not within 0 to {ENTRIES_MAX:,}")
-        found = await self._ledger.listed(request.after, request.limit or ENTRIES_MAX)
-        return provider_pb2.ListLedgerResponse(entries=map(_rendered, found))
+            raise InvalidArgument(
+                "limit", f"limit {request.limit} is not within 0 to {ENTRIES_MAX:,}"
+            )
+        entries = await self._ledger.list_entries(request.after, request.limit or ENTRIES_MAX)
+        return provider_pb2.ListLedgerResponse(entries=map(_to_proto, entries))
 
-    async def tell(self) -> None:
-        """Call the merchant back for every entry, at least once, for ever."""
+    async def run_callbacks(self) -> None:
+        """Deliver a callback for every entry at least once, until cancelled."""
         while True:
-            if not await self.tell_some():
+            if not await self.send_callbacks():
                 await asyncio.sleep(CALLBACK_MS / 1000)
 
-    async def tell_some(self) -> bool:
-        """The next callbacks; whether there were any, and all arrived."""
+    async def send_callbacks(self) -> bool:
+        """Send the next batch; return whether it was non-empty and fully delivered."""
         until_ms = self._wall_ms() - CALLBACK_MS
-        upto = await self._ledger.told()
-        entries = await self._ledger.listed(upto, CALLBACKS_AT_ONCE, until_ms)
+        upto = await self._ledger.read_callback_cursor()
+        entries = await self._ledger.list_entries(upto, CALLBACK_BATCH_SIZE, until_ms)
         if not entries:
             return False
-        arrived = await asyncio.gather(*map(self._told, self._shaken(entries)))
+        arrived = await asyncio.gather(*map(self._notify, self._inject_faults(entries)))
         if all(arrived):
-            await self._ledger.tell(entries[-1].number)
+            await self._ledger.save_callback_cursor(entries[-1].number)
         return all(arrived)
 
-    async def _answer(
+    async def _process(
         self, kind: str, request: provider_pb2.ProviderRequest
     ) -> provider_pb2.ProviderAnswer:
-        wanted = _parsed(kind, request)
-        await asyncio.sleep(self._chance.uniform(0, 2 * self.behaviour.latency_ms) / 1000)
-        number, entry = await self._ledger.entered(wanted, self._wall_ms())
-        if self._chance.random() < self.behaviour.lost:
-            raise Unsettled("the answer was lost")
+        parsed = _from_proto(kind, request)
+        await asyncio.sleep(self._rng.uniform(0, 2 * self.behaviour.latency_ms) / 1000)
+        number, entry = await self._ledger.record(parsed, self._wall_ms())
+        if self._rng.random() < self.behaviour.lost:
+            raise Indeterminate("the response was lost")
         return provider_pb2.ProviderAnswer(
             result=entry.result, reason=entry.reason, challenge=entry.challenge, entry=number
         )
 
-    def _shaken(self, entries: Sequence[Numbered]) -> list[Numbered]:
-        """The callbacks as they leave: some twice, some groups in any order."""
-        behaviour, chance = self.behaviour, self._chance
-        callbacks = [*entries, *(e for e in entries if chance.random() < behaviour.duplicated)]
-        if chance.random() < behaviour.reordered:
-            chance.shuffle(callbacks)
+    def _inject_faults(self, entries: Sequence[NumberedEntry]) -> list[NumberedEntry]:
+        """Duplicate and reorder callbacks."""
+        behaviour, rng = self.behaviour, self._rng
+        callbacks = [*entries, *(e for e in entries if rng.random() < behaviour.duplicated)]
+        if rng.random() < behaviour.reordered:
+            rng.shuffle(callbacks)
         return callbacks
 
-    async def _told(self, numbered: Numbered) -> bool:
-        """Whether the merchant has heard of an entry; a refusal was heard as well."""
+    async def _notify(self, numbered: NumberedEntry) -> bool:
+        """Send one callback. A permanent rejection counts as delivered."""
         number, (request, *_) = numbered
         notice = payment_pb2.NotifyRequest(
             payment_id=request.payment_id, entry=number, kind=request.kind, key=request.key
         )
         try:
-            await asked(self._payments.Notify, notice, CALLBACK_TIMEOUT_MS)
+            await call_peer(self._payments.Notify, notice, CALLBACK_TIMEOUT_MS)
         except PeerFailed as error:
-            return error.code not in WORTH_REPEATING
+            return error.code not in RETRYABLE_CODES
         return True
 
 
-def _parsed(kind: str, said: provider_pb2.ProviderRequest) -> Request:
-    check_id("payment_id", said.payment_id)
-    if not said.key:
-        raise Refused("key", "a request has a key")
-    amount = from_message("amount", said.amount)
-    card = (said.card_token, said.last_four, said.answer)
-    return Request(said.key, said.payment_id, kind, amount, *card)
+def _from_proto(kind: str, proto: provider_pb2.ProviderRequest) -> Request:
+    check_id("payment_id", proto.payment_id)
+    if not proto.key:
+        raise InvalidArgument("key", "key must not be empty")
+    amount = from_message("amount", proto.amount)
+    card = (proto.card_token, proto.last_four, proto.answer)
+    return Request(proto.key, proto.payment_id, kind, amount, *card)
 
 
-def _rendered(numbered: Numbered) -> provider_pb2.LedgerEntry:
+def _to_proto(numbered: NumberedEntry) -> provider_pb2.LedgerEntry:
     number, entry = numbered
     return provider_pb2.LedgerEntry(
         entry=number,
@@ -171,14 +161,13 @@ def _rendered(numbered: Numbered) -> provider_pb2.LedgerEntry:
 
 
 def provider_service(
-    ledger: Ledger, behaviour: Behaviour, chance: random.Random, calls_back: bool
+    ledger: Ledger, behaviour: ProviderFaults, rng: random.Random, calls_back: bool
 ) -> Service:
-    """The service over one ledger. It is none of those of `dynamo-shop serve`: a real provider is
-    elsewhere, and so is what it remembers."""
+    """Declare the provider. Like a real one, it runs outside `dynamo-shop serve`."""
     return Service(
         name="provider",
         grpc_names=("shop.v1.ProviderService",),
-        make=partial(ProviderService, ledger, behaviour, chance),
+        make=partial(ProviderService, ledger, behaviour, rng),
         register=provider_pb2_grpc.add_ProviderServiceServicer_to_server,
-        work=ProviderService.tell if calls_back else None,
+        work=ProviderService.run_callbacks if calls_back else None,
     )

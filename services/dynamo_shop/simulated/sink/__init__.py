@@ -1,1 +1,1 @@
-"""A mail server that keeps mails instead of sending them: what customers would have got."""
+"""An SMTP server that saves emails instead of delivering them."""

@@ -1,9 +1,6 @@
-"""Mails in a directory: one file for each Message-ID, however often it comes.
+"""Save emails as one file per Message-ID, deduplicating retries as a mail client would.
 
-    <o1@shop.invalid> ─▶ o1@shop.invalid.eml:   X-Deliveries: 2, then the mail as it came last
-
-Who sends mails repeats one whose answer was lost; a reader's program that knows the id shows it
-once, and so does this directory. The count tells how often it came.
+<o1@shop.invalid> ─▶ o1@shop.invalid.eml:   "X-Deliveries: 2", then the latest copy
 """
 
 import hashlib
@@ -11,48 +8,46 @@ import re
 from email import message_from_bytes
 from pathlib import Path
 
-from dynamo_shop.domain.errors import Full
+from dynamo_shop.domain.errors import LimitExceeded
 
 MAILS_MAX = 100_000
-"""Raising it: larger directories, which are read whole at the start."""
+"""Raising it slows startup, which lists the directory."""
 
 _COUNT = b"X-Deliveries: "
 _SAFE = re.compile(r"<([A-Za-z0-9_-][A-Za-z0-9._@-]{0,199})>")
 
 
 class Mailbox:
-    """The mails of one directory, which one process writes."""
+    """A directory of emails with a single writer."""
 
     def __init__(self, directory: Path) -> None:
-        """Made if there is none. Raises OSError."""
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True)
         self.names = {file.name for file in directory.glob("*.eml")}
-        """Of the files that are there."""
 
-    def keep(self, mail: bytes) -> int:
-        """How often this mail has come by now. Raises Full, OSError."""
+    def save(self, mail: bytes) -> int:
+        """Save an email and return its delivery count. Raises LimitExceeded or OSError."""
         name = file_name(message_from_bytes(mail).get("Message-ID", ""), mail)
         if name not in self.names and len(self.names) >= MAILS_MAX:
-            raise Full(f"{self._directory} has {MAILS_MAX:,} mails; remove some")
+            raise LimitExceeded(f"{self._directory} has {MAILS_MAX:,} mails; remove some")
         file, count = self._directory / name, 1
         if name in self.names and file.exists():
             count += deliveries(file)
-        fresh = file.with_suffix(".new")
-        fresh.write_bytes(b"%b%d\r\n%b" % (_COUNT, count, mail))
-        fresh.replace(file)
+        temporary = file.with_suffix(".new")
+        temporary.write_bytes(b"%b%d\r\n%b" % (_COUNT, count, mail))
+        temporary.replace(file)
         self.names.add(name)
         return count
 
 
 def deliveries(file: Path) -> int:
-    """How often the mail of a file came."""
+    """Read a saved email's delivery count."""
     with file.open("rb") as mail:
         return int(mail.readline().removeprefix(_COUNT))
 
 
 def file_name(message_id: str, mail: bytes) -> str:
-    """The id itself where it can be a file's name, else a hash of what there is."""
-    if known := _SAFE.fullmatch(message_id.strip()):
-        return f"{known[1]}.eml"
+    """Use the Message-ID if it is a safe file name; otherwise hash it, or the email."""
+    if match := _SAFE.fullmatch(message_id.strip()):
+        return f"{match[1]}.eml"
     return f"{hashlib.sha256(message_id.encode() or mail).hexdigest()}.eml"

@@ -1,4 +1,4 @@
-"""The payment service, the vault and the provider on one server, and short words to ask them."""
+"""Test client for the payment service, vault and provider on one server."""
 
 from typing import Any
 
@@ -14,9 +14,7 @@ CARDS = {
 }
 
 
-class Town:
-    """All three services, called over one channel."""
-
+class PaymentStack:
     def __init__(self, server: ShopServer, channel: Any, ledger: Ledger) -> None:
         self.ledger = ledger
         self.vault: Any = vault_pb2_grpc.VaultServiceStub(channel)  # type: ignore[no-untyped-call]
@@ -24,26 +22,26 @@ class Town:
         servicers = {service.name: servicer for service, servicer in server.running}
         self.payment, self.provider = servicers["payment"], servicers["provider"]
 
-    async def created(self, card: str = "good", id: str = "p") -> Any:
-        """A payment with a new card."""
+    async def create(self, card: str = "good", id: str = "p") -> Any:
+        """Tokenize a card and create a payment."""
         token = (await self.vault.Tokenize(card_of(CARDS[card]))).card_token
         return await self.payments.CreateIntent(intent(token, id))
 
-    async def asked(self, method: str, **fields: Any) -> str:
-        """The state after a request, whose id is its method's name unless told."""
+    async def call(self, method: str, **fields: Any) -> str:
+        """Call an RPC and return the payment's state. The request id defaults to `method`."""
         kind = getattr(payment_pb2, f"{method}Request")
         request = kind(**{"payment_id": "p", "request_id": method, **fields})
         return state_of(await getattr(self.payments, method)(request))
 
-    async def moved(self) -> list[tuple[str, str]]:
-        """What the provider did."""
-        entries = await self.ledger.listed(0, 100)
+    async def read_ledger(self) -> list[tuple[str, str]]:
+        """Return (kind, result) of each ledger entry."""
+        entries = await self.ledger.list_entries(0, 100)
         return [(entry.request.kind, entry.result) for _, entry in entries]
 
     async def kinds(self) -> list[str]:
-        """What happened."""
-        told = await self.payments.ListEvents(payment_pb2.ListEventsRequest(payment_id="p"))
-        return [event.kind for event in told.events]
+        """Return the kinds of the payment's events."""
+        response = await self.payments.ListEvents(payment_pb2.ListEventsRequest(payment_id="p"))
+        return [event.kind for event in response.events]
 
 
 def card_of(number: str, year: int = 2099) -> vault_pb2.TokenizeRequest:

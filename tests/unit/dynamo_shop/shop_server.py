@@ -1,4 +1,4 @@
-"""Services of the shop over tables in memory, on a real server, and clients for them."""
+"""Run shop services on a real gRPC server over in-memory tables."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -18,35 +18,30 @@ from dynamo_protos.shop import cart_pb2_grpc, catalog_pb2_grpc, session_pb2_grpc
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.peers import Peers
 from dynamo_shop.runtime.server import ShopServer, start_server
-from dynamo_shop.runtime.service import Host, Service
+from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services import SERVICES
 from dynamo_shop.simulated.provider.ledger import Ledger
-from dynamo_shop.simulated.provider.servicer import Behaviour, provider_service
+from dynamo_shop.simulated.provider.servicer import ProviderFaults, provider_service
 from dynamo_shop.vault.encryption import KEY_BYTES
 from dynamo_shop.vault.servicer import vault_service
 
 
 class FakeTable:
-    """Encoded values by key; what was asked stands in `timeouts` and `quorums`; `error` is raised
-    once."""
+    """Records the `timeouts` and `quorums` it is called with, and raises `error` once."""
 
     def __init__(self) -> None:
         self.items: dict[str | bytes, list[bytes]] = {}
         self.timeouts: list[float] = []
         self.quorums: list[int | None] = []
         self.error: Exception | None = None
-        self.applies_all_the_same = False
+        self.applies_despite_error = False
         """Whether a write that fails is applied nevertheless."""
         self.before: Callable[[], Any] | None = None
         """Awaited in every operation."""
 
-    def beside(self, key: str | bytes, value: Any) -> None:
-        """A value that a concurrent writer wrote."""
-        self.items.setdefault(key, []).append(MSGPACK.encode(value))
-
     async def get(self, key: str | bytes, *, timeout_ms: float) -> Item:
-        await self._begun(timeout_ms)
-        self._failed()
+        await self._begin(timeout_ms)
+        self._raise_pending_error()
         return Item(self._values(key), b"")
 
     async def batch_get(
@@ -55,8 +50,8 @@ class FakeTable:
         return [await self.get(key, timeout_ms=timeout_ms) for key in keys]
 
     async def put(self, key: str | bytes, value: Any, *, timeout_ms: float) -> bytes:
-        await self._begun(timeout_ms)
-        self._written(key, [*self.items.get(key, []), MSGPACK.encode(value)])
+        await self._begin(timeout_ms)
+        self._write(key, [*self.items.get(key, []), MSGPACK.encode(value)])
         return b""
 
     async def update(
@@ -67,23 +62,23 @@ class FakeTable:
         r: int | None = None,
         timeout_ms: float,
     ) -> Item:
-        await self._begun(timeout_ms)
+        await self._begin(timeout_ms)
         self.quorums.append(r)
         value = fn(self._values(key))
-        self._written(key, [MSGPACK.encode(value)])
+        self._write(key, [MSGPACK.encode(value)])
         return Item([value], b"")
 
-    async def _begun(self, timeout_ms: float) -> None:
+    async def _begin(self, timeout_ms: float) -> None:
         self.timeouts.append(timeout_ms)
         if self.before is not None:
             await self.before()
 
-    def _written(self, key: str | bytes, values: list[bytes]) -> None:
-        if self.error is None or self.applies_all_the_same:
+    def _write(self, key: str | bytes, values: list[bytes]) -> None:
+        if self.error is None or self.applies_despite_error:
             self.items[key] = values
-        self._failed()
+        self._raise_pending_error()
 
-    def _failed(self) -> None:
+    def _raise_pending_error(self) -> None:
         error, self.error = self.error, None
         if error is not None:
             raise error
@@ -93,7 +88,7 @@ class FakeTable:
 
 
 class FakeTables(MemoryStore):
-    """Every table that is asked for, empty at first; what `Tables` is to a service."""
+    """Replaces `Tables`; creates empty tables on demand."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -127,10 +122,10 @@ async def running_shop(
     tables: FakeTables | None = None,
     more: Sequence[Service] = (),
 ) -> AsyncIterator[Shop]:
-    """These services over empty tables; `more`: those that need something of their own."""
+    """Serve the registered services in `names`, plus the declarations in `more`."""
     tables = tables or FakeTables()
     async with Peers(others=others) as peers:
-        host = Host(Calls(calls_max), tables, peers)  # type: ignore[arg-type]
+        host = ServiceHost(Calls(calls_max), tables, peers)  # type: ignore[arg-type]
         services = [*(SERVICES[name] for name in names), *more]
         server = await start_server(services, host, "127.0.0.1", 0)
         await server.set_serving(True)
@@ -151,12 +146,12 @@ class _Sink:
 
 @asynccontextmanager
 async def whole_shop(ledger_file: Path) -> AsyncIterator[Shop]:
-    """All services, the vault, a provider without moods and a mail server."""
+    """Serve everything, including the vault, a fault-free provider and an SMTP server."""
     mails = await asyncio.get_running_loop().create_server(lambda: SMTP(_Sink()), "127.0.0.1", 0)
     port, tables = mails.sockets[0].getsockname()[1], FakeTables()
     tables.known.clear()
     with Ledger(ledger_file) as ledger:
-        provider = provider_service(ledger, Behaviour(), Random(1), True)
+        provider = provider_service(ledger, ProviderFaults(), Random(1), True)
         async with running_shop(
             names=list(SERVICES),
             others={"smtp": f"127.0.0.1:{port}"},

@@ -1,42 +1,42 @@
-"""Calls that are repeated under one idempotency key."""
+"""Retries with an idempotency key."""
 
 import asyncio
 from typing import Any
 
 import pytest
-from shop_store import Fault, MemoryStore, calm
+from shop_store import Fault, MemoryStore, no_faults
 
 from dynamo_client import DynamoError
 from dynamo_protos.shop import catalog_pb2, common_pb2, inventory_pb2, session_pb2
 from dynamo_protos.shop.session_pb2 import SESSION_STATE_ACTIVE, SESSION_STATE_REVOKED
 from dynamo_shop.catalog.servicer import CatalogService
-from dynamo_shop.domain.errors import Precluded, Refused, Underway
+from dynamo_shop.domain.errors import FailedPrecondition, InProgress, InvalidArgument
 from dynamo_shop.inventory.servicer import InventoryService
-from dynamo_shop.runtime.service import Host
+from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.session.servicer import SessionService
 
 KEY = "6f1c0b0e-52d7-4c3a-9a41-d07be2a85f13"
 
 
 class Shop(MemoryStore):
-    """Each call meets a process that has just started."""
+    """Serves each call from a new servicer, as after a restart."""
 
     now_ms = 10**12
 
     async def call(self, method: str, request: Any, service: Any = SessionService) -> Any:
-        host = Host(None, self, None, lambda: self.now_ms)  # type: ignore[arg-type]
+        host = ServiceHost(None, self, None, lambda: self.now_ms)  # type: ignore[arg-type]
         return await getattr(service, method).__wrapped__(service(host), request, 1e4)
 
     async def create(self, **other: Any) -> Any:
         fields = {"user_id": "ann", "idempotency_key": KEY, **other}
         return await self.call("Create", session_pb2.CreateSessionRequest(**fields))
 
-    async def end_all(self, key: str) -> None:
+    async def revoke_all(self, key: str) -> None:
         request = session_pb2.RevokeAllRequest(user_id="ann", idempotency_key=key)
         await self.call("RevokeAll", request)
 
 
-async def test_one_key_fifty_times_at_once_is_one_session() -> None:
+async def test_concurrent_creates_with_one_key_yield_one_session() -> None:
     shop = Shop()
     answers = await asyncio.gather(*(shop.create() for _ in range(50)))
     assert answers == [await shop.create()] * 50
@@ -45,64 +45,64 @@ async def test_one_key_fifty_times_at_once_is_one_session() -> None:
 @pytest.mark.parametrize("other", [{"user_id": "bob"}, {"ttl_ms": 5000}])
 async def test_the_same_key_with_another_request_is_refused(other: dict[str, Any]) -> None:
     await (shop := Shop()).create()
-    with pytest.raises(Precluded) as told:
+    with pytest.raises(FailedPrecondition) as caught:
         await shop.create(**other)
-    assert told.value.reason == "IDEMPOTENCY_MISMATCH"
+    assert caught.value.reason == "IDEMPOTENCY_MISMATCH"
 
 
-async def test_neither_the_key_nor_the_store_alone_tells_the_id() -> None:
+async def test_neither_key_nor_store_reveals_the_session_id() -> None:
     id = (await (shop := Shop()).create()).session_id
     assert id != (await Shop().create()).session_id
-    assert not any(secret in repr(shop.told()) for secret in (id, KEY))
+    assert not any(secret in repr(shop.dump()) for secret in (id, KEY))
 
 
-async def test_a_short_key_is_refused_without_a_word_of_it() -> None:
-    with pytest.raises(Refused) as told:
+async def test_short_key_is_rejected_without_echoing_it() -> None:
+    with pytest.raises(InvalidArgument) as caught:
         await Shop().create(idempotency_key="login-1")
-    assert "login-1" not in str(told.value)
+    assert "login-1" not in str(caught.value)
 
 
-async def test_a_repetition_never_brings_a_revoked_session_back() -> None:
+async def test_retry_does_not_revive_a_revoked_session() -> None:
     id = (await (shop := Shop()).create()).session_id
     await shop.call("Revoke", session_pb2.RevokeSessionRequest(session_id=id))
     assert (await shop.create()).state == SESSION_STATE_REVOKED
-    shop.table("shop_session").items.clear()  # as replicas that have heard nothing
-    with pytest.raises(Underway):
+    shop.table("shop_session").items.clear()  # simulate stale replicas
+    with pytest.raises(InProgress):
         await shop.create()
-    shop.strong("shop_key").items.clear()  # the key is forgotten
+    shop.strong("shop_key").items.clear()  # simulate key expiry
     assert (await shop.create()).session_id != id
 
 
-async def test_a_repeated_end_of_all_spares_sessions_opened_since() -> None:
-    await (shop := Shop()).end_all(KEY + "-1")
+async def test_retried_revoke_all_keeps_newer_sessions() -> None:
+    await (shop := Shop()).revoke_all(KEY + "-1")
     await shop.create()
-    await shop.end_all(KEY + "-1")
+    await shop.revoke_all(KEY + "-1")
     assert (await shop.create()).state == SESSION_STATE_ACTIVE
-    await shop.end_all(KEY + "-2")
+    await shop.revoke_all(KEY + "-2")
     assert (await shop.create()).state == SESSION_STATE_REVOKED
 
 
 @pytest.mark.parametrize("fault", Fault)
 @pytest.mark.parametrize("where", ["shop_session", "shop_key"])
-async def test_a_repetition_finishes_what_failed_half_way(where: str, fault: Fault) -> None:
-    async def disturb(table: str, writes: bool) -> Fault | None:
+async def test_retry_completes_a_partial_create(where: str, fault: Fault) -> None:
+    async def fault_hook(table: str, writes: bool) -> Fault | None:
         return fault if writes and table == where else None
 
-    shop = Shop(disturb)
+    shop = Shop(fault_hook)
     with pytest.raises(DynamoError):
         await shop.create()
-    shop.disturb = calm
+    shop.fault_hook = no_faults
     session = await shop.create()
     assert (session.state, session) == (SESSION_STATE_ACTIVE, await shop.create())
 
 
 async def test_a_repeated_touch_counts_from_the_first() -> None:
-    made = await (shop := Shop()).create(idempotency_key="")
-    request = session_pb2.TouchSessionRequest(session_id=made.session_id, idempotency_key=KEY)
+    session = await (shop := Shop()).create(idempotency_key="")
+    request = session_pb2.TouchSessionRequest(session_id=session.session_id, idempotency_key=KEY)
     for _ in range(2):
         shop.now_ms += 1000
-        assert (await shop.call("Touch", request)).expires_ms == made.expires_ms + 1000
-    assert made.session_id not in repr(shop.told())
+        assert (await shop.call("Touch", request)).expires_ms == session.expires_ms + 1000
+    assert session.session_id not in repr(shop.dump())
 
 
 async def test_a_repeated_extension_counts_from_the_first() -> None:
@@ -119,7 +119,7 @@ async def test_a_repeated_extension_counts_from_the_first() -> None:
 
 
 async def put_mug(shop: Shop, dollars: int, key: str = "") -> int:
-    """Its price afterwards."""
+    """Put the product and return its resulting price."""
     price = common_pb2.Money(currency_code="USD", units=dollars)
     mug = catalog_pb2.Product(product_id="mug", name="Mug", price=price)
     request = catalog_pb2.PutProductRequest(product=mug, idempotency_key=key)
@@ -129,11 +129,11 @@ async def put_mug(shop: Shop, dollars: int, key: str = "") -> int:
 async def test_a_repeated_put_replaces_no_newer_price() -> None:
     shop = Shop()
     assert [await put_mug(shop, *each) for each in ((9, KEY), (7, ""), (9, KEY))] == [9, 7, 7]
-    with pytest.raises(Precluded, match="another request"):
+    with pytest.raises(FailedPrecondition, match="another request"):
         await put_mug(shop, 8, KEY)
 
 
-async def test_a_repeated_delete_spares_what_was_put_again() -> None:
+async def test_retried_delete_keeps_a_recreated_product() -> None:
     shop, get = Shop(), catalog_pb2.GetProductRequest(product_id="mug", even_removed=True)
     delete = catalog_pb2.DeleteProductRequest(product_id="mug", idempotency_key=KEY)
     for is_removed in (True, False):

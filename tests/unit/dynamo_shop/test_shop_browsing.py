@@ -1,4 +1,4 @@
-"""What a visitor is shown: featured products, pages of all, and what goes with what he looks at."""
+"""Featured products, catalog pagination and recommendations."""
 
 import csv
 import gzip
@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
+from shop_server import FakeTables, Shop, running_shop
 from shop_store import MemoryStore
-from shop_world import FakeTables, Shop, running_shop
 
 from dynamo_protos.shop import (
     catalog_pb2,
@@ -21,14 +21,14 @@ from dynamo_protos.shop import (
 from dynamo_shop.catalog.servicer import FEATURED_MAX, PAGE_MAX
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.recommendation.learning import RELATED_MAX, related_products
-from dynamo_shop.recommendation.logic import ASKED_MAX, LIMIT_MAX
-from dynamo_shop.runtime.peers import asked
+from dynamo_shop.recommendation.logic import INPUT_PRODUCTS_MAX, LIMIT_MAX
+from dynamo_shop.runtime.peers import call_peer
 
 PRICE = common_pb2.Money(currency_code="USD", units=8)
 
 
-class Shelves:
-    """A catalog, and recommendations beside it."""
+class Storefront:
+    """A client for the catalog and recommendation services."""
 
     def __init__(self, shop: Shop) -> None:
         self.catalog, self.tables = shop.catalog, shop.tables
@@ -41,49 +41,49 @@ class Shelves:
         await self.catalog.PutProduct(catalog_pb2.PutProductRequest(product=product))
 
     async def featured(self) -> list[str]:
-        found = await self.catalog.ListFeatured(catalog_pb2.ListFeaturedRequest())
-        return [product.product_id for product in found.products]
+        response = await self.catalog.ListFeatured(catalog_pb2.ListFeaturedRequest())
+        return [product.product_id for product in response.products]
 
-    async def beside(self, *ids: str, limit: int = 0) -> list[str]:
+    async def recommend(self, *ids: str, limit: int = 0) -> list[str]:
         request = recommendation_pb2.ListRecommendationsRequest(product_ids=ids, limit=limit)
-        found = await asked(self._recommend.ListRecommendations, request, 2000)
-        return list(found.product_ids)
+        response = await call_peer(self._recommend.ListRecommendations, request, 2000)
+        return list(response.product_ids)
 
 
 @pytest_asyncio.fixture
-async def shelves() -> AsyncIterator[Shelves]:
+async def storefront() -> AsyncIterator[Storefront]:
     tables = FakeTables()
     tables.known["shop_product"] = MemoryStore().table("shop_product")  # type: ignore[assignment]
     async with running_shop(names=["catalog", "recommendation"], tables=tables) as shop:
-        yield Shelves(shop)
+        yield Storefront(shop)
 
 
-async def test_featured_products_are_those_that_say_so_now(shelves: Shelves) -> None:
+async def test_featured_list_follows_updates(storefront: Storefront) -> None:
     for id in ("pot", "mug", "cup"):
-        await shelves.put(id)
-    await shelves.put("cup", featured=False)
-    assert await shelves.featured() == ["mug", "pot"]
-    await shelves.catalog.DeleteProduct(catalog_pb2.DeleteProductRequest(product_id="pot"))
-    assert await shelves.featured() == ["mug"]
-    places = [entry async for entry in shelves.tables.table("shop_featured").query("featured")]
-    assert [place.sort_key for place in places] == [b"mug"], "others may have the places"
+        await storefront.put(id)
+    await storefront.put("cup", featured=False)
+    assert await storefront.featured() == ["mug", "pot"]
+    await storefront.catalog.DeleteProduct(catalog_pb2.DeleteProductRequest(product_id="pot"))
+    assert await storefront.featured() == ["mug"]
+    places = [entry async for entry in storefront.tables.table("shop_featured").query("featured")]
+    assert [place.sort_key for place in places] == [b"mug"], "unfeatured products leave the index"
     kept = catalog_pb2.GetProductRequest(product_id="pot", even_removed=True)
-    assert (await shelves.catalog.GetProduct(kept)).removed, "a cart may still show it"
+    assert (await storefront.catalog.GetProduct(kept)).removed, "a cart may still show it"
     with pytest.raises(PeerFailed, match="there is no product"):
-        await asked(
-            shelves.catalog.GetProduct, catalog_pb2.GetProductRequest(product_id="pot"), 1000
+        await call_peer(
+            storefront.catalog.GetProduct, catalog_pb2.GetProductRequest(product_id="pot"), 1000
         )
 
 
-async def test_all_products_come_in_pages(shelves: Shelves) -> None:
+async def test_products_are_paginated(storefront: Storefront) -> None:
     ids = [f"p{number:02}" for number in range(FEATURED_MAX + 1)]
     for id in ids:
-        await shelves.put(id)
-    assert await shelves.featured() == ids[:FEATURED_MAX]
+        await storefront.put(id)
+    assert await storefront.featured() == ids[:FEATURED_MAX]
     seen, token = [], b""
     while True:
         request = catalog_pb2.ListProductsRequest(limit=20, page_token=token)
-        page = await shelves.catalog.ListProducts(request)
+        page = await storefront.catalog.ListProducts(request)
         seen += [product.product_id for product in page.products]
         token = page.next_page_token
         if not token:
@@ -91,32 +91,34 @@ async def test_all_products_come_in_pages(shelves: Shelves) -> None:
     assert seen == ids
     request = catalog_pb2.ListProductsRequest(limit=PAGE_MAX + 1)
     with pytest.raises(PeerFailed) as failed:
-        await asked(shelves.catalog.ListProducts, request, 1000)
+        await call_peer(storefront.catalog.ListProducts, request, 1000)
     assert failed.value.code == "RESOURCE_EXHAUSTED"
 
 
-async def test_what_was_bought_together_comes_first_then_what_is_alike(shelves: Shelves) -> None:
+async def test_co_purchases_rank_above_category_matches(storefront: Storefront) -> None:
     for id, category in (("pot", "tea"), ("cup", "tea"), ("hat", "wool"), ("mug", "tea")):
-        await shelves.put(id, category)
-    assert await shelves.beside("mug") == ["cup", "pot", "hat"]
-    related = shelves.tables.table("shop_related")
+        await storefront.put(id, category)
+    assert await storefront.recommend("mug") == ["cup", "pot", "hat"]
+    related = storefront.tables.table("shop_related")
     await related.put("mug", ["gone", "hat", "mug"])
-    assert await shelves.beside("mug") == ["hat", "cup", "pot"]
-    assert await shelves.beside("mug", "hat", limit=1) == ["cup"]
+    assert await storefront.recommend("mug") == ["hat", "cup", "pot"]
+    assert await storefront.recommend("mug", "hat", limit=1) == ["cup"]
 
 
-async def test_recommendations_are_bounded(shelves: Shelves) -> None:
-    await shelves.put("mug")
-    assert await shelves.beside(*(f"p{number}" for number in range(2 * ASKED_MAX))) == ["mug"]
+async def test_recommendations_are_bounded(storefront: Storefront) -> None:
+    await storefront.put("mug")
+    assert await storefront.recommend(
+        *(f"p{number}" for number in range(2 * INPUT_PRODUCTS_MAX))
+    ) == ["mug"]
     with pytest.raises(PeerFailed):
-        await shelves.beside(limit=LIMIT_MAX + 1)
+        await storefront.recommend(limit=LIMIT_MAX + 1)
     basket = {f"p{number}" for number in range(2 * RELATED_MAX)}
     assert {len(others) for _, others in related_products([basket, basket])} == {RELATED_MAX}
 
 
 @pytest.mark.slow
-def test_what_was_learned_beats_what_is_popular() -> None:
-    """Of each later basket one product is hidden and looked for among ten."""
+def test_learned_recommendations_beat_popularity() -> None:
+    """Hold out one product of each later basket and count hits in the top ten."""
     baskets: dict[str, set[str]] = {}
     path = files("dynamo_bench").joinpath("data/online_retail_20000.csv.gz")
     with path.open("rb") as packed, gzip.open(packed, "rt", encoding="utf-8") as text:

@@ -1,6 +1,6 @@
-"""`dynamo-shop` as a process that gets `kill -9` at a step boundary of one saga.
+"""Run `dynamo-shop` and SIGKILL it at the N-th save of one saga.
 
-python shop_dying.py before|after N ORDER serve checkout …      at the N-th save of its saga
+python shop_crash.py before|after N ORDER serve checkout …
 """
 
 import os
@@ -14,7 +14,7 @@ from dynamo_shop.cli import main
 
 
 def die_at(side: str, save: int, order_id: str) -> None:
-    """`before`: a step was done and nobody has written so; `after`: the next is not begun."""
+    """`before`: a step ran but is not recorded. `after`: the next step has not run."""
     put, saves = StrongTable.put, count(1)
 
     async def put_or_die(table: StrongTable, *arguments: Any, **options: Any) -> int:

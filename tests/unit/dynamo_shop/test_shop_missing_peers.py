@@ -1,43 +1,43 @@
-"""A service whose peers are nowhere says so, and begins nothing that it cannot finish."""
+"""A service with missing peers reports them and starts no work that it cannot finish."""
 
 import re
 from pathlib import Path
 
 import pytest
-from shop_town import purchase
-from shop_world import running_shop
+from shop_scenario import purchase
+from shop_server import running_shop
 from structlog.testing import capture_logs
 
 import dynamo_shop
 from dynamo_protos.shop import checkout_pb2, checkout_pb2_grpc
 from dynamo_shop.domain.errors import PeerFailed
-from dynamo_shop.runtime.peers import Peers, asked
-from dynamo_shop.runtime.serve import _able
-from dynamo_shop.runtime.service import Running
-from dynamo_shop.services import ELSEWHERE, SERVICES
+from dynamo_shop.runtime.peers import Peers, call_peer
+from dynamo_shop.runtime.serve import _select_runnable
+from dynamo_shop.runtime.service import RunningService
+from dynamo_shop.services import DEFAULT_PEERS, SERVICES
 
 
-async def test_calls_are_told_what_is_missing() -> None:
+async def test_error_names_the_missing_peers() -> None:
     async with (
         running_shop(names=["checkout"]) as shop,
         Peers(f"127.0.0.1:{shop.server.port}") as peers,
     ):
         checkout = peers.stub("checkout", checkout_pb2_grpc.CheckoutServiceStub)
         with pytest.raises(PeerFailed, match="PORT: cart, catalog, currency") as caught:
-            await asked(checkout.PlaceOrder, purchase("ann"), 5000)
+            await call_peer(checkout.PlaceOrder, purchase("ann"), 5000)
         assert (caught.value.code, caught.value.reason) == ("UNAVAILABLE", "PEER_MISSING")
-        assert not shop.tables.told()["shop_saga"]
+        assert not shop.tables.dump()["shop_saga"]
         quote = checkout_pb2.CreateQuoteRequest(cart_id="ann", currency_code="EUR")
         with pytest.raises(PeerFailed, match=r"PORT: cart$"):
-            await asked(checkout.CreateQuote, quote, 5000)
+            await call_peer(checkout.CreateQuote, quote, 5000)
 
 
-def test_who_lacks_a_peer_warns_and_takes_up_no_work() -> None:
-    peers, names = Peers(others=ELSEWHERE), ("checkout", "payment")
-    peers.found_at("127.0.0.1:1", names)
-    checkout, payment = (Running(SERVICES[name], None) for name in names)
+def test_missing_peer_logs_a_warning_and_disables_background_work() -> None:
+    peers, names = Peers(others=DEFAULT_PEERS), ("checkout", "payment")
+    peers.register_local("127.0.0.1:1", names)
+    checkout, payment = (RunningService(SERVICES[name], None) for name in names)
     with capture_logs() as logs:
-        assert _able([checkout, payment], peers) == [payment]
+        assert _select_runnable([checkout, payment], peers) == [payment]
     (warning,) = logs
     assert warning["event"].endswith("inventory, order, shipping")
 

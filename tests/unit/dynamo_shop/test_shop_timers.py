@@ -1,0 +1,168 @@
+"""Durable timers fire when due and repeat until their handler succeeds."""
+
+import asyncio
+from typing import Any
+
+from shop_store import MemoryStore
+from virtual_loop import passing, run_virtually
+
+from dynamo_shop.domain.errors import Busy
+from dynamo_shop.store.timers import (
+    LATE_MS,
+    RETRY_DELAY_MS,
+    SLOT_MS,
+    SWEEP_MS,
+    TIMERS_PER_POLL_MAX,
+    DurableTimers,
+)
+
+NOW_MS = 1_000 * SLOT_MS
+
+
+class TimerHarness:
+    """Timers with a manual clock and a recording handler."""
+
+    def __init__(self) -> None:
+        table: Any = MemoryStore().table("shop_alarm")
+        self.now_ms = NOW_MS
+        self.timers, self.seen = DurableTimers(table, "hold", lambda: self.now_ms), list[str]()
+        self.again_ms: int | None = None
+        self.error: Exception | None = None
+
+    async def fire_at(self, now_ms: int) -> list[str]:
+        async def handler(id: str, since_ms: int) -> int | None:
+            self.seen.append(id)
+            if self.error is not None:
+                raise self.error
+            return self.again_ms
+
+        self.seen.clear()
+        self.now_ms = now_ms
+        await self.timers.fire_due(handler)
+        return list(self.seen)
+
+
+async def test_timer_fires_once_when_due() -> None:
+    harness = TimerHarness()
+    await harness.timers.set("late", NOW_MS + 2)
+    await harness.timers.set("soon", NOW_MS + 1)
+    assert await harness.fire_at(NOW_MS) == []
+    assert await harness.fire_at(NOW_MS + 1) == ["soon"]
+    assert await harness.fire_at(NOW_MS + 2) == ["late"]
+    assert await harness.fire_at(NOW_MS + 3) == []
+
+
+async def test_timers_survive_days_of_downtime() -> None:
+    harness = TimerHarness()
+    await harness.fire_at(NOW_MS)
+    await harness.timers.set("a", NOW_MS + SLOT_MS)
+    await harness.timers.set("b", NOW_MS + 300 * SLOT_MS)
+    assert await harness.fire_at(NOW_MS + 3000 * SLOT_MS) == ["a", "b"]
+    await harness.timers.set("slow", NOW_MS + 3000 * SLOT_MS - LATE_MS)
+    assert await harness.fire_at(NOW_MS + 3000 * SLOT_MS) == ["slow"]
+
+
+async def test_rescheduled_and_failed_timers_fire_again() -> None:
+    harness = TimerHarness()
+    await harness.timers.set("a", NOW_MS)
+    harness.again_ms = NOW_MS + 5 * SLOT_MS
+    assert await harness.fire_at(NOW_MS) == ["a"]
+    assert await harness.fire_at(NOW_MS + 1) == []
+    harness.error = Busy("later")
+    assert await harness.fire_at(NOW_MS + 5 * SLOT_MS) == ["a"]
+    harness.error = harness.again_ms = None
+    assert await harness.fire_at(NOW_MS + 5 * SLOT_MS + RETRY_DELAY_MS) == ["a"]
+
+
+async def test_timers_per_poll_limit() -> None:
+    harness = TimerHarness()
+    for number in range(TIMERS_PER_POLL_MAX + 1):
+        await harness.timers.set(f"a{number}", NOW_MS)
+    assert len(await harness.fire_at(NOW_MS)) == TIMERS_PER_POLL_MAX
+    assert len(await harness.fire_at(NOW_MS)) == 1
+
+
+async def test_earlier_timer_set_after_a_later_one_fires() -> None:
+    harness = TimerHarness()
+    await harness.timers.set("late", NOW_MS + 1000 * SLOT_MS)
+    await harness.timers.set("early", NOW_MS + SLOT_MS)
+    assert await harness.fire_at(NOW_MS + 3000 * SLOT_MS) == ["early", "late"]
+
+
+async def test_failing_handler_does_not_block_other_timers() -> None:
+    harness = TimerHarness()
+    await harness.timers.set("a", NOW_MS)
+    await harness.timers.set("b", NOW_MS)
+    harness.error = KeyError("a defect")
+    assert await harness.fire_at(NOW_MS) == ["a", "b"]
+
+
+async def test_concurrent_processes_do_not_multiply_timers() -> None:
+    """Every process reads the timer before any has rescheduled it."""
+    store: Any = MemoryStore()
+    now_ms, table = NOW_MS, store.table("shop_alarm")
+    processes = [DurableTimers(table, "hold", lambda: now_ms) for _ in range(3)]
+    await processes[0].set("stuck", now_ms)
+
+    async def handler(id: str, since_ms: int) -> int:
+        nonlocal now_ms
+        now_ms += 1
+        again_ms = now_ms + RETRY_DELAY_MS
+        await asyncio.sleep(0)
+        return again_ms
+
+    for _ in range(30):
+        await asyncio.gather(*(process.fire_due(handler) for process in processes))
+        now_ms += 2_000
+    assert len([place for place in table.items if place[0] != b"hold"]) <= 2
+
+
+def test_polls_drain_a_burst_and_sweeps_find_late_writes() -> None:
+    async def run() -> None:
+        loop, seen = asyncio.get_running_loop(), set[str]()
+        table = MemoryStore().table("shop_alarm")
+        timers = DurableTimers(table, "hold", lambda: NOW_MS + int(loop.time() * 1000))
+
+        async def handler(id: str, since_ms: int) -> None:
+            await passing(0.3)
+            seen.add(id)
+
+        watching = loop.create_task(timers.watch(handler, 2))
+        for number in range(2 * TIMERS_PER_POLL_MAX + 1):
+            await timers.set(str(number), NOW_MS + 1000)
+        await passing(20)
+        assert len(seen) == 2 * TIMERS_PER_POLL_MAX + 1
+        await timers.set("late", NOW_MS - SLOT_MS)
+        await passing(SWEEP_MS / 1000)
+        assert "late" in seen
+        watching.cancel()
+
+    run_virtually(run())
+
+
+def test_backlog_does_not_rescan_fired_timers() -> None:
+    async def run() -> None:
+        loop, seen, starts_ms = asyncio.get_running_loop(), set[str](), list[int]()
+        table = MemoryStore().table("shop_alarm")
+        timers = DurableTimers(table, "hold", lambda: NOW_MS + int(loop.time() * 1000))
+        query, first_ms = table.query, NOW_MS - SLOT_MS
+
+        def record_query(slot: str, **options: Any) -> Any:
+            starts_ms.append(int(options["start"].rstrip("/")))
+            return query(slot, **options)
+
+        async def handler(id: str, since_ms: int) -> None:
+            seen.add(id)
+
+        table.query = record_query
+        for number in range(3 * TIMERS_PER_POLL_MAX):
+            await timers.set(str(number), first_ms + 50 * number)
+        watching = loop.create_task(timers.watch(handler, 2))
+        await passing(1)
+        starts_ms.clear()
+        await passing(4)
+        watching.cancel()
+        assert len(seen) == 3 * TIMERS_PER_POLL_MAX
+        assert min(starts_ms) > first_ms
+
+    run_virtually(run())
