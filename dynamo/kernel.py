@@ -35,6 +35,7 @@ from dynamo.coordination.forwards import Forwards
 from dynamo.coordination.gets import Gets
 from dynamo.coordination.hottest import Hottest
 from dynamo.coordination.identity import Identity
+from dynamo.coordination.keyed_puts import KeyedPuts
 from dynamo.coordination.outcomes import Outcomes
 from dynamo.coordination.puts import Puts
 from dynamo.coordination.repairs import Repairs
@@ -62,6 +63,7 @@ from dynamo.messages import (
     Broadcast,
     ClientGone,
     ClusterIs,
+    CompactRequest,
     Disconnect,
     Effect,
     Event,
@@ -118,7 +120,7 @@ from dynamo.types import Instant, ItemKey, NodeId, PartitionId
 _ANSWERS: Any = (*BATCHES, *MEMBERS, *EXPIRY, *SNAPSHOTS, *STREAMS, *STRONG, *VERSIONS)
 """Messages of parts: nobody may send those of them that no part takes."""
 _ASKED = (Put, Get, AskOutcome, AskRepair, AskCluster, AskStatus, AskExchange, ReplicaGet)
-CLIENT_MESSAGES = frozenset((*_ASKED, ClientEpoch, AskChange, AskTopology))
+CLIENT_MESSAGES = frozenset((*_ASKED, ClientEpoch, CompactRequest, AskChange, AskTopology))
 """What a client may send; all else is for members."""
 
 
@@ -207,7 +209,8 @@ class Kernel:
         )
         self._rebuild, self._closing = parts.rebuild, parts.closing
         self._snapshots = parts.snapshots
-        machines = (self._puts, self._gets, self._outcomes, self._forwards)
+        keyed_puts = KeyedPuts(scope, self._puts, self._replica, lambda: self._now)
+        machines = (self._puts, self._gets, self._outcomes, self._forwards, keyed_puts)
         self._requests = Requests(scope, self._counting, parts.rebuild, *machines)
         self.lookout: Lookout = parts.lookout
         self.in_sync_since = parts.exchange.in_sync_since
@@ -217,7 +220,7 @@ class Kernel:
         # The council first: by which epoch a node asks is its first word on a link.
         self._batches = Batches(scope, self._copy, self._replica.get_many)
         batches = BatchPart(self._batches, self._replica.put_many, self._requests.is_recovering)
-        serving = (acceptors, self._strong, *others, batches, dropped)
+        serving = (acceptors, self._strong, *others, batches, keyed_puts, dropped)
         membership = () if council is None else (council, council.upgrades)
         every = [part for part in (*membership, *parts, *serving, transfers) if part is not None]
         self._background = governed(scope, every, self.in_flight)
@@ -326,13 +329,16 @@ class Kernel:
         """This node in plain words and numbers, as of the newest event."""
         peers = self._scope.peers
         others = [node for node in self._scope.rings.members if node != self._me]
+        disk = self._scope.store.disk_status()
+        state = "full" if disk["full"] else "serving"
         return {
             "node": self._me,
             "metrics_port": self._scope.config.node(self._me).metrics_port,
             "actor": self._scope.identity.actor,
             "epoch": self._scope.identity.epoch,
             "ring_epoch": self._scope.ring.epoch,
-            "state": "rebuilding" if self._rebuild.missing() else "serving",
+            "state": "rebuilding" if self._rebuild.missing() else state,
+            "disk": disk,
             "partitions": len(self._mine),
             "peers": {node: "up" if node in peers.up else "down" for node in others},
             "operations_in_flight": self._scope.gate.inside,
@@ -369,6 +375,7 @@ class Kernel:
             AskRepair: self._ask_repair,
             AskCluster: self._ask_cluster,
             AskStatus: lambda s, m, _: [Send(s, StatusIs(STATUS_IS, m.id, self.status()))],
+            CompactRequest: self._compact,
             ReplicaPut: self._replica_put,
             ReplicaGet: self._replica_get,
             ReplicaScan: lambda s, m, _: [self._replica.scan(s, m, links.get(s, PROTOCOL_MIN))],
@@ -430,6 +437,10 @@ class Kernel:
         if known and partition_of_key(message.key) in self._mine:
             self._repairs.request(message.key, now.monotonic_ms)
         return []
+
+    def _compact(self, source: Source, message: CompactRequest, now: Instant) -> list[Decision]:
+        self._scope.store.compact()
+        return [Send(source, StatusIs(STATUS_IS, message.id, self.status()))]
 
     def _ask_cluster(self, source: Source, message: AskCluster, now: Instant) -> list[Decision]:
         tenure = self._tenure

@@ -74,7 +74,8 @@ class Table(MemoryTable):
     def image(self, files: SimulatedFiles) -> "Table":
         """A copy, on a copy of the disk."""
         copy = Table(files)
-        copy.write(sorted(self.values.items()), dict(self.meta))
+        # Skip the free-space check: a full disk can be imaged too.
+        super(Table, copy).write(sorted(self.values.items()), dict(self.meta))
         return copy
 
 
@@ -206,6 +207,7 @@ class Engine:
             real.scan,
         )
         self.refusal, self.damaged_keys = real.refusal, real.damaged_keys
+        self.compact, self.disk_status = real.compact, real.disk_status
         self.is_durable, self.pinned = real.is_durable, real.pinned
         self.changed, self.written = real.changed, real.written
         self._disk = disk

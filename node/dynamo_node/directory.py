@@ -8,6 +8,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from dynamo.config import LOCAL_ID, ConfigError, check_cluster_id
+from dynamo.storage.files import sync_names
+from dynamo.storage.system import sync_file
+from dynamo.types import NodeId
 
 
 class CannotStart(Exception):
@@ -36,7 +39,7 @@ def locked(directory: Path, name: str, in_use: str) -> Iterator[None]:
     file lets two processes hold two locks. Raises CannotStart with `in_use` and the holder's pid.
     """
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        _create_directory(directory)
         file = os.open(directory / name, os.O_RDWR | os.O_CREAT, 0o644)
     except OSError as error:
         why = "it is a file, not a directory" if directory.is_file() else error.strerror
@@ -73,6 +76,17 @@ def is_owned(directory: Path) -> bool:
     return (directory / _OWNER).exists()
 
 
+def read_owner(directory: Path) -> NodeId:
+    """Return the name of the node that uses `directory`. Raises CannotStart."""
+    if not is_owned(directory):
+        raise CannotStart(
+            f"{directory} has no file `{_OWNER}`; pass a node's data directory "
+            "(for a LocalCluster, create that file with the node's name in it)"
+        )
+    owner = (directory / _OWNER).read_text(encoding="utf-8", errors="replace")
+    return NodeId(owner.partition(" of cluster ")[0])
+
+
 def require_own(directory: Path, cluster: str, node: str) -> None:
     """Mark `directory` as this node's when it is first used. Raises ConfigError if it is another's.
 
@@ -97,7 +111,7 @@ def cluster_id(directory: Path, wanted: str = LOCAL_ID) -> str:
     """
     file = directory / CLUSTER_ID
     if not file.exists():
-        directory.mkdir(parents=True, exist_ok=True)
+        _create_directory(directory)
         _create(file, secrets.token_hex(16) if wanted == LOCAL_ID else wanted)
     id = file.read_text(encoding="ascii", errors="replace").strip()
     check_cluster_id(id)
@@ -113,7 +127,15 @@ def write_atomically(file: Path, text: str) -> None:
     """Readers of `file` find the old text or the new one; after a power loss too."""
     partial = _partial(file, text)
     os.replace(partial, file)
-    _sync(file.parent)
+    sync_names(str(file.parent))
+
+
+def _create_directory(directory: Path) -> None:
+    """Create a directory and its parents durably; other nodes may be creating them too."""
+    existing = next(path for path in (directory, *directory.parents) if path.exists())
+    directory.mkdir(parents=True, exist_ok=True)
+    for parent in directory.relative_to(existing).parents:
+        sync_names(str(existing / parent))
 
 
 def _create(file: Path, text: str) -> None:
@@ -125,7 +147,7 @@ def _create(file: Path, text: str) -> None:
         pass
     finally:
         partial.unlink()
-    _sync(file.parent)
+    sync_names(str(file.parent))
 
 
 def _partial(file: Path, text: str) -> Path:
@@ -133,13 +155,5 @@ def _partial(file: Path, text: str) -> Path:
     with partial.open("w", encoding="utf-8") as stream:
         stream.write(text)
         stream.flush()
-        os.fsync(stream.fileno())
+        sync_file(stream.fileno())
     return partial
-
-
-def _sync(directory: Path) -> None:
-    handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
