@@ -50,26 +50,26 @@ class Shelf:
         """A scan of the table."""
         return scan_of(self.table, self.cluster.ring.partitions)
 
-    def ask(self, at: str, walk: Walk, limit: int = 100, **fields: int) -> int:
+    def ask(self, at: str, walk: RangeScan, limit: int = 100, **fields: int) -> int:
         """Submit a page request without delivering messages; return its id."""
         self._last_id = id = self._last_id + 1
         query = Query(QUERY, id, 0, 0, *walk.span, limit, 0)
         self.cluster.hear(at, query._replace(**fields))
         return id
 
-    def answer(self, at: str, walk: Walk, limit: int = 100, **fields: int) -> Any:
+    def answer(self, at: str, walk: RangeScan, limit: int = 100, **fields: int) -> Any:
         """Run a page request to completion and return the response."""
         id = self.ask(at, walk, limit, **fields)
         self.cluster.settle()
         return self.cluster.answers[id]
 
-    def page(self, at: str, walk: Walk, limit: int = 100) -> QueryDone:
+    def page(self, at: str, walk: RangeScan, limit: int = 100) -> QueryResponse:
         """Read a page and assert success."""
         answer = self.answer(at, walk, limit)
         assert isinstance(answer, QueryResponse), answer
         return answer
 
-    def read(self, at: str, walk: Walk, limit: int = 100) -> list[tuple[bytes, tuple[bytes, ...]]]:
+    def read(self, at: str, walk: RangeScan, limit: int = 100) -> list[tuple[bytes, tuple[bytes, ...]]]:
         """Read all remaining pages as (sort key, siblings)."""
         found: list[tuple[bytes, tuple[bytes, ...]]] = []
         left: RangeScan | None = walk
