@@ -1,1 +1,1 @@
-"""Measures a cluster from outside: loads, a replay of real invoices, ratios to a bare yardstick."""
+"""Benchmarks, quorum tuning and chaos tests for dynamo-kv."""

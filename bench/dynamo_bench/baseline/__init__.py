@@ -1,0 +1,1 @@
+"""A minimal quorum store, and the cluster's performance relative to it."""

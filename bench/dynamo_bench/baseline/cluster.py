@@ -1,11 +1,4 @@
-"""The yardstick from outside: three bare node processes and a client for them.
-
-    async with Yardstick() as yardstick:
-        figures = await yardstick.measure("put", concurrency=64, seconds=10)
-
-What the nodes do stands in `yardstick_node`. `dynamo-bench yardstick` prints its rates alone,
-`dynamo-bench compare` sets the cluster beside it.
-"""
+"""Runs and loads three baseline nodes. Commands and JSON call the baseline `yardstick`."""
 
 import asyncio
 import itertools
@@ -23,14 +16,14 @@ from dynamo_bench.harness.measure import Figures, Operate, Progress, closed_loop
 
 NODES = 3
 KEY_STRIDE = 7919
-"""Prime, so that successive operations touch keys far apart and all in turn."""
+"""Prime, so that consecutive operations hit distant keys and cover all of them."""
 
 STOP_TIMEOUT_S = 10
 FILL_IN_FLIGHT = 64
 
 
 class Yardstick:
-    """Three running nodes, each a process with a directory of its own, and a link to each."""
+    """Three node processes and a connection to each, as a context manager."""
 
     def __init__(
         self,
@@ -45,7 +38,7 @@ class Yardstick:
         self._fdatasync = fdatasync
         self._parent = directory
         self._nodes: list[subprocess.Popen[bytes]] = []
-        self._askers: list[Asker] = []
+        self._requesters: list[Asker] = []
         self._numbers = itertools.count()
 
     async def __aenter__(self) -> "Yardstick":
@@ -56,9 +49,9 @@ class Yardstick:
             for node in self._nodes:
                 await asyncio.to_thread(_wait_until_ready, node)
             for port in ports:
-                asker = Asker()
-                await asker.connect(port)
-                self._askers.append(asker)
+                requester = Asker()
+                await requester.connect(port)
+                self._requesters.append(requester)
         except BaseException:
             self._stop()
             raise
@@ -68,18 +61,17 @@ class Yardstick:
         await asyncio.to_thread(self._stop)
 
     async def fill(self) -> None:
-        """Write every key once, so that reads find something."""
 
         async def write(numbered: tuple[int, bytes]) -> None:
             number, key = numbered
-            await self._ask(number, PUT, key, self._value)
+            await self._request(number, PUT, key, self._value)
 
         await for_each(enumerate(self._keys), write, in_flight=FILL_IN_FLIGHT)
 
     async def measure(
         self, workload: str, *, concurrency: int, seconds: float, progress: Progress | None = None
     ) -> Figures:
-        """Run one cell; `workload` is `put` or `get`."""
+        """Run a closed loop; `workload` is `put` or `get`."""
         operate = self._operation(workload)
         return await closed_loop([operate] * concurrency, seconds, progress)
 
@@ -90,15 +82,15 @@ class Yardstick:
 
         def operate() -> asyncio.Future[object]:
             number = next(numbers)
-            return self._ask(number, verb, keys[number * KEY_STRIDE % len(keys)], value)
+            return self._request(number, verb, keys[number * KEY_STRIDE % len(keys)], value)
 
         return operate
 
-    def _ask(
+    def _request(
         self, number: int, verb: int, key: bytes, value: bytes | None
     ) -> asyncio.Future[object]:
         reply: asyncio.Future[object] = asyncio.get_running_loop().create_future()
-        self._askers[number % NODES].ask(verb, key, value, reply.set_result)
+        self._requesters[number % NODES].request(verb, key, value, reply.set_result)
         return reply
 
     def _start(self, index: int, ports: list[int]) -> subprocess.Popen[bytes]:
@@ -116,7 +108,7 @@ class Yardstick:
 def _wait_until_ready(node: subprocess.Popen[bytes]) -> None:
     assert node.stdout is not None, "started with a pipe"
     if node.stdout.readline() != b"ready\n":
-        raise RuntimeError(f"a yardstick node ended at its start with status {node.wait()}")
+        raise RuntimeError(f"a baseline node exited during startup with status {node.wait()}")
 
 
 def _free_ports(count: int) -> list[int]:

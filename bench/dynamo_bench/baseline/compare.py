@@ -1,10 +1,7 @@
-"""The cluster beside the yardstick, in turn, on one machine, in the same minutes.
+"""Compares the cluster with the baseline in alternating rounds on one machine.
 
-    round 1:  yardstick put 1 · cluster put 1 · yardstick get 1 · cluster get 1 (client, server) …
-    round 2:  the same again
-
-Machines differ, and one machine differs from minute to minute; a ratio of two measurements that
-stand side by side differs least. The ratio of a row is the median of the rounds' ratios.
+Absolute rates vary between machines and from minute to minute; the ratio of two adjacent
+measurements varies much less. Each reported ratio is the median of the per-round ratios.
 """
 
 import asyncio
@@ -19,47 +16,43 @@ from dynamo_bench.harness.measure import Figures
 
 
 class Plan(NamedTuple):
-    """How long a comparison takes."""
-
     rounds: int = 3
     seconds: float = 10.0
     settle_s: float = 1.0
-    """Rest before each measurement, so that one side's checkpoint is not charged to the other."""
+    """Pause before each measurement, so that the other side's checkpoint can finish."""
 
 
 class Side(Protocol):
-    """What can be measured: the yardstick, or a load on a cluster."""
+    """The baseline, or a load on a cluster."""
 
-    async def measure(self, workload: CellWorkload, *, concurrency: int, seconds: float) -> Figures:
-        """Run one cell."""
+    async def measure(
+        self, workload: CellWorkload, *, concurrency: int, seconds: float
+    ) -> Figures: ...
 
 
 class Rounds(NamedTuple):
-    """Everything that was measured: for each cell one result per round."""
+    """One measurement per case and round."""
 
-    yardstick: Mapping[Cell, Sequence[Figures]]
+    baseline: Mapping[Cell, Sequence[Figures]]
     cluster: Mapping[Cell, Mapping[Reads, Sequence[Figures]]]
-    """By who coordinates the reads; puts, to which that is nothing, stand under one only."""
+    """By read mode. Puts do not depend on it and are measured under the first only."""
 
 
 class Row(NamedTuple):
-    """One target and what became of it."""
-
     target: Target
-    yardstick: float
+    baseline: float
     cluster: float
     ratio: float
     ratios: list[float]
     """One per round."""
     reads: Reads
-    """The better way to read."""
+    """The faster read mode."""
 
     def as_json(self) -> dict[str, object]:
-        """The shape that scripts rely on."""
         return {
             "name": self.target.name,
             "unit": self.target.unit,
-            "yardstick": round(self.yardstick, 3),
+            "yardstick": round(self.baseline, 3),
             "cluster": round(self.cluster, 3),
             "ratio": round(self.ratio, 3),
             "ratios": [round(ratio, 3) for ratio in self.ratios],
@@ -72,80 +65,85 @@ class Row(NamedTuple):
 
 
 async def measure_rounds(
-    yardstick: Side,
+    baseline: Side,
     loads: Mapping[Reads, Side],
     plan: Plan,
-    started: Callable[[str], None],
+    log: Callable[[str], None],
 ) -> Rounds:
-    """Measure every cell on both sides; `started` hears what is being measured."""
-    bare: dict[Cell, list[Figures]] = {cell: [] for cell in CELLS}
-    ours: dict[Cell, dict[Reads, list[Figures]]] = {
-        cell: {reads: [] for reads in _ways(cell, loads)} for cell in CELLS
+    baseline_stats: dict[Cell, list[Figures]] = {case: [] for case in CELLS}
+    cluster_stats: dict[Cell, dict[Reads, list[Figures]]] = {
+        case: {reads: [] for reads in _read_modes(case, loads)} for case in CELLS
     }
 
-    async def measure(side: Side, cell: Cell, label: str) -> Figures:
-        started(label)
+    async def measure(side: Side, case: Cell, label: str) -> Figures:
+        log(label)
         await asyncio.sleep(plan.settle_s)
-        return await side.measure(cell.workload, concurrency=cell.concurrency, seconds=plan.seconds)
+        return await side.measure(case.workload, concurrency=case.concurrency, seconds=plan.seconds)
 
     for number in range(1, plan.rounds + 1):
-        for cell in CELLS:
-            label = f"round {number}/{plan.rounds}, {cell.workload} × {cell.concurrency}"
-            bare[cell].append(await measure(yardstick, cell, f"{label}, yardstick"))
-            for reads, results in ours[cell].items():
-                results.append(await measure(loads[reads], cell, f"{label}, cluster ({reads})"))
-    return Rounds(bare, ours)
+        for case in CELLS:
+            label = f"round {number}/{plan.rounds}, {case.workload} × {case.concurrency}"
+            baseline_stats[case].append(await measure(baseline, case, f"{label}, baseline"))
+            for reads, results in cluster_stats[case].items():
+                results.append(await measure(loads[reads], case, f"{label}, cluster ({reads})"))
+    return Rounds(baseline_stats, cluster_stats)
 
 
 def rows(rounds: Rounds, targets: Sequence[Target] = TARGETS) -> list[Row]:
-    """One row per target, with the better way to read."""
+    """Return one row per target, using the faster read mode."""
     return [_row(rounds, target) for target in targets]
 
 
 def errors(rounds: Rounds) -> dict[str, int]:
-    """All failed operations against the cluster, by kind."""
+    """Count the cluster's failed operations by error kind."""
     total: Counter[str] = Counter()
-    for ways in rounds.cluster.values():
-        for results in ways.values():
+    for by_mode in rounds.cluster.values():
+        for results in by_mode.values():
             for figures in results:
                 total.update(figures.errors)
     return dict(total)
 
 
 def as_json(rounds: Rounds) -> dict[str, object]:
-    """The shape that scripts rely on: the rows, and every measurement behind them."""
     return {
         "rows": [row.as_json() for row in rows(rounds)],
         "errors": errors(rounds),
         "cells": [
             {
-                "workload": cell.workload,
-                "concurrency": cell.concurrency,
-                "yardstick": [figures.as_json() for figures in rounds.yardstick[cell]],
+                "workload": case.workload,
+                "concurrency": case.concurrency,
+                "yardstick": [figures.as_json() for figures in rounds.baseline[case]],
                 "cluster": {
                     reads: [figures.as_json() for figures in results]
-                    for reads, results in ways.items()
+                    for reads, results in by_mode.items()
                 },
             }
-            for cell, ways in rounds.cluster.items()
+            for case, by_mode in rounds.cluster.items()
         ],
     }
 
 
-def _ways(cell: Cell, loads: Mapping[Reads, Side]) -> list[Reads]:
-    return list(loads) if cell.workload == "get" else list(loads)[:1]
+def _read_modes(case: Cell, loads: Mapping[Reads, Side]) -> list[Reads]:
+    return list(loads) if case.workload == "get" else list(loads)[:1]
 
 
 def _row(rounds: Rounds, target: Target) -> Row:
-    bare = [target.figure(figures) for figures in rounds.yardstick[target.cell]]
+    baseline_stats = [target.figure(figures) for figures in rounds.baseline[target.case]]
     candidates = []
-    for reads, results in rounds.cluster[target.cell].items():
-        ours = [target.figure(figures) for figures in results]
-        ratios = [_ratio(mine, other) for mine, other in zip(ours, bare, strict=True)]
-        candidates.append(Row(target, median(bare), median(ours), median(ratios), ratios, reads))
+    for reads, results in rounds.cluster[target.case].items():
+        cluster_stats = [target.figure(figures) for figures in results]
+        ratios = [
+            _ratio(value, reference)
+            for value, reference in zip(cluster_stats, baseline_stats, strict=True)
+        ]
+        candidates.append(
+            Row(
+                target, median(baseline_stats), median(cluster_stats), median(ratios), ratios, reads
+            )
+        )
     best = max if target.more_is_better else min
     return best(candidates, key=lambda row: row.ratio)
 
 
-def _ratio(mine: float, other: float) -> float:
-    return mine / other if other else float("inf")
+def _ratio(value: float, reference: float) -> float:
+    return value / reference if reference else float("inf")

@@ -1,4 +1,4 @@
-"""Earlier runs of `dynamo-bench compare`: a file of JSON Lines to which each adds one.
+"""The JSON Lines file to which `dynamo-bench compare --history` appends.
 
 {"machine": {"date": …, "commit": …, …}, "rows": [{"name": …, "ratio": …, "at_least": …, …}, …]}
 """
@@ -16,14 +16,14 @@ from dynamo_bench.harness.result import BadCell
 Run: TypeAlias = Mapping[str, Any]
 
 
-def append_run(file: Path, told: Run) -> None:
-    """Add what `compare` prints for programs, without the single measurements."""
+def append_run(file: Path, run: Run) -> None:
+    """Append the machine facts and ratios, without the individual measurements."""
     with file.open("a", encoding="utf-8") as lines:
-        lines.write(json.dumps({name: told[name] for name in ("machine", "rows")}) + "\n")
+        lines.write(json.dumps({name: run[name] for name in ("machine", "rows")}) + "\n")
 
 
 def runs_of(file: Path) -> list[Run]:
-    """All of them. Raises BadCell for a line that is none, OSError."""
+    """Read all runs. Raises BadResultFile or OSError."""
     try:
         with open_source(file) as source:
             numbered = list(read_objects(source))
@@ -31,7 +31,7 @@ def runs_of(file: Path) -> list[Run]:
         raise BadCell(str(error)) from error
     for number, run in numbered:
         try:
-            str(run["machine"]["date"]), run["rows"][0]["ratio"]  # what nobody can do without
+            str(run["machine"]["date"]), run["rows"][0]["ratio"]  # required fields
         except (IndexError, KeyError, TypeError, ValueError) as error:
-            raise BadCell(f"{file}:{number} is no run of `dynamo-bench compare`") from error
+            raise BadCell(f"{file}:{number} is not a `compare` result; remove the line") from error
     return [run for _, run in numbered]

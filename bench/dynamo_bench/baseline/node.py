@@ -1,13 +1,13 @@
-"""One node of the yardstick: the least that a durable quorum store in Python has to do.
+"""A baseline node: the minimum that a durable quorum store in Python must do.
 
     put   coordinator: bump the clock, store here and at both peers, answer at W = 2
     get   coordinator: own record and one peer's, answer with the value (R = 2)
     disk  one append and one fdatasync per group of puts; LMDB in the background
 
-No siblings, no repair, no failure handling, no limits: nothing that a user needs, so its rates
-are about what CPython allows on the machine it runs on. The cluster is measured as a ratio to it.
+It has no siblings, repair, failure handling or limits, so its throughput approximates the CPython
+ceiling on this machine.
 
-Run by `dynamo_bench.baseline.cluster`: ARGV = index, directory, 1 or 0 for fdatasync, a port per node.
+Arguments: node index, data directory, 1 or 0 for fdatasync, and one port per node.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ _pack = msgpack.Packer().pack
 
 
 class Journal:
-    """Group commit: what arrives while one group is being synced is the next group."""
+    """Group commit: entries that arrive during a sync form the next group."""
 
     def __init__(self, path: Path, *, fdatasync: bool) -> None:
         self._file = os.open(path, os.O_CREAT | os.O_WRONLY, 0o600)
@@ -73,7 +73,7 @@ class Journal:
     def _write(self, entries: list[bytes]) -> None:
         group = b"".join(entries)
         if self._position + len(group) > SEGMENT_BYTES:
-            self._position = 0  # where a store would go on in its next segment
+            self._position = 0  # a real store would open a new segment
         os.pwrite(self._file, group, self._position)
         self._position += len(group)
         if self._fdatasync:
@@ -81,55 +81,51 @@ class Journal:
 
 
 class Store:
-    """Records: in memory until a checkpoint has put them into LMDB."""
+    """A memtable that is checkpointed to LMDB periodically."""
 
     def __init__(self, directory: Path, *, fdatasync: bool) -> None:
         directory.mkdir(parents=True)
         self._lmdb = lmdb.open(str(directory), map_size=MAP_BYTES, sync=fdatasync)
         self._journal = Journal(directory / "journal", fdatasync=fdatasync)
-        self._young: dict[bytes, bytes] = {}
-        self._leaving: dict[bytes, bytes] = {}
+        self._memtable: dict[bytes, bytes] = {}
+        self._flushing: dict[bytes, bytes] = {}
         self._loop = asyncio.get_running_loop()
         self._thread = ThreadPoolExecutor(1)
         self._loop.call_later(CHECKPOINT_S, self._start_checkpoint)
 
     def get(self, key: bytes) -> bytes | None:
-        """The newest record."""
-        record = self._young.get(key) or self._leaving.get(key)
+        record = self._memtable.get(key) or self._flushing.get(key)
         if record is None:
             with self._lmdb.begin() as transaction:
                 record = transaction.get(key)
         return record
 
     def put(self, key: bytes, record: bytes, acknowledge: Callable[[], None]) -> None:
-        """Readable at once, acknowledged when durable."""
-        self._young[key] = record
+        """Make the record readable at once and acknowledge it when durable."""
+        self._memtable[key] = record
         self._journal.append(_pack((key, record)), acknowledge)
 
     def _start_checkpoint(self) -> None:
-        self._leaving, self._young = self._young, {}
+        self._flushing, self._memtable = self._memtable, {}
         written = self._loop.run_in_executor(self._thread, self._checkpoint)
         written.add_done_callback(lambda _: self._end_checkpoint())
 
     def _end_checkpoint(self) -> None:
-        self._leaving = {}
+        self._flushing = {}
         self._loop.call_later(CHECKPOINT_S, self._start_checkpoint)
 
     def _checkpoint(self) -> None:
         with self._lmdb.begin(write=True) as transaction, transaction.cursor() as cursor:
-            cursor.putmulti(sorted(self._leaving.items()))
+            cursor.putmulti(sorted(self._flushing.items()))
 
 
 class Coordinator:
-    """Answers one node's requests out of its own store and its peers'."""
-
-    def __init__(self, me: int, store: Store, peers: list[Asker]) -> None:
-        self._me = me
+    def __init__(self, node_index: int, store: Store, peers: list[Asker]) -> None:
+        self._index = node_index
         self._store = store
         self._peers = peers
 
-    def received(self, wire: Wire, requests: Iterator[Any]) -> None:
-        """Start on every request that came in."""
+    def handle_requests(self, wire: Wire, requests: Iterator[Any]) -> None:
         for number, verb, key, value in requests:
             if verb == STORE:
                 self._store.put(key, value, partial(wire.send, (number, None)))
@@ -143,19 +139,19 @@ class Coordinator:
     def _put(self, wire: Wire, number: int, key: bytes, value: bytes) -> None:
         before = self._store.get(key)
         clock = _clock_and_value(before)[0] if before else {}
-        clock[self._me] = clock.get(self._me, 0) + 1
+        clock[self._index] = clock.get(self._index, 0) + 1
         record = _pack((clock, value))
-        lacking = W
+        pending_acks = W
 
         def acknowledge(_: object = None) -> None:
-            nonlocal lacking
-            lacking -= 1
-            if lacking == 0:
+            nonlocal pending_acks
+            pending_acks -= 1
+            if pending_acks == 0:
                 wire.send((number, None))
 
         self._store.put(key, record, acknowledge)
         for peer in self._peers:
-            peer.ask(STORE, key, record, acknowledge)
+            peer.request(STORE, key, record, acknowledge)
 
     def _get(self, wire: Wire, number: int, key: bytes) -> None:
         own = self._store.get(key)
@@ -165,7 +161,7 @@ class Coordinator:
             wire.send((number, _clock_and_value(record)[1] if record else None))
 
         peer = self._peers[mmh3.hash(key) % len(self._peers)]
-        peer.ask(FETCH, key, None, answer)
+        peer.request(FETCH, key, None, answer)
 
 
 def _clock_and_value(record: bytes) -> tuple[dict[int, int], bytes]:
@@ -173,24 +169,23 @@ def _clock_and_value(record: bytes) -> tuple[dict[int, int], bytes]:
     return clock, value
 
 
-async def serve(me: int, directory: Path, ports: list[int], *, fdatasync: bool) -> None:
-    """Be one node until standard input ends, which it does at the latest with the parent.
-
-    Prints a line once connected to its peers.
-    """
+async def serve(node_index: int, directory: Path, ports: list[int], *, fdatasync: bool) -> None:
+    """Print `ready` once connected to the peers, then serve until stdin closes."""
     loop = asyncio.get_running_loop()
     store = Store(directory, fdatasync=fdatasync)
-    peers = [Asker() for port in ports if port != ports[me]]
-    coordinator = Coordinator(me, store, peers)
-    await loop.create_server(lambda: Wire(coordinator.received), "127.0.0.1", ports[me])
-    others = [port for port in ports if port != ports[me]]
+    peers = [Asker() for port in ports if port != ports[node_index]]
+    coordinator = Coordinator(node_index, store, peers)
+    await loop.create_server(
+        lambda: Wire(coordinator.handle_requests), "127.0.0.1", ports[node_index]
+    )
+    others = [port for port in ports if port != ports[node_index]]
     for peer, port in zip(peers, others, strict=True):
         await peer.connect(port)
     print("ready", flush=True)
     ended = asyncio.Event()
     loop.add_reader(sys.stdin.fileno(), ended.set)
     await ended.wait()
-    os._exit(0)  # what is still in memory may be lost: nobody reads it again
+    os._exit(0)  # no flush: the data is never read again
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
-"""The numbers to hold: what the cluster must reach as a ratio to the yardstick, and aims for.
+"""Required and desired performance, as ratios to the baseline.
 
-A row takes one figure of one cell. A ratio of rates must be at least its bounds, a ratio of
-latencies at most.
+Bounds are minimums for throughput and maximums for latency. Names are keys in the history file.
 """
 
 from collections.abc import Callable
@@ -14,17 +13,13 @@ WORKLOADS: tuple[CellWorkload, ...] = ("put", "get")
 
 
 class Cell(NamedTuple):
-    """One measurement: what is done, by how many at a time."""
-
     workload: CellWorkload
     concurrency: int
 
 
 class Target(NamedTuple):
-    """One row of the table."""
-
     name: str
-    cell: Cell
+    case: Cell
     unit: str
     figure: Callable[[Figures], float]
     at_least: float
@@ -32,7 +27,7 @@ class Target(NamedTuple):
     more_is_better: bool
 
     def holds(self, ratio: float, bound: float) -> bool:
-        """Whether a ratio is on the good side of a bound."""
+        """Return whether `ratio` meets `bound`."""
         return ratio >= bound if self.more_is_better else ratio <= bound
 
 

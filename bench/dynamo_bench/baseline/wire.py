@@ -1,7 +1,7 @@
-"""The yardstick's connections: msgpack messages, everything of one loop tick in one write.
+"""The baseline's transport: msgpack messages, one write per event loop iteration.
 
-A request is (number, verb, key, value), its reply (number, value). One side of a connection only
-asks, the other only answers, so a message needs no mark of what it is.
+A request is (number, verb, key, value) and a reply is (number, value). Only one side of a
+connection sends requests, so messages need no type tag.
 """
 
 import asyncio
@@ -10,18 +10,15 @@ from typing import Any, cast
 
 import msgpack
 
-Done = Callable[[Any], object]
+ReplyCallback = Callable[[Any], object]
 
 
 STORE, FETCH, PUT, GET = range(4)
-"""What is asked: of a replica about its own store, or of a coordinator about all.
-
-Plain numbers, because a member of an enumeration costs more to look up than the whole comparison.
-"""
+"""STORE and FETCH go to replicas, PUT and GET to coordinators. Ints are faster than an Enum."""
 
 
 class Wire(asyncio.Protocol):
-    """Either end of a connection; `received` is given every message of a read, in order."""
+    """Either end of a connection. Passes the messages of each read to `received`, in order."""
 
     def __init__(self, received: "Callable[[Wire, Iterator[Any]], None]") -> None:
         self._received = received
@@ -51,31 +48,31 @@ class Wire(asyncio.Protocol):
 
 
 class Asker:
-    """The asking end: remembers who waits for which reply."""
+    """The client end of a connection: matches replies to callbacks."""
 
     def __init__(self) -> None:
-        self._waiting: dict[int, Done] = {}
+        self._waiting: dict[int, ReplyCallback] = {}
         self._number = 0
 
     async def connect(self, port: int) -> None:
-        """Open the connection; repeats until the other side listens."""
+        """Connect, retrying until the server listens."""
         loop = asyncio.get_running_loop()
         while True:
             try:
                 _, self._wire = await loop.create_connection(
-                    lambda: Wire(self._answered), "127.0.0.1", port
+                    lambda: Wire(self._on_replies), "127.0.0.1", port
                 )
                 return
             except ConnectionRefusedError:
                 await asyncio.sleep(0.02)
 
-    def ask(self, verb: int, key: bytes, value: bytes | None, done: Done) -> None:
+    def request(self, verb: int, key: bytes, value: bytes | None, done: ReplyCallback) -> None:
         """Send a request; `done` gets the reply's value."""
         self._number = number = self._number + 1
         self._waiting[number] = done
         self._wire.send((number, verb, key, value))
 
-    def _answered(self, _: Wire, replies: Iterator[Any]) -> None:
-        claim = self._waiting.pop
+    def _on_replies(self, _: Wire, replies: Iterator[Any]) -> None:
+        pop_callback = self._waiting.pop
         for number, value in replies:
-            claim(number)(value)
+            pop_callback(number)(value)

@@ -1,14 +1,12 @@
-"""Chaos: a cluster of real processes under load while nodes die, stall and lose each other.
+"""Fault injection against real node processes under load.
 
-    run ─┬─ nodes      `dynamo-node` processes: killed, stopped, wiped, their disks full
-         ├─ members    nodes that join and leave, ordered with `dynamo member`
-         ├─ weather    the network between them and to the clients: delayed, cut, one-way; as
-         │             namespaces make it, or a proxy
-         ├─ schedule   which fault, when, on whom: drawn from the seed, printed first
-         ├─ loads      client processes: operations by the clock, every one written down
-         ├─ audit      asks every replica itself: what do you hold?
-         └─ judging    the checkers of `dynamo.testing` over all that was written down
+    run ─┬─ schedule   the faults, drawn from a seed
+         ├─ faults     applies and heals them
+         ├─ nodes      `dynamo-node` processes
+         ├─ members    joins and leaves, through `dynamo member`
+         ├─ network    partitions and delays, by namespaces or a proxy
+         ├─ load       open-loop client processes that journal every operation
+         └─ checks     the simulator's checkers, applied to the journals and the replicas
 
-The simulator (`dynamo.testing`) does this ten thousand times a minute in virtual time. Here it
-happens to the program as it is shipped: sockets, threads, disks and clocks included.
+Unlike the simulator (`dynamo.testing`), this covers real sockets, threads, disks and clocks.
 """

@@ -1,4 +1,4 @@
-"""Does what a schedule says, undoes it, and writes down when connections may have broken."""
+"""Injects and heals scheduled faults."""
 
 import asyncio
 import signal
@@ -19,47 +19,46 @@ FLAP_S = 0.7
 SLOW_DELAY_S = 0.08
 SLOW_BYTES_PER_S = 200_000.0
 EMPTY_DOWN_S = 1.0
-"""How long a wiped node is away before it starts empty."""
+"""Downtime of a wiped node."""
 
 
 class Happened(NamedTuple):
-    """One fault as it went."""
+    """An injected fault, with monotonic start and heal times."""
 
     fault: Fault
     began: float
     healed: float
-    """When it was undone: the node is up again, the network fine."""
     note: str = ""
     changes: tuple[Change, ...] = ()
-    """Of `members`."""
     stripped: frozenset[Place] = frozenset()
-    """Items of which so many copies were hurt that only sloppy writes of them must succeed."""
+    """Keys that lost their read quorum; only sloppy writes to them must succeed."""
 
 
 class Faults:
-    """The hands that do it."""
+    """Implements each fault kind in a method named `_<kind>`."""
 
     def __init__(self, nodes: Nodes, weather: Weather, ballast: Ballast, auditor: Auditor) -> None:
         self._nodes, self._weather, self._ballast = nodes, weather, ballast
         self.moments: list[float] = []
-        """When connections may have broken: a write under way then may have been sent twice."""
-        self._auditor, self._walker = auditor, Members(nodes, auditor, self.moments)
+        """Times at which connections may have broken, causing writes to be retried."""
+        self._auditor, self._changer = auditor, Members(nodes, auditor, self.moments)
         self.wiped: dict[str, float] = {}
-        """Nodes that started empty, and when."""
+        """Restart time of each wiped node."""
 
     async def inflict(self, fault: Fault) -> Happened:
-        """Do it, wait as long as it lasts, undo it. Raises CannotMeasure."""
-        do: Callable[[Fault], Awaitable[str]] = getattr(self, f"_{fault.kind.replace('-', '_')}")
-        began = self._moment()
+        """Apply a fault for its duration, then heal it. Raises CannotMeasure."""
+        apply: Callable[[Fault], Awaitable[str]] = getattr(self, f"_{fault.kind.replace('-', '_')}")
+        began = self._record_disruption()
         try:
-            note = await do(fault)
+            note = await apply(fault)
         finally:
             self.heal()
-        changes, self._walker.changes = tuple(self._walker.changes), []
-        return Happened(fault, began, self._moment(), note, changes, self._stripped(fault))
+        changes, self._changer.changes = tuple(self._changer.changes), []
+        return Happened(
+            fault, began, self._record_disruption(), note, changes, self._keys_without_quorum(fault)
+        )
 
     def victims(self, fault: Fault) -> list[str]:
-        """The nodes that it hurts."""
         if fault.kind == TAKES_ALL:
             return list(self._nodes.names)
         if fault.kind == TWO:
@@ -72,37 +71,37 @@ class Faults:
         return [fault.node]
 
     def heal(self) -> None:
-        """Undo all that is not a dead process."""
+        """Undo network, disk and pause faults. Dead nodes are not restarted."""
         self._weather.clear()
         self._ballast.give_back()
         for node in self._nodes.by_name.values():
             node.signal(signal.SIGCONT)
 
     async def _kill(self, fault: Fault) -> str:
-        return await self._killed([fault.node], fault.lasts_s)
+        return await self._kill_and_restart([fault.node], fault.lasts_s)
 
     async def _zone(self, fault: Fault) -> str:
-        return await self._killed(self.victims(fault), fault.lasts_s)
+        return await self._kill_and_restart(self.victims(fault), fault.lasts_s)
 
     async def _two(self, fault: Fault) -> str:
-        return await self._killed(self.victims(fault), fault.lasts_s)
+        return await self._kill_and_restart(self.victims(fault), fault.lasts_s)
 
     async def _members(self, fault: Fault) -> str:
-        await self._walker.walk(fault)
-        stayed = ", ".join(self._nodes.names)
-        return f"members are now {stayed}"
+        await self._changer.walk(fault)
+        members = ", ".join(self._nodes.names)
+        return f"members are now {members}"
 
     _members_kill = _members
 
     async def _crash(self, fault: Fault) -> str:
-        return await self._killed(self.victims(fault), fault.lasts_s)
+        return await self._kill_and_restart(self.victims(fault), fault.lasts_s)
 
-    async def _killed(self, names: Sequence[str], seconds: float) -> str:
+    async def _kill_and_restart(self, names: Sequence[str], seconds: float) -> str:
         nodes = [self._nodes.by_name[name] for name in names]
         await asyncio.gather(*(node.kill() for node in nodes))
         await asyncio.sleep(seconds)
         started_s = await asyncio.gather(*(node.start() for node in nodes))
-        return f"{', '.join(names)} served {max(started_s):.1f} s after the start"
+        return f"{', '.join(names)} served {max(started_s):.1f} s after restart"
 
     async def _wipe(self, fault: Fault) -> str:
         node = self._nodes.by_name[fault.node]
@@ -110,7 +109,7 @@ class Faults:
         await asyncio.to_thread(node.wipe)
         await asyncio.sleep(min(EMPTY_DOWN_S, fault.lasts_s))
         self.wiped[fault.node] = time.monotonic()
-        return f"served {await node.start():.1f} s after its start with an empty directory"
+        return f"served {await node.start():.1f} s after restart with an empty directory"
 
     async def _stop(self, fault: Fault) -> str:
         self._nodes.by_name[fault.node].signal(signal.SIGSTOP)
@@ -118,32 +117,31 @@ class Faults:
         return ""
 
     async def _partition(self, fault: Fault) -> str:
-        for way in self._weather.between(fault.node, self._others(fault)):
-            way.held = True
-        return await self._lasting(fault.lasts_s)
+        for link in self._weather.between(fault.node, self._others(fault)):
+            link.held = True
+        return await self._apply_network(fault.lasts_s)
 
     async def _one_way(self, fault: Fault) -> str:
-        direction = self._weather.to if fault.variant % 2 else self._weather.of
-        for way in direction(fault.node, self._peers(fault)):
-            way.held = True
-        return await self._lasting(fault.lasts_s)
+        direction = self._weather.inbound if fault.variant % 2 else self._weather.outbound
+        for link in direction(fault.node, self._peers(fault)):
+            link.held = True
+        return await self._apply_network(fault.lasts_s)
 
     async def _flapping(self, fault: Fault) -> str:
-        """Off and on; off breaks the connections."""
-        ways = self._weather.between(fault.node, [*self._peers(fault), CLIENTS])
+        links = self._weather.between(fault.node, [*self._peers(fault), CLIENTS])
         until, times = time.monotonic() + fault.lasts_s, 0
         while time.monotonic() < until:
-            for way in ways:
-                way.cut = not way.cut
-            times += ways[0].cut
-            self._moment()
-            await self._lasting(FLAP_S)
+            for link in links:
+                link.cut = not link.cut
+            times += links[0].cut
+            self._record_disruption()
+            await self._apply_network(FLAP_S)
         return f"cut {times} times"
 
     async def _slow(self, fault: Fault) -> str:
-        for way in self._weather.between(fault.node, [*self._peers(fault), CLIENTS]):
-            way.delay_s, way.bytes_per_s = SLOW_DELAY_S, SLOW_BYTES_PER_S
-        return await self._lasting(fault.lasts_s)
+        for link in self._weather.between(fault.node, [*self._peers(fault), CLIENTS]):
+            link.delay_s, link.bytes_per_s = SLOW_DELAY_S, SLOW_BYTES_PER_S
+        return await self._apply_network(fault.lasts_s)
 
     async def _full(self, fault: Fault) -> str:
         self._ballast.take()
@@ -151,7 +149,7 @@ class Faults:
         refuses = await self._nodes.by_name[fault.node].refuses_writes()
         return "it refused writes" if refuses else "it did NOT refuse writes"
 
-    async def _lasting(self, seconds: float) -> str:
+    async def _apply_network(self, seconds: float) -> str:
         self._weather.changed()
         await asyncio.sleep(seconds)
         return ""
@@ -162,14 +160,13 @@ class Faults:
     def _peers(self, fault: Fault) -> list[str]:
         return [name for name in self._nodes.names if name != fault.node]
 
-    def _stripped(self, fault: Fault) -> frozenset[Place]:
-        """The items of which so many owners were dead that R of them cannot be asked."""
+    def _keys_without_quorum(self, fault: Fault) -> frozenset[Place]:
         dead = {*self.victims(fault)} if fault.kind == TWO else set()
         owners = self._auditor.owners
-        places = self._auditor.places if dead else ()
-        return frozenset(place for place in places if len(dead.intersection(owners(place))) > N - R)
+        refs = self._auditor.refs if dead else ()
+        return frozenset(ref for ref in refs if len(dead.intersection(owners(ref))) > N - R)
 
-    def _moment(self) -> float:
+    def _record_disruption(self) -> float:
         now = time.monotonic()
         self.moments.append(now)
         return now

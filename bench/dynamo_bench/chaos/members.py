@@ -1,13 +1,9 @@
-"""Members come and go under load, as an operator orders it, and what every change moved.
+"""Adds and removes nodes under load and records how much data each change moves.
 
-    dynamo-node run --join ─▶ plan ─▶ dynamo member commit ─▶ every member holds the final ring ─▶ …
-                                   └▶ kill -9 ─▶ start        who leaves: ─▶ SIGTERM
+    dynamo-node run --join ─▶ plan ─▶ dynamo member commit ─▶ all members hold the final ring
 
-Law:  moved = slots that the ring after a change gives to nodes that had them not before
-            = what the planner (`dynamo member plan`) makes of the ring before
-            = what those nodes say, while it is under way, that they copy
-            = sum over nodes of max(0, slots after - slots before), which no other way to the same
-              shares can be below
+Invariant: the number of slots that change owner equals the planner's count, the transfers that the
+nodes report, and the lower bound sum(max(0, slots after - slots before)) over all nodes.
 """
 
 import asyncio
@@ -29,70 +25,65 @@ from dynamo_bench.chaos.operator import Operator, Refused
 from dynamo_bench.chaos.schedule import Fault
 
 JOINT, FINAL = 1, 2
-"""The epochs of a change, counted from the one before."""
+"""Epoch offsets of the two phases of a change."""
 LOOK_S = 0.2
 FINAL_S = 60.0
-"""How long after the command has returned a member may take to hold the final ring."""
-WHOLE_S = 30.0
-"""How long a change waits for all members to serve all they own after the last."""
+"""Time allowed for all members to adopt the final ring after the command returns."""
+HEALTHY_TIMEOUT_S = 30.0
+"""Time allowed for all members to become healthy before a change."""
 DEAD_S = 4.0
-"""How long who is killed amid a change is away."""
+"""Downtime of a node that is killed during a change."""
 
 
 class Change(NamedTuple):
-    """One change of members as it went; times are monotonic."""
+    """One join or leave; times are monotonic."""
 
     what: str
     began: float
-    """When the first member was seen to know of it."""
+    """When a member first reported the new epoch."""
     ended: float
-    """When every member held the final ring, or it was given up."""
+    """When all members held the final ring, or the change failed."""
     planned: int
-    """Copies of a partition that were to move."""
+    """Partition replicas that the plan moves."""
     gained: Mapping[str, int]
-    """Slots that each node has and had not, by the rings before and after."""
-    told: Mapping[str, int]
-    """Copies that each node said it had to make, of those that were seen while they did."""
+    """New slots per node, from comparing the rings."""
+    reported: Mapping[str, int]
+    """Transfers per node, for the nodes that were polled while transferring."""
     least: int
-    """No way to the same shares moves fewer."""
+    """Lower bound on the slots moved."""
     failure: str = ""
-    """Why it did not come to its end."""
     killed: str = ""
-    """Who was killed while it was under way; empty: nobody."""
+    """The node killed during the change, if any."""
 
     @property
     def moved(self) -> int:
-        """Slots that changed hands."""
         return sum(self.gained.values())
 
     @property
     def is_least(self) -> bool:
-        """Whether just what was planned has moved, nobody copied anything else, and no other way
-        would have been cheaper."""
-        copied = all(count == self.gained.get(node, 0) for node, count in self.told.items())
+        """Whether the module's invariant holds."""
+        copied = all(count == self.gained.get(node, 0) for node, count in self.reported.items())
         return self.moved == self.planned == self.least and copied
 
 
 class Members:
-    """Who brings nodes in and takes nodes out."""
-
     def __init__(self, nodes: Nodes, auditor: Auditor, moments: list[float]) -> None:
-        """`moments`: where it is noted when writes under way may be sent again."""
+        """Times at which writes may be retried are appended to `disruptions`."""
         self._nodes, self._auditor, self._moments = nodes, auditor, moments
         self._operator = Operator(lambda: nodes.seeds)
         self.changes: list[Change] = []
 
     async def walk(self, fault: Fault) -> None:
-        """All join, then some leave, one after the other; it ends with the first that fails.
+        """Run the joins, then the leaves, stopping at the first failure.
 
         Raises CannotMeasure if a node does not start.
         """
         for name in fault.joining:
             await self._nodes.join(name)
             zone, address = self._nodes.zones[name], self._nodes.seed(name)
-            words = ("join", name, "--zone", zone, "--address", address)
-            wish = Join(Member(NodeId(name), name, zone, 1.0))
-            if not await self._change(fault, wish, words, [*self._nodes.names, name]):
+            arguments = ("join", name, "--zone", zone, "--address", address)
+            request = Join(Member(NodeId(name), name, zone, 1.0))
+            if not await self._change(fault, request, arguments, [*self._nodes.names, name]):
                 return
             self._nodes.names.append(name)
         for name in fault.leaving:
@@ -103,159 +94,158 @@ class Members:
             self._moments.append(time.monotonic())
 
     async def _change(
-        self, fault: Fault, wish: Join | Leave, words: Sequence[str], after: Sequence[str]
+        self, fault: Fault, request: Join | Leave, arguments: Sequence[str], after: Sequence[str]
     ) -> bool:
-        """Plan it, order it, see it through; whether it came to its end."""
-        assert self._auditor.ring is not None, "learned at the start"
-        what, before = " ".join(words[:2]), self._auditor.ring
+        """Plan, commit and await one change; return whether it completed."""
+        assert self._auditor.ring is not None, "call refresh_ring first"
+        what, before = " ".join(arguments[:2]), self._auditor.ring
         failure, planned = "", 0
-        look = Look(self._auditor, {*self._nodes.names, *after}, after)
+        monitor = Look(self._auditor, {*self._nodes.names, *after}, after)
         try:
-            await self._whole()
-            look.epoch = (before := await self._ring(self._nodes.names)).epoch
-            planned = (await asyncio.to_thread(plan_of, wish, before)).copies
-            commit = ("commit", *words, "--epoch", str(before.epoch), "--wait")
-            async with self._killed(fault.node if what == fault.struck else None, look):
-                await look.during(self._operator.member(*commit))
-            became = await self._ring(after)
-        except Refused as refused:
-            failure, became = str(refused), before
-        await self._auditor.learn()
-        self._moments += look.moments
-        made = Change(
-            *(what, look.began, time.monotonic(), planned),
-            *(gained(before, became), look.told, least(before, became), failure),
-            look.killed,
+            await self._wait_healthy()
+            monitor.epoch = (before := await self._agreed_ring(self._nodes.names)).epoch
+            planned = (await asyncio.to_thread(plan_of, request, before)).copies
+            commit = ("commit", *arguments, "--epoch", str(before.epoch), "--wait")
+            async with self._kill_during(fault.node if what == fault.struck else None, monitor):
+                await monitor.during(self._operator.member(*commit))
+            new_ring = await self._agreed_ring(after)
+        except Refused as error:
+            failure, new_ring = str(error), before
+        await self._auditor.refresh_ring()
+        self._moments += monitor.moments
+        change = Change(
+            what=what,
+            began=monitor.began,
+            ended=time.monotonic(),
+            planned=planned,
+            gained=gained(before, new_ring),
+            reported=monitor.reported,
+            least=least(before, new_ring),
+            failure=failure,
+            killed=monitor.killed,
         )
-        self.changes.append(made)
+        self.changes.append(change)
         return not failure
 
     @asynccontextmanager
-    async def _killed(self, name: str | None, look: "Look") -> AsyncIterator[None]:
-        """Inside, the node dies as soon as the change has begun; at the end it is back.
-
-        Raises CannotMeasure if it does not start.
-        """
+    async def _kill_during(self, name: str | None, monitor: "Look") -> AsyncIterator[None]:
+        """Kill the node once the change starts; on exit, wait for its restart."""
         if name is None:
             yield
             return
-        killing = asyncio.create_task(self._kill(name, look))
+        killing = asyncio.create_task(self._kill(name, monitor))
         try:
             yield
         finally:
-            if not look.has_begun.is_set():
+            if not monitor.has_begun.is_set():
                 killing.cancel()
             with suppress(asyncio.CancelledError):
                 await killing
 
-    async def _kill(self, name: str, look: "Look") -> None:
-        await look.has_begun.wait()
+    async def _kill(self, name: str, monitor: "Look") -> None:
+        await monitor.has_begun.wait()
         await self._nodes.by_name[name].kill()
         self._moments.append(time.monotonic())
-        await look.note_kill(name)
+        await monitor.note_kill(name)
         await asyncio.sleep(DEAD_S)
         await self._nodes.by_name[name].start()
         self._moments.append(time.monotonic())
 
-    async def _whole(self) -> None:
-        """Wait until every member serves all it owns. Raises Refused."""
-        until = time.monotonic() + WHOLE_S
+    async def _wait_healthy(self) -> None:
+        until = time.monotonic() + HEALTHY_TIMEOUT_S
         while not await self._nodes.are_whole():
             if time.monotonic() > until:
-                raise Refused(f"a member did not serve all it owns {WHOLE_S:g} s later")
+                raise Refused(f"a member is still unhealthy after {HEALTHY_TIMEOUT_S:g} s")
             await asyncio.sleep(LOOK_S)
 
-    async def _ring(self, members: Sequence[str]) -> Ring:
-        """The one that all of them hold. Raises Refused if it is not one."""
+    async def _agreed_ring(self, members: Sequence[str]) -> Ring:
+        """Return the ring that all members hold. Raises CommandFailed if they disagree."""
         rings = [await self._auditor.ring_at(name) for name in members]
-        found = {ring.digest(): ring for ring in rings if ring is not None}
-        if len(found) != 1 or None in rings:
-            told = ", ".join(
+        by_digest = {ring.digest(): ring for ring in rings if ring is not None}
+        if len(by_digest) != 1 or None in rings:
+            reported = ", ".join(
                 f"{name}: {'nothing' if ring is None else f'epoch {ring.epoch}'}"
                 for name, ring in zip(members, rings, strict=True)
             )
-            raise Refused(f"the members do not hold one ring: {told}")
-        return found.popitem()[1]
+            raise Refused(f"the members disagree on the ring: {reported}")
+        return by_digest.popitem()[1]
 
 
 class Look:
-    """Looks at all nodes over and over while a change is under way."""
+    """Polls the status of all nodes during a membership change."""
 
     def __init__(self, auditor: Auditor, nodes: Iterable[str], after: Sequence[str]) -> None:
-        """`after`: the members that the change leaves."""
+        """`after` lists the members once the change is complete."""
         self._auditor, self._nodes, self._after = auditor, list(nodes), after
         self._epochs: dict[str, int] = {}
-        self._looked = self.began = time.monotonic()
+        self._polled_at = self.began = time.monotonic()
         self.epoch = 0
-        """The one from which the change begins."""
+        """The epoch before the change."""
         self.moments: list[float] = []
-        """Between two of them some node went over to another epoch."""
-        self.told: dict[str, int] = {}
+        """Times that cover each observed epoch switch."""
+        self.reported: dict[str, int] = {}
         self.has_begun = asyncio.Event()
-        """Set when the first member is seen to know of the change."""
         self.killed = ""
 
-    async def during(self, order: Coroutine[Any, Any, object]) -> None:
-        """Until it is done and every member holds the final ring. Raises Refused."""
-        ordering = asyncio.create_task(order)
+    async def during(self, command: Coroutine[Any, Any, object]) -> None:
+        """Poll until `command` is done and all members hold the final ring."""
+        task = asyncio.create_task(command)
         try:
-            while not ordering.done():
-                await self._once()
-            await ordering
+            while not task.done():
+                await self._poll()
+            await task
             until = time.monotonic() + FINAL_S
-            while not await self._once():
+            while not await self._poll():
                 if time.monotonic() > until:
                     raise Refused(f"not every member held the final ring {FINAL_S:g} s later")
         finally:
-            ordering.cancel()
+            task.cancel()
 
     async def note_kill(self, name: str) -> None:
-        """A node has just been killed: amid the change if nobody holds the final ring even now."""
-        statuses = await self._ask([node for node in self._nodes if node != name])
+        """Record the kill only if no node has reached the final ring yet."""
+        statuses = await self._fetch_statuses([node for node in self._nodes if node != name])
         if max(map(_epoch, statuses.values())) < self.epoch + FINAL:
             self.killed = name
 
-    async def _once(self) -> bool:
-        """Look, and rest a little; whether the change is over everywhere."""
-        statuses = await self._ask(self._nodes)
+    async def _poll(self) -> bool:
+        """Poll once; return whether the change is complete on all members."""
+        statuses = await self._fetch_statuses(self._nodes)
         epochs = {node: _epoch(status) for node, status in statuses.items()}
         now = time.monotonic()
         if self._epochs and epochs != self._epochs:
-            self.moments += moments(self._looked, now)
+            self.moments += cover_interval(self._polled_at, now)
         if max(self._epochs.values(), default=0) <= self.epoch < max(epochs.values()):
             self.began = now
             self.has_begun.set()
-        self._epochs, self._looked = epochs, now
+        self._epochs, self._polled_at = epochs, now
         for node, status in statuses.items():
             if epochs[node] == self.epoch + JOINT and "transfers" in status:
-                self.told[node] = status["transfers"]["of"]
+                self.reported[node] = status["transfers"]["of"]
         await asyncio.sleep(LOOK_S)
         return all(epochs[node] >= self.epoch + FINAL for node in self._after)
 
-    async def _ask(self, nodes: Sequence[str]) -> dict[str, dict[str, Any]]:
-        said = await asyncio.gather(*(self._auditor.status_at(node) for node in nodes))
-        return dict(zip(nodes, said, strict=True))
+    async def _fetch_statuses(self, nodes: Sequence[str]) -> dict[str, dict[str, Any]]:
+        statuses = await asyncio.gather(*(self._auditor.status_at(node) for node in nodes))
+        return dict(zip(nodes, statuses, strict=True))
 
 
 def gained(before: Ring, after: Ring) -> dict[str, int]:
-    """The slots that each node has and had not."""
     return dict(Counter(move.node for move in after.gains(before, after.n_max)))
 
 
 def least(before: Ring, after: Ring) -> int:
-    """So many slots at least change hands, whatever is moved how."""
     had = slots_of(before, before.n_max)
     has = slots_of(after, after.n_max)
     return sum(max(0, count - had.get(node, 0)) for node, count in has.items())
 
 
-def moments(since: float, until: float) -> list[float]:
-    """Moments so near to each other that none between is far from all of them."""
+def cover_interval(since: float, until: float) -> list[float]:
+    """Return times DISRUPTION_MARGIN_S apart that cover the interval."""
     count = math.ceil((until - since) / MOMENT_S)
     return [*(since + MOMENT_S * number for number in range(count)), until]
 
 
 def _epoch(status: Mapping[str, Any]) -> int:
-    """Of the ring that a node goes by; 0: it does not say."""
+    """Return the ring epoch, or 0 if the node did not respond."""
     epoch: int = status.get("ring_epoch", 0)
     return epoch

@@ -1,4 +1,4 @@
-"""The operator: orders changes of members with `dynamo member …`, as a person would type it."""
+"""Changes membership through the real `dynamo member` command."""
 
 import asyncio
 import json
@@ -8,46 +8,45 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-COMMAND_S = 120.0
-"""How long one command may take; a change of members waits until the data has moved."""
+COMMAND_TIMEOUT_S = 120.0
+"""Includes the time to move data."""
 TIMEOUT_MS = 5000
-TOLD_MAX = 300
-"""Characters of what a command said when it failed."""
+ERROR_CHARS_MAX = 300
 
 
 class Refused(Exception):
-    """A command was not done; the message says what was typed, and what it said."""
+    """A membership command failed or timed out."""
 
 
 class Operator:
-    """Somebody at a terminal."""
-
     def __init__(self, seeds: Callable[[], list[str]]) -> None:
-        """`seeds`: the members of the moment."""
+        """`seeds` returns the current members."""
         self._seeds = seeds
 
-    async def member(self, *words: str) -> dict[str, Any]:
-        """`dynamo --json member …`; its answer. Raises Refused."""
+    async def member(self, *arguments: str) -> dict[str, Any]:
+        """Run `dynamo --json member ...` and return its output. Raises CommandFailed."""
         options = ("--seeds", ",".join(self._seeds()), "--json", "--timeout-ms", str(TIMEOUT_MS))
         process = await asyncio.create_subprocess_exec(
-            *(str(Path(sys.executable).with_name("dynamo")), *options, "member", *words),
+            str(Path(sys.executable).with_name("dynamo")), *options, "member", *arguments,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
             start_new_session=True,
         )
-        typed = f"dynamo member {' '.join(words)}"
+        command = f"dynamo member {' '.join(arguments)}"
         try:
-            async with asyncio.timeout(COMMAND_S):
-                out, said = await process.communicate()
+            async with asyncio.timeout(COMMAND_TIMEOUT_S):
+                stdout, stderr = await process.communicate()
         except TimeoutError:
-            raise Refused(f"{typed}: not done in {COMMAND_S:g} s") from None
+            raise Refused(f"{command}: timed out after {COMMAND_TIMEOUT_S:g} s") from None
         finally:
             with suppress(ProcessLookupError):
                 process.kill()
             await process.wait()
         if process.returncode:
-            told = " ".join((said or out).decode(errors="replace").split())[:TOLD_MAX]
-            raise Refused(f"{typed}: exit status {process.returncode}, {told}")
-        answer: dict[str, Any] = json.loads(out)
+            message = " ".join((stderr or stdout).decode(errors="replace").split())[
+                :ERROR_CHARS_MAX
+            ]
+            raise Refused(f"{command}: exit status {process.returncode}, {message}")
+        answer: dict[str, Any] = json.loads(stdout)
         return answer

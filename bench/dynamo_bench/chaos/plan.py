@@ -1,4 +1,4 @@
-"""What is wanted of a run, and what it showed."""
+"""The parameters and the result of a chaos run."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -17,8 +17,6 @@ Network = Literal["proxy", "namespaces"]
 
 
 class Plan(NamedTuple):
-    """What is wanted of a run."""
-
     schedule: Schedule
     nodes: int = 3
     clients: int = 2
@@ -26,35 +24,32 @@ class Plan(NamedTuple):
     value_bytes: int = 512
     directory: Path | None = None
     rate: float | None = None
-    """Operations a second; None: a share of the maximum, which is measured first."""
+    """Operations per second; None uses a fraction of the measured maximum."""
     maximum_s: float = MAXIMUM_S
     durability: Durability = "fsync"
     network: Network = "proxy"
     items: int = 0
-    """Written before the load, and all read after it."""
+    """Cold items: written before the load and verified after it."""
 
 
 class Outcome(NamedTuple):
-    """What a run showed."""
-
     maximum: float | None
-    """Operations a second of a closed loop, before the faults; None: not measured."""
+    """Closed-loop operations per second without faults, if measured."""
     rate: float
-    """Operations a second of the load."""
     windows: list[Window]
     faults: list[Around]
-    left_out: list[str]
-    """Faults that were not done, and why."""
+    skipped: list[str]
+    """Skipped faults, with reasons."""
     judgement: Judgement
     verdicts: list[Verdict]
-    fates: Fates
+    totals: Fates
     end: End
     health: Health | None
-    """None: a node did not say."""
+    """None if a node did not respond."""
 
     @property
     def holds(self) -> bool:
-        """Whether no verdict is a no."""
+        """Whether no check failed; inconclusive ones are accepted."""
         return all(verdict.holds is not False for verdict in self.verdicts)
 
 

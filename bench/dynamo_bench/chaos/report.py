@@ -1,4 +1,4 @@
-"""A run in words and tables for people, and as one object for machines."""
+"""Terminal and JSON output of a chaos run."""
 
 from collections.abc import Sequence
 
@@ -10,52 +10,49 @@ from dynamo_bench.chaos.load.windows import Around, Measured, Window
 from dynamo_bench.chaos.plan import Outcome, Plan
 from dynamo_bench.reports.terminal import numbers
 
-TOLD_MAX = 20
-"""Violations, and reasons of failures, that people are told; machines get all."""
+SHOWN_MAX = 20
+"""Violations and error messages shown in the terminal; JSON has all of them."""
 
 MARKS = {True: Text("yes", "green"), False: Text("NO", "bold red"), None: Text("?", "yellow")}
 
 
 def show(out: Console, outcome: Outcome) -> None:
-    """Windows, faults, sentences, verdicts."""
     _show_windows(out, outcome.windows, outcome.faults)
     _show_faults(out, outcome.faults)
     for each in outcome.faults:
         if each.changes:
             _show_changes(out, each.changes)
-    for sentence in sentences(outcome):
-        out.print(sentence, soft_wrap=True)
+    for message in _summarize(outcome):
+        out.print(message, soft_wrap=True)
     out.print()
     for verdict in outcome.verdicts:
         out.print(MARKS[verdict.holds], f" {verdict.claim}: {verdict.because}", soft_wrap=True)
-    for sentence, count in outcome.fates.sentences.most_common(TOLD_MAX):
-        out.print(Text("  failed", "bold red"), f"{count:,} × {sentence}", soft_wrap=True)
+    for message, count in outcome.totals.messages.most_common(SHOWN_MAX):
+        out.print(Text("  failed", "bold red"), f"{count:,} × {message}", soft_wrap=True)
     violations = outcome.judgement.violations
-    for violation in violations[:TOLD_MAX]:
+    for violation in violations[:SHOWN_MAX]:
         out.print(Text("  violation", "bold red"), violation, soft_wrap=True)
-    if len(violations) > TOLD_MAX:
-        out.print(f"  and {len(violations) - TOLD_MAX:,} more", soft_wrap=True)
+    if len(violations) > SHOWN_MAX:
+        out.print(f"  and {len(violations) - SHOWN_MAX:,} more", soft_wrap=True)
 
 
-def sentences(outcome: Outcome) -> list[str]:
-    """What the tables do not say."""
-    fates = outcome.fates
-    failed = fates.unexcused.total() + fates.excused.total()
+def _summarize(outcome: Outcome) -> list[str]:
+    totals = outcome.totals
+    failed = totals.unexcused.total() + totals.excused.total()
     reached = ""
     if outcome.maximum is not None:
         reached = f"A closed loop reached {outcome.maximum:,.0f} operations/s. "
-    said = [
-        f"{reached}The load was {outcome.rate:,.0f} operations/s by the clock, whatever the "
-        "cluster did. Latencies count from the moment at which an operation was meant to begin.",
-        f"{fates.succeeded:,} operations succeeded, {failed:,} failed after all retries of the "
-        f"client library within 5 s. {outcome.end.unknown} writes stay of unknown fate.",
+    lines = [
+        f"{reached}The open loop ran at {outcome.rate:,.0f} operations/s. "
+        "Latencies are measured from each operation's scheduled start.",
+        f"{totals.succeeded:,} operations succeeded, {failed:,} failed after up to 5 s of retries. "
+        f"{outcome.end.unknown} writes have an unknown outcome.",
     ]
-    said += [f"Left out: {what}." for what in outcome.left_out]
-    return said
+    lines += [f"Skipped: {what}." for what in outcome.skipped]
+    return lines
 
 
 def as_json(plan: Plan, outcome: Outcome) -> dict[str, object]:
-    """The shape that scripts rely on."""
     judgement = outcome.judgement
     return {
         "seed": plan.schedule.seed,
@@ -64,7 +61,7 @@ def as_json(plan: Plan, outcome: Outcome) -> dict[str, object]:
         "rate_per_s": round(outcome.rate, 1),
         "windows": [_window(window) for window in outcome.windows],
         "faults": [_fault(each) for each in outcome.faults],
-        "left_out": outcome.left_out,
+        "left_out": outcome.skipped,
         "checked": {
             "reads": judgement.reads,
             "writes": judgement.writes,
@@ -72,12 +69,12 @@ def as_json(plan: Plan, outcome: Outcome) -> dict[str, object]:
             "replica_records": judgement.replicas,
         },
         "violations": judgement.violations,
-        "succeeded": outcome.fates.succeeded,
+        "succeeded": outcome.totals.succeeded,
         "failed": {
-            "while_at_most_one_copy_was_hurt": dict(outcome.fates.unexcused),
-            "while_too_many_copies_were_dead": dict(outcome.fates.excused),
+            "while_at_most_one_copy_was_hurt": dict(outcome.totals.unexcused),
+            "while_too_many_copies_were_dead": dict(outcome.totals.excused),
         },
-        "failures": dict(outcome.fates.sentences),
+        "failures": dict(outcome.totals.messages),
         "unknown_writes": outcome.end.unknown,
         "health": None if outcome.health is None else outcome.health._asdict(),
         "hints_left": outcome.end.hints,
@@ -88,14 +85,14 @@ def as_json(plan: Plan, outcome: Outcome) -> dict[str, object]:
 
 
 def _show_windows(out: Console, windows: Sequence[Window], faults: Sequence[Around]) -> None:
-    table = Table("seconds", *numbers("ops/s", "p50 ms", "p99 ms", "failed"), "meanwhile")
+    table = Table("seconds", *numbers("ops/s", "p50 ms", "p99 ms", "failed"), "active faults")
     for window in windows:
-        meanwhile = [
+        active = [
             each.happened.fault.name
             for each in faults
             if each.began < window.ends and window.begins < each.healed
         ]
-        table.add_row(_span(window), *_cells(window), ", ".join(meanwhile))
+        table.add_row(_span(window), *_cells(window), ", ".join(active))
     out.print(table)
 
 
@@ -106,9 +103,9 @@ def _show_faults(out: Console, faults: Sequence[Around]) -> None:
         if each.changes:
             caught_up = ""
         elif each.caught_up_s is None:
-            caught_up = "had not caught up when the calm ended"
+            caught_up = "still behind at the end of the quiet period"
         else:
-            caught_up = f"held all again {each.caught_up_s:.1f} s after its return"
+            caught_up = f"caught up {each.caught_up_s:.1f} s after healing"
         table.add_row(fault.name, "before", *_cells(each.before), "")
         for number, window in enumerate(each.during):
             note = "" if number else each.happened.note
@@ -122,8 +119,8 @@ def _show_changes(out: Console, changes: Sequence[Measured]) -> None:
     table = Table("change", *heads, "note")
     for change, window, _ in changes:
         table.add_row(
-            *(change.what, f"{window.ends - window.begins:.1f}"),
-            *(f"{change.moved:,}", f"{change.planned:,}", f"{change.least:,}"),
+            change.what, f"{window.ends - window.begins:.1f}",
+            f"{change.moved:,}", f"{change.planned:,}", f"{change.least:,}",
             *_cells(window),
             change.failure or (change.killed and f"{change.killed} was killed meanwhile"),
         )
@@ -131,9 +128,9 @@ def _show_changes(out: Console, changes: Sequence[Measured]) -> None:
 
 
 def _cells(window: Window) -> tuple[str, str, str, Text]:
-    cell = window.figures
+    stats = window.figures
     failed = Text(str(window.failed), "bold red" if window.failed else "")
-    return f"{cell.ops_per_s:,.0f}", f"{cell.p50_ms:.1f}", f"{cell.p99_ms:.1f}", failed
+    return f"{stats.ops_per_s:,.0f}", f"{stats.p50_ms:.1f}", f"{stats.p99_ms:.1f}", failed
 
 
 def _span(window: Window) -> str:
@@ -172,7 +169,7 @@ def _change(each: Measured) -> dict[str, object]:
         "slots_moved": change.moved,
         "slots_planned": change.planned,
         "slots_least": change.least,
-        "copies_told": dict(change.told),
+        "copies_told": dict(change.reported),
         "failure": change.failure,
         "killed": change.killed,
         "was_under_load": each.was_under_load,

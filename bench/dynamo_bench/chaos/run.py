@@ -1,7 +1,6 @@
-"""One run from beginning to end.
+"""Orchestrates a chaos run.
 
-nodes, proxy, clients ─▶ fill ─▶ how fast can it go? ─▶ load at a share of that, and faults ─▶
-  all healed ─▶ what became of the unknown? ─▶ replicas alike? ─▶ judged
+start ─▶ fill ─▶ measure capacity ─▶ load and faults ─▶ heal ─▶ converge ─▶ check
 """
 
 import asyncio
@@ -34,38 +33,35 @@ from dynamo_bench.harness.cluster import free_base_port
 
 LOAD = "dynamo_bench.chaos.load.process"
 LOAD_SHARE = 0.3
-"""Of the measured maximum."""
+"""Default load as a fraction of the measured capacity."""
 RATE_MAX = 3000.0
-"""Operations a second at most: more only makes the histories longer to judge."""
+"""Operations per second; more would only slow down the history check."""
 IN_FLIGHT = 32
-"""Of each client process, while the maximum is measured."""
+"""Per client process, while measuring capacity."""
 LEAD_S = 0.3
-"""Between the order to begin and the beginning."""
-WHOLE_S = 30.0
-"""How long a fault waits for the cluster to be whole after the last."""
+"""Time for the start command to reach all clients."""
+HEALTHY_TIMEOUT_S = 30.0
+"""How long a fault waits for recovery from the previous one."""
 CONVERGED_S = 60.0
-"""How long replicas may take to become alike by themselves: each pair of nodes compares what it has
-every 10 s or sooner."""
+"""Time allowed for convergence. Each pair of nodes runs anti-entropy at least every 10 s."""
 POLL_S = 0.2
-MORE_S = 5.0
-"""So long the load goes on at a time while a fault takes longer than planned."""
+EXTENSION_S = 5.0
+"""The load is extended in steps of this length while a membership change overruns."""
 
 
 async def run(plan: Plan, tell: Tell) -> Outcome:
-    """Run it; `tell` hears what is going on. Raises CannotMeasure."""
+    """Run the plan, reporting progress to `log`. Raises CannotMeasure."""
     directory = Path(tempfile.mkdtemp(prefix="dynamo-chaos-", dir=plan.directory))
     try:
         async with AsyncExitStack() as stack:
-            return await Run(plan, tell, directory).go(stack)
+            return await ChaosRun(plan, tell, directory).execute(stack)
     except BaseExceptionGroup as errors:
-        raise _first(errors) from None
+        raise _first_error(errors) from None
     finally:
         await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
 
 
-class Run:
-    """The parts of a run, and what it has seen so far."""
-
+class ChaosRun:
     def __init__(self, plan: Plan, tell: Tell, directory: Path) -> None:
         self._plan, self._tell, self._directory = plan, tell, directory
         self._ballast = Ballast(directory)
@@ -79,119 +75,114 @@ class Run:
             sites = self._network.sites
         else:
             sites = behind_proxy(names, base + FRONT, base + OWN)
-            places = {name: (site.port, site.listen_port) for name, site in sites.items()}
-            self._network = Proxy(self._weather, places)
+            ports = {name: (site.port, site.listen_port) for name, site in sites.items()}
+            self._network = Proxy(self._weather, ports)
         self._nodes = Nodes(directory, sites, self._limits(), plan.durability, joining)
         self._happened: list[tuple[Happened, float | None]] = []
-        self._left_out: list[str] = []
+        self._skipped: list[str] = []
         self._watched: list[Said] = []
-        self._looks: list[Look | None] = []
-        """At the begin of the load, and before the first fault."""
+        self._samples: list[Look | None] = []
+        """Taken at the start of the load and before the first fault."""
         self._begin, self._seconds = 0.0, plan.schedule.seconds
-        """When the load began (monotonic), and how long it was."""
+        """Monotonic start and actual duration of the load."""
         self._late_s, self._changing = 0.0, False
-        """How much longer than planned members took to change; whether they do now."""
+        """Total overrun of membership changes, and whether one is in progress."""
         keys = [(table, f"k{n}".encode()) for table in TABLES for n in range(plan.keys)]
         self._auditor = Auditor(sites, keys)
         self._faults = Faults(self._nodes, self._weather, self._ballast, self._auditor)
 
-    async def go(self, stack: AsyncExitStack) -> Outcome:
-        """All of it."""
-        if self._fills:
-            keeping = asyncio.create_task(self._ballast.keep())
-            stack.push_async_callback(_ended, keeping)
+    async def execute(self, stack: AsyncExitStack) -> Outcome:
+        if self._full_disk_nodes:
+            ballast_task = asyncio.create_task(self._ballast.keep())
+            stack.push_async_callback(_cancel, ballast_task)
         await stack.enter_async_context(self._network)
         await stack.enter_async_context(self._nodes)
         await stack.enter_async_context(self._auditor)
-        loads = await stack.enter_async_context(self._loads())
-        await self._auditor.learn()
+        clients = await stack.enter_async_context(self._create_clients())
+        await self._auditor.refresh_ring()
         self._tell("filling")
-        await loads.all(do="fill")
+        await clients.all(do="fill")
         if self._plan.items:
-            self._tell(f"writing {self._plan.items:,} items that nobody will touch")
-            await loads.all(do="stock")
-        maximum, rate = await self._measured(loads)
-        self._tell(f"{rate:,.0f} operations/s by the clock")
-        await self._play(loads, rate)
-        end, final = await self._finish(loads)
-        saved = await loads.all(do="save", directory=str(self._directory))
-        book = load(Path(answer["file"]) for answer in saved)
-        self._tell(f"judging {len(book.steps):,} steps")
-        judge = Judge([SLOPPY], self._faults.moments)
-        judgement = await asyncio.to_thread(judge.judge, book.steps, self._watched, final)
+            self._tell(f"writing {self._plan.items:,} cold items")
+            await clients.all(do="write_cold")
+        maximum, rate = await self._choose_rate(clients)
+        self._tell(f"{rate:,.0f} operations/s, open loop")
+        await self._run_load_and_faults(clients, rate)
+        end, final = await self._finish(clients)
+        saved = await clients.all(do="save", directory=str(self._directory))
+        journal = load(Path(answer["file"]) for answer in saved)
+        self._tell(f"checking {len(journal.steps):,} journal entries")
+        checker = Judge([SLOPPY], self._faults.moments)
+        judgement = await asyncio.to_thread(checker.check, journal.steps, self._watched, final)
         schedule = self._plan.schedule._replace(seconds=self._seconds)
         faults = [
-            around(happened, book.operations, self._begin, schedule, caught_up)
+            around(happened, journal.operations, self._begin, schedule, caught_up)
             for happened, caught_up in self._happened
         ]
-        fates_ = fates(book.operations, [each.happened for each in faults])
-        health_ = health(self._looks, book.operations)
+        totals = fates(journal.operations, [each.happened for each in faults])
+        initial_health = health(self._samples, journal.operations)
         return Outcome(
-            maximum,
-            rate,
-            windows(book.operations, self._begin, 0.0, schedule.seconds),
-            faults,
-            self._left_out,
-            judgement,
-            verdicts(judgement, faults, fates_, end, health_),
-            fates_,
-            end,
-            health_,
+            maximum=maximum,
+            rate=rate,
+            windows=windows(journal.operations, self._begin, 0.0, schedule.seconds),
+            faults=faults,
+            skipped=self._skipped,
+            judgement=judgement,
+            verdicts=verdicts(judgement, faults, totals, end, initial_health),
+            totals=totals,
+            end=end,
+            health=initial_health,
         )
 
-    async def _measured(self, loads: Clients) -> tuple[float | None, float]:
-        """What a closed loop reaches, and the rate of the load."""
+    async def _choose_rate(self, clients: Clients) -> tuple[float | None, float]:
+        """Return the measured capacity, if any, and the rate to run at."""
         if self._plan.rate is not None:
             return None, self._plan.rate
-        self._tell("measuring what it can do")
-        answers = await loads.all(do="maximum", seconds=self._plan.maximum_s, in_flight=IN_FLIGHT)
+        self._tell("measuring capacity")
+        answers = await clients.all(do="maximum", seconds=self._plan.maximum_s, in_flight=IN_FLIGHT)
         maximum = sum(float(answer["ops_per_s"]) for answer in answers)
         return maximum, min(LOAD_SHARE * maximum, RATE_MAX)
 
-    async def _play(self, loads: Clients, rate: float) -> None:
-        """The load, and the faults under it."""
+    async def _run_load_and_faults(self, clients: Clients, rate: float) -> None:
         self._begin = time.monotonic() + LEAD_S
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._load(loads, rate))
-            group.create_task(self._inflict_all())
+            group.create_task(self._load(clients, rate))
+            group.create_task(self._inject_all())
 
-    async def _load(self, loads: Clients, rate: float) -> None:
-        """Operations by the clock, for as long as was meant, and longer if members take longer."""
+    async def _load(self, clients: Clients, rate: float) -> None:
         share, at = rate / self._plan.clients, self._begin
         ends = self._ends()
         while at < ends:
-            await loads.all(do="play", rate=share, begin=at, seconds=ends - at)
+            await clients.all(do="load", rate=share, begin=at, seconds=ends - at)
             self._seconds, at = ends - self._begin, time.monotonic() + LEAD_S
-            ends = at + MORE_S if self._changing else max(ends, self._ends())
+            ends = at + EXTENSION_S if self._changing else max(ends, self._ends())
 
-    async def _inflict_all(self) -> None:
-        """One fault after the other; all that follow a change of members that took longer are
-        later."""
-        await _until(self._begin)
-        self._looks = [await look(self._nodes)]
+    async def _inject_all(self) -> None:
+        """Inject the faults in order. A slow membership change postpones the later ones."""
+        await _sleep_until(self._begin)
+        self._samples = [await look(self._nodes)]
         for fault in self._plan.schedule.faults:
-            await _until(self._begin + self._late_s + fault.at_s)
-            if len(self._looks) == 1:
-                self._looks.append(await look(self._nodes))
+            await _sleep_until(self._begin + self._late_s + fault.at_s)
+            if len(self._samples) == 1:
+                self._samples.append(await look(self._nodes))
             began, self._changing = time.monotonic(), fault.kind in NEWCOMERS
-            await self._inflict(fault)
+            await self._inject(fault)
             if self._changing:
                 self._late_s += max(0.0, time.monotonic() - began - fault.lasts_s)
                 self._changing = False
 
-    async def _inflict(self, fault: Fault) -> None:
-        """One fault, as soon as the cluster is whole after the last."""
+    async def _inject(self, fault: Fault) -> None:
         if self._plan.network == "namespaces" and fault.kind in LEFT_OUT:
-            self._left_out.append(f"{fault.name}: only the proxy can")
+            self._skipped.append(f"{fault.name}: needs --network proxy")
             return
         if fault.kind == "full" and not self._ballast.is_possible:
-            self._left_out.append(f"{fault.name}: too little room on this disk to play with")
+            self._skipped.append(f"{fault.name}: not enough free disk space")
             return
-        if not await self._whole(WHOLE_S):
-            self._left_out.append(f"{fault.name}: the cluster was not whole")
+        if not await self._wait_healthy(HEALTHY_TIMEOUT_S):
+            self._skipped.append(f"{fault.name}: the cluster had not recovered")
             return
         if not self._changing and time.monotonic() + fault.lasts_s > self._ends():
-            self._left_out.append(f"{fault.name}: no time was left")
+            self._skipped.append(f"{fault.name}: no time was left")
             return
         self._tell(f"{time.monotonic() - self._begin:6.1f} s  {fault.name}{fault.detail}")
         done = asyncio.Event()
@@ -199,92 +190,92 @@ class Run:
             watch = group.create_task(self._watch(fault, done))
             happened = await self._faults.inflict(fault)
             until = self._begin + self._late_s + self._next_after(fault)
-            caught_up = await self._caught_up(self._faults.victims(fault), until)
+            caught_up = await self._time_catch_up(self._faults.victims(fault), until)
             done.set()
         self._watched += watch.result()
         self._happened.append((happened, caught_up))
 
-    async def _caught_up(self, nodes: Sequence[str], until: float) -> float | None:
-        """The seconds until all of them held what the others held; None: they did not."""
-        took_s = [await self._auditor.caught_up(node, until) for node in nodes]
+    async def _time_catch_up(self, nodes: Sequence[str], until: float) -> float | None:
+        """Return the longest catch-up time in seconds, or None on timeout."""
+        took_s = [await self._auditor.time_catch_up(node, until) for node in nodes]
         return None if None in took_s else max(filter(None, took_s), default=0.0)
 
     async def _watch(self, fault: Fault, done: asyncio.Event) -> list[Said]:
-        """What a node says that lost its disk, from its first word."""
+        """Record a wiped node's responses from the moment it restarts."""
         if fault.kind != "wipe":
             return []
         while fault.node not in self._faults.wiped and not done.is_set():
             await asyncio.sleep(POLL_S)
         since = self._faults.wiped.pop(fault.node)
-        said = await self._auditor.watch(fault.node, done)
-        return [Said(fault.node, p, held.record, since, held.answered) for p, held in said]
+        reads = await self._auditor.watch(fault.node, done)
+        return [Said(fault.node, p, read.record, since, read.answered) for p, read in reads]
 
-    async def _finish(self, loads: Clients) -> tuple[End, dict[Place, dict[str, bytes | None]]]:
-        """All healed: ask, wait, compare, stop."""
+    async def _finish(self, clients: Clients) -> tuple[End, dict[Place, dict[str, bytes | None]]]:
+        """Heal, wait for convergence, read all replicas and stop the nodes."""
         began = time.monotonic()
         self._faults.heal()
         await self._nodes.start()
-        await self._whole(WHOLE_S)
-        unknown = sum(int(answer["unknown"]) for answer in await loads.all(do="settle"))
-        self._tell("waiting until all replicas are alike")
-        differing = await self._alike(CONVERGED_S)
+        await self._wait_healthy(HEALTHY_TIMEOUT_S)
+        unknown = sum(int(answer["unknown"]) for answer in await clients.all(do="resolve"))
+        self._tell("waiting for replicas to converge")
+        differing = await self._wait_converged(CONVERGED_S)
         seconds = None if differing else time.monotonic() - began
-        hints = await self._hints(CONVERGED_S)
-        items = await self._inspected(loads)
-        holdings = await self._auditor.all_holdings()
+        hints = await self._wait_hints_delivered(CONVERGED_S)
+        items = await self._verify_cold_items(clients)
+        replicas = await self._auditor.read_all()
         statuses = await self._nodes.stop()
-        silent = N * len(holdings) - sum(map(len, holdings.values()))
-        unheard = sum(not held for held in holdings.values())
+        silent = N * len(replicas) - sum(map(len, replicas.values()))
+        unheard = sum(not read for read in replicas.values())
         end = End(unknown, differing, silent, unheard, seconds, statuses, hints, items)
-        return end, {place: _records(held) for place, held in holdings.items()}
+        return end, {ref: _records(read) for ref, read in replicas.items()}
 
-    async def _alike(self, patience_s: float) -> int:
-        """Wait for it; how many keys still differ."""
-        until = time.monotonic() + patience_s
-        while (differing := await self._auditor.differing()) and time.monotonic() < until:
+    async def _wait_converged(self, timeout_s: float) -> int:
+        """Return the number of keys that still differ."""
+        until = time.monotonic() + timeout_s
+        while (differing := await self._auditor.count_divergent()) and time.monotonic() < until:
             await asyncio.sleep(POLL_S)
         return differing
 
-    async def _hints(self, patience_s: float) -> int | None:
-        """Wait until none is kept; how many are."""
-        until = time.monotonic() + patience_s
-        while (kept := await self._nodes.hints()) != 0 and time.monotonic() < until:
+    async def _wait_hints_delivered(self, timeout_s: float) -> int | None:
+        """Return the number of hints that remain."""
+        until = time.monotonic() + timeout_s
+        while (remaining := await self._nodes.hints()) != 0 and time.monotonic() < until:
             await asyncio.sleep(POLL_S)
-        return kept
+        return remaining
 
-    async def _inspected(self, loads: Clients) -> Found | None:
-        """What became of the items that nobody touched."""
+    async def _verify_cold_items(self, clients: Clients) -> Found | None:
         if not self._plan.items:
             return None
         self._tell(f"reading {self._plan.items:,} items")
-        return together([Found(**answer) for answer in await loads.all(do="inspect")])
+        return together([Found(**answer) for answer in await clients.all(do="verify_cold")])
 
-    async def _whole(self, patience_s: float) -> bool:
-        until = time.monotonic() + patience_s
-        while not (whole := await self._nodes.are_whole()) and time.monotonic() < until:
+    async def _wait_healthy(self, timeout_s: float) -> bool:
+        until = time.monotonic() + timeout_s
+        while not (healthy := await self._nodes.are_whole()) and time.monotonic() < until:
             await asyncio.sleep(POLL_S)
-        return whole
+        return healthy
 
     def _ends(self) -> float:
-        """When the load ends, as far as is known."""
         return self._begin + self._late_s + self._plan.schedule.seconds
 
     def _next_after(self, fault: Fault) -> float:
-        """When the fault after this one begins, or the load ends."""
+        """Return when the next fault starts or the load ends."""
         later = [other.at_s for other in self._plan.schedule.faults if other.at_s > fault.at_s]
         return min(later, default=self._plan.schedule.seconds)
 
     def _limits(self) -> dict[str, dict[str, int]]:
-        """The node whose disk shall be full has a reserve that ballast can reach."""
-        return {node: {"disk_reserve_bytes": self._ballast.reserve_bytes} for node in self._fills}
+        """Give disk-full targets a reserve that the ballast can reach."""
+        return {
+            node: {"disk_reserve_bytes": self._ballast.reserve_bytes}
+            for node in self._full_disk_nodes
+        }
 
     @property
-    def _fills(self) -> list[str]:
-        """Nodes whose disks shall be full."""
+    def _full_disk_nodes(self) -> list[str]:
         faults = self._plan.schedule.faults if self._ballast.is_possible else ()
         return [fault.node for fault in faults if fault.kind == "full"]
 
-    def _loads(self) -> Clients:
+    def _create_clients(self) -> Clients:
         spec: dict[str, Any] = {
             "seeds": self._nodes.seeds,
             "seed": self._plan.schedule.seed,
@@ -296,21 +287,20 @@ class Run:
         return Clients(LOAD, spec, self._plan.clients, self._directory)
 
 
-async def _until(moment: float) -> None:
+async def _sleep_until(moment: float) -> None:
     await asyncio.sleep(max(0.0, moment - time.monotonic()))
 
 
-async def _ended(task: "asyncio.Task[None]") -> None:
+async def _cancel(task: "asyncio.Task[None]") -> None:
     task.cancel()
     await asyncio.wait([task])
 
 
-def _first(error: BaseException) -> BaseException:
-    """What a group of errors began with."""
+def _first_error(error: BaseException) -> BaseException:
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error
 
 
-def _records(held: dict[str, Held]) -> dict[str, bytes | None]:
-    return {node: one.record for node, one in held.items()}
+def _records(read: dict[str, Held]) -> dict[str, bytes | None]:
+    return {node: one.record for node, one in read.items()}

@@ -1,15 +1,9 @@
-"""Which fault, when, on which node: drawn from the seed before anything begins.
+"""Draws the fault schedule from a seed.
 
-    calm ██ kill n2 ██ calm ██ one-way n1 ██ calm ██ wipe n3 ██ calm …     one fault at a time
-
-One node at a time is hurt (or one zone), so that of three copies two are well and nothing need
-fail; only `crash` takes all at once, and `two` two copies of some items. Between two faults there
-is calm in which the cluster must become whole again. `kill` comes first, the rest in the seed's
-order, again and again for as long as the load lasts; changes of members once.
-
-`members` hurts nobody: three nodes join, and then of each zone one leaves, perhaps one that just
-came. In `members-kill` one joins and one leaves, and amid one of the two a node is killed, perhaps
-the very one that comes or goes. Whoever is hurt later is one of those who stayed.
+Faults run one at a time, separated by quiet periods for recovery. Each affects one node or zone, so
+two of three replicas stay healthy; only `crash` and `two` affect more. `kill` comes first, then the
+other kinds repeat in random order. Membership changes run once, and later faults target only the
+remaining members.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -17,71 +11,65 @@ from random import Random
 from typing import NamedTuple
 
 KINDS = (
-    *("kill", "stop", "partition", "one-way", "flapping"),
-    *("slow", "full", "wipe", "crash", "zone", "two", "members", "members-kill"),
+    "kill", "stop", "partition", "one-way", "flapping",
+    "slow", "full", "wipe", "crash", "zone", "two", "members", "members-kill",
 )
-"""
-kill          kill -9, started again at the end
-stop          SIGSTOP, SIGCONT at the end
-partition     the node and all other nodes do not hear each other
-one-way       the node hears nobody, or nobody hears it
-flapping      a partition from clients too that comes and goes, connections breaking each time
-slow          everything to and from the node is late and narrow
-full          the node's disk has no room beyond its reserve
-wipe          kill -9 and the directory gone; started again empty
-crash         kill -9 of all nodes at once; started again
-zone          kill -9 of all nodes of a zone at once, started again at the end
-two           kill -9 of two nodes of different zones at once, started again at the end
-members       three new nodes join one after the other, then of each zone one leaves
-members-kill  one joins and one leaves; kill -9 of a member amid one of these, started again
+"""Fault kinds:
+
+    kill          SIGKILL, then restart
+    stop          SIGSTOP, then SIGCONT
+    partition     isolate the node from its peers
+    one-way       block the node's inbound or outbound peer traffic
+    flapping      repeatedly cut and restore all of the node's connections
+    slow          delay and throttle all of the node's traffic
+    full          push free disk space below the node's reserve
+    wipe          SIGKILL, delete the data directory, restart
+    crash         kill all nodes
+    zone          kill all nodes of one zone
+    two           kill two nodes in different zones
+    members       three nodes join in turn, then one per zone leaves
+    members-kill  one node joins and one leaves; any node may be killed during either change
 """
 TAKES_ALL = "crash"
-"""The kind that hurts all copies of a key, so that operations may fail meanwhile."""
+"""Takes down every replica, so operations may fail."""
 TWO, MEMBERS, MEMBERS_KILL = "two", "members", "members-kill"
 ZONES = 3
 NEWCOMERS = {MEMBERS: ZONES, MEMBERS_KILL: 1}
-"""Kinds that change who is a member, and how many join; of each zone as many leave, so that none is
-left empty. A run has each once: they take long, and need nodes that are not there yet."""
+"""Joining nodes per membership fault. One node then leaves each zone that gained one."""
 NODES_MIN = {TWO: 5}
-"""Of two dead nodes among fewer too little is left to take writes."""
+"""With fewer nodes, too few would survive to accept writes."""
 
 CALM_S = 5.0
-"""Before the first fault and after each: a figure's window has so much. In a short run less."""
+"""Quiet period after each fault: one statistics window, or less in a short run."""
 LASTS_S = {"kill": 12.0, "zone": 12.0, "two": 12.0, "wipe": 4.0, "crash": 1.0}
 LASTS_S |= {MEMBERS: 45.0, MEMBERS_KILL: 25.0}
-"""The other kinds last `OTHERS_S`. `kill`: two whole windows after the first five seconds.
-Changes of members take what they take; so much is kept free for them."""
-OTHERS_S = 7.0
+"""A kill spans the 5 s recovery time and a full window. Membership changes may overrun."""
+DEFAULT_DURATION_S = 7.0
 SHRINK_MIN = 0.25
-"""A run too short for every kind at full length has them shorter, but not below this share."""
-FIRST_CALM = 2
-"""Times `CALM_S`: the figures before the first fault are what later ones are held against."""
+"""Short runs scale all durations down, but not below this factor."""
+INITIAL_QUIET_PERIODS = 2
+"""Quiet periods before the first fault, which provide the reference statistics."""
 ROUNDING_S = 0.01
 
 
 class Fault(NamedTuple):
-    """One fault: what, on whom, from when to when."""
-
     kind: str
     node: str
     at_s: float
     lasts_s: float
     variant: int
-    """Which of several ways, for the kinds that have some."""
+    """Selects among the variations of a kind; see `detail`."""
     also: str = ""
-    """Who is killed with the node, for `two`."""
+    """The second victim of `two`."""
     joining: tuple[str, ...] = ()
     leaving: tuple[str, ...] = ()
-    """Who comes and who goes, in this order."""
 
-    def sentence(self) -> str:
-        """For people."""
+    def describe(self) -> str:
         until = self.at_s + self.lasts_s
         return f"{self.at_s:6.1f} s to {until:6.1f} s  {self.name}{self.detail}"
 
     @property
     def name(self) -> str:
-        """What happens to whom."""
         if self.kind == TAKES_ALL:
             return f"{self.kind} of all"
         if self.kind == TWO:
@@ -93,93 +81,87 @@ class Fault(NamedTuple):
 
     @property
     def detail(self) -> str:
-        """What the variant means."""
         if self.kind == "one-way":
-            return " (hears nobody)" if self.variant % 2 else " (is heard by nobody)"
+            return " (inbound blocked)" if self.variant % 2 else " (outbound blocked)"
         if self.kind == "partition":
             return " (from clients too)" if self.variant % 2 else " (clients reach it)"
-        return f" (amid {self.struck})" if self.struck else ""
+        return f" (during {self.struck})" if self.struck else ""
 
     @property
     def struck(self) -> str:
-        """The change amid which the node is killed, for `members-kill`."""
+        """For `members-kill`, the change during which the node is killed."""
         if self.kind != MEMBERS_KILL:
             return ""
         return f"leave {self.leaving[0]}" if self.variant % 2 else f"join {self.joining[0]}"
 
 
 class Schedule(NamedTuple):
-    """All faults of a run, by time."""
-
     seed: int
     seconds: float
     calm_s: float
-    """Between faults, at least."""
     faults: tuple[Fault, ...]
 
     def lines(self) -> list[str]:
-        """For people, so that a run can be told and repeated."""
-        return [f"seed {self.seed}, {self.seconds:g} s of load", *map(Fault.sentence, self.faults)]
+        return [f"seed {self.seed}, {self.seconds:g} s of load", *map(Fault.describe, self.faults)]
 
 
 def draw(seed: int, seconds: float, nodes: Sequence[str], kinds: Sequence[str]) -> Schedule:
-    """The schedule of a seed. Raises ValueError for a kind that cannot be."""
-    _check(kinds, len(nodes))
+    """Raises ValueError if a kind is unknown or needs more nodes."""
+    _validate_kinds(kinds, len(nodes))
     rng = Random(seed)
-    shrunk = max(SHRINK_MIN, min(1.0, seconds / length_s(kinds)))
-    calm_s = CALM_S * shrunk
+    scale = max(SHRINK_MIN, min(1.0, seconds / length_s(kinds)))
+    calm_s = CALM_S * scale
     full, members, known = rng.choice(nodes), list(nodes), len(nodes)
     faults: list[Fault] = []
-    at_s = calm_s * FIRST_CALM
-    for kind in _endless(rng, kinds):
-        lasts_s = LASTS_S.get(kind, OTHERS_S) * shrunk
+    at_s = calm_s * INITIAL_QUIET_PERIODS
+    for kind in _shuffle_rounds(rng, kinds):
+        lasts_s = LASTS_S.get(kind, DEFAULT_DURATION_S) * scale
         if at_s + lasts_s + calm_s > seconds + ROUNDING_S:
             break
         node = full if kind == "full" else rng.choice(members)
         fault = Fault(kind, node, round(at_s, 1), round(lasts_s, 1), rng.randrange(1 << 16))
         if kind == TWO:
-            fault = fault._replace(also=_of_another_zone(rng, node, members))
+            fault = fault._replace(also=_pick_from_other_zone(rng, node, members))
         elif kind in NEWCOMERS:
             joining = newcomers(known, NEWCOMERS[kind])
-            known, everyone = known + len(joining), [*members, *joining]
-            fault = fault._replace(joining=joining, leaving=_leaving(rng, everyone, joining, full))
+            known, candidates = known + len(joining), [*members, *joining]
+            fault = fault._replace(
+                joining=joining, leaving=_pick_leaving(rng, candidates, joining, full)
+            )
             if kind == MEMBERS_KILL:
-                fault = fault._replace(node=rng.choice(everyone))
-            members = [each for each in everyone if each not in fault.leaving]
+                fault = fault._replace(node=rng.choice(candidates))
+            members = [each for each in candidates if each not in fault.leaving]
         faults.append(fault)
         at_s += lasts_s + calm_s
     return Schedule(seed, seconds, calm_s, tuple(faults))
 
 
 def usual(nodes: int) -> tuple[str, ...]:
-    """All kinds for so many nodes: a zone must be more than a node."""
+    """Return the kinds that apply to a cluster of this size."""
     least = {"zone": ZONES + 1, **NODES_MIN}
     return tuple(kind for kind in KINDS if nodes >= least.get(kind, 0))
 
 
 def named(nodes: int) -> list[str]:
-    """The nodes of a cluster of so many."""
     return [f"n{number}" for number in range(1, nodes + 1)]
 
 
 def newcomers(known: int, count: int) -> tuple[str, ...]:
-    """Who joins where there have been so many nodes."""
     return tuple(named(known + count)[known:])
 
 
 def zone_of(name: str) -> str:
-    """Where a node stands: the zones take turns."""
+    """Assign zones round-robin by node number."""
     return f"z{(int(name[1:]) - 1) % ZONES + 1}"
 
 
 def length_s(kinds: Iterable[str]) -> float:
-    """What every kind takes once, with the calm around."""
-    lasts_s = (LASTS_S.get(kind, OTHERS_S) for kind in set(kinds))
-    return CALM_S * FIRST_CALM + sum(each_s + CALM_S for each_s in lasts_s)
+    lasts_s = (LASTS_S.get(kind, DEFAULT_DURATION_S) for kind in set(kinds))
+    return CALM_S * INITIAL_QUIET_PERIODS + sum(each_s + CALM_S for each_s in lasts_s)
 
 
-def _endless(rng: Random, kinds: Sequence[str]) -> Iterator[str]:
-    """Every kind once in each round; `kill` leads the first."""
+def _shuffle_rounds(rng: Random, kinds: Sequence[str]) -> Iterator[str]:
+    """Yield shuffled rounds of all kinds, starting with `kill`."""
     first = True
     while True:
         round_ = [kind for kind in dict.fromkeys(kinds) if first or kind not in NEWCOMERS]
@@ -193,29 +175,28 @@ def _endless(rng: Random, kinds: Sequence[str]) -> Iterator[str]:
         yield from round_
 
 
-def _check(kinds: Sequence[str], nodes: int) -> None:
-    """Raise ValueError unless these kinds can be done to so many nodes."""
+def _validate_kinds(kinds: Sequence[str], nodes: int) -> None:
     unknown = [kind for kind in kinds if kind not in KINDS]
     if unknown or not kinds:
-        raise ValueError(f"no such fault: {', '.join(unknown) or 'none'}; {', '.join(KINDS)}")
+        raise ValueError(f"no such fault: {', '.join(unknown) or 'none'}; use {', '.join(KINDS)}")
     for kind in kinds:
         if nodes < NODES_MIN.get(kind, 0):
             raise ValueError(f"{kind} needs {NODES_MIN[kind]} nodes or more, not {nodes}")
 
 
-def _of_another_zone(rng: Random, node: str, members: Sequence[str]) -> str:
-    """Items have copies in each zone, so that some lose two of them."""
+def _pick_from_other_zone(rng: Random, node: str, members: Sequence[str]) -> str:
+    """Replicas span zones, so some keys are sure to lose two."""
     return rng.choice([other for other in members if zone_of(other) != zone_of(node)])
 
 
-def _leaving(
-    rng: Random, everyone: Sequence[str], joining: Sequence[str], full: str
+def _pick_leaving(
+    rng: Random, candidates: Sequence[str], joining: Sequence[str], full: str
 ) -> tuple[str, ...]:
-    """Of each zone to which one came one, in any order; not the node that has the small disk."""
+    """Pick one node from each zone that gained one, never the disk-full target."""
     zones = sorted({zone_of(name) for name in joining})
-    found = [
-        rng.choice([name for name in everyone if zone_of(name) == zone and name != full])
+    leaving = [
+        rng.choice([name for name in candidates if zone_of(name) == zone and name != full])
         for zone in zones
     ]
-    rng.shuffle(found)
-    return tuple(found)
+    rng.shuffle(leaving)
+    return tuple(leaving)

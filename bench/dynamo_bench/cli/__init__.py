@@ -1,7 +1,4 @@
-"""The door of `dynamo-bench`: runs the command line and turns errors into exit statuses.
-
-0 done · 1 it failed, or a replay found lines missing or doubled · 2 wrong usage
-"""
+"""Entry point of `dynamo-bench`. Exit status: 0 success, 1 failure, 2 usage error."""
 
 import sys
 from collections.abc import Sequence
@@ -11,7 +8,7 @@ from typing import NoReturn
 from dynamo.terminal import escape_controls
 
 _EXTRA = ("hdrh", "lmdb", "matplotlib", "numpy", "prometheus_client", "uvloop")
-"""What `dynamo-kv[bench]` installs beyond `dynamo-kv`."""
+"""Modules that only the `bench` extra installs."""
 
 
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
@@ -36,6 +33,6 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     sys.exit(0)
 
 
-def _exit(sentence: str) -> NoReturn:
-    print(f"dynamo-bench: {escape_controls(sentence)}", file=sys.stderr)
+def _exit(message: str) -> NoReturn:
+    print(f"dynamo-bench: {escape_controls(message)}", file=sys.stderr)
     sys.exit(1)

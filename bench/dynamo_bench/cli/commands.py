@@ -1,4 +1,4 @@
-"""The command line of `dynamo-bench`: what may be said and what it means."""
+"""The `dynamo-bench` application and its smaller commands."""
 
 import asyncio
 import json
@@ -11,7 +11,7 @@ import typer
 import uvloop
 from rich.console import Console
 
-from dynamo_bench.baseline import compare as comparing
+from dynamo_bench.baseline import compare as compare_suite
 from dynamo_bench.baseline.cluster import Yardstick
 from dynamo_bench.baseline.history import append_run
 from dynamo_bench.baseline.load import Load
@@ -25,20 +25,20 @@ from dynamo_bench.harness.progress import progress_bar, steps
 from dynamo_bench.harness.random_coordinator import Anyone
 from dynamo_bench.other_stores.command import peers
 from dynamo_bench.paper.command import paper
-from dynamo_bench.reports import terminal as report
+from dynamo_bench.reports import terminal
 from dynamo_bench.reports.command import history
-from dynamo_bench.reports.command import report as report_page
-from dynamo_bench.retail import dataset as retail
-from dynamo_bench.retail import download as retail_source
-from dynamo_bench.retail.command import retail as load_retail
+from dynamo_bench.reports.command import report
+from dynamo_bench.retail import dataset
+from dynamo_bench.retail import download
+from dynamo_bench.retail.command import retail
 from dynamo_bench.retail.replay import Comparison, Replayer
 from dynamo_bench.shop.carts import CartWorkload, cart_load_over
 from dynamo_bench.shop.command import boutique, chaos_shop, shoppers
 from dynamo_bench.shop.year.command import shop_year
-from dynamo_bench.suites import batches as batching
-from dynamo_bench.suites import catch_up as catching_up
+from dynamo_bench.suites import batches as batches_suite
+from dynamo_bench.suites import catch_up
 from dynamo_bench.suites import scale
-from dynamo_bench.suites import strong as strong_tables
+from dynamo_bench.suites import strong as strong_suite
 from dynamo_bench.tuning.command import tune
 from dynamo_bench.tuning.pbs.command import predict
 from dynamo_bench.tuning.sweep.command import sweep
@@ -47,7 +47,7 @@ from dynamo_client import RAW, connect
 
 app = typer.Typer(
     name="dynamo-bench",
-    help="Measures a dynamo-kv cluster, and predicts what it would do with another R and W.",
+    help="Benchmark, tune and chaos-test dynamo-kv.",
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
@@ -71,57 +71,57 @@ app.command()(tune)
 
 DOWNLOADED = Path("build/online_retail.csv.gz")
 
-Seeds = Annotated[str, typer.Option(metavar="HOST:PORT[,…]", help="Nodes to begin with.")]
-Json = Annotated[bool, typer.Option("--json", help="One JSON object on stdout, nothing else.")]
-ValueBytes = Annotated[int, typer.Option(min=1, help="Bytes of each value.")]
+Seeds = Annotated[str, typer.Option(metavar="HOST:PORT[,…]", help="Nodes to connect to.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+ValueBytes = Annotated[int, typer.Option(min=1, help="Value size in bytes.")]
 Directory = Annotated[
     Path | None,
-    typer.Option("--dir", help="Where the nodes keep their data; must be on a real disk."),
+    typer.Option("--dir", help="Directory for temporary data; must be on a real disk."),
 ]
 
 
 @app.command()
 def shop(
-    workload: Annotated[CartWorkload, typer.Option(help="What the workers do.")] = "add",
+    workload: Annotated[CartWorkload, typer.Option(help="With hot, all workers add to one cart.")] = "add",
     address: Annotated[
         str, typer.Option(metavar="HOST:PORT", help="Where `dynamo-shop serve` listens.")
     ] = "127.0.0.1:7900",
     concurrency: Annotated[int, typer.Option(min=1, help="Calls in flight.")] = 64,
-    duration: Annotated[float, typer.Option(min=0.1, help="Seconds.")] = 10,
+    duration: Annotated[float, typer.Option(min=0.1, help="Seconds to measure.")] = 10,
     as_json: Json = False,
 ) -> None:
-    """Load the carts of a running shop over gRPC; `hot`: all workers change one cart."""
+    """Benchmark the cart service of a running shop over gRPC."""
 
-    async def measured() -> Figures:
+    async def measure() -> Figures:
         async with cart_load_over(address) as load:
             with progress_bar(workload) as progress:
                 return await load.measure(
                     workload, concurrency=concurrency, seconds=duration, progress=progress
                 )
 
-    figures = asyncio.run(measured())
+    figures = asyncio.run(measure())
     if as_json:
         _print_json({**figures.as_json(), "workload": workload, "concurrency": concurrency})
     else:
-        report.show_figures(report.console(), {f"{workload} × {concurrency}": figures})
+        terminal.show_figures(terminal.console(), {f"{workload} × {concurrency}": figures})
 
 
 @app.command()
 def replay(
     file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="Retail CSV or XLSX.")],
     seeds: Seeds = "127.0.0.1:7400",
-    table: Annotated[str, typer.Option(help="The table; it must hold no earlier replay.")] = "cart",
-    lines: Annotated[int | None, typer.Option(min=1, help="Only that many lines.")] = None,
+    table: Annotated[str, typer.Option(help="Table without an earlier replay in it.")] = "cart",
+    lines: Annotated[int | None, typer.Option(min=1, help="Read at most this many lines.")] = None,
     in_flight: Annotated[int, typer.Option(min=1, help="Invoices at a time.")] = 64,
     verify_only: Annotated[
-        bool, typer.Option("--verify-only", help="Compare what an earlier replay wrote.")
+        bool, typer.Option("--verify-only", help="Verify an earlier replay without writing.")
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Turn invoice lines into carts, then prove that none is missing and none is there twice."""
-    invoices = retail.invoices(retail.read_rows(file, lines))
+    """Replay invoices as carts and verify that no line is lost or duplicated."""
+    invoices = dataset.invoices(dataset.read_rows(file, lines))
 
-    async def replayed() -> tuple[Figures | None, Comparison]:
+    async def run_replay() -> tuple[Figures | None, Comparison]:
         async with connect(seeds) as database:
             replayer = Replayer(database, database.table(table), in_flight=in_flight)
             written = None
@@ -131,214 +131,216 @@ def replay(
             with progress_bar("reading back") as progress:
                 return written, await replayer.compare(invoices, progress)
 
-    written, comparison = uvloop.run(replayed())
+    written, comparison = uvloop.run(run_replay())
     if as_json:
         facts: dict[str, object] = {**comparison._asdict(), "exact": comparison.exact}
         if written:
             facts |= {"lines_per_s": round(written.ops_per_s, 1), "update": written.as_json()}
         _print_json(facts)
     else:
-        console = report.console()
+        console = terminal.console()
         if written:
-            report.show_figures(console, {"update": written})
-        report.show_comparison(console, comparison)
+            terminal.show_figures(console, {"update": written})
+        terminal.show_comparison(console, comparison)
     raise typer.Exit(0 if comparison.exact else 1)
 
 
 @app.command()
 def compare(
-    rounds: Annotated[int, typer.Option(min=1, help="How often each cell is measured.")] = 3,
-    seconds: Annotated[float, typer.Option(min=0.1, help="Of each measurement.")] = 10,
-    settle: Annotated[float, typer.Option(min=0, help="Seconds of rest before each.")] = 1,
+    rounds: Annotated[int, typer.Option(min=1, help="Rounds per measurement.")] = 3,
+    seconds: Annotated[float, typer.Option(min=0.1, help="Seconds per measurement.")] = 10,
+    settle: Annotated[float, typer.Option(min=0, help="Seconds to pause between measurements.")] = 1,
     keys: Annotated[
         int,
-        typer.Option(min=256, help="1000000: what that many keys cost, instead of the ratios."),
+        typer.Option(min=256, help="Number of keys. Above 20000, compare with 20000 keys instead."),
     ] = 20_000,
     value_bytes: ValueBytes = 1024,
-    kept: Annotated[
+    history_file: Annotated[
         Path | None,
         typer.Option("--history", dir_okay=False, help="Append the ratios to this file."),
     ] = None,
     directory: Directory = None,
     as_json: Json = False,
 ) -> None:
-    """Measure a fresh cluster beside the bare yardstick, in turn; what `make bench` runs."""
-    if kept and keys > scale.Plan().few_keys:
-        raise typer.BadParameter("is for the ratios", param_hint="--history")
-    facts, console = machine_facts(), report.console(stderr=as_json)
+    """Compare a fresh cluster with the minimal baseline store."""
+    if history_file and keys > scale.Plan().few_keys:
+        raise typer.BadParameter("records baseline ratios only; lower --keys", param_hint="--history")
+    facts, console = machine_facts(), terminal.console(stderr=as_json)
     if keys > scale.Plan().few_keys:
         plan = scale.Plan(keys=keys, value_bytes=value_bytes, rounds=rounds, seconds=seconds)
         result = _compare_sizes(plan, directory, console)
     else:
-        times = comparing.Plan(rounds, seconds, settle)
-        result = _compare_sides(times, keys, value_bytes, directory, console)
+        compare_plan = compare_suite.Plan(rounds, seconds, settle)
+        result = _compare_with_baseline(compare_plan, keys, value_bytes, directory, console)
     facts["load_average_after"] = load_average()
-    report.show_facts(console, facts)
-    told = {"machine": facts, **result}
-    if kept:
-        append_run(kept, told)
+    terminal.show_facts(console, facts)
+    document = {"machine": facts, **result}
+    if history_file:
+        append_run(history_file, document)
     if as_json:
-        _print_json(told)
+        _print_json(document)
 
 
 @app.command()
 def batches(
-    rounds: Annotated[int, typer.Option(min=1, help="How often each is measured.")] = 3,
-    seconds: Annotated[float, typer.Option(min=0.1, help="Of each measurement.")] = 5,
-    keys: Annotated[int, typer.Option(min=1000, help="Of each side.")] = 20_000,
+    rounds: Annotated[int, typer.Option(min=1, help="Rounds per measurement.")] = 3,
+    seconds: Annotated[float, typer.Option(min=0.1, help="Seconds per measurement.")] = 5,
+    keys: Annotated[int, typer.Option(min=1000, help="Keys in each cluster.")] = 20_000,
     value_bytes: ValueBytes = 1024,
     directory: Directory = None,
     as_json: Json = False,
 ) -> None:
-    """Measure batches of 100, 8 in flight, beside single operations, 64 in flight."""
-    facts, console = machine_facts(), report.console(stderr=as_json)
+    """Compare batches (100 items, 8 in flight) with single operations (64 in flight)."""
+    facts, console = machine_facts(), terminal.console(stderr=as_json)
 
-    async def measured() -> batching.Rounds:
+    async def measure() -> batches_suite.Rounds:
         async with (
             Cluster(directory) as one,
             Cluster(directory) as other,
-            connect(one.seeds) as of_singles,
-            connect(other.seeds) as of_batches,
+            connect(one.seeds) as single_db,
+            connect(other.seeds) as batch_db,
         ):
-            alone = Load(of_singles.table("cart", codec=RAW), keys, value_bytes)
-            together = batching.BatchLoad(of_batches.table("cart", codec=RAW), keys, value_bytes)
-            await alone.fill()
-            await together.fill()
-            plan = batching.Plan(rounds, seconds)
-            return await batching.measure_rounds(alone, together, plan, steps())
+            single_load = Load(single_db.table("cart", codec=RAW), keys, value_bytes)
+            batch_load = batches_suite.BatchLoad(batch_db.table("cart", codec=RAW), keys, value_bytes)
+            await single_load.fill()
+            await batch_load.fill()
+            plan = batches_suite.Plan(rounds, seconds)
+            return await batches_suite.measure_rounds(single_load, batch_load, plan, steps())
 
-    found = uvloop.run(measured())
-    made = batching.checks(found)
-    report.show_checks(console, made)
+    results = uvloop.run(measure())
+    checks = batches_suite.checks(results)
+    terminal.show_checks(console, checks)
     facts["load_average_after"] = load_average()
-    report.show_facts(console, facts)
+    terminal.show_facts(console, facts)
     if as_json:
-        _print_json({"machine": facts, **batching.as_json(found)})
-    raise typer.Exit(0 if all(check.holds for check in made) else 1)
+        _print_json({"machine": facts, **batches_suite.as_json(results)})
+    raise typer.Exit(0 if all(check.holds for check in checks) else 1)
 
 
 @app.command()
 def behind(
-    keys: Annotated[int, typer.Option(min=1000, help="Written while one node is dead.")] = 100_000,
+    keys: Annotated[int, typer.Option(min=1000, help="Keys written while the node is down.")] = 100_000,
     value_bytes: ValueBytes = 512,
-    rate: Annotated[float, typer.Option(min=1, help="Operations a second meanwhile.")] = 300,
+    rate: Annotated[float, typer.Option(min=1, help="Operations per second during catch-up.")] = 300,
     directory: Directory = None,
     as_json: Json = False,
 ) -> None:
-    """Let a node of three return far behind, and watch it catch up by itself."""
-    facts, console = machine_facts(), report.console(stderr=as_json)
-    plan = catching_up.Plan(keys=keys, value_bytes=value_bytes, rate=rate)
-    with tempfile.TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as place:
-        found = uvloop.run(catching_up.measure(Path(place), plan, steps()))
-    made = catching_up.checks(found, plan)
-    report.show_checks(console, made)
-    report.show_figures(console, {"before": found.calm, "meanwhile": found.meanwhile})
+    """Measure how a node catches up after missing many writes."""
+    facts, console = machine_facts(), terminal.console(stderr=as_json)
+    plan = catch_up.Plan(keys=keys, value_bytes=value_bytes, rate=rate)
+    with tempfile.TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as scratch:
+        results = uvloop.run(catch_up.measure(Path(scratch), plan, steps()))
+    checks = catch_up.checks(results, plan)
+    terminal.show_checks(console, checks)
+    terminal.show_figures(console, {"before": results.calm, "meanwhile": results.meanwhile})
     facts["load_average_after"] = load_average()
-    report.show_facts(console, facts)
+    terminal.show_facts(console, facts)
     if as_json:
-        _print_json({"machine": facts, **catching_up.as_json(found, made)})
-    raise typer.Exit(0 if all(check.holds for check in made) else 1)
+        _print_json({"machine": facts, **catch_up.as_json(results, checks)})
+    raise typer.Exit(0 if all(check.holds for check in checks) else 1)
 
 
 @app.command()
 def strong(
-    rounds: Annotated[int, typer.Option(min=1, help="How often each cell is measured.")] = 3,
-    seconds: Annotated[float, typer.Option(min=0.1, help="Of each measurement.")] = 10,
+    rounds: Annotated[int, typer.Option(min=1, help="Rounds per measurement.")] = 3,
+    seconds: Annotated[float, typer.Option(min=0.1, help="Seconds per measurement.")] = 10,
     value_bytes: ValueBytes = 1024,
     directory: Directory = None,
     as_json: Json = False,
 ) -> None:
-    """Measure strong tables beside others on a fresh cluster, and 32 writers of one item."""
+    """Compare strong tables with sibling tables, and measure a contended key."""
 
-    async def measured() -> strong_tables.Cells:
+    async def measure() -> strong_suite.Cells:
         async with Cluster(directory) as cluster, connect(cluster.seeds, codec=RAW) as database:
-            load = Load(database.table("cart"), strong_tables.KEYS, value_bytes)
-            ledger, plan = database.strong("ledger"), strong_tables.Plan(rounds, seconds)
+            load = Load(database.table("cart"), strong_suite.KEYS, value_bytes)
+            ledger, plan = database.strong("ledger"), strong_suite.Plan(rounds, seconds)
             async with Anyone(cluster.seeds, database.view().table("ledger").id) as anyone:
-                return await strong_tables.measure(load, ledger, anyone, value_bytes, plan, steps())
+                return await strong_suite.measure(load, ledger, anyone, value_bytes, plan, steps())
 
-    cells, facts = uvloop.run(measured()), machine_facts()
+    cells, facts = uvloop.run(measure()), machine_facts()
     if as_json:
         _print_json({"machine": facts, **cells.as_json()})
         return
-    console = report.console()
-    report.show_figures(console, {name: each[-1] for name, each in cells.figures.items()})
+    console = terminal.console()
+    terminal.show_figures(console, {name: each[-1] for name, each in cells.figures.items()})
     for name, other in (("strong put", "put"), ("scattered put", "put"), ("strong get", "get")):
-        console.print(f"{name}s: {cells.ratio(name, other):.2f} × the others'")
-    report.show_facts(console, facts)
+        console.print(f"{name}s: {cells.ratio(name, other):.2f} × the rate of a sibling table")
+    terminal.show_facts(console, facts)
 
 
 @app.command()
 def yardstick(
-    concurrency: Annotated[str, typer.Option(help="Numbers, separated by commas.")] = "1,64,256",
-    seconds: Annotated[float, typer.Option(min=0.1, help="Of each measurement.")] = 10,
-    keys: Annotated[int, typer.Option(min=1, help="Different keys.")] = 20_000,
+    concurrency: Annotated[str, typer.Option(help="Operations in flight, comma-separated.")] = "1,64,256",
+    seconds: Annotated[float, typer.Option(min=0.1, help="Seconds per measurement.")] = 10,
+    keys: Annotated[int, typer.Option(min=1, help="Number of keys.")] = 20_000,
     value_bytes: ValueBytes = 1024,
     fdatasync: Annotated[bool, typer.Option(help="Whether puts are durable.")] = True,
     directory: Directory = None,
     as_json: Json = False,
 ) -> None:
-    """Measure the bare yardstick alone: about what CPython allows on this machine."""
+    """Benchmark the minimal baseline store alone."""
     try:
-        cells = [Cell(what, int(each)) for each in concurrency.split(",") for what in WORKLOADS]
+        cells = [
+            Cell(workload, int(each)) for each in concurrency.split(",") for workload in WORKLOADS
+        ]
     except ValueError:
-        raise typer.BadParameter("numbers, please", param_hint="--concurrency") from None
-    bare = Yardstick(keys=keys, value_bytes=value_bytes, fdatasync=fdatasync, directory=directory)
+        raise typer.BadParameter(f"expected integers such as 1,64, got {concurrency!r}", param_hint="--concurrency") from None
+    baseline = Yardstick(
+        keys=keys, value_bytes=value_bytes, fdatasync=fdatasync, directory=directory
+    )
 
-    async def measured() -> dict[str, Figures]:
-        found = {}
-        async with bare:
-            for what, workers in cells:
-                with progress_bar(f"{what} × {workers}") as progress:
-                    found[f"{what} × {workers}"] = await bare.measure(
-                        what, concurrency=workers, seconds=seconds, progress=progress
+    async def measure() -> dict[str, Figures]:
+        results = {}
+        async with baseline:
+            for workload, workers in cells:
+                with progress_bar(f"{workload} × {workers}") as progress:
+                    results[f"{workload} × {workers}"] = await baseline.measure(
+                        workload, concurrency=workers, seconds=seconds, progress=progress
                     )
-        return found
+        return results
 
-    figures = uvloop.run(measured())
+    figures = uvloop.run(measure())
     if as_json:
         _print_json({name: cell.as_json() for name, cell in figures.items()})
     else:
-        report.show_figures(report.console(), figures)
+        terminal.show_figures(terminal.console(), figures)
 
 
 @app.command()
 def data(
-    to: Annotated[Path, typer.Option(help="Where to put it.")] = DOWNLOADED,
+    to: Annotated[Path, typer.Option(help="Output file.")] = DOWNLOADED,
     source: Annotated[
-        str, typer.Option("--from", help="An address or a file: .zip, .xlsx or .csv.gz.")
-    ] = retail_source.PUBLIC_URL,
+        str, typer.Option("--from", help="URL or file: .zip, .xlsx or .csv.gz.")
+    ] = download.PUBLIC_URL,
 ) -> None:
-    """Fetch the public invoice lines, convert them, and check them by their digest."""
-    fetched = retail_source.fetch(to, source)
-    typer.echo(f"{to}: {retail_source.ROWS} rows, {'fetched' if fetched else 'already there'}")
+    """Download the Online Retail data set, convert it and verify its checksum."""
+    fetched = download.fetch(to, source)
+    typer.echo(f"{to}: {download.ROWS} rows, {'fetched' if fetched else 'already there'}")
 
 
-def _compare_sides(
-    plan: comparing.Plan, keys: int, value_bytes: int, directory: Path | None, console: Console
+def _compare_with_baseline(
+    plan: compare_suite.Plan, keys: int, value_bytes: int, directory: Path | None, console: Console
 ) -> dict[str, object]:
-    """The cluster beside the yardstick."""
 
-    async def measured() -> comparing.Rounds:
-        bare = Yardstick(keys=keys, value_bytes=value_bytes, directory=directory)
+    async def measure() -> compare_suite.Rounds:
+        baseline = Yardstick(keys=keys, value_bytes=value_bytes, directory=directory)
         async with (
-            bare,
+            baseline,
             Cluster(directory) as cluster,
             loads_over(cluster.seeds, keys, value_bytes) as loads,
         ):
-            await bare.fill()
+            await baseline.fill()
             await next(iter(loads.values())).fill()
-            return await comparing.measure_rounds(bare, loads, plan, steps())
+            return await compare_suite.measure_rounds(baseline, loads, plan, steps())
 
-    rounds = uvloop.run(measured())
-    report.show_rows(console, comparing.rows(rounds))
-    return comparing.as_json(rounds)
+    rounds = uvloop.run(measure())
+    terminal.show_rows(console, compare_suite.rows(rounds))
+    return compare_suite.as_json(rounds)
 
 
 def _compare_sizes(plan: scale.Plan, directory: Path | None, console: Console) -> dict[str, object]:
-    """Many keys beside few."""
 
-    async def measured() -> scale.Scale:
+    async def measure() -> scale.Scale:
         async with (
             Cluster(directory) as small,
             Cluster(directory) as large,
@@ -347,9 +349,9 @@ def _compare_sizes(plan: scale.Plan, directory: Path | None, console: Console) -
         ):
             return await scale.measure_scale(few, many, large, plan, steps())
 
-    found = uvloop.run(measured())
-    report.show_checks(console, scale.checks(found))
-    return scale.as_json(found)
+    results = uvloop.run(measure())
+    terminal.show_checks(console, scale.checks(results))
+    return scale.as_json(results)
 
 
 def _print_json(value: Mapping[str, Any]) -> None:

@@ -1,4 +1,4 @@
-"""Options that list several things, with commas between."""
+"""Parsing of comma-separated options."""
 
 from collections.abc import Iterable
 from typing import TypeVar
@@ -7,15 +7,15 @@ import typer
 
 T = TypeVar("T")
 COPIES = range(1, 10)
-"""What N may be."""
+"""Valid replication factors."""
 
 
-def chosen(said: str, among: Iterable[T], option: str) -> list[T]:
-    """Those that the words name, each once. Raises BadParameter."""
-    known = {str(each): each for each in among}
-    words = dict.fromkeys(word.strip() for word in said.split(","))
+def chosen(text: str, choices: Iterable[T], option: str) -> list[T]:
+    """Return the listed choices without duplicates. Raises BadParameter."""
+    known = {str(each): each for each in choices}
+    words = dict.fromkeys(word.strip() for word in text.split(","))
     if unknown := [word for word in words if word not in known]:
         raise typer.BadParameter(
-            f"{', '.join(unknown)}: none of {', '.join(known)}", param_hint=option
+            f"unknown value {', '.join(unknown)}; choose from {', '.join(known)}", param_hint=option
         )
     return [known[word] for word in words]

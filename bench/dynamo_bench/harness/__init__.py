@@ -1,0 +1,1 @@
+"""Shared benchmark infrastructure: clusters, client processes and measurement."""

@@ -1,9 +1,7 @@
-"""Client processes, and the one that leads them: an order is a line of JSON, and so is its answer.
+"""Client subprocesses, controlled by JSON lines on stdin and stdout.
 
-    leader ── {"do": "fill"} ──▶ standard input of each ──▶ obey ──▶ standard output ──▶ leader
-
-Each is started as `python -m MODULE SPEC`; its module calls `serve`. It ends with its standard
-input, and so with its leader, however that ends.
+Each runs `python -m MODULE SPEC`, where the module calls `serve`. It exits when stdin closes, so it
+cannot outlive its parent.
 """
 
 import asyncio
@@ -18,17 +16,17 @@ from typing import Any
 from dynamo_bench.harness.cluster import CannotMeasure
 
 LINE_BYTES_MAX = 1 << 20
-END_S = 10.0
+STOP_TIMEOUT_S = 10.0
 
 Answer = dict[str, Any]
 
 
 class Clients:
-    """Some client processes, alive inside the context."""
-
     def __init__(self, module: str, spec: dict[str, Any], processes: int, directory: Path) -> None:
-        """Each is told `spec` and which one it is (`process`, from 1) of how many (`processes`).
-        What they complain of is written into `directory`."""
+        """Each process gets `spec` plus `process` (1-based) and `processes`.
+
+        Its stderr goes to a file in `directory`.
+        """
         self._module, self._spec = module, spec
         self._count, self._directory = processes, directory
         self._processes: list[asyncio.subprocess.Process] = []
@@ -36,11 +34,11 @@ class Clients:
     async def __aenter__(self) -> "Clients":
         try:
             for number in range(1, self._count + 1):
-                self._processes.append(await self._started(number))
+                self._processes.append(await self._spawn(number))
             for process in self._processes:
-                await self._answer(process)
+                await self._read_reply(process)
         except BaseException:
-            await self._end()
+            await self._stop()
             raise
         return self
 
@@ -50,17 +48,17 @@ class Clients:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        await self._end()
+        await self._stop()
 
-    async def all(self, **order: Any) -> list[Answer]:
-        """Tell all to do something; their answers. Raises CannotMeasure if one has ended."""
-        return await asyncio.gather(*(self._ask(p, order) for p in self._processes))
+    async def all(self, **command: Any) -> list[Answer]:
+        """Send a command to every process. Raises CannotMeasure if one has exited."""
+        return await asyncio.gather(*(self._send(p, command) for p in self._processes))
 
-    async def _started(self, number: int) -> asyncio.subprocess.Process:
+    async def _spawn(self, number: int) -> asyncio.subprocess.Process:
         spec = {**self._spec, "process": number, "processes": self._count}
         with self._log(number).open("ab") as log:
             return await asyncio.create_subprocess_exec(
-                *(sys.executable, "-P", "-m", self._module, json.dumps(spec)),
+                sys.executable, "-P", "-m", self._module, json.dumps(spec),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,
@@ -68,28 +66,28 @@ class Clients:
                 start_new_session=True,
             )
 
-    async def _ask(self, process: asyncio.subprocess.Process, order: dict[str, Any]) -> Answer:
+    async def _send(self, process: asyncio.subprocess.Process, command: dict[str, Any]) -> Answer:
         assert process.stdin is not None, "started with a pipe"
-        with suppress(ConnectionError):  # it has ended, which its answer will tell
-            process.stdin.write(json.dumps(order).encode() + b"\n")
-        return await self._answer(process)
+        with suppress(ConnectionError):  # _read_reply reports the exit
+            process.stdin.write(json.dumps(command).encode() + b"\n")
+        return await self._read_reply(process)
 
-    async def _answer(self, process: asyncio.subprocess.Process) -> Answer:
+    async def _read_reply(self, process: asyncio.subprocess.Process) -> Answer:
         assert process.stdout is not None, "started with a pipe"
         line = await process.stdout.readline()
         if not line:
             log = self._log(self._processes.index(process) + 1).read_text(errors="replace")
-            raise CannotMeasure(f"a client process ended:\n{log[-2000:]}")
-        answer: Answer = json.loads(line)
-        return answer
+            raise CannotMeasure(f"a client process exited; its log ends with:\n{log[-2000:]}")
+        reply: Answer = json.loads(line)
+        return reply
 
-    async def _end(self) -> None:
+    async def _stop(self) -> None:
         for process in self._processes:
             if process.returncode is None and process.stdin is not None:
                 process.stdin.close()
         for process in self._processes:
             try:
-                await asyncio.wait_for(process.wait(), END_S)
+                await asyncio.wait_for(process.wait(), STOP_TIMEOUT_S)
             except TimeoutError:
                 process.kill()
                 await process.wait()
@@ -99,14 +97,14 @@ class Clients:
 
 
 async def serve(obey: Callable[..., Awaitable[Answer]]) -> None:
-    """Be such a process: `obey(do, …)` each order until there are no more."""
+    """Answer each command on stdin with `handle_command(do, ...)`."""
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
-    _say({"ready": True})
+    _write_reply({"ready": True})
     while line := await reader.readline():
-        _say(await obey(**json.loads(line)))
+        _write_reply(await obey(**json.loads(line)))
 
 
-def _say(answer: Answer) -> None:
-    print(json.dumps(answer), flush=True)
+def _write_reply(reply: Answer) -> None:
+    print(json.dumps(reply), flush=True)

@@ -1,4 +1,4 @@
-"""Several things at a time; the first error stops the others and is raised."""
+"""Concurrency helpers. The first error cancels the other tasks and is re-raised."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
@@ -12,7 +12,7 @@ U = TypeVar("U")
 async def for_each(
     items: Iterable[T], do: Callable[[T], Awaitable[object]], *, in_flight: int
 ) -> None:
-    """Do all items in order of their start, a bounded number at a time."""
+    """Start `do` for each item in order, at most `in_flight` at a time."""
     todo = iter(items)
 
     async def worker() -> None:
@@ -25,7 +25,6 @@ async def for_each(
 
 
 async def both(one: Coroutine[Any, Any, T], other: Coroutine[Any, Any, U]) -> tuple[T, U]:
-    """What two of them say."""
     async with _group() as group:
         tasks = group.create_task(one), group.create_task(other)
     return tasks[0].result(), tasks[1].result()

@@ -1,4 +1,4 @@
-"""Loads over real connections: the one place where the bench opens the client library."""
+"""Opens put/get loads on a running cluster."""
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -13,12 +13,12 @@ READS: tuple[Reads, ...] = ("client", "server")
 async def loads_over(
     seeds: str, keys: int, value_bytes: int, *, table: str = "cart"
 ) -> AsyncIterator[dict[Reads, Load]]:
-    """One load per way to read, each on a connection of its own, with the same keys."""
+    """Yield one load per read mode, with shared keys and separate connections."""
     async with AsyncExitStack() as connections:
         loads: dict[Reads, Load] = {}
         for reads in READS:
             database = await connections.enter_async_context(connect(seeds, reads=reads))
-            over = database.table(table, codec=RAW)
+            handle = database.table(table, codec=RAW)
             first = next(iter(loads.values()), None)
-            loads[reads] = first.through(over) if first else Load(over, keys, value_bytes)
+            loads[reads] = first.with_table(handle) if first else Load(handle, keys, value_bytes)
         yield loads

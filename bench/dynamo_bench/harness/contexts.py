@@ -1,7 +1,4 @@
-"""Items with the newest context of each, so that a put replaces the put before it.
-
-So a record keeps one value however long a load goes on, unless two write it at a time.
-"""
+"""Caches each item's latest context, so that repeated puts do not create siblings."""
 
 import asyncio
 from typing import Any
@@ -14,31 +11,28 @@ FILL_PAUSE_S = 0.05
 
 
 class Kept:
-    """The items of one table that one client knows."""
-
     def __init__(self, table: Table, contexts: dict[Any, Any] | None = None) -> None:
-        """`contexts`: those of the same items over another connection."""
+        """Pass `contexts` to share the cache with another connection."""
         self.table = table
         self.contexts: dict[Any, Any] = {} if contexts is None else contexts
-        """By key and sort key: a context, or the item that was read, which makes one if asked."""
+        """By (key, sort key): a context, or a read item that computes its context lazily."""
 
     async def read(self, key: bytes, sort_key: bytes = b"") -> Item:
-        """What is there; the next put replaces it. Raises DynamoError."""
         item = await self.table.get(key, sort_key=sort_key)
         self.contexts[key, sort_key] = item
         return item
 
     async def put(self, key: bytes, value: bytes, sort_key: bytes = b"") -> None:
-        """Write in the place of what is known; what is not is read first. Raises DynamoError."""
-        place = key, sort_key
-        known = self.contexts.pop(place, None)  # stays away if the put fails: its fate is unknown
-        if known is None:
-            known = await self.table.get(key, sort_key=sort_key)
-        context = getattr(known, "context", known)
-        self.contexts[place] = await self.table.put(key, value, context=context, sort_key=sort_key)
+        """Overwrite the item, reading it first if no context is cached. Raises DynamoError."""
+        ref = key, sort_key
+        cached = self.contexts.pop(ref, None)  # a failed put may have applied: read again
+        if cached is None:
+            cached = await self.table.get(key, sort_key=sort_key)
+        context = getattr(cached, "context", cached)
+        self.contexts[ref] = await self.table.put(key, value, context=context, sort_key=sort_key)
 
     async def fill(self, key: bytes, value: bytes, sort_key: bytes = b"") -> None:
-        """Let there be one value of that size. Raises Unavailable after many tries."""
+        """Ensure that the item has one value of this size. Raises Unavailable after retries."""
         for tries_left in reversed(range(FILL_TRIES_MAX)):
             try:
                 item = await self.read(key, sort_key)

@@ -1,4 +1,4 @@
-"""The pages that a node serves over HTTP beside its frames: /metrics and /health."""
+"""Fetches and parses a node's /metrics and /health pages."""
 
 import asyncio
 from collections.abc import Callable
@@ -11,7 +11,7 @@ TIMEOUT_S = 2.0
 
 
 async def page(host: str, port: int, path: str) -> str | None:
-    """The body of a page; None unless it is there and all is well."""
+    """Return the response body, or None on any error or a status other than 200."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, port)

@@ -1,4 +1,4 @@
-"""On what, and beside what else, figures were measured."""
+"""Describes the hardware, software and system load behind a measurement."""
 
 import os
 import platform
@@ -10,7 +10,6 @@ from pathlib import Path
 
 
 def machine_facts() -> dict[str, object]:
-    """The machine and the moment, for the head of a report."""
     uptime_s = float(Path("/proc/uptime").read_text().split()[0])
     return {
         "date": datetime.now(UTC).isoformat(timespec="seconds"),
@@ -26,7 +25,6 @@ def machine_facts() -> dict[str, object]:
 
 
 def load_average() -> list[float]:
-    """Of the last 1, 5 and 15 minutes. Near zero before a run if the machine is ours alone."""
     return [round(load, 2) for load in os.getloadavg()]
 
 
@@ -38,9 +36,10 @@ def _processor() -> str:
 
 
 def _commit() -> str | None:
-    """Of the clone that this file is in, `-dirty` if more than that was measured, or of the one
-    that it was built from (`make compiled`); None: neither. One that is installed may lie within
-    somebody else's clone."""
+    """Return the commit of this checkout or compiled build, or None.
+
+    An installed package may sit inside an unrelated repository, so git must track these files.
+    """
     file = Path(__file__).parent
     if (built := file.with_name("commit")).exists():
         return built.read_text().strip() or None

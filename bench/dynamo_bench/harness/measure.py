@@ -1,7 +1,7 @@
-"""A closed loop and what it measured: N workers, each one operation after the other.
+"""Closed-loop measurement: each worker runs one operation after another.
 
-The loop adds to an operation one clock reading and one append; everything else is worked out
-afterwards. A failed operation counts under its error's kind and has no latency.
+The overhead per operation is one clock read and one append. Failures are counted by error kind and
+excluded from latencies.
 """
 
 import asyncio
@@ -16,21 +16,21 @@ from hdrh.histogram import HdrHistogram
 
 Operate = Callable[[], Awaitable[object]]
 Progress = Callable[[float], None]
-"""Told the share of the time that has passed, 0 to 1."""
+"""Receives the completed fraction, from 0 to 1."""
 
 LATENCY_US_MAX = 600_000_000
 SIGNIFICANT_DIGITS = 3
 ERROR_PAUSE_S = 0.005
-"""A worker whose operation failed waits this long, so that failures do not become a storm."""
+"""Pause after a failure, to avoid a retry storm."""
 
 PROGRESS_INTERVAL_S = 0.2
 
 
 class Figures(NamedTuple):
-    """What one cell of a benchmark showed."""
+    """Throughput, latency percentiles and errors of one measurement."""
 
     operations: int
-    """Those that succeeded."""
+    """Successful operations only."""
     seconds: float
     p50_ms: float
     p99_ms: float
@@ -40,17 +40,14 @@ class Figures(NamedTuple):
 
     @property
     def ops_per_s(self) -> float:
-        """Successful operations a second."""
         return self.operations / self.seconds if self.seconds else 0.0
 
     @property
     def failed_share(self) -> float:
-        """Of all operations, those that failed."""
         failed = sum(self.errors.values())
         return failed / (self.operations + failed) if failed else 0.0
 
     def as_json(self) -> dict[str, object]:
-        """The shape that scripts rely on."""
         return {
             "ops_per_s": round(self.ops_per_s, 1),
             "p50_ms": self.p50_ms,
@@ -62,15 +59,14 @@ class Figures(NamedTuple):
         }
 
     @classmethod
-    def from_json(cls, told: Mapping[str, Any]) -> "Figures":
-        """The reverse."""
-        return cls(*[told[name] for name in cls._fields])
+    def from_json(cls, document: Mapping[str, Any]) -> "Figures":
+        return cls(*[document[name] for name in cls._fields])
 
 
 async def closed_loop(
     workers: Sequence[Operate], seconds: float, progress: Progress | None = None
 ) -> Figures:
-    """Keep every worker busy for `seconds`; operations begun in time are waited for."""
+    """Run every worker for `seconds`, then wait for the operations in flight."""
     latencies = array("d")
     errors: Counter[str] = Counter()
     began = time.perf_counter()
@@ -82,12 +78,11 @@ async def closed_loop(
 
 
 def figures(latencies_s: Sequence[float], seconds: float, errors: Counter[str]) -> Figures:
-    """Put latencies into an HdrHistogram and read it off."""
     return figures_of(histogram_of(latencies_s), seconds, errors)
 
 
 def histogram_of(latencies_s: Sequence[float] = ()) -> HdrHistogram:
-    """Latencies in us; two such histograms can be added."""
+    """Return a histogram in microseconds."""
     histogram = HdrHistogram(1, LATENCY_US_MAX, SIGNIFICANT_DIGITS)
     for microseconds, count in Counter(round(s * 1e6) for s in latencies_s).items():
         histogram.record_value(min(max(microseconds, 1), LATENCY_US_MAX), count)
@@ -95,7 +90,6 @@ def histogram_of(latencies_s: Sequence[float] = ()) -> HdrHistogram:
 
 
 def figures_of(histogram: HdrHistogram, seconds: float, errors: Counter[str]) -> Figures:
-    """What a histogram says."""
 
     def percentile_ms(percentile: float) -> float:
         return round(float(histogram.get_value_at_percentile(percentile)) / 1e3, 3)
@@ -130,7 +124,7 @@ async def _work(
 
 @asynccontextmanager
 async def ticking(progress: Progress | None, seconds: float) -> AsyncIterator[None]:
-    """Tell how much of the time has passed, while inside."""
+    """Report the elapsed fraction of `seconds` while the context is open."""
     began = time.perf_counter()
 
     async def tick(progress: Progress) -> None:

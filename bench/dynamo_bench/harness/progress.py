@@ -1,4 +1,4 @@
-"""What goes on, for a person at a terminal; nothing for a script."""
+"""Progress output on stderr, shown only on a terminal."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -15,7 +15,7 @@ REDRAW_INTERVAL_S = 0.2
 
 @contextmanager
 def progress_bar(title: str) -> Iterator[Report | None]:
-    """Give what to report a share of 1 to, or None if standard error is no terminal."""
+    """Yield a callback for the completed fraction, or None if stderr is not a terminal."""
     console = SafeConsole(stderr=True)
     if not console.is_terminal:
         yield None
@@ -45,7 +45,7 @@ def progress_bar(title: str) -> Iterator[Report | None]:
 
 
 def steps() -> Callable[[str], None]:
-    """What to tell the present step to. A line each: nothing moves while something is measured."""
+    """Return a logger that prints one line per step; animation would disturb measurements."""
     console = SafeConsole(stderr=True)
 
     def show(step: str) -> None:

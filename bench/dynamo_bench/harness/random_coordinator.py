@@ -1,10 +1,7 @@
-"""Puts and gets through whichever node chance picks.
+"""Sends each request to a random node, like a load balancer that does not know the ring.
 
-    worker ─▶ one of all nodes, another one each time ─▶ an owner of the item ─▶ the others
-
-So do applications behind a balancer, which do not know the ring. In a strong table the client
-library sends all changes of an item to one node, which then needs one round trip each; here its
-ballot is taken from it between any two.
+This is the worst case for strong tables. The client library sends an item's writes to one node,
+which keeps its ballot and needs one round trip; here coordinators keep preempting each other.
 """
 
 import asyncio
@@ -25,35 +22,30 @@ ANY_VERSION = -1
 TIMEOUT_MS = 5000
 
 
-class Seen(NamedTuple):
-    """What a get found."""
-
+class ReadResult(NamedTuple):
     values: tuple[bytes, ...]
     context: bytes
 
     @property
     def found(self) -> bool:
-        """Whether there is any value."""
         return bool(self.values)
 
 
 class Anyone:
-    """A link to each node of a cluster."""
-
     def __init__(self, seeds: str, table: TableId, seed: int = 0) -> None:
-        """`seeds`: HOST:PORT of every node, separated by commas; `seed`: of the choices."""
-        self._places = [place.rpartition(":") for place in seeds.split(",")]
+        """`seeds` lists HOST:PORT of every node, comma-separated; `seed` seeds the RNG."""
+        self._addresses = [address.rpartition(":") for address in seeds.split(",")]
         self._table, self._chance = table, random.Random(seed)
         self._numbers, self._session = count(1), random.getrandbits(64)
-        self._open: dict[int, asyncio.Future[Any]] = {}
+        self._pending: dict[int, asyncio.Future[Any]] = {}
         self._links: list[Link] = []
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> "Anyone":
         hello = Hello("client", "dynamo-bench", b"")
-        callbacks = Callbacks(lambda _: hello, lambda *_: None, self._answered, self._lost)
+        callbacks = Callbacks(lambda _: hello, lambda *_: None, self._on_messages, self._lost)
         links = await self._stack.enter_async_context(LinkSet(callbacks))
-        for host, _, port in self._places:
+        for host, _, port in self._addresses:
             self._links.append(await links.dial(host, int(port)))
         return self
 
@@ -66,47 +58,47 @@ class Anyone:
         await self._stack.aclose()
 
     async def put(self, key: bytes, value: bytes) -> None:
-        """Write a value into a strong table, whatever is there. Raises DynamoError."""
-        changed = (self._table, key, b"", ANY_VERSION, value, self._operation())
-        await self._told(StrongPut(STRONG_PUT, next(self._numbers), TIMEOUT_MS, 0, *changed))
+        """Write to a strong table unconditionally. Raises DynamoError."""
+        body = (self._table, key, b"", ANY_VERSION, value, self._operation())
+        await self._request(StrongPut(STRONG_PUT, next(self._numbers), TIMEOUT_MS, 0, *body))
 
-    async def get(self, key: bytes, *, r: int | None = None, sort_key: bytes = b"") -> Seen:
-        """Read an item of any other table. Raises DynamoError."""
-        where = (next(self._numbers), TIMEOUT_MS, 0, self._table, key, sort_key)
-        told = await self._told(Get(GET, *where, r or 0))
-        return Seen(told.payloads, told.context)
+    async def get(self, key: bytes, *, r: int | None = None, sort_key: bytes = b"") -> ReadResult:
+        """Read from an eventually consistent table. Raises DynamoError."""
+        header = (next(self._numbers), TIMEOUT_MS, 0, self._table, key, sort_key)
+        response = await self._request(Get(GET, *header, r or 0))
+        return ReadResult(response.payloads, response.context)
 
     async def replace(
         self, key: bytes, value: bytes, context: bytes | None, sort_key: bytes = b""
     ) -> bytes:
-        """Write one there, in the place of what `context` covers; the next. Raises DynamoError."""
-        where = (next(self._numbers), TIMEOUT_MS, 0, self._table, key, sort_key)
-        told = await self._told(Put(PUT, *where, context, value, self._operation(), 0))
-        return bytes(told.context)
+        """Write to an eventually consistent table; return the new context. Raises DynamoError."""
+        header = (next(self._numbers), TIMEOUT_MS, 0, self._table, key, sort_key)
+        response = await self._request(Put(PUT, *header, context, value, self._operation(), 0))
+        return bytes(response.context)
 
     def _operation(self) -> OperationId:
         stamp = Stamp((time.time_ns() // 1_000_000) << 16)
         return operation_id(stamp, self._session, next(self._numbers))
 
-    async def _told(self, message: Message) -> Any:
-        """Of one of the nodes, which answers before the deadline in the message."""
+    async def _request(self, message: Message) -> Any:
+        """Needs no local timeout: the node responds by the deadline in the message."""
         if not self._links:
-            raise ConnectionError("no node is left")
-        self._open[message[1]] = answer = asyncio.get_running_loop().create_future()
+            raise ConnectionError("lost the connections to all nodes")
+        self._pending[message[1]] = future = asyncio.get_running_loop().create_future()
         self._chance.choice(self._links).send(tuple(message))
-        told = await answer
-        if isinstance(told, Failed):
-            raise failure_of(told).error()
-        return told
+        response = await future
+        if isinstance(response, Failed):
+            raise failure_of(response).error()
+        return response
 
-    def _answered(self, link: Link, messages: list[Message]) -> None:
+    def _on_messages(self, link: Link, messages: list[Message]) -> None:
         for message in messages:
-            if (answer := self._open.pop(message[1], None)) is not None:
-                answer.set_result(parse(message))
+            if (future := self._pending.pop(message[1], None)) is not None:
+                future.set_result(parse(message))
 
     def _lost(self, link: Link, reason: str | None) -> None:
         if link in self._links:
             self._links.remove(link)
-        for answer in self._open.values():
-            answer.set_exception(ConnectionError(reason or "a node hung up"))
-        self._open.clear()
+        for future in self._pending.values():
+            future.set_exception(ConnectionError(reason or "a node closed the connection"))
+        self._pending.clear()

@@ -1,14 +1,8 @@
-"""What one measurement showed, and all that one must know to judge it: a JSON document each.
+"""A benchmark result and its JSON file format.
 
-    traffic   what was asked of the cluster, and how: closed loop, or by the clock
-    setup     of what it was asked: N, R, W, nodes, and what was wrong with them meanwhile
-    kinds     rate, latencies and errors of each kind of operation, with its whole histogram
-    curve     how stale reads were
-    machine   where, when, by which commit
-
-In the document the fields of `traffic` and `setup` stand side by side, with the figures of all
-operations together: `jq '.workload, .n, .r, .w, .ops_per_s, .p99_ms' cells/*.json`. Latencies count
-from the moment at which an operation was meant to begin.
+The fields of `traffic` and `setup` and the totals are flattened into the top level: `jq '.workload,
+.n, .r, .w, .ops_per_s, .p99_ms' cells/*.json`. Latencies are measured from each operation's
+scheduled start.
 """
 
 import json
@@ -27,131 +21,110 @@ from dynamo_bench.workloads.ladder import Rung
 FORMAT = 1
 READING = ("read", "scan")
 WRITING = ("update", "insert", "modify")
-"""Kinds of operations. `modify` reads an item and writes it."""
+"""Operation kinds; `modify` is a read-modify-write."""
 Fault = Literal["none", "node-down", "slow-node", "lossy", "zone-cut"]
-"""`dynamo_bench.tuning.sweep.network_faults` says what they are."""
+"""Defined in `dynamo_bench.tuning.sweep.network_faults`."""
 STEADY = (0.8, 1.25)
-"""The median latency of the second half beside that of the first; outside it was still changing."""
+"""The range of `drift` that counts as steady state."""
 
 
 class BadCell(ValueError):
-    """A file that is no measurement; the message says why."""
+    """A file does not contain a valid benchmark result."""
 
 
 class Traffic(NamedTuple):
-    """What was asked, and how."""
-
     workload: str
     table: str
     keys: int
-    """Items that were there before."""
+    """Items written before the run."""
     value_bytes: int
-    """Of an item in the mean."""
+    """Mean value size."""
     processes: int
-    """Clients."""
     concurrency: int | None
-    """Of a closed loop: so many operations at a time, over all processes."""
+    """Closed loop: operations in flight across all processes."""
     rate: float | None
-    """Of an open loop: so many operations a second, whatever becomes of those before."""
+    """Open loop: operations per second."""
     reads: str
-    """Who asks the replicas for a read: the `client` itself, or a node (`server`)."""
+    """Who coordinates reads: `client` or `server`."""
     warm_up_s: float
-    """Before anything was measured."""
     distribution: str | None = None
-    """How items were chosen; None: as the workload has it."""
+    """Key distribution; None for the workload's default."""
     file: str | None = None
-    """Where it was taken from, if it was."""
+    """The source trace, if any."""
     speed_up: float | None = None
-    """Of a replay: so many times as fast as it was."""
+    """Replay speed relative to the trace."""
     duration_s: float | None = None
-    """For how long operations were begun; the last may end much later, or none succeed."""
+    """How long operations were issued; the last may finish much later."""
 
 
 class Setup(NamedTuple):
-    """Of what it was asked."""
-
     nodes: int
     n: int
     r: int
     w: int
     sloppy: bool
     durability: str | None
-    """`fsync` or `memory`; None: not known."""
+    """None if unknown."""
     fault: Fault = "none"
-    """From before the warm-up on."""
+    """Active from before the warm-up."""
     delays: str = "none"
-    """The name of the delays between zones."""
+    """Name of the inter-zone delay matrix."""
 
 
 class Kind(NamedTuple):
-    """All operations of one kind."""
-
     figures: Figures
     histogram: str
-    """Of the latencies in us: `HdrHistogram.decode` reads it."""
+    """Latencies in microseconds, for `HdrHistogram.decode`."""
 
     def as_json(self) -> dict[str, Any]:
-        """Side by side."""
         return {**self.figures.as_json(), "histogram": self.histogram}
 
     @classmethod
-    def from_json(cls, told: Mapping[str, Any]) -> "Kind":
-        """The reverse."""
-        return cls(Figures.from_json(told), told["histogram"])
+    def from_json(cls, document: Mapping[str, Any]) -> "Kind":
+        return cls(Figures.from_json(document), document["histogram"])
 
 
 class Cell(NamedTuple):
-    """One measurement."""
-
     traffic: Traffic
     setup: Setup
     kinds: Mapping[str, Kind]
-    """By `READING` and `WRITING`; only those that the workload has."""
+    """By operation kind, for the kinds in the workload."""
     drift: float
     """The median latency of the second half divided by that of the first."""
     sibling_share: float
-    """Of all items read, those with more than one value."""
+    """Fraction of items read that had siblings."""
     capacity_per_s: float | None
-    """The most that closed loops reached just after; None: not measured."""
+    """Peak closed-loop throughput, if measured."""
     curve: Curve | None
-    """How stale reads were; None: not measured."""
     machine: Mapping[str, Any]
-    """As `machine_facts` tells it."""
     ladder: tuple[Rung, ...] = ()
-    """Those closed loops, with ever more in flight."""
+    """The closed-loop runs behind `capacity_per_s`."""
 
     @property
     def total(self) -> Figures:
-        """Of all operations."""
-        return self.of(self.kinds)
+        return self.stats_for(self.kinds)
 
     @property
     def reading(self) -> Figures:
-        """Of those that only read."""
-        return self.of(READING)
+        return self.stats_for(READING)
 
     @property
     def writing(self) -> Figures:
-        """Of the others."""
-        return self.of(WRITING)
+        return self.stats_for(WRITING)
 
     @property
     def failed_share(self) -> float:
-        """Of all operations, those that ended in an error."""
         return self.total.failed_share
 
     @property
     def is_steady(self) -> bool:
-        """Whether the second half was like the first."""
         least, most = STEADY
         return least <= self.drift <= most
 
-    def of(self, names: Iterable[str]) -> Figures:
-        """Of some kinds together."""
+    def stats_for(self, names: Iterable[str]) -> Figures:
         return figures_together(self.kinds[name] for name in names if name in self.kinds)
 
     def as_json(self) -> dict[str, Any]:
-        """The document."""
         return {
             "format": FORMAT,
             **self.traffic._asdict(),
@@ -169,32 +142,32 @@ class Cell(NamedTuple):
         }
 
     @classmethod
-    def from_json(cls, told: Mapping[str, Any]) -> "Cell":
-        """The reverse. Raises BadCell for a document of another format."""
-        if told.get("format") != FORMAT:
-            raise BadCell(f"format {told.get('format')}, not {FORMAT}")
+    def from_json(cls, document: Mapping[str, Any]) -> "Cell":
+        """Raises BadResultFile for an unsupported format version."""
+        if document.get("format") != FORMAT:
+            raise BadCell(f"format {document.get('format')}, not {FORMAT}")
         return cls(
-            Traffic(**{name: told[name] for name in Traffic._fields if name in told}),
-            Setup(*[told[name] for name in Setup._fields]),
-            {name: Kind.from_json(kind) for name, kind in told["kinds"].items()},
-            told["drift"],
-            told["sibling_share"],
-            told["capacity_per_s"],
-            Curve.from_json(told["curve"]) if told["curve"] else None,
-            told["machine"],
-            tuple(Rung(**rung) for rung in told.get("ladder", ())),
+            Traffic(**{name: document[name] for name in Traffic._fields if name in document}),
+            Setup(*[document[name] for name in Setup._fields]),
+            {name: Kind.from_json(kind) for name, kind in document["kinds"].items()},
+            document["drift"],
+            document["sibling_share"],
+            document["capacity_per_s"],
+            Curve.from_json(document["curve"]) if document["curve"] else None,
+            document["machine"],
+            tuple(Rung(**rung) for rung in document.get("ladder", ())),
         )
 
     @classmethod
     def load(cls, file: Path) -> "Cell":
-        """Read it back. Raises BadCell, OSError."""
+        """Raises BadResultFile or OSError."""
         try:
             return cls.from_json(read_json(file))
         except (AttributeError, KeyError, TypeError, ValueError) as error:
-            raise BadCell(f"{file} is no measurement: {error}") from error
+            raise BadCell(f"{file} is not a benchmark result: {error}") from error
 
     def save(self, file: Path) -> None:
-        """Write it, all at once: whoever finds the file finds it whole."""
+        """Write the file atomically."""
         file.parent.mkdir(parents=True, exist_ok=True)
         unfinished = file.with_suffix(".unfinished")
         unfinished.write_text(json.dumps(self.as_json(), indent=1))
@@ -202,7 +175,6 @@ class Cell(NamedTuple):
 
 
 def figures_together(kinds: Iterable[Kind]) -> Figures:
-    """Of several kinds of one measurement."""
     histogram, errors, seconds = histogram_of(), Counter[str](), 0.0
     for kind in kinds:
         histogram.add(HdrHistogram.decode(kind.histogram))
@@ -212,5 +184,5 @@ def figures_together(kinds: Iterable[Kind]) -> Figures:
 
 
 def load_cells(directory: Path) -> list[Cell]:
-    """All measurements of a directory, by their files' names. Raises as `Cell.load`."""
+    """Load every JSON file in the directory, sorted by name."""
     return [Cell.load(file) for file in sorted(directory.glob("*.json"))]

@@ -1,1 +1,1 @@
-"""Other stores under the load that ours is measured with, through their ordinary Python clients."""
+"""Runs the same load against other stores, through their usual Python clients."""

@@ -1,4 +1,4 @@
-"""Any endpoint that speaks DynamoDB's protocol: ScyllaDB Alternator, DynamoDB local, Amazon's."""
+"""Adapter for a DynamoDB-compatible endpoint, such as DynamoDB local or ScyllaDB Alternator."""
 
 from contextlib import AsyncExitStack
 from typing import Any
@@ -9,23 +9,22 @@ TABLE = "dynamo-bench"
 REGION = "us-east-1"
 
 
-async def opened(stack: AsyncExitStack, wanted: Wanted) -> Peer:
-    """Raises Absent, CannotMeasure, and what the client raises."""
-    if wanted.dynamodb is None:
+async def opened(stack: AsyncExitStack, options: Wanted) -> Peer:
+    if options.dynamodb is None:
         raise Absent("name a running endpoint: --dynamodb http://HOST:PORT")
     session, config = client("aiobotocore.session"), client("aiobotocore.config")
-    how = config.AioConfig(
-        max_pool_connections=wanted.in_flight,
+    client_config = config.AioConfig(
+        max_pool_connections=options.in_flight,
         connect_timeout=TIMEOUT_S,
         read_timeout=TIMEOUT_S,
         retries={"total_max_attempts": 1},
     )
-    made = session.get_session().create_client(
-        "dynamodb", endpoint_url=wanted.dynamodb, region_name=REGION, config=how
+    client_context = session.get_session().create_client(
+        "dynamodb", endpoint_url=options.dynamodb, region_name=REGION, config=client_config
     )
-    database = await stack.enter_async_context(made)
-    await database.list_tables()  # nobody there, or no credentials: waiting would not help
-    await until(lambda: _table(database), wanted.dynamodb)
+    database = await stack.enter_async_context(client_context)
+    await database.list_tables()  # fail fast on a wrong endpoint or missing credentials
+    await until(lambda: _ensure_table(database), options.dynamodb)
 
     async def get(key: bytes) -> object:
         return await database.get_item(
@@ -38,24 +37,24 @@ async def opened(stack: AsyncExitStack, wanted: Wanted) -> Peer:
 
     return Peer(
         name="DynamoDB",
-        writes="the endpoint says so; its protocol tells neither of disks nor of servers",
+        writes="the endpoint responds; the protocol does not expose its durability",
         reads="strongly consistent",
-        chosen="ConsistentRead, because ours sees every acknowledged write as well",
+        chosen="ConsistentRead, to match a strict dynamo-kv table",
         get=get,
         put=put,
     )
 
 
-async def _table(database: Any) -> None:
-    """Let it be there, and active."""
-    there = await database.list_tables()
-    if TABLE not in there["TableNames"]:
+async def _ensure_table(database: Any) -> None:
+    """Create the table if needed. Raises LookupError until it is active."""
+    existing = await database.list_tables()
+    if TABLE not in existing["TableNames"]:
         await database.create_table(
             TableName=TABLE,
             BillingMode="PAY_PER_REQUEST",
             AttributeDefinitions=[{"AttributeName": "key", "AttributeType": "B"}],
             KeySchema=[{"AttributeName": "key", "KeyType": "HASH"}],
         )
-    told = await database.describe_table(TableName=TABLE)
-    if told["Table"]["TableStatus"] != "ACTIVE":
+    description = await database.describe_table(TableName=TABLE)
+    if description["Table"]["TableStatus"] != "ACTIVE":
         raise LookupError("the table is not active yet")

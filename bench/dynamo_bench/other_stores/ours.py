@@ -1,4 +1,4 @@
-"""dynamo-kv itself, by the same driver."""
+"""Adapter that starts a three-node dynamo-kv cluster."""
 
 from contextlib import AsyncExitStack
 from importlib.metadata import version
@@ -10,16 +10,15 @@ from dynamo_bench.paper.clusters import started
 from dynamo_client import RAW, connect
 
 
-async def opened(stack: AsyncExitStack, wanted: Wanted) -> Peer:
-    """Raises CannotMeasure."""
-    nodes = await started(stack, wanted.directory, SERVERS)
+async def opened(stack: AsyncExitStack, options: Wanted) -> Peer:
+    nodes = await started(stack, options.directory, SERVERS)
     database = await stack.enter_async_context(connect(*nodes.seeds))
     table = database.table(STRICT, codec=RAW)
     return Peer(
         name=f"dynamo-kv {version('dynamo-kv')}",
         writes="two of three nodes have it on disk",
         reads="two of three nodes",
-        chosen="a strict table: no node stands in for an owner, as none does in the others",
+        chosen="a strict table: the other stores have no fallback nodes either",
         get=table.get,
         put=Kept(table).put,
     )

@@ -18,28 +18,27 @@ from dynamo_bench.other_stores.peer import (
 
 DURABLE = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
 REPLICAS = 1
-"""That a write waits for: with the primary these are two of three, as with ours."""
+"""Replicas to WAIT for. With the primary this matches W = 2."""
 
 
 class NotReplicated(Exception):
-    """No replica had a write in time."""
+    """Too few replicas acknowledged a write in time."""
 
 
-async def opened(stack: AsyncExitStack, wanted: Wanted) -> Peer:
-    """Raises Absent, CannotMeasure."""
+async def opened(stack: AsyncExitStack, options: Wanted) -> Peer:
     redis = client("redis.asyncio")
     command = program("redis-server", "redis-server")
     ports = free_ports(SERVERS)
     for number, port in enumerate(ports):
-        place = wanted.directory / f"redis-{number}"
-        place.mkdir()
-        follows = ("--replicaof", HOST, str(ports[0])) if number else ()
-        at = ("--bind", HOST, "--port", str(port), "--dir", str(place))
-        await serving(stack, place / "log", [command, *at, *DURABLE, *follows])
+        directory = options.directory / f"redis-{number}"
+        directory.mkdir()
+        replica_flags = ("--replicaof", HOST, str(ports[0])) if number else ()
+        listen_flags = ("--bind", HOST, "--port", str(port), "--dir", str(directory))
+        await serving(stack, directory / "log", [command, *listen_flags, *DURABLE, *replica_flags])
     primary = redis.Redis(
         host=HOST,
         port=ports[0],
-        max_connections=wanted.in_flight + 1,
+        max_connections=options.in_flight + 1,
         socket_timeout=TIMEOUT_S,
     )
     stack.push_async_callback(primary.aclose)
@@ -49,7 +48,7 @@ async def opened(stack: AsyncExitStack, wanted: Wanted) -> Peer:
         name=f"Redis {version}",
         writes="the primary has it on disk, one replica in memory",
         reads="the primary alone",
-        chosen="appendfsync always instead of every second, since ours syncs before it answers; "
+        chosen="appendfsync always to match dynamo-kv's durability; "
         "WAIT 1, so that two of three servers have a write; hiredis as the parser",
         get=primary.get,
         put=lambda key, value: written(primary, key, value, REPLICAS),
@@ -57,10 +56,10 @@ async def opened(stack: AsyncExitStack, wanted: Wanted) -> Peer:
 
 
 async def written(primary: Any, key: bytes, value: bytes, replicas: int) -> None:
-    """Both commands in one message. Raises NotReplicated, and what the client raises."""
-    both = primary.pipeline(transaction=False)
-    both.set(key, value)
-    both.execute_command("WAIT", replicas, round(TIMEOUT_S * 1000 / 2))
-    _, reached = await both.execute()
+    """Pipeline SET and WAIT. Raises NotReplicated."""
+    pipeline = primary.pipeline(transaction=False)
+    pipeline.set(key, value)
+    pipeline.execute_command("WAIT", replicas, round(TIMEOUT_S * 1000 / 2))
+    _, reached = await pipeline.execute()
     if reached < replicas:
         raise NotReplicated(f"{reached} of {replicas} replicas")

@@ -1,1 +1,1 @@
-"""The experiments of the Dynamo paper (DeCandia et al., SOSP 2007) on this store, by name."""
+"""The experiments of the Dynamo paper (DeCandia et al., SOSP 2007), run on this store."""

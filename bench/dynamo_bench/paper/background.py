@@ -1,9 +1,6 @@
-"""What clients feel of repairs, with and without the governor (section 6.5).
+"""Client latency during repair, with and without the background throttle (section 6.5).
 
-    n3 dies · many keys are written · n3 is back, and copies them while clients go on by the clock
-
-The governor lets background work take less of a node as soon as clients wait for longer. Without
-it (`background_share_min: 1`) repairs take all that they can, whatever clients feel.
+The throttle slows repair when client latency rises; `background_share_min: 1` disables it.
 """
 
 import asyncio
@@ -20,74 +17,71 @@ from dynamo_bench.paper.clusters import middle
 from dynamo_bench.paper.document import Column, Found, Table, Value
 from dynamo_bench.paper.plan import Plan
 from dynamo_bench.suites.catch_up import CaughtUp, filled, under_load
-from dynamo_bench.suites.catch_up import Plan as Behind
+from dynamo_bench.suites.catch_up import CatchUpPlan
 
 KEYS, VALUE_BYTES, RATE = 20_000, 512, 300.0
-WAYS = {"with the governor": {}, "without it": {"background_share_min": 1}}
+VARIANTS = {"with the governor": {}, "without it": {"background_share_min": 1}}
 
 
 class Return(NamedTuple):
-    """One node that came back."""
-
     calm: Figures
     caught_up: CaughtUp
     meanwhile: Figures
 
 
 async def background(plan: Plan, directory: Path) -> Found:
-    """Both ways in turn, each time on a cluster of its own."""
+    """Measure both variants alternately, each time on a fresh cluster."""
     machine = machine_facts()
-    found: dict[str, list[Return]] = {way: [] for way in WAYS}
-    behind = Behind(keys=KEYS, value_bytes=VALUE_BYTES, rate=RATE, calm_s=plan.seconds)
+    results: dict[str, list[Return]] = {variant: [] for variant in VARIANTS}
+    catch_up_plan = CatchUpPlan(keys=KEYS, value_bytes=VALUE_BYTES, rate=RATE, calm_s=plan.seconds)
     for number in range(1, plan.rounds + 1):
-        for way, limits in WAYS.items():
-            plan.tell(f"round {number}/{plan.rounds}, {way}")
-            own = Path(tempfile.mkdtemp(dir=directory))
-            async with filled(own, behind, limits) as (nodes, table, load):
-                returned = await under_load(nodes, table, load, behind, plan.tell)
-            found[way].append(Return(*returned))
-            await asyncio.to_thread(shutil.rmtree, own)
+        for variant, limits in VARIANTS.items():
+            plan.tell(f"round {number}/{plan.rounds}, {variant}")
+            scratch = Path(tempfile.mkdtemp(dir=directory))
+            async with filled(scratch, catch_up_plan, limits) as (nodes, table, load):
+                recovery = await under_load(nodes, table, load, catch_up_plan, plan.tell)
+            results[variant].append(Return(*recovery))
+            await asyncio.to_thread(shutil.rmtree, scratch)
     return Found(
         name="background",
-        title="Background work with and without the governor",
+        title="Background work with and without throttling",
         section="Section 6.5",
-        paper="Background tasks get slices of a node only as far as the latencies of clients' "
-        "requests allow. The paper has no figures for it.",
-        how=f"Three nodes on this machine, N = 3, R = W = 2, fsync, {RATE:.0f} operations a second "
-        f"by the clock, half of them puts. One node dies, {KEYS:,} keys of {VALUE_BYTES} bytes are "
-        f"written, it returns and copies them. Medians of {plan.rounds} returns each way. "
-        "So light a load hardly feels repairs, and the governor only makes them longer; "
-        "`dynamo-bench behind` raises the load meanwhile, which is what it is for.",
-        tables=[table_of(found)],
+        paper="Background tasks get resources only while the latency of client requests allows it. "
+        "The paper gives no figures.",
+        how=f"Three local nodes, N = 3, R = W = 2, fsync, an open loop of {RATE:.0f} operations/s, "
+        f"half of them puts. One node is killed, misses {KEYS:,} keys of {VALUE_BYTES} bytes, "
+        f"restarts and catches up. Medians of {plan.rounds} recoveries per variant. "
+        "Repair barely affects a load this light, so the throttle only prolongs it; "
+        "`dynamo-bench behind` tests the throttle with a load spike.",
+        tables=[table_of(results)],
         machine=machine,
         measured={
-            way: [
+            variant: [
                 {
                     "calm": each.calm.as_json(),
                     "meanwhile": each.meanwhile.as_json(),
                     "caught_up": each.caught_up._asdict(),
                 }
-                for each in returns
+                for each in recoveries
             ]
-            for way, returns in found.items()
+            for variant, recoveries in results.items()
         },
     )
 
 
-def table_of(found: Mapping[str, Sequence[Return]]) -> Table:
-    """A line for each way."""
+def table_of(results: Mapping[str, Sequence[Return]]) -> Table:
     rows: list[list[Value]] = []
-    for way, returns in found.items():
-        calm, meanwhile = [r.calm for r in returns], [r.meanwhile for r in returns]
+    for variant, recoveries in results.items():
+        calm, meanwhile = [r.calm for r in recoveries], [r.meanwhile for r in recoveries]
         tails = middle(calm, "p99_ms"), middle(meanwhile, "p99_ms"), middle(meanwhile, "p999_ms")
-        seconds = median(each.caught_up.seconds for each in returns)
-        rows.append([way, *tails, middle(meanwhile, "failed_share"), seconds])
+        seconds = median(each.caught_up.seconds for each in recoveries)
+        rows.append([variant, *tails, middle(meanwhile, "failed_share"), seconds])
     columns = [
         Column("background work"),
         Column("99th before, ms", ".1f"),
-        Column("99th meanwhile, ms", ".1f"),
-        Column("99.9th meanwhile, ms", ".1f"),
+        Column("99th during, ms", ".1f"),
+        Column("99.9th during, ms", ".1f"),
         Column("failed", ".2%"),
-        Column("equal again after, s", ".1f"),
+        Column("catch-up time, s", ".1f"),
     ]
-    return Table("What clients feel of repairs", columns, rows)
+    return Table("Client latency during repair", columns, rows)

@@ -1,4 +1,4 @@
-"""docs/paper.md: all experiments that a directory has, in the order of their names here."""
+"""Assembles saved experiments into one Markdown page."""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -17,18 +17,17 @@ processor: compare the lines of a table with each other, not with the paper's mi
 
 
 def found_in(directory: Path, names: Iterable[str]) -> list[Found]:
-    """Those that are there. Raises BadCell for a file that is none, OSError."""
-    found = []
+    """Load the named experiments that exist. Raises BadResultFile or OSError."""
+    experiments = []
     for name in names:
         file = directory / f"{name}.json"
         if file.exists():
             try:
-                found.append(Found.from_json(read_json(file)))
+                experiments.append(Found.from_json(read_json(file)))
             except (KeyError, TypeError, ValueError) as error:
-                raise BadCell(f"{file} is no experiment: {error}") from error
-    return found
+                raise BadCell(f"{file} is not an experiment result: {error}") from error
+    return experiments
 
 
 def page(experiments: Iterable[Found]) -> str:
-    """The whole text."""
     return "\n".join([HEAD, *(each.as_markdown() for each in experiments)])

@@ -1,9 +1,7 @@
-"""Durable writes beside buffered ones (section 6.1, figure 5).
+"""Durable versus buffered writes (section 6.1, figure 5), on two clusters.
 
-    fsync      put ─▶ log ─▶ disk ─▶ acknowledged
-    interval   put ─▶ log ─▶ acknowledged · · · disk, so many ms later
-
-Two clusters, measured in turn.
+fsync      put ─▶ log ─▶ disk ─▶ acknowledged
+interval   put ─▶ log ─▶ acknowledged · · · disk, on a timer
 """
 
 import asyncio
@@ -24,24 +22,23 @@ from dynamo_client import RAW, connect
 NODES = 3
 KEYS, VALUE_BYTES = 5000, 1024
 IN_FLIGHT = (8, 64)
-WAYS: dict[str, Durability] = {"durable": "fsync", "buffered": "interval"}
+VARIANTS: dict[str, Durability] = {"durable": "fsync", "buffered": "interval"}
 
-Measured = Mapping[tuple[str, int], list[Figures]]
-"""By the way and how many puts were in flight; one for each round."""
+Results = Mapping[tuple[str, int], list[Figures]]
+"""By variant and concurrency, one per round."""
 
 
 async def buffering(plan: Plan, directory: Path) -> Found:
-    """Both ways, at a low and at a high load."""
     machine = machine_facts()
     async with AsyncExitStack() as stack:
         loads = {}
-        for way, durability in WAYS.items():
-            plan.tell(f"starting {NODES} nodes, {way}")
+        for variant, durability in VARIANTS.items():
+            plan.tell(f"starting {NODES} nodes, {variant}")
             nodes = await started(stack, directory, NODES, durability=durability)
             database = await stack.enter_async_context(connect(*nodes.seeds))
-            loads[way] = Load(database.table(STRICT, codec=RAW), KEYS, VALUE_BYTES)
-            await loads[way].fill()
-        found = await _in_turn(loads, plan)
+            loads[variant] = Load(database.table(STRICT, codec=RAW), KEYS, VALUE_BYTES)
+            await loads[variant].fill()
+        results = await _measure_rounds(loads, plan)
     return Found(
         name="buffering",
         title="Durable and buffered writes",
@@ -53,33 +50,33 @@ async def buffering(plan: Plan, directory: Path) -> Found:
         "bytes; one syncs each group of writes before it acknowledges them (`durability: fsync`), "
         "the other ten times a second (`interval`). "
         f"Medians of {plan.rounds} rounds of {plan.seconds:g} s, in turn.",
-        tables=[table_of(found)],
+        tables=[table_of(results)],
         machine=machine,
         measured={
-            f"{way} {many}": [f.as_json() for f in each] for (way, many), each in found.items()
+            f"{variant} {in_flight}": [f.as_json() for f in each]
+            for (variant, in_flight), each in results.items()
         },
     )
 
 
-async def _in_turn(loads: Mapping[str, Load], plan: Plan) -> Measured:
-    found: dict[tuple[str, int], list[Figures]] = {}
+async def _measure_rounds(loads: Mapping[str, Load], plan: Plan) -> Results:
+    results: dict[tuple[str, int], list[Figures]] = {}
     for number in range(1, plan.rounds + 1):
-        for many in IN_FLIGHT:
-            for way, load in loads.items():
-                plan.tell(f"round {number}/{plan.rounds}, {way} puts, {many} in flight")
+        for in_flight in IN_FLIGHT:
+            for variant, load in loads.items():
+                plan.tell(f"round {number}/{plan.rounds}, {variant} puts, {in_flight} in flight")
                 await asyncio.sleep(plan.settle_s)
-                figures = await load.measure("put", concurrency=many, seconds=plan.seconds)
-                found.setdefault((way, many), []).append(figures)
-    return found
+                figures = await load.measure("put", concurrency=in_flight, seconds=plan.seconds)
+                results.setdefault((variant, in_flight), []).append(figures)
+    return results
 
 
-def table_of(found: Measured) -> Table:
-    """A line for each load and way; `times` is what durability costs."""
+def table_of(results: Results) -> Table:
     rows: list[list[Value]] = []
-    for (way, many), measured in found.items():
-        tail, buffered = (middle(f, "p999_ms") for f in (measured, found["buffered", many]))
+    for (variant, in_flight), measured in results.items():
+        tail, buffered = (middle(f, "p999_ms") for f in (measured, results["buffered", in_flight]))
         figures = [middle(measured, name) for name in ("ops_per_s", "p50_ms", "p99_ms")]
-        rows.append([way, many, *figures, tail, tail / buffered if buffered else None])
+        rows.append([variant, in_flight, *figures, tail, tail / buffered if buffered else None])
     columns = [
         Column("writes"),
         Column("in flight", ",.0f"),

@@ -1,9 +1,4 @@
-"""Clusters to be compared: real nodes on this machine, each with its data in a directory.
-
-async with AsyncExitStack() as stack:
-    one = await started(stack, directory, 3)
-    other = await started(stack, directory, 3, durability="interval")
-"""
+"""Helpers for experiments that run local clusters."""
 
 import tempfile
 from collections.abc import Mapping, Sequence
@@ -27,15 +22,14 @@ async def started(
     durability: Durability = "fsync",
     limits: Mapping[str, Any] | None = None,
 ) -> Nodes:
-    """n1, n2, … with the tables of `dynamo_bench.chaos.nodes`, until the stack ends. Raises
-    CannotMeasure."""
+    """Run nodes n1, n2, ... with the chaos tables until the stack closes. Raises CannotMeasure."""
     own_directory = Path(tempfile.mkdtemp(dir=directory))
     base = free_base_port(nodes=count)
-    places = {f"n{i + 1}": Site(HOST, base + i, HOST, base + i, HOST) for i in range(count)}
-    own = {name: dict(limits) for name in places} if limits else {}
-    return await stack.enter_async_context(Nodes(own_directory, places, own, durability))
+    addresses = {f"n{i + 1}": Site(HOST, base + i, HOST, base + i, HOST) for i in range(count)}
+    node_limits = {name: dict(limits) for name in addresses} if limits else {}
+    return await stack.enter_async_context(Nodes(own_directory, addresses, node_limits, durability))
 
 
-def middle(measured: Sequence[Figures], name: str) -> float:
-    """The median of one of the figures over all rounds."""
-    return float(median(getattr(figures, name) for figures in measured))
+def middle(rounds: Sequence[Figures], name: str) -> float:
+    """Return the median of attribute `name` over all rounds."""
+    return float(median(getattr(figures, name) for figures in rounds))

@@ -1,4 +1,4 @@
-"""`dynamo-bench paper`: what may be said and what it means."""
+"""The `paper` command."""
 
 import tempfile
 from collections.abc import Callable
@@ -11,50 +11,50 @@ import uvloop
 
 from dynamo_bench.harness.progress import steps
 from dynamo_bench.paper.plan import Plan
-from dynamo_bench.reports import terminal as report
+from dynamo_bench.reports import terminal
 
 Name = Literal["partitioning", "coordination", "buffering", "versions", "background"]
 NAMES: tuple[Name, ...] = get_args(Name)
-"""Each is a function in the module of that name; the first runs no cluster."""
+"""Each names a module of this package and its entry function."""
 SIMULATED = ("partitioning",)
 OUT = Path("build/paper")
 
 
 def paper(
-    name: Annotated[Literal[Name, "all"], typer.Argument(help="Which experiment.")],
-    seconds: Annotated[float, typer.Option(min=1, help="Of each measurement.")] = 5,
-    rounds: Annotated[int, typer.Option(min=1, help="How often each is made.")] = 3,
+    name: Annotated[Literal[Name, "all"], typer.Argument(help="The experiment to run.")],
+    seconds: Annotated[float, typer.Option(min=1, help="Seconds per measurement.")] = 5,
+    rounds: Annotated[int, typer.Option(min=1, help="Rounds per measurement.")] = 3,
     out: Annotated[
-        Path, typer.Option(file_okay=False, help="Where NAME.json and NAME.md go.")
+        Path, typer.Option(file_okay=False, help="Output directory for NAME.json and NAME.md.")
     ] = OUT,
     page: Annotated[
         Path | None,
-        typer.Option(dir_okay=False, help="One page of all experiments that are there."),
+        typer.Option(dir_okay=False, help="Combine all results in --out into this Markdown file."),
     ] = None,
     directory: Annotated[
         Path | None,
-        typer.Option("--dir", help="Where the nodes keep their data; must be on a real disk."),
+        typer.Option("--dir", help="Directory for temporary data; must be on a real disk."),
     ] = None,
 ) -> None:
-    """Repeat the Dynamo paper's experiments on this store (docs/paper.md)."""
+    """Run the Dynamo paper's experiments on this store."""
     from dynamo_bench.paper.book import found_in
-    from dynamo_bench.paper.book import page as page_of
+    from dynamo_bench.paper.book import render_page
 
-    console = report.console()
+    console = terminal.console()
     for each in NAMES if name == "all" else (name,):
-        found = _found(each, Plan(seconds, rounds, steps()), directory)
-        found.save(out)
-        for table in found.tables:
+        experiment = _run_experiment(each, Plan(seconds, rounds, steps()), directory)
+        experiment.save(out)
+        for table in experiment.tables:
             console.print(table.for_terminal())
     if page:
         page.parent.mkdir(parents=True, exist_ok=True)
-        page.write_text(page_of(found_in(out, NAMES)))
+        page.write_text(render_page(found_in(out, NAMES)))
 
 
-def _found(name: Name, plan: Plan, directory: Path | None) -> Any:
-    """Modules are imported when they run, lest every other command wait for numpy."""
+def _run_experiment(name: Name, plan: Plan, directory: Path | None) -> Any:
+    """Import lazily, so that other commands do not pay for numpy."""
     run: Callable[..., Any] = getattr(import_module(f"dynamo_bench.paper.{name}"), name)
     if name in SIMULATED:
         return run()
-    with tempfile.TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as place:
-        return uvloop.run(run(plan, Path(place)))
+    with tempfile.TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as scratch:
+        return uvloop.run(run(plan, Path(scratch)))

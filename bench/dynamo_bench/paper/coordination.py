@@ -1,12 +1,11 @@
-"""Who coordinates a request (section 6.4, table 2): a node behind a balancer, or the client.
+"""Server-driven versus client-driven coordination (section 6.4, table 2).
 
-    any node              client ─▶ a node by chance ─▶ an owner ─▶ the others
-    an owner              client ─────────────────────▶ an owner ─▶ the others
-    the client            client ─▶ the owners
+    any node     client ─▶ random node ─▶ owner ─▶ other owners
+    an owner     client ────────────────▶ owner ─▶ other owners
+    the client   client ─▶ owners
 
-The client library knows the ring, so the first way is what clients of gRPC have behind a balancer.
-Writes are always coordinated by an owner, which gives them their place in the history: the last two
-differ in reads alone.
+The first is what gRPC clients get behind a load balancer. An owner always coordinates writes,
+because it assigns the dot, so the last two differ only in reads.
 """
 
 import asyncio
@@ -21,7 +20,7 @@ from dynamo_bench.chaos.nodes import STRICT, N
 from dynamo_bench.harness.connection import loads_over
 from dynamo_bench.harness.machine import machine_facts
 from dynamo_bench.harness.measure import Figures
-from dynamo_bench.harness.ports import Table as Items
+from dynamo_bench.harness.ports import Table as KvTable
 from dynamo_bench.harness.random_coordinator import Anyone
 from dynamo_bench.paper.clusters import middle, started
 from dynamo_bench.paper.document import Column, Found, Table, Value
@@ -29,15 +28,15 @@ from dynamo_bench.paper.plan import Plan
 from dynamo_client import connect
 
 NODES = 6
-"""Half of them do not own a given item, and must pass a request on."""
+"""Half of the nodes do not own a given item and must forward its requests."""
 IN_FLIGHT = 8
-"""Few, so that it is hops that take time and not queues."""
+"""Low, so that latency reflects hops and not queueing."""
 KEYS, VALUE_BYTES = 5000, 1024
 ANY, OWNER, CLIENT = "any node, by chance", "an owner", "the client (reads)"
 
 
-class Balanced:
-    """A table through any node, as far as `Load` needs one: puts and gets."""
+class BalancedTable:
+    """Adapts RandomCoordinator to the table interface that `Load` uses."""
 
     def __init__(self, anyone: Anyone) -> None:
         self._anyone = anyone
@@ -46,12 +45,10 @@ class Balanced:
     async def put(
         self, key: bytes, value: bytes, *, context: Any = None, sort_key: bytes = b""
     ) -> bytes:
-        """In the place of what the context covers."""
         return await self._anyone.replace(key, value, context, sort_key)
 
 
 async def coordination(plan: Plan, directory: Path) -> Found:
-    """All three ways in turn, on one cluster."""
     machine = machine_facts()
     async with AsyncExitStack() as stack:
         plan.tell(f"starting {NODES} nodes")
@@ -62,12 +59,12 @@ async def coordination(plan: Plan, directory: Path) -> Found:
             table = database.view().table(STRICT).id
         anyone = await stack.enter_async_context(Anyone(seeds, table))
         await loads["client"].fill()
-        ways = {
-            ANY: loads["client"].through(cast(Items, Balanced(anyone))),
+        variants = {
+            ANY: loads["client"].with_table(cast(KvTable, BalancedTable(anyone))),
             OWNER: loads["server"],
             CLIENT: loads["client"],
         }
-        found = await _in_turn(ways, plan)
+        results = await _measure_rounds(variants, plan)
     return Found(
         name="coordination",
         title="Server-driven and client-driven coordination",
@@ -77,43 +74,49 @@ async def coordination(plan: Plan, directory: Path) -> Found:
         "1.9 ms instead of 3.9 and 4.0.",
         how=f"{NODES} nodes and the client on this machine, N = {N}, R = W = 2, fsync, "
         f"{VALUE_BYTES} bytes, {IN_FLIGHT} operations in flight; medians of {plan.rounds} rounds "
-        f"of {plan.seconds:g} s, in turn. In the place of a balancer the client picks any node by "
-        "chance, which passes the request on if it is no owner. Writes always have an owner as "
+        f"of {plan.seconds:g} s, in turn. To emulate a load balancer the client picks a node at "
+        "random, which forwards the request if it is not an owner. Writes always have an owner as "
         "their coordinator, so the last two lines differ in reads alone.",
-        tables=[table_of(found)],
+        tables=[table_of(results)],
         machine=machine,
         measured={
-            way: {what: [f.as_json() for f in each] for what, each in of.items()}
-            for way, of in found.items()
+            variant: {
+                workload: [f.as_json() for f in each] for workload, each in by_workload.items()
+            }
+            for variant, by_workload in results.items()
         },
     )
 
 
-Measured = Mapping[str, Mapping[str, list[Figures]]]
-"""By the way, and by what was done; one for each round."""
+Results = Mapping[str, Mapping[str, list[Figures]]]
+"""By variant and workload, one per round."""
 
 
-async def _in_turn(ways: Mapping[str, Load], plan: Plan) -> Measured:
-    found: dict[str, dict[str, list[Figures]]] = {
-        way: {what: [] for what in WORKLOADS} for way in ways
+async def _measure_rounds(variants: Mapping[str, Load], plan: Plan) -> Results:
+    results: dict[str, dict[str, list[Figures]]] = {
+        variant: {workload: [] for workload in WORKLOADS} for variant in variants
     }
     for number in range(1, plan.rounds + 1):
-        for what in WORKLOADS:
-            for way, load in ways.items():
-                plan.tell(f"round {number}/{plan.rounds}, {what}s, coordinated by {way}")
+        for workload in WORKLOADS:
+            for variant, load in variants.items():
+                plan.tell(f"round {number}/{plan.rounds}, {workload}s, coordinated by {variant}")
                 await asyncio.sleep(plan.settle_s)
-                figures = await load.measure(what, concurrency=IN_FLIGHT, seconds=plan.seconds)
-                found[way][what].append(figures)
-    return found
+                figures = await load.measure(workload, concurrency=IN_FLIGHT, seconds=plan.seconds)
+                results[variant][workload].append(figures)
+    return results
 
 
-def table_of(found: Measured) -> Table:
-    """In the shape of the paper's, with medians in the place of means."""
+def table_of(results: Results) -> Table:
+    """Mirror the paper's table, with medians instead of means."""
     rows: list[list[Value]] = [
-        [way]
-        + [middle(of[what], name) for name in ("p999_ms", "p50_ms") for what in ("get", "put")]
-        for way, of in found.items()
+        [variant]
+        + [
+            middle(by_workload[workload], name)
+            for name in ("p999_ms", "p50_ms")
+            for workload in ("get", "put")
+        ]
+        for variant, by_workload in results.items()
     ]
     headers = "99.9th read, ms", "99.9th write, ms", "median read, ms", "median write, ms"
     columns = [Column("coordinated by"), *(Column(header, ".2f") for header in headers)]
-    return Table("Latency by who coordinates (table 2)", columns, rows)
+    return Table("Latency by coordinator (table 2)", columns, rows)

@@ -1,10 +1,6 @@
-"""How evenly each strategy spreads load: figures 6 and 8 of the paper, by simulation.
+"""Simulates the load balance of each partitioning strategy (figures 6 and 8).
 
-    efficiency      mean load of the nodes / load of the one that has most
-    out of balance  its load is more than 15 % off the mean
-
-No cluster runs. Items and rings are drawn again and again, from one seed: the tables are the same
-on every machine.
+No cluster runs and the seed is fixed, so the tables are the same on every machine.
 """
 
 from collections.abc import Sequence
@@ -19,11 +15,10 @@ NODES, N = 30, 3
 """As in the paper."""
 RINGS = 20
 KEYS, SKEW = 200_000, 0.5
-"""Item i is asked for 1 / i^SKEW times as often as the first: skewed, and yet many are popular."""
-OFF = 0.15
+"""Item i is requested 1 / i^SKEW times as often as the first."""
+TOLERANCE = 0.15
 PEAK_KEYS = 20_000
-"""Items that are asked for in half an hour at the peak, each by one customer; at an eighth of the
-load it is an eighth of them."""
+"""Distinct items requested in half an hour at peak load; scales linearly with load."""
 LOADS = {"1/8 of the peak": 1 / 8, "1/4": 1 / 4, "1/2": 1 / 2, "the peak": 1}
 
 SIZES: tuple[tuple[Strategy, Sequence[int]], ...] = (
@@ -47,7 +42,6 @@ NAMES: dict[Strategy, str] = {
 
 
 def partitioning() -> Found:
-    """Both figures."""
     random = np.random.default_rng(7)
     return Found(
         name="partitioning",
@@ -58,11 +52,10 @@ def partitioning() -> Found:
         "nodes are out of balance, at high load 10 %.",
         how=f"A simulation of {NODES} nodes and N = {N}, each figure from {RINGS} rings. "
         "Efficiency is the mean load of the nodes divided by that of the busiest one, for "
-        f"{KEYS:,} items with a skewed popularity. Membership is what each node must know of who "
-        "owns what; strategies 1 and 2 also keep the position of each token in it. Strategy 2 does "
-        "as well as strategy 1 here, other than in the paper: with so many partitions their "
-        "borders cost nothing. At low load fewer items are asked for, and chance spreads them less "
-        "evenly.",
+        f"{KEYS:,} items with a skewed popularity. Membership is the ownership metadata on each "
+        "node, including token positions for strategies 1 and 2. Unlike in the paper, strategy 2 "
+        "matches strategy 1, because its partitions are small enough not to add imbalance. "
+        "At low load fewer distinct items are requested, so they spread less evenly.",
         tables=[_efficiency(random), _out_of_balance(random)],
         machine=machine_facts(),
     )
@@ -74,10 +67,12 @@ def _efficiency(random: np.random.Generator) -> Table:
     for strategy, sizes in SIZES:
         for size in sizes:
             rings = [layout(strategy, NODES, N, size, random) for _ in range(RINGS)]
-            found = [efficiency(ring.load(random.random(KEYS), weights)) for ring in rings]
+            samples = [efficiency(ring.load(random.random(KEYS), weights)) for ring in rings]
             parts = size * NODES if strategy in ("1", "2") else size
-            known = rings[0].membership_bytes
-            rows.append([NAMES[strategy], parts, known, float(np.mean(found)), min(found)])
+            metadata_bytes = rings[0].membership_bytes
+            rows.append(
+                [NAMES[strategy], parts, metadata_bytes, float(np.mean(samples)), min(samples)]
+            )
     columns = [
         Column("strategy"),
         Column("tokens or partitions", ",.0f"),
@@ -92,28 +87,30 @@ def _out_of_balance(random: np.random.Generator) -> Table:
     rows: list[list[Value]] = []
     for strategy, size in IN_FIGURE_6:
         rings = [layout(strategy, NODES, N, size, random) for _ in range(RINGS)]
-        shares = [_share(rings, round(PEAK_KEYS * load), random) for load in LOADS.values()]
+        shares = [
+            _mean_imbalance(rings, round(PEAK_KEYS * load), random) for load in LOADS.values()
+        ]
         rows.append([NAMES[strategy], *shares])
     columns = [Column("strategy"), *(Column(header, ".1%") for header in LOADS)]
     return Table(
-        f"Nodes whose load is more than {OFF:.0%} off the mean within half an hour (figure 6)",
+        f"Nodes whose load is more than {TOLERANCE:.0%} off the mean within half an hour (figure 6)",
         columns,
         rows,
     )
 
 
-def _share(rings: Sequence[Layout], keys: int, random: np.random.Generator) -> float:
-    """Customers ask once or several times, 5 times in the mean."""
+def _mean_imbalance(rings: Sequence[Layout], keys: int, random: np.random.Generator) -> float:
+    """Requests per item are geometrically distributed with mean 5."""
     times = [random.geometric(0.2, keys).astype(float) for _ in rings]
-    found = [off(r.load(random.random(keys), n)) for r, n in zip(rings, times, strict=True)]
-    return float(np.mean(found))
+    samples = [off(r.load(random.random(keys), n)) for r, n in zip(rings, times, strict=True)]
+    return float(np.mean(samples))
 
 
 def efficiency(load: Floats) -> float:
-    """1: all nodes have the same."""
+    """Return mean load divided by maximum load; 1 is perfect balance."""
     return float(load.mean() / load.max())
 
 
 def off(load: Floats) -> float:
-    """The share of nodes out of balance."""
-    return float(np.mean(np.abs(load / load.mean() - 1) > OFF))
+    """Return the fraction of nodes more than TOLERANCE away from the mean load."""
+    return float(np.mean(np.abs(load / load.mean() - 1) > TOLERANCE))

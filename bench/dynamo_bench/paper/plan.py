@@ -1,16 +1,13 @@
-"""How long an experiment takes, and who hears how far it is."""
+"""Parameters shared by the experiments that run a cluster."""
 
 from collections.abc import Callable
 from typing import NamedTuple
 
 
 class Plan(NamedTuple):
-    """Of each that runs a cluster."""
-
     seconds: float
-    """Of each measurement."""
+    """Per measurement."""
     rounds: int
     tell: Callable[[str], None]
-    """Hears what is being done."""
     settle_s: float = 1.0
-    """Rest before each measurement, so that one side's checkpoint is not charged to the other."""
+    """Pause before each measurement, so that the other side's checkpoint can finish."""

@@ -1,7 +1,4 @@
-"""`dynamo-bench report` and `history`: what may be said and what it means.
-
-matplotlib is imported when they run, lest every other command wait for it.
-"""
+"""The `report` and `history` commands. They import matplotlib lazily, for startup time."""
 
 from pathlib import Path
 from typing import Annotated
@@ -17,56 +14,56 @@ from dynamo_bench.paper.command import NAMES, OUT
 HISTORY = Path("bench/history.jsonl")
 
 Pictures = Annotated[
-    Path | None, typer.Option("--png", file_okay=False, help="Keep each chart there as well.")
+    Path | None, typer.Option("--png", file_okay=False, help="Also save PNG charts in this directory.")
 ]
 
 
 def report(
     directory: Annotated[
-        Path, typer.Argument(exists=True, file_okay=False, help="What `sweep` has measured.")
+        Path, typer.Argument(exists=True, file_okay=False, help="Output directory of `sweep`.")
     ],
-    out: Annotated[Path, typer.Option(dir_okay=False, help="The page.")] = Path("report.html"),
+    out: Annotated[Path, typer.Option(dir_okay=False, help="HTML output.")] = Path("report.html"),
     pictures: Pictures = None,
     paper: Annotated[
-        Path, typer.Option(file_okay=False, help="What `paper` has found; its tables are added.")
+        Path, typer.Option(file_okay=False, help="Output directory of `paper`, to include.")
     ] = OUT,
 ) -> None:
-    """Make one page of a sweep: what to take, and charts of all that was measured."""
-    from dynamo_bench.reports import report as reporting
+    """Render a sweep as an HTML page with recommendations and charts."""
+    from dynamo_bench.reports.report import group_sections, render_report
     from dynamo_bench.reports.drawing import png
 
     cells, experiments = load_cells(directory), found_in(paper, NAMES)
     if not cells and not experiments:
-        raise CannotMeasure(f"{directory} holds no measurement; `dynamo-bench sweep` makes some")
-    out.write_text(reporting.report(cells, experiments), encoding="utf-8")
+        raise CannotMeasure(f"{directory} has no results; run `dynamo-bench sweep` first")
+    out.write_text(render_report(cells, experiments), encoding="utf-8")
     typer.echo(f"{out}: {len(cells)} measurements, {len(experiments)} experiments")
     if pictures:
         pictures.mkdir(parents=True, exist_ok=True)
-        for section in reporting.sections_of(cells):
+        for section in group_sections(cells):
             for name, chart in section.charts.items():
                 png(pictures / f"{name.replace(' ', '-')}.png", chart)
 
 
 def history(
     file: Annotated[
-        Path, typer.Argument(dir_okay=False, help="What `make bench` has appended to.")
+        Path, typer.Argument(dir_okay=False, help="The file that `make bench` appends to.")
     ] = HISTORY,
-    out: Annotated[Path, typer.Option(dir_okay=False, help="The page.")] = Path("history.html"),
+    out: Annotated[Path, typer.Option(dir_okay=False, help="HTML output.")] = Path("history.html"),
     pictures: Pictures = None,
 ) -> None:
-    """Make a page of how the ratios to the yardstick went, run by run."""
+    """Chart the recorded baseline ratios over time."""
     from functools import partial
 
-    from dynamo_bench.reports import history as past
+    from dynamo_bench.reports.history import plot_ratios, render_history
     from dynamo_bench.reports.drawing import png
 
     if not file.exists():
-        raise typer.BadParameter(f"{file} does not exist; `make bench` begins it")
+        raise typer.BadParameter(f"{file} does not exist; `make bench` creates it")
     runs = runs_of(file)
     if not runs:
         raise CannotMeasure(f"{file} is empty; `make bench` appends to it")
-    out.write_text(past.history(runs), encoding="utf-8")
+    out.write_text(render_history(runs), encoding="utf-8")
     typer.echo(f"{out}: {len(runs)} runs")
     if pictures:
         pictures.mkdir(parents=True, exist_ok=True)
-        png(pictures / "history.png", partial(past.ratios, runs))
+        png(pictures / "history.png", partial(plot_ratios, runs))

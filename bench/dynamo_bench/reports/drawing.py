@@ -1,7 +1,7 @@
-"""How a chart looks, and becomes a part of a page or a picture.
+"""Chart styling and rendering to SVG or PNG.
 
-A chart is a function of a palette. For a page it is drawn in `MARKS`, colours that nobody would
-choose, each of which becomes a CSS variable: so one drawing serves light and dark.
+A chart is a function of a palette. SVG is drawn in placeholder colours that are then replaced with
+CSS variables, so one drawing serves both light and dark themes.
 """
 
 import re
@@ -20,8 +20,6 @@ TEXT_PT = 9.0
 
 
 class Palette(NamedTuple):
-    """Colours by what they are for."""
-
     ink: str
     muted: str
     grid: str
@@ -34,29 +32,44 @@ class Palette(NamedTuple):
     series_5: str
 
     def series(self, number: int) -> str:
-        """From 1; there are five, then they begin anew."""
+        """Return the colour of a 1-based series; colours repeat after five."""
         return self[5 + (number - 1) % 5]
 
     def as_css(self) -> str:
-        """As variables."""
         return " ".join(
             f"--{name.replace('_', '-')}: {colour};" for name, colour in self._asdict().items()
         )
 
 
 LIGHT = Palette(
-    *("#1b2330", "#5a6675", "#dfe4ea", "#ffffff", "#c93a2e"),
-    *("#2468c0", "#c4600f", "#16836d", "#7d4fc0", "#b03c72"),
+    ink="#1b2330",
+    muted="#5a6675",
+    grid="#dfe4ea",
+    surface="#ffffff",
+    bad="#c93a2e",
+    series_1="#2468c0",
+    series_2="#c4600f",
+    series_3="#16836d",
+    series_4="#7d4fc0",
+    series_5="#b03c72",
 )
 DARK = Palette(
-    *("#e6eaf0", "#9ba7b6", "#323b47", "#161b22", "#f0695c"),
-    *("#6aa5f2", "#ee9c52", "#47c2a7", "#b48cf0", "#ea80b0"),
+    ink="#e6eaf0",
+    muted="#9ba7b6",
+    grid="#323b47",
+    surface="#161b22",
+    bad="#f0695c",
+    series_1="#6aa5f2",
+    series_2="#ee9c52",
+    series_3="#47c2a7",
+    series_4="#b48cf0",
+    series_5="#ea80b0",
 )
 MARKS = Palette(*(f"#0{number:x}fe0{number:x}" for number in range(len(Palette._fields))))
 
 Chart: TypeAlias = Callable[[Palette], Figure]
 
-_LOOK: dict[Any, Any] = {
+_STYLE: dict[Any, Any] = {
     "font.size": TEXT_PT,
     "svg.fonttype": "none",
     "axes.spines.top": False,
@@ -70,33 +83,31 @@ _LOOK: dict[Any, Any] = {
 
 
 def svg(name: str, chart: Chart) -> str:
-    """The chart as an element of a page. `name` must differ from those of all others there."""
-    written = StringIO()
-    with mpl.rc_context({**_LOOK, **_colours(MARKS), "svg.hashsalt": name}):
-        chart(MARKS).savefig(written, format="svg", transparent=True, metadata={"Date": None})
-    drawn = written.getvalue()
-    drawn = drawn[drawn.index("<svg") :]
-    drawn = re.sub(r"<metadata>.*?</metadata>", "", drawn, flags=re.DOTALL)
-    drawn = re.sub(r' id="[A-Za-z0-9.]+_\d+"', "", drawn)  # the same in each chart, and of no use
+    """Return an inline SVG element. `name` must be unique within the page."""
+    buffer = StringIO()
+    with mpl.rc_context({**_STYLE, **_colours(MARKS), "svg.hashsalt": name}):
+        chart(MARKS).savefig(buffer, format="svg", transparent=True, metadata={"Date": None})
+    markup = buffer.getvalue()
+    markup = markup[markup.index("<svg") :]
+    markup = re.sub(r"<metadata>.*?</metadata>", "", markup, flags=re.DOTALL)
+    markup = re.sub(r' id="[A-Za-z0-9.]+_\d+"', "", markup)  # these ids would clash across charts
     for field, mark in MARKS._asdict().items():
-        drawn = drawn.replace(mark, f"var(--{field.replace('_', '-')})")
-    return drawn
+        markup = markup.replace(mark, f"var(--{field.replace('_', '-')})")
+    return markup
 
 
 def png(file: Path, chart: Chart) -> None:
-    """The chart as a picture."""
-    with mpl.rc_context({**_LOOK, **_colours(LIGHT)}):
+    with mpl.rc_context({**_STYLE, **_colours(LIGHT)}):
         chart(LIGHT).savefig(file, format="png", dpi=PNG_DPI)
 
 
 def figure(columns: int = 1, rows: int = 1, height_in: float = HEIGHT_IN) -> tuple[Figure, Any]:
-    """Empty, with an array of axes: `axes[row, column]`."""
-    made = Figure(figsize=(WIDTH_IN, height_in), layout="constrained")
-    return made, made.subplots(rows, columns, squeeze=False)
+    """Return an empty figure and its `axes[row, column]`."""
+    fig = Figure(figsize=(WIDTH_IN, height_in), layout="constrained")
+    return fig, fig.subplots(rows, columns, squeeze=False)
 
 
 def lined(axes: Axes, palette: Palette, which: str = "both") -> None:
-    """Faint lines behind everything."""
     axes.grid(True, axis=which, color=palette.grid, linewidth=0.8)  # type: ignore[arg-type]
     axes.set_axisbelow(True)
 

@@ -1,7 +1,4 @@
-"""How the ratios to the yardstick went, run by run.
-
-Runs of different machines stand side by side: ratios differ less than rates, but they differ.
-"""
+"""Charts baseline ratios across runs. Ratios vary between machines, though less than rates."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -18,11 +15,10 @@ ROW_IN = 1.75
 
 
 def history(runs: Sequence[Run]) -> str:
-    """A page."""
     chart: Chart = partial(ratios, runs)
     caption = (
-        "The line is the store's figure divided by the yardstick's, in turn on the same machine. "
-        "Dashed: what it must keep, dotted: the aim. Rates must be above, latencies below."
+        "The cluster's result divided by the baseline's, measured alternately on one machine. "
+        "Dashed: required, dotted: goal. Higher is better for throughput, lower for latency."
     )
     headers = ["run", "begun", "cores", "commit", *(row["name"] for row in runs[-1]["rows"])]
     rows = [
@@ -35,18 +31,18 @@ def history(runs: Sequence[Run]) -> str:
         ]
         for number, run in reversed(list(enumerate(runs, 1)))
     ]
-    drawn = figure_of("history", "Ratios to the yardstick", caption, chart)
-    return page("How fast, run by run", [drawn, table_of(headers, rows, words=(0, 1, 2, 3))])
+    fig = figure_of("history", "Ratios to the baseline", caption, chart)
+    return page("Performance history", [fig, table_of(headers, rows, text_columns=(0, 1, 2, 3))])
 
 
 def ratios(runs: Sequence[Run], palette: Palette) -> Figure:
-    """A small chart for each figure of the last run."""
+    """Draw one panel per target of the latest run."""
     targets = runs[-1]["rows"]
     lines = -(-len(targets) // COLUMNS)
-    drawn, grid = figure(COLUMNS, lines, ROW_IN * lines)
+    fig, grid = figure(COLUMNS, lines, ROW_IN * lines)
     for axes, target in zip(grid.flat, targets, strict=False):
-        seen = [(number, _ratio(run, target["name"])) for number, run in enumerate(runs, 1)]
-        points = [(number, ratio) for number, ratio in seen if ratio is not None]
+        series = [(number, _ratio(run, target["name"])) for number, run in enumerate(runs, 1)]
+        points = [(number, ratio) for number, ratio in series if ratio is not None]
         axes.plot(*zip(*points, strict=True), "o-", color=palette.series_1, markersize=4)
         axes.axhline(target["at_least"], color=palette.bad, linestyle="--", linewidth=1.2)
         axes.axhline(target["aim"], color=palette.muted, linestyle=":", linewidth=1.2)
@@ -59,9 +55,8 @@ def ratios(runs: Sequence[Run], palette: Palette) -> Figure:
         axes.set_visible(False)
     for axes in grid[-1]:
         axes.set_xlabel("run")
-    return drawn
+    return fig
 
 
 def _ratio(run: Run, name: str) -> float | None:
-    """None: that run did not have it."""
     return next((float(row["ratio"]) for row in run["rows"] if row["name"] == name), None)

@@ -1,7 +1,7 @@
-"""Puts a label beside each point so that none lies on another label, or on a point.
+"""Places point labels without overlaps.
 
-     ·b            tried in turn: right, left, above, below, the corners; then farther away,
-a·        c·       with a line to the point
+Candidates are tried in order: right, left, above, below, the corners, then farther away with a
+leader line.
 """
 
 from collections.abc import Sequence
@@ -15,11 +15,10 @@ from dynamo_bench.reports.drawing import TEXT_PT, Palette
 Point: TypeAlias = tuple[float, float]
 
 POINT_PX = 10.0
-"""What a point takes, across."""
 LETTER_PX, LINE_PX = 0.66 * TEXT_PT, 1.25 * TEXT_PT
-"""At 72 dots an inch. Fonts of pages are narrower than that, if anything."""
-FAR = (1.0, 2.0, 3.2)
-"""Distances that are tried, in points' widths."""
+"""At 72 dpi; an upper bound for web fonts."""
+DISTANCES = (1.0, 2.0, 3.2)
+"""In point diameters."""
 SIDES = ((1, 0), (-1, 0), (0, 1), (0, -1), (1, 1), (-1, 1), (1, -1), (-1, -1))
 
 
@@ -32,7 +31,6 @@ class Box(NamedTuple):
     high: float
 
     def meets(self, other: "Box") -> bool:
-        """Whether they have anything in common."""
         return (
             self.left < other.right
             and other.left < self.right
@@ -41,7 +39,6 @@ class Box(NamedTuple):
         )
 
     def is_in(self, other: "Box") -> bool:
-        """Whether all of it lies there."""
         return (
             other.left <= self.left
             and self.right <= other.right
@@ -51,22 +48,27 @@ class Box(NamedTuple):
 
 
 def placed(
-    points: Sequence[Point], texts: Sequence[str], room: Box, taken: Sequence[Box] = ()
+    points: Sequence[Point], texts: Sequence[str], bounds: Box, taken: Sequence[Box] = ()
 ) -> list[Box | None]:
-    """Where each text goes, the first have the choice; None: there is no room for it."""
+    """Return a box per label, or None where none fits. Earlier labels have priority."""
     half = POINT_PX / 2
     taken = [*taken, *(Box(x - half, y - half, x + half, y + half) for x, y in points)]
-    found: list[Box | None] = []
+    boxes: list[Box | None] = []
     for (x, y), text in zip(points, texts, strict=True):
-        tried = [_beside(x, y, LETTER_PX * len(text), *way) for way in product(FAR, SIDES)]
+        candidates = [
+            _beside(x, y, LETTER_PX * len(text), *position)
+            for position in product(DISTANCES, SIDES)
+        ]
         free = [
-            box for box in tried if box.is_in(room) and not any(box.meets(other) for other in taken)
+            box
+            for box in candidates
+            if box.is_in(bounds) and not any(box.meets(other) for other in taken)
         ]
         box = free[0] if free else None
         if box:
             taken.append(box)
-        found.append(box)
-    return found
+        boxes.append(box)
+    return boxes
 
 
 def _beside(x: float, y: float, width: float, far: float, side: tuple[int, int]) -> Box:
@@ -75,8 +77,8 @@ def _beside(x: float, y: float, width: float, far: float, side: tuple[int, int])
     middle_x = x + across * (gap + width / 2)
     middle_y = y + up * (gap + LINE_PX / 2)
     return Box(
-        *(middle_x - width / 2, middle_y - LINE_PX / 2),
-        *(middle_x + width / 2, middle_y + LINE_PX / 2),
+        middle_x - width / 2, middle_y - LINE_PX / 2,
+        middle_x + width / 2, middle_y + LINE_PX / 2,
     )
 
 
@@ -87,17 +89,16 @@ def label(
     palette: Palette,
     stairs: Sequence[Point] = (),
 ) -> None:
-    """Write the texts beside the points when all else is drawn, the most important first, and not
-    over a line of steps."""
-    drawn: Any = axes.figure
-    drawn.draw_without_rendering()  # only now is it known where the axes are
-    scale = 72 / drawn.dpi
+    """Label the points, avoiding the step line `stairs`. Call after all other drawing."""
+    fig: Any = axes.figure
+    fig.draw_without_rendering()  # fixes the layout
+    scale = 72 / fig.dpi
     pixels = [(x * scale, y * scale) for x, y in axes.transData.transform(points)]
     line = [(x * scale, y * scale) for x, y in axes.transData.transform(stairs or [(0, 0)])]
     window = axes.get_window_extent()
-    room = Box(*(each * scale for each in (window.x0, window.y0, window.x1, window.y1)))
+    bounds = Box(*(each * scale for each in (window.x0, window.y0, window.x1, window.y1)))
     for point, pixel, text, box in zip(
-        points, pixels, texts, placed(pixels, texts, room, steps_of(line)), strict=True
+        points, pixels, texts, placed(pixels, texts, bounds, steps_of(line)), strict=True
     ):
         if box is None:
             continue
@@ -115,8 +116,8 @@ def label(
 
 
 def steps_of(line: Sequence[Point]) -> list[Box]:
-    """What a line takes that goes first to the right and then down to each next point."""
-    found = []
+    """Return the boxes covered by a line that steps right, then down."""
+    boxes = []
     for (x, y), (next_x, next_y) in pairwise(line):
-        found += [Box(x, y - 1, next_x, y + 1), Box(next_x - 1, next_y, next_x + 1, y)]
-    return found
+        boxes += [Box(x, y - 1, next_x, y + 1), Box(next_x - 1, next_y, next_x + 1, y)]
+    return boxes

@@ -1,4 +1,4 @@
-"""One page that needs no other file: text, tables and charts, for light and dark."""
+"""Building blocks of a self-contained HTML page with light and dark themes."""
 
 import re
 from collections.abc import Iterable, Sequence
@@ -34,7 +34,6 @@ summary { cursor: pointer; }
 
 
 def page(title: str, parts: Iterable[str]) -> str:
-    """The file."""
     style = _STYLE.replace("LIGHT", LIGHT.as_css()).replace("DARK", DARK.as_css())
     head = (
         '<!doctype html>\n<html lang="en">\n<meta charset="utf-8">\n'
@@ -45,42 +44,40 @@ def page(title: str, parts: Iterable[str]) -> str:
 
 
 def figure_of(name: str, title: str, caption: str, chart: Chart) -> str:
-    """A chart with what one must know to read it."""
-    drawn = svg(name, chart).replace("<svg ", f'<svg role="img" aria-label="{escape(title)}" ', 1)
-    said = f"<figcaption><strong>{escape(title)}</strong><br>{escape(caption)}</figcaption>"
-    return f"<figure>{said}{drawn}</figure>"
+    image = svg(name, chart).replace("<svg ", f'<svg role="img" aria-label="{escape(title)}" ', 1)
+    html = f"<figcaption><strong>{escape(title)}</strong><br>{escape(caption)}</figcaption>"
+    return f"<figure>{html}{image}</figure>"
 
 
 def table_of(
     headers: Sequence[str],
     rows: Iterable[Sequence[str]],
     caption: str = "",
-    words: Sequence[int] = (0,),
+    text_columns: Sequence[int] = (0,),
 ) -> str:
-    """`words`: the columns that are no numbers."""
+    """Columns not in `text_columns` are right-aligned."""
 
     def line(tag: str, cells: Sequence[str]) -> str:
-        kinds = ("" if at in words else ' class="number"' for at in range(len(cells)))
+        kinds = ("" if at in text_columns else ' class="number"' for at in range(len(cells)))
         inner = (f"<{tag}{k}>{escape(c)}</{tag}>" for k, c in zip(kinds, cells, strict=True))
         return f"<tr>{''.join(inner)}</tr>"
 
-    said = f"<caption>{escape(caption)}</caption>" if caption else ""
+    html = f"<caption>{escape(caption)}</caption>" if caption else ""
     body = "\n".join([line("th", headers), *(line("td", row) for row in rows)])
-    return f'<div class="scroll"><table>{said}{body}</table></div>'
+    return f'<div class="scroll"><table>{html}{body}</table></div>'
 
 
 def paragraph(text: str, *, muted: bool = False) -> str:
-    """Text, with `code`."""
-    said = re.sub(r"`(.+?)`", r"<code>\1</code>", escape(text))
-    return f"<p{' class=muted' if muted else ''}>{said}</p>"
+    """Escape the text and turn backticks into <code>."""
+    html = re.sub(r"`(.+?)`", r"<code>\1</code>", escape(text))
+    return f"<p{' class=muted' if muted else ''}>{html}</p>"
 
 
 def heading(text: str, level: int = 2) -> str:
-    """Of a part."""
     return f"<h{level}>{escape(text)}</h{level}>"
 
 
 def items(texts: Iterable[tuple[str, str]]) -> str:
-    """A list; each item begins with what matters most."""
+    """Each item is a bold lead and its text."""
     lines = (f"<li><strong>{escape(head)}</strong> {escape(text)}</li>" for head, text in texts)
     return f"<ul>{''.join(lines)}</ul>"

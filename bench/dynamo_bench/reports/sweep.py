@@ -1,11 +1,4 @@
-"""Charts of a sweep's cells: those of one load with one matrix of delays.
-
-throughput   latency against the most that a configuration takes
-load         latency against throughput, as more and more is asked of each
-staleness    reads that miss a write, over its age: measured, and by the model
-trade        what freshness costs: the Pareto front of staleness and latency
-faults       operations that succeeded while something was wrong
-"""
+"""Charts for the sweep results of one workload and one delay matrix."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -23,148 +16,148 @@ from dynamo_bench.reports.labels import Point, label
 from dynamo_bench.workloads.ladder import Rung
 
 STALE_MIN = 1e-4
-"""Shares of stale reads below it are drawn there: one in so many reads cannot be told from none."""
+"""Smaller stale fractions cannot be told from zero and are drawn at this value."""
 STALE_SCALE_MIN = 0.01
-"""A scale of stale reads goes so far at least: less is next to nothing, and should look so."""
+"""Minimum extent of a staleness axis, so that negligible values look negligible."""
 ROW_IN = 0.3
 FAULTS = {
-    "none": "nothing wrong",
-    "node-down": "a node dead",
-    "slow-node": "a node slow",
+    "none": "no fault",
+    "node-down": "node down",
+    "slow-node": "slow node",
     "lossy": "lossy links",
-    "zone-cut": "a zone cut off",
+    "zone-cut": "zone isolated",
 }
-LINEAR = 20
-"""The largest latency beside the smallest, up to which a scale begins at 0."""
+LINEAR_RANGE_MAX = 20
+"""Latency axes become logarithmic when max / min exceeds this."""
 
 
 def charts_of(cells: Sequence[Cell]) -> dict[str, Chart]:
-    """By name, with N: only those for which something was measured."""
-    found: dict[str, Chart] = {}
+    """Return the charts that have data, by name."""
+    charts: dict[str, Chart] = {}
     for n in sorted({cell.setup.n for cell in cells}):
-        calm = [cell for cell in cells if cell.setup.n == n and cell.setup.fault == "none"]
-        stale = [cell for cell in calm if cell.curve and cell.setup.r + cell.setup.w <= n]
-        if calm:
-            found[f"throughput n{n}"] = partial(throughput, calm)
-            if all(cell.ladder for cell in calm):
-                found[f"load n{n}"] = partial(load, calm)
-            found[f"trade n{n}"] = partial(trade, calm)
+        healthy = [cell for cell in cells if cell.setup.n == n and cell.setup.fault == "none"]
+        stale = [cell for cell in healthy if cell.curve and cell.setup.r + cell.setup.w <= n]
+        if healthy:
+            charts[f"throughput n{n}"] = partial(throughput, healthy)
+            if all(cell.ladder for cell in healthy):
+                charts[f"load n{n}"] = partial(load, healthy)
+            charts[f"trade n{n}"] = partial(trade, healthy)
         if stale:
-            found[f"staleness n{n}"] = partial(staleness, stale)
+            charts[f"staleness n{n}"] = partial(staleness, stale)
     if len({cell.setup.fault for cell in cells}) > 1:
-        found["faults"] = partial(faults, cells)
-    return found
+        charts["faults"] = partial(faults, cells)
+    return charts
 
 
 def throughput(cells: Sequence[Cell], palette: Palette) -> Figure:
-    """Reads and writes side by side."""
-    drawn, ((reads, writes),) = figure(columns=2)
-    for axes, title, of in ((reads, "Reads", _reading), (writes, "Writes", _writing)):
+    """Plot read and write p99 against peak throughput."""
+    fig, ((reads, writes),) = figure(columns=2)
+    for axes, title, select in ((reads, "Reads", _reading), (writes, "Writes", _writing)):
         axes.set_title(title)
-        shown = [cell for cell in cells if of(cell).operations]
-        points = [(_most_per_s(cell), of(cell).p99_ms) for cell in shown]
+        shown = [cell for cell in cells if select(cell).operations]
+        points = [(_peak_rate(cell), select(cell).p99_ms) for cell in shown]
         best = [(-x, y) for x, y in front([(-x, y) for x, y in points])]
-        _scattered(axes, points, shown, palette, best)
-        axes.set_xlabel("most operations a second")
-        axes.xaxis.set_major_locator(MaxNLocator(nbins=5))  # names of more run into each other
+        _scatter(axes, points, shown, palette, best)
+        axes.set_xlabel("peak operations/s")
+        axes.xaxis.set_major_locator(MaxNLocator(nbins=5))  # more labels would overlap
         axes.xaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,.0f}"))
     reads.set_ylabel("99th percentile, ms")
-    return drawn
+    return fig
 
 
 def load(cells: Sequence[Cell], palette: Palette) -> Figure:
-    """Cells of one N, a chart for each R and a line for each W; all have the same scales."""
-    of_r = _by_r(cells)
-    drawn, (row,) = figure(columns=len(of_r))
-    for axes, (r, alike) in zip(row, of_r.items(), strict=True):
+    """Plot p99 against load for one N: a panel per R, a line per W."""
+    by_r = _by_r(cells)
+    fig, (row,) = figure(columns=len(by_r))
+    for axes, (r, group) in zip(row, by_r.items(), strict=True):
         axes.sharey(row[0])
         axes.set_yscale("log")
-        for cell in alike:
+        for cell in group:
             loads: list[Figures | Rung] = [cell.total, *cell.ladder]
             points = [(at.ops_per_s, at.p99_ms) for at in loads if at.p99_ms]
-            how = {"marker": "o", "color": palette.series(cell.setup.w)}
-            axes.plot(*zip(*points, strict=True), label=f"W={cell.setup.w}", **how)
+            style = {"marker": "o", "color": palette.series(cell.setup.w)}
+            axes.plot(*zip(*points, strict=True), label=f"W={cell.setup.w}", **style)
         axes.set_title(f"R={r}")
-        axes.set_xlim(0, 1.1 * max(1, *map(_most_per_s, cells)))
-        axes.xaxis.set_major_locator(MaxNLocator(nbins=max(2, 9 // len(of_r))))
+        axes.set_xlim(0, 1.1 * max(1, *map(_peak_rate, cells)))
+        axes.xaxis.set_major_locator(MaxNLocator(nbins=max(2, 9 // len(by_r))))
         axes.xaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,.0f}"))
         axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
-        axes.yaxis.set_minor_formatter(FuncFormatter(_some))
+        axes.yaxis.set_minor_formatter(FuncFormatter(_format_minor_tick))
         axes.label_outer()
         lined(axes, palette)
-    drawn.legend(handles=row[0].lines, loc="outside upper right", ncols=len(of_r[min(of_r)]))
-    drawn.supxlabel("operations a second", size=TEXT_PT, color=palette.muted)
+    fig.legend(handles=row[0].lines, loc="outside upper right", ncols=len(by_r[min(by_r)]))
+    fig.supxlabel("operations per second", size=TEXT_PT, color=palette.muted)
     row[0].set_ylabel("99th percentile, ms")
-    return drawn
+    return fig
 
 
 def trade(cells: Sequence[Cell], palette: Palette) -> Figure:
-    """A configuration is on the front if none is both fresher and quicker."""
-    drawn, ((axes,),) = figure()
+    """Plot p99 against staleness, with the Pareto front."""
+    fig, ((axes,),) = figure()
     points = [(max(_stale_at_once(cell), STALE_MIN), cell.total.p99_ms) for cell in cells]
     best = front(points)
     axes.step(*zip(*best, strict=True), where="post", color=palette.muted, alpha=0.5, zorder=1)
     axes.set_xscale("log")
     axes.set_xlim(STALE_MIN / 2.5, 2)
-    axes.xaxis.set_major_formatter(FuncFormatter(_share))
+    axes.xaxis.set_major_formatter(FuncFormatter(_format_share))
     axes.xaxis.set_minor_locator(NullLocator())
-    _scattered(axes, points, cells, palette, best, stairs=best)
+    _scatter(axes, points, cells, palette, best, stairs=best)
     axes.set_xlabel("reads right after a write that miss it")
     axes.set_ylabel("99th percentile of all operations, ms")
-    return drawn
+    return fig
 
 
 def front(points: Sequence[Point]) -> list[Point]:
-    """Those that no other is better than in one respect and as good in the other, by the first."""
-    found: list[Point] = []
+    """Return the non-dominated points, minimizing both coordinates, sorted by x."""
+    frontier: list[Point] = []
     for point in sorted(set(points)):
-        if not found or point[1] < found[-1][1]:
-            found.append(point)
-    return found
+        if not frontier or point[1] < frontier[-1][1]:
+            frontier.append(point)
+    return frontier
 
 
 def staleness(cells: Sequence[Cell], palette: Palette) -> Figure:
-    """Cells of one N, a chart for each R: dots were measured, lines are the model's."""
-    of_r = _by_r(cells)
-    drawn, (row,) = figure(columns=len(of_r))
+    """Plot stale reads against write age: dots are measured, lines are modelled."""
+    by_r = _by_r(cells)
+    fig, (row,) = figure(columns=len(by_r))
     highest = max(
         (max(step.observed, step.model or 0) for c in cells if c.curve for step in c.curve.steps),
         default=0.0,
     )
-    for axes, (r, alike) in zip(row, of_r.items(), strict=True):
-        for cell in alike:
-            assert cell.curve, "chosen so"
+    for axes, (r, group) in zip(row, by_r.items(), strict=True):
+        for cell in group:
+            assert cell.curve, "the caller selects results with a curve"
             colour, steps = palette.series(cell.setup.w), cell.curve.steps
-            seen = [(step.t_ms, step.observed) for step in steps]
+            observed = [(step.t_ms, step.observed) for step in steps]
             expected = [(step.t_ms, step.model) for step in steps if step.model is not None]
-            how = {"color": colour, "clip_on": False}
-            axes.plot(*zip(*seen, strict=True), "o", label=f"W={cell.setup.w}", **how)
+            style = {"color": colour, "clip_on": False}
+            axes.plot(*zip(*observed, strict=True), "o", label=f"W={cell.setup.w}", **style)
             if expected:
-                axes.plot(*zip(*expected, strict=True), **how)
+                axes.plot(*zip(*expected, strict=True), **style)
         axes.set_title(f"R={r}")
         axes.set_xscale("symlog", linthresh=1)
         axes.set_xlim(left=0)
         axes.set_ylim(0, max(1.08 * highest, STALE_SCALE_MIN))
         axes.xaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
-        axes.yaxis.set_major_formatter(FuncFormatter(_share))
+        axes.yaxis.set_major_formatter(FuncFormatter(_format_share))
         lined(axes, palette)
         axes.legend()
-    drawn.supxlabel("ms since the write was acknowledged", size=TEXT_PT, color=palette.muted)
+    fig.supxlabel("ms since the write was acknowledged", size=TEXT_PT, color=palette.muted)
     row[0].set_ylabel("reads that miss the write")
-    _explained(drawn, palette, [("o", "", "measured"), ("", "-", "by the model")])
-    return drawn
+    _add_legend(fig, palette, [("o", "", "measured"), ("", "-", "by the model")])
+    return fig
 
 
 def faults(cells: Sequence[Cell], palette: Palette) -> Figure:
-    """A field for each configuration and fault; the redder, the more failed."""
+    """Plot a heat map of failures by configuration and fault."""
     columns = sorted({cell.setup.fault for cell in cells}, key=lambda name: (name != "none", name))
     rows = list(dict.fromkeys(name_of(cell, cells) for cell in cells))
-    drawn, ((axes,),) = figure(height_in=0.7 + ROW_IN * len(rows))
+    fig, ((axes,),) = figure(height_in=0.7 + ROW_IN * len(rows))
     for cell in cells:
         x, y = columns.index(cell.setup.fault), rows.index(name_of(cell, cells))
         shade = {"facecolor": palette.bad, "alpha": 0.75 * min(1.0, cell.failed_share**0.5)}
         axes.axvspan(x - 0.48, x + 0.48, *_band(y, len(rows)), linewidth=0, **shade)
-        axes.text(x, y, _succeeded(cell), ha="center", va="center")
+        axes.text(x, y, _format_success_rate(cell), ha="center", va="center")
     axes.set_xlim(-0.5, len(columns) - 0.5)
     axes.set_ylim(len(rows) - 0.5, -0.5)
     axes.set_xticks(range(len(columns)), [FAULTS.get(name, name) for name in columns])
@@ -172,11 +165,11 @@ def faults(cells: Sequence[Cell], palette: Palette) -> Figure:
     axes.xaxis.tick_top()
     axes.tick_params(length=0)
     axes.spines[:].set_visible(False)
-    return drawn
+    return fig
 
 
 def name_of(cell: Cell, among: Sequence[Cell]) -> str:
-    """R1 W2, with N where it differs."""
+    """Return a label such as `R1 W2`, including N only if it varies."""
     copies = f"N{cell.setup.n} " if len({other.setup.n for other in among}) > 1 else ""
     return f"{copies}R{cell.setup.r} W{cell.setup.w}"
 
@@ -186,7 +179,7 @@ def _by_r(cells: Sequence[Cell]) -> dict[int, list[Cell]]:
     return {r: [cell for cell in cells if cell.setup.r == r] for r in rs}
 
 
-def _scattered(
+def _scatter(
     axes: Axes,
     points: Sequence[Point],
     cells: Sequence[Cell],
@@ -194,68 +187,69 @@ def _scattered(
     best: Sequence[Point],
     stairs: Sequence[Point] = (),
 ) -> None:
-    """A point for each cell, full where no read may miss a write. The `best` are named first.
-    `stairs`: a line to keep labels off."""
+    """Draw a point per result, filled if R + W > N. Labels of `best` have priority."""
     for point, cell in zip(points, cells, strict=True):
         colour = palette.series(cell.setup.r)
-        whole = cell.setup.r + cell.setup.w > cell.setup.n
-        axes.plot(*point, "o", color=colour, markerfacecolor=colour if whole else palette.surface)
+        overlapping = cell.setup.r + cell.setup.w > cell.setup.n
+        axes.plot(
+            *point, "o", color=colour, markerfacecolor=colour if overlapping else palette.surface
+        )
     latencies = [ms for _, ms in points if ms]
     axes.margins(x=0.16)
-    if max(latencies, default=1) > LINEAR * min(latencies, default=1):
+    if max(latencies, default=1) > LINEAR_RANGE_MAX * min(latencies, default=1):
         axes.set_yscale("log")
         axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
-        axes.yaxis.set_minor_formatter(FuncFormatter(_some))
+        axes.yaxis.set_minor_formatter(FuncFormatter(_format_minor_tick))
     else:
         axes.set_ylim(0, 1.12 * max(latencies, default=1))
     lined(axes, palette)
-    _explained(axes.figure, palette, [("o", "", "R + W > N"), ("o", "", "a read may miss a write")])
+    _add_legend(
+        axes.figure, palette, [("o", "", "R + W > N"), ("o", "", "a read may miss a write")]
+    )
     named = [(point, name_of(cell, cells)) for point, cell in zip(points, cells, strict=True)]
     named.sort(key=lambda each: each[0] not in best)
     label(axes, [point for point, _ in named], [name for _, name in named], palette, stairs)
 
 
-def _explained(drawn: Any, palette: Palette, signs: Sequence[tuple[str, Any, str]]) -> None:
-    """Below a drawing, once: marker, line and meaning; the second marker of two is hollow."""
-    if drawn.legends:
+def _add_legend(fig: Any, palette: Palette, entries: Sequence[tuple[str, Any, str]]) -> None:
+    """Add one legend of (marker, line, text) entries; a second marker is hollow."""
+    if fig.legends:
         return
     marks = [
         Line2D([], [], color=palette.muted, marker=marker, linestyle=line, label=text)
-        for marker, line, text in signs
+        for marker, line, text in entries
     ]
-    if signs[1][0]:
+    if entries[1][0]:
         marks[1].set_markerfacecolor(palette.surface)
-    drawn.legend(
-        handles=marks, loc="outside lower left", ncols=len(marks), labelcolor=palette.muted
-    )
+    fig.legend(handles=marks, loc="outside lower left", ncols=len(marks), labelcolor=palette.muted)
 
 
-def _some(value: float, _: object) -> str:
-    """Of the numbers between powers of ten these are enough."""
+def _format_minor_tick(value: float, _: object) -> str:
+    """Label only the 2 and 5 between powers of ten."""
     return f"{value:g}" if f"{value:e}"[0] in "25" else ""
 
 
 def _band(row: int, rows: int) -> tuple[float, float]:
-    """From where to where a row is, as shares of the height from below."""
+    """Return a row's vertical extent as fractions of the axes height."""
     return 1 - (row + 0.94) / rows, 1 - (row + 0.06) / rows
 
 
-def _succeeded(cell: Cell) -> str:
-    """Rounded down: 100 % are all."""
+def _format_success_rate(cell: Cell) -> str:
+    """Round down, so that 100 % means no failures."""
     share = 1 - cell.failed_share
     return "100 %" if share == 1 else f"{int(share * 1000) / 10:.1f} %"
 
 
-def _share(value: float, _: object = None) -> str:
+def _format_share(value: float, _: object = None) -> str:
     return "none" if value == STALE_MIN else f"{100 * value:g} %"
 
 
-def _most_per_s(cell: Cell) -> float:
+def _peak_rate(cell: Cell) -> float:
     return cell.capacity_per_s or cell.total.ops_per_s
 
 
 def _stale_at_once(cell: Cell) -> float:
-    """Of a few hundred reads none may be stale by chance: the model counts where it says more."""
+    """A small sample may miss stale reads, so use the model where it predicts more."""
     steps = cell.curve.steps if cell.curve else ()
     return max(steps[0].observed, steps[0].model or 0.0) if steps else 0.0
 

@@ -1,4 +1,4 @@
-"""Results for a person: tables on standard output."""
+"""Result tables for the terminal."""
 
 from collections.abc import Mapping, Sequence
 
@@ -13,39 +13,40 @@ from dynamo_bench.retail.replay import Comparison
 from dynamo_bench.suites.scale import Check
 
 PIPE_COLUMNS = 100
-"""Where there is no terminal whose width would count."""
+"""Output width when not writing to a terminal."""
 
 
 def console(*, stderr: bool = False) -> Console:
-    """Where tables go."""
-    made = SafeConsole(stderr=stderr)
-    if not made.is_terminal:
-        made.width = PIPE_COLUMNS
-    return made
+    out = SafeConsole(stderr=stderr)
+    if not out.is_terminal:
+        out.width = PIPE_COLUMNS
+    return out
 
 
 def show_facts(out: Console, facts: Mapping[str, object]) -> None:
-    """The machine, the moment and what else went on."""
     out.print(
         " · ".join(f"{name} {value}" for name, value in facts.items()), style="dim", soft_wrap=True
     )
 
 
 def show_figures(out: Console, named: Mapping[str, Figures]) -> None:
-    """One line per cell."""
-    table = Table("cell", *numbers("ops/s", "p50 ms", "p99 ms", "p99.9 ms"), "errors")
-    for name, cell in named.items():
-        errors = ", ".join(f"{kind}: {count}" for kind, count in cell.errors.items()) or "none"
-        figures = (f"{cell.ops_per_s:,.0f}", str(cell.p50_ms), str(cell.p99_ms), str(cell.p999_ms))
+    table = Table("case", *numbers("ops/s", "p50 ms", "p99 ms", "p99.9 ms"), "errors")
+    for name, stats in named.items():
+        errors = ", ".join(f"{kind}: {count}" for kind, count in stats.errors.items()) or "none"
+        figures = (
+            f"{stats.ops_per_s:,.0f}",
+            str(stats.p50_ms),
+            str(stats.p99_ms),
+            str(stats.p999_ms),
+        )
         table.add_row(name, *figures, errors)
     out.print(table)
 
 
 def show_rows(out: Console, rows: Sequence[Row]) -> None:
-    """The ratios beside what they must be."""
     table = Table(
         "target",
-        *numbers("yardstick", "cluster", "ratio", "must", "aim"),
+        *numbers("baseline", "cluster", "ratio", "limit", "goal"),
         "reads",
         caption="medians of the rounds; the ratio is the median of the rounds' ratios",
     )
@@ -61,14 +62,13 @@ def show_rows(out: Console, rows: Sequence[Row]) -> None:
             Text(f"{row.ratio:.2f}", style),
             f"{sign} {target.at_least}",
             f"{sign} {target.aim}",
-            row.reads if target.cell.workload == "get" else "",
+            row.reads if target.case.workload == "get" else "",
         )
     out.print(table)
 
 
 def show_checks(out: Console, checks: Sequence[Check]) -> None:
-    """The figures of the large data set beside their bounds."""
-    table = Table("figure", *numbers("measured", "must"))
+    table = Table("check", *numbers("measured", "limit"))
     for check in checks:
         style = "green" if check.holds else "bold red"
         table.add_row(check.name, Text(f"{check.figure:,.2f} {check.unit}", style), check.bound)
@@ -76,7 +76,6 @@ def show_checks(out: Console, checks: Sequence[Check]) -> None:
 
 
 def show_comparison(out: Console, comparison: Comparison) -> None:
-    """Whether the carts are the file."""
     style = "green" if comparison.exact else "bold red"
     faults = f"{comparison.missing} missing, {comparison.twice} twice, {comparison.foreign} foreign"
     out.print(
@@ -88,5 +87,4 @@ def show_comparison(out: Console, comparison: Comparison) -> None:
 
 
 def numbers(*headers: str) -> list[Column]:
-    """Columns whose cells end at the right."""
     return [Column(header, justify="right") for header in headers]

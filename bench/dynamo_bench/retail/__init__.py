@@ -1,0 +1,1 @@
+"""Loads the Online Retail data set into the store and verifies it."""

@@ -1,11 +1,6 @@
-"""Orders of a year, and the books on them: equal orders make equal books, wherever they are read.
+"""Orders and their totals, computed alike from the file and from the store for comparison.
 
-    file  ─▶ orders ─▶ books ─┐
-                              ├─ every difference has a name
-    store ─▶ orders ─▶ books ─┘
-
-No line is left out. Those that a reader may stumble over stay as they are and are counted by what
-is odd about them.
+No line is dropped. Anomalous lines are kept and counted by kind.
 """
 
 from collections import Counter
@@ -18,11 +13,11 @@ from typing import NamedTuple
 from dynamo_bench.retail.dataset import BadRetailFile, Row
 
 NOBODY = "nobody"
-"""Who has the orders without a customer."""
+"""The customer id of anonymous orders."""
 
 
 class Line(NamedTuple):
-    """So many pieces of one article at a price each, which is text: no cent is rounded away."""
+    """An invoice line. The unit price is a string, to avoid rounding."""
 
     code: str
     description: str
@@ -31,7 +26,7 @@ class Line(NamedTuple):
 
 
 class Order(NamedTuple):
-    """What a customer ordered at one time. An invoice written over two minutes is two of them."""
+    """The lines of an invoice with one timestamp; an invoice may span several orders."""
 
     customer: str
     time: str
@@ -42,16 +37,15 @@ class Order(NamedTuple):
 
     @property
     def is_cancelled(self) -> bool:
-        """Whether goods came back: such an invoice has a number of its own."""
+        """Whether this is a return, which has its own invoice number."""
         return self.invoice.startswith("C")
 
     @property
     def total(self) -> Decimal:
-        """Its value, to the last digit."""
         return sum((line.pieces * Decimal(line.price) for line in self.lines), Decimal())
 
     def basket(self) -> dict[str, int]:
-        """Pieces by stock code."""
+        """Return quantities by stock code."""
         basket: Counter[str] = Counter()
         for line in self.lines:
             basket[line.code] += line.pieces
@@ -59,29 +53,28 @@ class Order(NamedTuple):
 
 
 class Books:
-    """What some orders come to. Memory grows with invoices and customers, not with lines."""
+    """Aggregates orders. Memory grows with invoices and customers, not with lines."""
 
     def __init__(self, orders: Iterable[Order] = ()) -> None:
         self.invoices: dict[str, int] = {}
         """Lines by invoice."""
         self.totals: dict[str, Decimal] = {}
-        """Money by customer."""
+        """Amount by customer."""
         self.sold: dict[str, int] = {}
-        """Pieces that left, less those that came back, by stock code."""
+        """Quantity sold net of returns, by stock code."""
         self.carts: dict[str, dict[str, int]] = {}
-        """What each customer ordered last: pieces by stock code."""
+        """Each customer's latest order, as quantities by stock code."""
         self.odd: Counter[str] = Counter()
-        """Lines by what is odd about them; one line may be odd in several ways."""
+        """Lines by anomaly; a line may have several."""
         for order in orders:
             self.add(order)
 
     @property
     def lines(self) -> int:
-        """All of them."""
         return sum(self.invoices.values())
 
     def add(self, order: Order) -> None:
-        """Enter an order; those of one customer in the order of their time."""
+        """Add an order. Each customer's orders must arrive chronologically."""
         customer, basket = order.customer, order.basket()
         self.invoices[order.invoice] = self.invoices.get(order.invoice, 0) + len(order.lines)
         self.totals[customer] = self.totals.get(customer, Decimal()) + order.total
@@ -93,16 +86,16 @@ class Books:
             self.odd.update(oddities(order, line))
 
     def differences(self, stored: "Books") -> Iterator[str]:
-        """From the file's books to the store's: a sentence for each figure that differs."""
+        """Describe each total that differs between the file (self) and the store."""
         for name in ("invoices", "totals", "sold", "carts", "odd"):
-            mine, its = getattr(self, name), getattr(stored, name)
-            for key in sorted(mine.keys() | its.keys()):
-                if mine.get(key) != its.get(key):
-                    yield f"{name}, {key}: {mine.get(key)} in the file, {its.get(key)} in the store"
+            expected, actual = getattr(self, name), getattr(stored, name)
+            for key in sorted(expected.keys() | actual.keys()):
+                if expected.get(key) != actual.get(key):
+                    yield f"{name}, {key}: {expected.get(key)} in the file, {actual.get(key)} in the store"
 
 
 def oddities(order: Order, line: Line) -> Iterator[str]:
-    """What is odd about a line of an order."""
+    """Yield the line's anomalies. The strings are keys in JSON output."""
     price = Decimal(line.price)
     if order.customer == NOBODY:
         yield "without a customer"
@@ -121,16 +114,16 @@ def oddities(order: Order, line: Line) -> Iterator[str]:
 
 
 def orders(rows: Iterable[Row]) -> Iterator[Order]:
-    """The orders of a file's rows, one at a time. Raises BadRetailFile."""
+    """Group consecutive rows into orders. Raises BadRetailFile."""
     for (invoice, time, customer, country), lines in groupby(rows, itemgetter(0, 4, 6, 7)):
         try:
-            found = [_line(row) for row in lines]
+            parsed = [_parse_line(row) for row in lines]
         except (ValueError, InvalidOperation) as error:
-            raise BadRetailFile(f"invoice {invoice} has a line without numbers: {error}") from error
-        yield Order(customer.removesuffix(".0") or NOBODY, time, invoice, country, found)
+            raise BadRetailFile(f"invoice {invoice} has a bad quantity or price: {error}") from error
+        yield Order(customer.removesuffix(".0") or NOBODY, time, invoice, country, parsed)
 
 
-def _line(row: Row) -> Line:
+def _parse_line(row: Row) -> Line:
     _, code, description, pieces, _, price, *_ = row
     if not Decimal(price).is_finite():
         raise ValueError(f"a price of {price}")

@@ -1,4 +1,4 @@
-"""`dynamo-bench retail`: real invoices as tables, and the proof that the store has them all."""
+"""The `retail` command."""
 
 import json
 import time
@@ -20,14 +20,12 @@ from dynamo_bench.retail.tables import RetailTables
 from dynamo_client import connect
 
 TIMEOUT_MS = 30_000
-"""Of each operation: a load may wait for a busy cluster where a customer would not."""
+"""Per operation; a bulk load can afford to wait for a busy cluster."""
 SHOWN_MAX = 10
 """Differences that are printed; all are counted."""
 
 
-class Findings(NamedTuple):
-    """What a run did and found."""
-
+class RetailResult(NamedTuple):
     file: Books
     differences: list[str]
     month: list[Order]
@@ -40,23 +38,23 @@ def retail(
     seeds: Annotated[
         str, typer.Option(metavar="HOST:PORT[,…]", help="Nodes with the tables of docs/retail.yml.")
     ] = "127.0.0.1:7400",
-    lines: Annotated[int | None, typer.Option(min=1, help="Only that many lines.")] = None,
-    customer: Annotated[str, typer.Option(help="Whose orders are shown.")] = "13047",
-    month: Annotated[str, typer.Option(metavar="YYYY-MM", help="Of which month.")] = "2010-12",
+    lines: Annotated[int | None, typer.Option(min=1, help="Read at most this many lines.")] = None,
+    customer: Annotated[str, typer.Option(help="Customer whose orders to show.")] = "13047",
+    month: Annotated[str, typer.Option(metavar="YYYY-MM", help="Month to show.")] = "2010-12",
     verify_only: Annotated[
-        bool, typer.Option("--verify-only", help="Compare what an earlier run has loaded.")
+        bool, typer.Option("--verify-only", help="Verify an earlier load without writing.")
     ] = False,
     as_json: Annotated[
-        bool, typer.Option("--json", help="One JSON object on stdout, nothing else.")
+        bool, typer.Option("--json", help="Print the result as JSON.")
     ] = False,
 ) -> None:
-    """Load invoice lines as orders, stock and carts, and compare all totals with the file.
+    """Load invoices as orders, stock and carts, and verify all totals.
 
-    Done again it changes nothing, or goes on where it was stopped.
+    The load is idempotent: run it again to resume after an interruption.
     """
-    books = Books(orders(read_rows(file, lines)))  # refuses a wrong file before it writes
+    books = Books(orders(read_rows(file, lines)))  # validates the file before any write
 
-    async def run() -> Findings:
+    async def run() -> RetailResult:
         seconds: dict[str, float] = {}
         async with connect(seeds, timeout_ms=TIMEOUT_MS) as database:
             tables = RetailTables(database)
@@ -67,37 +65,37 @@ def retail(
                     await tables.fill_carts(books, report)
             with _step("reading all back", 1, seconds):
                 differences = list(books.differences(await tables.books()))
-            return Findings(books, differences, await tables.of_month(customer, month), seconds)
+            return RetailResult(books, differences, await tables.of_month(customer, month), seconds)
 
-    findings = uvloop.run(run())
+    result = uvloop.run(run())
     if as_json:
-        typer.echo(json.dumps(_as_json(findings)))
+        typer.echo(json.dumps(_as_json(result)))
     else:
-        _show(console(), findings)
-    raise typer.Exit(1 if findings.differences else 0)
+        _show(console(), result)
+    raise typer.Exit(1 if result.differences else 0)
 
 
 @contextmanager
 def _step(title: str, total: int, seconds: dict[str, float]) -> Iterator[Callable[[int], None]]:
-    """Show how many of `total` are done, and note how long all took."""
+    """Show a progress bar and record the step's duration in `seconds`."""
     began = time.perf_counter()
     with progress_bar(title) as progress:
         yield lambda done: progress(done / total) if progress else None
     seconds[title] = round(time.perf_counter() - began, 1)
 
 
-def _show(out: Console, findings: Findings) -> None:
-    facts, differences = _as_json(findings), findings.differences
+def _show(out: Console, result: RetailResult) -> None:
+    facts, differences = _as_json(result), result.differences
     out.print(
         f"{facts['lines']:,} lines in {facts['invoices']:,} invoices, of which "
         f"{facts['cancelled_invoices']:,} cancelled; {facts['customers']:,} customers, "
         f"{facts['stock_codes']:,} stock codes"
     )
-    for kind, count in findings.file.odd.most_common():
+    for kind, count in result.file.odd.most_common():
         out.print(f"{count:>9,} {kind}")
-    for order in findings.month:
-        of = f"{order.time}  {order.invoice:<7}  customer {order.customer}"
-        out.print(f"{of}  {len(order.lines):>4} lines  {order.total:>10,}")
+    for order in result.month:
+        heading = f"{order.time}  {order.invoice:<7}  customer {order.customer}"
+        out.print(f"{heading}  {len(order.lines):>4} lines  {order.total:>10,}")
     for difference in differences[:SHOWN_MAX]:
         out.print(difference, soft_wrap=True, markup=False)
     style = "bold red" if differences else "green"
@@ -106,13 +104,12 @@ def _show(out: Console, findings: Findings) -> None:
         Text(f"{len(differences)} differences", style),
         "between the file and the store",
     )
-    took = ", ".join(f"{title} {seconds} s" for title, seconds in findings.seconds.items())
-    out.print(took, style="dim", soft_wrap=True)
+    timings = ", ".join(f"{title} {seconds} s" for title, seconds in result.seconds.items())
+    out.print(timings, style="dim", soft_wrap=True)
 
 
-def _as_json(findings: Findings) -> dict[str, Any]:
-    """The shape that scripts rely on."""
-    books = findings.file
+def _as_json(result: RetailResult) -> dict[str, Any]:
+    books = result.file
     return {
         "lines": books.lines,
         "invoices": len(books.invoices),
@@ -122,7 +119,7 @@ def _as_json(findings: Findings) -> dict[str, Any]:
         "carts": len(books.carts),
         "total": str(sum(books.totals.values())),
         "odd_lines": dict(books.odd),
-        "differences": findings.differences[:SHOWN_MAX],
-        "exact": not findings.differences,
-        "seconds": findings.seconds,
+        "differences": result.differences[:SHOWN_MAX],
+        "exact": not result.differences,
+        "seconds": result.seconds,
     }

@@ -2,7 +2,7 @@
 
 Source: Daqing Chen, "Online Retail", UCI Machine Learning Repository, 2015, data set 352
 (CC BY 4.0). A file of it is CSV or XLSX with the columns below; the repository holds its first
-20,000 lines, `retail_source` fetches all 541,909.
+20,000 lines, `dynamo-bench data` fetches all 541,909.
 """
 
 import csv
@@ -27,8 +27,8 @@ Row = tuple[str, ...]
 """The fields of one invoice line in the sample's notation, in the header's order."""
 
 HEADER: Row = (
-    *("InvoiceNo", "StockCode", "Description", "Quantity"),
-    *("InvoiceDate", "UnitPrice", "CustomerID", "Country"),
+    "InvoiceNo", "StockCode", "Description", "Quantity",
+    "InvoiceDate", "UnitPrice", "CustomerID", "Country",
 )
 SAMPLE = Path(__file__).parents[1] / "data" / "online_retail_20000.csv.gz"
 
@@ -40,7 +40,7 @@ _NO_CUSTOMER = ("", "na", "n/a", "#n/a", "nan", "null", "none")
 
 
 class BadRetailFile(Exception):
-    """The file is not what this module reads; the message says what is wrong."""
+    """The file is not valid Online Retail data."""
 
 
 class Invoice(NamedTuple):
@@ -132,7 +132,7 @@ def _fit_period(dates: Iterable[object], day_first: bool) -> bool:
 
 
 def write_rows(path: Path, rows: Iterable[Row]) -> None:
-    """A file of the same form; equal rows make equal bytes."""
+    """Write a gzipped CSV file; equal rows produce identical bytes."""
     with (
         path.open("wb") as raw,
         gzip.GzipFile(filename="", mode="wb", fileobj=raw, mtime=0) as zipped,
@@ -143,10 +143,7 @@ def write_rows(path: Path, rows: Iterable[Row]) -> None:
 
 
 def invoices(rows: Iterable[Row]) -> list[Invoice]:
-    """Rows grouped by invoice, both in the order of the file.
-
-    Lines of one invoice need not lie together.
-    """
+    """Group rows by invoice, in file order. An invoice's rows need not be adjacent."""
     grouped: dict[str, list[Row]] = {}
     for row in rows:
         grouped.setdefault(row[0], []).append(row)
@@ -154,7 +151,7 @@ def invoices(rows: Iterable[Row]) -> list[Invoice]:
 
 
 def rows_digest(rows: Iterable[Row]) -> tuple[int, str]:
-    """(how many, SHA-256 of all fields in order): the same however a file quotes or compresses."""
+    """Return the row count and a SHA-256 that ignores quoting and compression."""
     count, digest = 0, hashlib.sha256()
     for row in rows:
         count += 1
@@ -163,7 +160,7 @@ def rows_digest(rows: Iterable[Row]) -> tuple[int, str]:
 
 
 class _Encoder:
-    """What `csv.writer` needs of a text file, over a binary one."""
+    """Adapts a binary file for `csv.writer`."""
 
     def __init__(self, file: gzip.GzipFile) -> None:
         self._file = file

@@ -1,8 +1,4 @@
-"""Fetching the Online Retail data: the public spreadsheet, turned into the CSV that we read.
-
-The repository publishes a ZIP with one XLSX. The result is accepted only if its rows have the
-digest below, whatever their source.
-"""
+"""Downloads the Online Retail spreadsheet, converts it to CSV and verifies its digest."""
 
 import shutil
 import urllib.request
@@ -22,7 +18,7 @@ FETCH_TIMEOUT_S = 60
 def fetch(target: Path, source: str = PUBLIC_URL) -> bool:
     """Put the whole data set at `target`; False if it was there already.
 
-    `source` is an address or a file: the published ZIP, the XLSX in it, or such a `.csv.gz`.
+    `source` is a URL or a file: the published ZIP, the XLSX in it, or such a `.csv.gz`.
     Raises BadRetailFile if the rows are not those expected, OSError if it cannot be read.
     """
     if target.exists() and rows_digest(read_rows(target)) == (ROWS, ROWS_SHA256):

@@ -1,12 +1,8 @@
-"""Replaying real invoices as carts, and proving that not one line was lost or doubled.
+"""Replays invoices as carts and verifies that no line is lost or duplicated.
 
-    invoice 536365     line 1 ── update ── line 2 ── update ── line 3 …    (in order)
-    invoice 536366     line 1 ── update ── line 2 …                        (at the same time)
-
-Each line is an `update` that appends it, with its number, to the cart read before. When a node
-dies in the middle, an update may fail with its fate unknown; then the cluster is asked for the
-outcome, and only a line that was not applied is sent again. At the end every cart is read and
-compared with the file.
+Invoices run concurrently; within one, each numbered line is appended by its own `update`. After an
+unknown outcome, the line is resent only once the cluster confirms that it was not applied. Finally
+every cart is compared with the file.
 """
 
 import asyncio
@@ -27,8 +23,8 @@ Line = tuple[int | str, ...]
 
 T = TypeVar("T")
 
-PATIENCE_S = 120.0
-"""How long one line is tried again while the cluster cannot serve it."""
+RETRY_TIMEOUT_S = 120.0
+"""How long one line is retried."""
 
 PAUSE_S = 0.05
 
@@ -38,51 +34,46 @@ class AlreadyThere(Exception):
 
 
 class GaveUp(Exception):
-    """The cluster could not serve, or could not tell an outcome, for too long."""
+    """The cluster stayed unavailable, or an outcome stayed unknown, past the retry timeout."""
 
 
 class Comparison(NamedTuple):
-    """The carts beside the file."""
-
     carts: int
     lines: int
     missing: int
     """Lines of the file that no cart holds."""
     twice: int
-    """Lines that their cart holds more often than once, counted per extra copy."""
+    """Extra copies of lines."""
     foreign: int
-    """Lines in a cart that are not of its invoice."""
+    """Lines that do not belong to the cart's invoice."""
     siblings: int
     """Carts with more than one value; they are compared merged."""
 
     @property
     def exact(self) -> bool:
-        """Whether every cart holds its invoice: nothing lost, nothing doubled."""
         return not (self.missing or self.twice or self.foreign)
 
 
 class Replayer:
-    """One replay of some invoices into one table."""
-
     def __init__(
         self,
         database: Database,
         table: Table,
         *,
         in_flight: int = 64,
-        patience_s: float = PATIENCE_S,
+        patience_s: float = RETRY_TIMEOUT_S,
         pause_s: float = PAUSE_S,
     ) -> None:
         self._database = database
         self._table = table
         self._in_flight = in_flight
-        self._patience_s = patience_s
+        self._retry_timeout_s = patience_s
         self._pause_s = pause_s
         self._latencies = array("d")
         self._errors: Counter[str] = Counter()
 
     async def write(self, invoices: Sequence[Invoice], progress: Progress | None = None) -> Figures:
-        """Write all lines; raises AlreadyThere, GaveUp."""
+        """Write all lines. Raises TableNotEmpty or ReplayTimeout."""
         total = sum(len(invoice.rows) for invoice in invoices)
         began = time.perf_counter()
 
@@ -97,11 +88,11 @@ class Replayer:
     async def compare(
         self, invoices: Sequence[Invoice], progress: Progress | None = None
     ) -> Comparison:
-        """Read all carts back and hold them against the file, line by line."""
+        """Read all carts and compare them with the invoices."""
         findings = [Comparison(0, 0, 0, 0, 0, 0)]
 
         async def compare_one(invoice: Invoice) -> None:
-            item = await self._patiently(lambda: self._table.get(invoice.number))
+            item = await self._retry(lambda: self._table.get(invoice.number))
             findings.append(compare_cart(invoice, item.values))
             if progress:
                 progress(len(findings) / len(invoices))
@@ -110,9 +101,9 @@ class Replayer:
         return Comparison(*map(sum, zip(*findings, strict=True)))
 
     async def _write_invoice(self, invoice: Invoice) -> None:
-        item = await self._patiently(lambda: self._table.get(invoice.number))
+        item = await self._retry(lambda: self._table.get(invoice.number))
         if item.found:
-            raise AlreadyThere(f"the table holds a cart {invoice.number} already")
+            raise AlreadyThere(f"cart {invoice.number} already exists; use an empty table or --verify-only")
         for line in cart_lines(invoice):
             started = time.perf_counter()
             await self._add(invoice.number, line)
@@ -124,7 +115,7 @@ class Replayer:
         def append(values: Sequence[list[Line]]) -> list[Line]:
             return [*merged(values), line]
 
-        async def once() -> None:
+        async def attempt() -> None:
             try:
                 await self._table.update(key, append)
             except OutcomeUnknown as error:
@@ -132,42 +123,40 @@ class Replayer:
                     raise
                 self._errors[error.kind] += 1
 
-        await self._patiently(once)
+        await self._retry(attempt)
 
     async def _was_applied(self, error: OutcomeUnknown) -> bool:
-        """What became of a write; asks until the cluster knows."""
+        """Query the write's outcome until it is known."""
 
-        async def ask() -> str:
+        async def query() -> str:
             outcome = await self._database.outcome(error.operation_id)
             if outcome == "unknown":
                 raise error
             return outcome
 
-        return await self._patiently(ask) == "applied"
+        return await self._retry(query) == "applied"
 
-    async def _patiently(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Try until it succeeds. Raises GaveUp when the world was in the way for too long."""
-        until = time.monotonic() + self._patience_s
+    async def _retry(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        deadline = time.monotonic() + self._retry_timeout_s
         while True:
             try:
                 return await attempt()
             except Unavailable as error:
                 self._errors[error.kind] += 1
-                if time.monotonic() > until:
-                    raise GaveUp(f"no success within {self._patience_s} s: {error}") from error
+                if time.monotonic() > deadline:
+                    raise GaveUp(f"no success within {self._retry_timeout_s} s: {error}") from error
             await asyncio.sleep(self._pause_s)
 
 
 def cart_lines(invoice: Invoice) -> Iterator[Line]:
-    """What the invoice's cart holds, in order."""
     for number, row in enumerate(invoice.rows, 1):
         yield (number, *row)
 
 
 def merged(values: Iterable[Iterable[Sequence[Any]]]) -> list[Line]:
-    """One cart of all siblings: each line as often as in the sibling that has it most often.
+    """Merge siblings by multiset union.
 
-    So what siblings inherited is not doubled, and a line doubled by mistake stays visible.
+    Lines that siblings share are not doubled, but a real duplicate stays visible.
     """
     carts = [[tuple(line) for line in cart] for cart in values]
     if len(carts) < 2:
@@ -179,14 +168,13 @@ def merged(values: Iterable[Iterable[Sequence[Any]]]) -> list[Line]:
 
 
 def compare_cart(invoice: Invoice, values: Sequence[Iterable[Sequence[Any]]]) -> Comparison:
-    """One cart's part of the comparison."""
-    wanted = Counter(cart_lines(invoice))
-    found = Counter(merged(values))
+    expected = Counter(cart_lines(invoice))
+    actual = Counter(merged(values))
     return Comparison(
         carts=1,
-        lines=wanted.total(),
-        missing=(wanted - found).total(),
-        twice=sum(count - 1 for line, count in found.items() if line in wanted),
-        foreign=sum(count for line, count in found.items() if line not in wanted),
+        lines=expected.total(),
+        missing=(expected - actual).total(),
+        twice=sum(count - 1 for line, count in actual.items() if line in expected),
+        foreign=sum(count for line, count in actual.items() if line not in expected),
         siblings=int(len(values) > 1),
     )

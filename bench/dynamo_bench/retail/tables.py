@@ -1,11 +1,11 @@
-"""A shop's year in three tables, each of the kind that its data wants.
+"""Stores the retail data in three tables of different kinds.
 
-    order   customer, time and invoice ─▶ country, lines        the latest write wins
-    stock   stock code ─▶ pieces sold, up to which line         strong: one step at a time
-    cart    customer ─▶ map: stock code ─▶ counter of pieces    merges by itself
+    order   customer, time and invoice ─▶ country, lines     last write wins
+    stock   stock code ─▶ quantity sold, last line counted   strong
+    cart    customer ─▶ map of stock code to counter         CRDT
 
-Loading may be stopped anywhere and done again: an order is written over itself, stock remembers
-which lines it has counted, and a cart gets what it lacks. docs/retail.md tells the story.
+Loading is idempotent: orders are overwritten, stock records the last line it counted, and carts
+receive only the missing quantities.
 """
 
 from collections import defaultdict
@@ -16,17 +16,17 @@ from dynamo_bench.retail.accounts import Books, Line, Order
 from dynamo_client import Database, DynamoError, Entry
 
 LINES = 50_000
-"""Loaded at a time. Raising it: more memory; lowering it: more steps of each article's stock."""
+"""Lines per chunk. Raising it uses more memory; lowering it needs more stock updates."""
 BATCH = 100
-"""Orders written at once; the longest has 1,114 lines, so that 16 MiB are never reached."""
+"""Orders per batch. The longest has 1,114 lines, so a batch stays below 16 MiB."""
 BATCHES_IN_FLIGHT, IN_FLIGHT = 4, 32
 
 Report = Callable[[int], None]
-"""Is told how many lines or carts are done."""
+"""Receives the number of lines or carts done."""
 
 
 class RetailTables:
-    """The tables, over one connection. All methods raise DynamoError; then do the same again."""
+    """Every method may raise DynamoError and is safe to retry."""
 
     def __init__(self, database: Database) -> None:
         self.orders = database.table("order")
@@ -34,14 +34,14 @@ class RetailTables:
         self.carts = database.table("cart")
 
     async def load(self, orders: Iterable[Order], report: Report = lambda _: None) -> None:
-        """Write orders and count stock. `orders`: from the file's first line on, each time."""
+        """Write orders and update stock. `orders` must always start at the file's first line."""
         done = 0
-        for portion in _portions(orders):
-            batches = (portion[at : at + BATCH] for at in range(0, len(portion), BATCH))
+        for chunk in _split_chunks(orders):
+            batches = (chunk[at : at + BATCH] for at in range(0, len(chunk), BATCH))
             await for_each(batches, self._put, in_flight=BATCHES_IN_FLIGHT)
 
             moves: dict[str, list[tuple[int, int]]] = defaultdict(list)
-            for order in portion:
+            for order in chunk:
                 for line in order.lines:
                     done += 1
                     moves[line.code].append((done, line.pieces))
@@ -49,7 +49,7 @@ class RetailTables:
             report(done)
 
     async def fill_carts(self, books: Books, report: Report = lambda _: None) -> None:
-        """Put into each customer's cart what was ordered last, to be ordered again."""
+        """Set each customer's cart to their latest order."""
         done = 0
 
         async def fill(cart: tuple[str, dict[str, int]]) -> None:
@@ -61,20 +61,20 @@ class RetailTables:
         await for_each(books.carts.items(), fill, in_flight=IN_FLIGHT)
 
     async def of_month(self, customer: str, month: str) -> list[Order]:
-        """A customer's orders of a month, YYYY-MM, in the order of time."""
-        return [_order(entry) async for entry in self.orders.query(customer, prefix=month)]
+        """Return a customer's orders of a month (YYYY-MM), oldest first."""
+        return [_decode_order(entry) async for entry in self.orders.query(customer, prefix=month)]
 
     async def books(self) -> Books:
-        """The books as the store has them: everything is read."""
+        """Compute the totals by reading all three tables."""
         books = Books()
         async for entry in self.orders.scan():
-            books.add(_order(entry))
+            books.add(_decode_order(entry))
 
-        async def ask(code: str) -> None:
+        async def read_stock(code: str) -> None:
             sold, _ = (await self.stock.get(code)).get((0, 0))
             books.sold[code] = sold
 
-        await for_each(list(books.sold), ask, in_flight=IN_FLIGHT)
+        await for_each(list(books.sold), read_stock, in_flight=IN_FLIGHT)
         books.carts = {cart.key.decode(): cart.value async for cart in self.carts.scan()}
         return books
 
@@ -88,7 +88,7 @@ class RetailTables:
                 raise context
 
     async def _sell(self, moves: tuple[str, list[tuple[int, int]]]) -> None:
-        """Count an article's lines, given as (number in the file, pieces), each once for ever."""
+        """Count an article's (line number, quantity) pairs exactly once."""
         code, lines = moves
 
         def sell(stock: tuple[int, int] | None) -> tuple[int, int]:
@@ -98,32 +98,30 @@ class RetailTables:
 
         await self.stock.update(code, sell)
 
-    async def _fill(self, customer: str, wanted: dict[str, int]) -> None:
+    async def _fill(self, customer: str, target: dict[str, int]) -> None:
         cart = self.carts.map(customer)
-        held = await cart.get()
-        for code in held.keys() - wanted.keys():
+        current = await cart.get()
+        for code in current.keys() - target.keys():
             await cart.remove(code)
-        for code, pieces in wanted.items():
-            if lacking := pieces - held.get(code, 0):
-                await cart.counter(code).add(lacking)
+        for code, pieces in target.items():
+            if missing := pieces - current.get(code, 0):
+                await cart.counter(code).add(missing)
 
 
-def _portions(orders: Iterable[Order]) -> Iterator[list[Order]]:
-    """Some orders after the other, of about LINES lines."""
-    portion: list[Order] = []
+def _split_chunks(orders: Iterable[Order]) -> Iterator[list[Order]]:
+    chunk: list[Order] = []
     lines = 0
     for order in orders:
-        portion.append(order)
+        chunk.append(order)
         lines += len(order.lines)
         if lines >= LINES:
-            yield portion
-            portion, lines = [], 0
-    if portion:
-        yield portion
+            yield chunk
+            chunk, lines = [], 0
+    if chunk:
+        yield chunk
 
 
-def _order(entry: Entry) -> Order:
-    """An order as `_put` wrote it."""
+def _decode_order(entry: Entry) -> Order:
     time, _, invoice = entry.sort_key.decode().rpartition(" ")
     country, lines = entry.value
     return Order(entry.key.decode(), time, invoice, country, [Line(*line) for line in lines])

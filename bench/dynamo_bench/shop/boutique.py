@@ -1,9 +1,9 @@
-"""A visitor of the public demo's front end, as its back end sees him: the calls of each page.
+"""Replays the calls that the Online Boutique front end makes for each page.
 
-    home ─▶ product ─▶ add ─▶ (now and then another product) ─▶ cart ─▶ checkout
+    home ─▶ product ─▶ add (once or twice) ─▶ cart ─▶ checkout
 
-Only the `hipstershop` API is spoken, and nothing is repeated: that front end shows an error page
-for any call that fails. An answer that its pages could not show is an error as well.
+Uses only the `hipstershop` API and, like that front end, never retries. A response that a page
+could not display counts as an error.
 """
 
 import asyncio
@@ -32,39 +32,37 @@ ADDRESS = demo.Address(street_address="1 Road", city="Paris", country="France", 
 
 
 class Visits(NamedTuple):
-    """What came of all."""
-
     orders: int
-    """Different ones."""
+    """Distinct order ids."""
     calls: int
     errors: Counter[str]
 
 
 async def visits(channel: grpc.aio.Channel, purchases: int, at_once: int) -> Visits:
-    """So many purchases, by `at_once` visitors who each come again and again."""
+    """Make `purchases` purchases with `at_once` concurrent visitors."""
     waiting, orders, errors = iter(range(purchases)), set[str](), Counter[str]()
 
-    async def come() -> int:
+    async def run_visitor() -> int:
         visitor, calls = _Visitor(channel), 0
         for number in waiting:
             try:
-                orders.add(await visitor.buys(Random(number)))
-            except (grpc.aio.AioRpcError, _Wrong) as error:
-                errors[str(error) if isinstance(error, _Wrong) else _told(error)] += 1
-                visitor, calls = _Visitor(channel), calls + visitor.calls  # with an empty cart
+                orders.add(await visitor.buy(Random(number)))
+            except (grpc.aio.AioRpcError, _BadResponse) as error:
+                errors[
+                    str(error) if isinstance(error, _BadResponse) else _describe_error(error)
+                ] += 1
+                visitor, calls = _Visitor(channel), calls + visitor.calls  # start a fresh cart
         return calls + visitor.calls
 
-    calls = await asyncio.gather(*(come() for _ in range(at_once)))
+    calls = await asyncio.gather(*(run_visitor() for _ in range(at_once)))
     return Visits(len(orders), sum(calls), errors)
 
 
-class _Wrong(Exception):
-    """An answer is not what a page relies on."""
+class _BadResponse(Exception):
+    """A response violates an assumption of the front end."""
 
 
 class _Visitor:
-    """One browser."""
-
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._ads: Any = demo_grpc.AdServiceStub(channel)
         self._carts: Any = demo_grpc.CartServiceStub(channel)
@@ -77,8 +75,8 @@ class _Visitor:
         self._chosen: Counter[str] = Counter()
         self.calls = 0
 
-    async def buys(self, chance: Random) -> str:
-        """All pages; the order's id. Raises AioRpcError, _Wrong."""
+    async def buy(self, chance: Random) -> str:
+        """Visit all pages and return the order id."""
         self._currency = chance.choice(CURRENCIES)
         products = await self._home()
         for product in chance.choices(products, k=chance.choice((1, 1, 1, 2))):
@@ -87,30 +85,30 @@ class _Visitor:
 
     async def _home(self) -> Any:
         await self._header()
-        products = (await self._asked(self._catalog.ListProducts, demo.Empty())).products
+        products = (await self._call(self._catalog.ListProducts, demo.Empty())).products
         _expect(products, "there are products")
         for product in products:
-            await self._converted(product.price_usd)
+            await self._convert(product.price_usd)
         await self._ad(())
         return products
 
     async def _product(self, id: str, quantity: int) -> None:
         await self._header()
-        product = await self._described(id)
-        await self._converted(product.price_usd)
-        await self._recommended([id])
+        product = await self._get_product(id)
+        await self._convert(product.price_usd)
+        await self._get_recommendations([id])
         await self._ad(product.categories)
         item = demo.CartItem(product_id=id, quantity=quantity)
-        await self._asked(self._carts.AddItem, demo.AddItemRequest(user_id=self._user, item=item))
+        await self._call(self._carts.AddItem, demo.AddItemRequest(user_id=self._user, item=item))
         self._chosen[id] += quantity
 
     async def _cart(self) -> list[Decimal]:
-        """The prices shown: of the delivery, and of each product."""
+        """Return the displayed prices: shipping first, then each product."""
         items = await self._header()
-        await self._recommended(list(self._chosen))
-        quote = await self._asked(self._shipping.GetQuote, demo.GetQuoteRequest(items=items))
-        prices = [(await self._described(item.product_id)).price_usd for item in items]
-        return [await self._converted(price) for price in (quote.cost_usd, *prices)]
+        await self._get_recommendations(list(self._chosen))
+        quote = await self._call(self._shipping.GetQuote, demo.GetQuoteRequest(items=items))
+        prices = [(await self._get_product(item.product_id)).price_usd for item in items]
+        return [await self._convert(price) for price in (quote.cost_usd, *prices)]
 
     async def _order(self, shown: list[Decimal]) -> str:
         request = demo.PlaceOrderRequest(
@@ -120,57 +118,59 @@ class _Visitor:
             email="someone@example.com",
             credit_card=CARD,
         )
-        order = (await self._asked(self._checkout.PlaceOrder, request)).order
+        order = (await self._call(self._checkout.PlaceOrder, request)).order
         bought = {each.item.product_id: each.item.quantity for each in order.items}
         _expect(bought == self._chosen, "an order has what was in the cart")
         _expect(order.shipping_tracking_id, "an order has a tracking id")
-        coin = Decimal(1 if self._currency == "JPY" else "0.01")
+        minor_unit = Decimal(1 if self._currency == "JPY" else "0.01")
         costs = (order.shipping_cost, *(each.cost for each in order.items))
         for cost, price in zip(costs, shown, strict=True):
-            _expect(abs(self._amount(cost) - price) <= coin / 2, "an order costs what was shown")
+            _expect(
+                abs(self._amount(cost) - price) <= minor_unit / 2, "an order costs what was shown"
+            )
         self._chosen.clear()
         return str(order.order_id)
 
     async def _header(self) -> Any:
-        """What every page has; the cart's items."""
-        known = await self._asked(self._currencies.GetSupportedCurrencies, demo.Empty())
+        """Make the calls common to all pages; return the cart's items."""
+        known = await self._call(self._currencies.GetSupportedCurrencies, demo.Empty())
         _expect(self._currency in known.currency_codes, "the demo's currencies are known")
-        cart = await self._asked(self._carts.GetCart, demo.GetCartRequest(user_id=self._user))
-        there = {item.product_id: item.quantity for item in cart.items}
-        _expect(there == self._chosen, "a cart has what was added and not bought")
+        cart = await self._call(self._carts.GetCart, demo.GetCartRequest(user_id=self._user))
+        in_cart = {item.product_id: item.quantity for item in cart.items}
+        _expect(in_cart == self._chosen, "a cart has what was added and not bought")
         return cart.items
 
-    async def _recommended(self, seen: list[str]) -> None:
+    async def _get_recommendations(self, seen: list[str]) -> None:
         request = demo.ListRecommendationsRequest(user_id=self._user, product_ids=seen)
-        ids = (await self._asked(self._related.ListRecommendations, request)).product_ids
+        ids = (await self._call(self._related.ListRecommendations, request)).product_ids
         _expect(len(ids) <= RECOMMENDED and set(ids).isdisjoint(seen), "a few others are shown")
         for id in ids:
-            await self._described(id)
+            await self._get_product(id)
 
     async def _ad(self, categories: Sequence[str]) -> None:
-        answer = await self._asked(self._ads.GetAds, demo.AdRequest(context_keys=categories))
-        _expect(answer.ads, "there is an ad")
+        response = await self._call(self._ads.GetAds, demo.AdRequest(context_keys=categories))
+        _expect(response.ads, "there is an ad")
 
-    async def _described(self, id: str) -> Any:
-        return await self._asked(self._catalog.GetProduct, demo.GetProductRequest(id=id))
+    async def _get_product(self, id: str) -> Any:
+        return await self._call(self._catalog.GetProduct, demo.GetProductRequest(id=id))
 
-    async def _converted(self, price: Any) -> Decimal:
+    async def _convert(self, price: Any) -> Decimal:
         request = demo.CurrencyConversionRequest(**{"from": price}, to_code=self._currency)
-        return self._amount(await self._asked(self._currencies.Convert, request))
+        return self._amount(await self._call(self._currencies.Convert, request))
 
     def _amount(self, money: demo.Money) -> Decimal:
         _expect(money.currency_code == self._currency, "money is in the visitor's currency")
         return money.units + Decimal(money.nanos) / 10**9
 
-    async def _asked(self, method: Any, request: Any) -> Any:
+    async def _call(self, method: Any, request: Any) -> Any:
         self.calls += 1
         return await method(request, timeout=CALL_S)
 
 
 def _expect(holds: object, what: str) -> None:
     if not holds:
-        raise _Wrong(f"not true: {what}")
+        raise _BadResponse(f"not true: {what}")
 
 
-def _told(error: grpc.aio.AioRpcError) -> str:
+def _describe_error(error: grpc.aio.AioRpcError) -> str:
     return f"{error.code().name}: {error.details()}"

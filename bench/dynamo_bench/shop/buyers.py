@@ -1,11 +1,7 @@
-"""More customers than goods: each buys one, and tries again until all is sold.
+"""Customers who compete for limited stock, each retrying until they buy one unit or it sells out.
 
-cart ─▶ card ─▶ PlaceOrder, with the same key until it has ended ─┬─▶ bought: done
-   ▲                                                              └─▶ declined, or nothing left now
-   └────────────────── while any are on the shelves ──────────────────────────────┘
-
-Some have a card without money first; so goods come back, and others get them. Some only hold goods
-and never come again.
+Some first use a declined card, which releases their stock to others. Some reserve stock and abandon
+it.
 """
 
 import asyncio
@@ -27,42 +23,38 @@ from dynamo_protos.shop import (
 )
 
 PRODUCT, LEFT_LYING = "6E92ZMYYFZ", "L9ECAV7KIM"
-"""What is bought, and what is held and never fetched; both are in the catalog of a new shop."""
+"""Both are in a new shop's catalog."""
 GOOD, DECLINED = "4242424242424242", "4000000000000002"
 DECLINED_EVERY = 5
-"""One customer of so many has such a card first."""
-AGAIN_S = 1.0
-"""On average, before somebody looks again whether anything came back."""
+RETRY_PAUSE_S = 1.0
+"""Mean pause before another purchase attempt."""
 HOLD_MS = 10_000
-"""For so long goods are held that nobody fetches."""
+"""TTL of an abandoned reservation."""
 DECLINES = ("CARD_DECLINED", "OUT_OF_STOCK", "TIMED_OUT")
-"""What a customer may be told; the last if those who take part were dead for a minute."""
+"""Legitimate failure reasons. TIMED_OUT needs a saga participant to be down for a minute."""
 
 
 class Purchase(NamedTuple):
-    """One key, and how its purchase ended for the customer."""
+    """A checkout request and its final response."""
 
     request: checkout_pb2.PlaceOrderRequest
     checkout: checkout_pb2.Checkout
 
 
 class Buyers:
-    """All customers, and what they were told."""
-
     def __init__(self, shops: Sequence[Stubs], vault: Any, patience: Patience, seed: int) -> None:
-        """`shops`: processes that serve the same; customers go to any."""
+        """`shops` are equivalent endpoints; each call picks one at random."""
         self._shops, self._vault, self._patience = shops, vault, patience
         self._chance = Random(seed)
         self.is_closing = False
-        """Whether nobody begins another purchase."""
+        """Set to stop new purchase attempts."""
         self.purchases: list[Purchase] = []
         self.unanswered = 0
-        """Purchases whose end nobody was told in time."""
+        """Purchases without a final response by the deadline."""
         self.refusals: list[str] = []
-        """What no customer should ever hear."""
+        """Unexpected errors."""
 
     async def buy(self, number: int) -> None:
-        """One customer."""
         name = f"buyer-{number}"
         try:
             await self._fill_cart(name)
@@ -74,7 +66,7 @@ class Buyers:
                 if reason not in DECLINES:
                     self.refusals.append(reason)
                 card = GOOD
-                await asyncio.sleep(self._chance.uniform(0, 2 * AGAIN_S))
+                await asyncio.sleep(self._chance.uniform(0, 2 * RETRY_PAUSE_S))
                 if self.is_closing:
                     return
         except GaveUp:
@@ -83,18 +75,17 @@ class Buyers:
             self.refusals.append(f"{error.code().name}: {error.details()}")
 
     async def leave_lying(self, number: int) -> None:
-        """Hold one, and never come again."""
         request = inventory_pb2.ReserveRequest(
             reservation_id=f"forgotten-{number}",
             lines=[common_pb2.Line(product_id=LEFT_LYING, quantity=1)],
             ttl_ms=HOLD_MS,
         )
         try:
-            await self._patience.asked(self._shop().inventory.Reserve, request)
+            await self._patience.call(self._shop().inventory.Reserve, request)
         except GaveUp:
             self.unanswered += 1
         except grpc.aio.AioRpcError as error:
-            # An answer that was lost for longer than the hold lasts.
+            # FAILED_PRECONDITION is expected if the reservation expired before a retry.
             if error.code() is not grpc.StatusCode.FAILED_PRECONDITION:
                 self.refusals.append(f"{error.code().name}: {error.details()}")
 
@@ -102,15 +93,15 @@ class Buyers:
         request = cart_pb2.AddItemRequest(
             cart_id=name, product_id=PRODUCT, quantity=1, request_id="first"
         )
-        for _ in range(self._chance.randint(1, 2)):  # a nervous finger
-            await self._patience.asked(self._shop().carts.AddItem, request)
+        for _ in range(self._chance.randint(1, 2)):  # sometimes duplicate the request
+            await self._patience.call(self._shop().carts.AddItem, request)
 
     async def _purchase(self, name: str, key: str, card: str) -> str:
-        """Why nothing was bought; empty: it was. Raises GaveUp, AioRpcError."""
-        wanted = vault_pb2.TokenizeRequest(
+        """Return the failure reason, or an empty string on success."""
+        tokenize = vault_pb2.TokenizeRequest(
             number=card, security_code="123", expiration_year=2099, expiration_month=12
         )
-        token = (await self._patience.asked(self._vault.Tokenize, wanted)).card_token
+        token = (await self._patience.call(self._vault.Tokenize, tokenize)).card_token
         request = checkout_pb2.PlaceOrderRequest(
             idempotency_key=key,
             user_id=name,
@@ -120,16 +111,16 @@ class Buyers:
             card_token=token,
         )
         while True:
-            checkout = await self._patience.asked(self._shop().checkout.PlaceOrder, request)
+            checkout = await self._patience.call(self._shop().checkout.PlaceOrder, request)
             if checkout.state != checkout_pb2.CHECKOUT_STATE_PENDING:
                 self.purchases.append(Purchase(request, checkout))
                 return str(checkout.reason)
 
     async def _any_left(self) -> bool:
-        """Whether any are on the shelves, held or not."""
+        """Return whether any stock is on hand, reserved or not."""
         request = inventory_pb2.GetAvailabilityRequest(product_ids=[PRODUCT])
-        answer = await self._patience.asked(self._shop().inventory.GetAvailability, request)
-        return bool(answer.stocks[0].on_hand)
+        response = await self._patience.call(self._shop().inventory.GetAvailability, request)
+        return bool(response.stocks[0].on_hand)
 
     def _shop(self) -> Stubs:
         return self._chance.choice(self._shops)

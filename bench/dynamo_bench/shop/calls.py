@@ -1,4 +1,4 @@
-"""Calls of a shop whose processes die: the same request again until there is an answer."""
+"""Retries gRPC calls to a shop whose processes are being killed."""
 
 import asyncio
 import time
@@ -13,48 +13,46 @@ from dynamo_bench.harness.cluster import CannotMeasure
 
 CALL_S = 5.0
 PAUSE_S = 0.3
-"""On average, between two attempts."""
-PASSING = (
+"""Mean pause between attempts."""
+RETRYABLE = (
     grpc.StatusCode.ABORTED,
     grpc.StatusCode.DEADLINE_EXCEEDED,
     grpc.StatusCode.RESOURCE_EXHAUSTED,
     grpc.StatusCode.UNAVAILABLE,
 )
-"""With these the same request may go well a moment later."""
 OPTIONS = [("grpc.enable_retries", 0), ("grpc.max_reconnect_backoff_ms", 1000)]
 
 
 class GaveUp(CannotMeasure):
-    """There was no answer in time."""
+    """No attempt succeeded before the deadline."""
 
 
 class Patience:
-    """How long callers go on, and what stood in their way."""
+    """Retries calls until a shared deadline and counts transient failures."""
 
     def __init__(self, chance: Random, pause_s: float = PAUSE_S) -> None:
         self._chance, self._pause_s = chance, pause_s
         self.until = float("inf")
-        """By the monotonic clock."""
+        """Deadline on the monotonic clock."""
         self.failures: Counter[str] = Counter()
 
     @property
     def is_short(self) -> bool:
-        """Whether one more call may be the last."""
         return time.monotonic() > self.until - 2 * CALL_S
 
-    async def asked(self, method: Any, request: Any) -> Any:
-        """The answer. Raises GaveUp, and AioRpcError if waiting would not help."""
+    async def call(self, method: Any, request: Any) -> Any:
+        """Raises RetryTimeout, or AioRpcError for a status that is not retryable."""
         while time.monotonic() < self.until:
             try:
                 return await method(request, timeout=CALL_S)
             except grpc.aio.AioRpcError as error:
-                if error.code() not in PASSING:
+                if error.code() not in RETRYABLE:
                     raise
                 self.failures[error.code().name] += 1
             await asyncio.sleep(self._chance.uniform(0, 2 * self._pause_s))
-        raise GaveUp("the shop did not answer again in time")
+        raise GaveUp("the shop did not recover before the deadline")
 
 
 def channel(address: str) -> grpc.aio.Channel:
-    """A connection that is soon made again."""
+    """Open a channel that reconnects quickly."""
     return grpc.aio.insecure_channel(address, options=OPTIONS)

@@ -1,10 +1,7 @@
-"""Loads on the carts of `dynamo-shop`, over gRPC as its users call it.
+"""Closed-loop gRPC load on the cart service.
 
-add, get   worker 0: c0 c0 … c0 | c2 …     worker 1: c1 c1 … c1 | c3 …     carts of their own
-hot        worker 0: c0 … c0 | c1 …        worker 1: c0 … c0 | c1 …        one cart at a time
-
-A cart takes so many additions and is then left, so that it stays as large as people's carts are,
-and the hot one within its bound.
+With `add` and `get` each worker has its own carts; with `hot` all share one. Carts are replaced
+after a fixed number of additions, to keep them realistic and within the size limit.
 """
 
 import uuid
@@ -26,7 +23,7 @@ TIMEOUT_S = 5.0
 
 
 class CallFailed(Exception):
-    """A call ended with a status; `kind` is its code."""
+    """A failed call; `kind` is its gRPC status name."""
 
     def __init__(self, error: grpc.aio.AioRpcError) -> None:
         super().__init__(error.details())
@@ -35,14 +32,11 @@ class CallFailed(Exception):
 
 @asynccontextmanager
 async def cart_load_over(address: str) -> "AsyncIterator[CartLoad]":
-    """A load over one connection."""
     async with grpc.aio.insecure_channel(address) as channel:
         yield CartLoad(cart_pb2_grpc.CartServiceStub(channel))
 
 
 class CartLoad:
-    """Additions to carts and reads of carts that nobody has used before."""
-
     def __init__(self, carts: Any) -> None:
         self._carts = carts
         self._run = uuid.uuid4().hex
@@ -55,7 +49,7 @@ class CartLoad:
         seconds: float,
         progress: Progress | None = None,
     ) -> Figures:
-        """Run one cell. Raises CallFailed if carts cannot be filled for reads."""
+        """Run a closed loop. Raises CallFailed if the carts for `get` cannot be filled."""
         names = [f"w{number}" for number in range(concurrency)]
         if workload == "add":
             workers = [self._adder(name, ADDITIONS) for name in names]
@@ -66,32 +60,30 @@ class CartLoad:
         return await closed_loop(workers, seconds, progress)
 
     async def _reader(self, name: str) -> Operate:
-        """Reads a cart that it fills first."""
         add = self._adder(name, ADDITIONS)
         for _ in range(ADDITIONS):
             await add()
         request = cart_pb2.GetCartRequest(cart_id=f"{self._run}-{name}-0")
-        return lambda: _answer(self._carts.GetCart(request, timeout=TIMEOUT_S))
+        return lambda: _await_call(self._carts.GetCart(request, timeout=TIMEOUT_S))
 
     def _adder(self, name: str, additions: int) -> Operate:
-        """Adds to one cart after the other."""
-        made = 0
+        added = 0
 
         async def add() -> None:
-            nonlocal made
+            nonlocal added
             request = cart_pb2.AddItemRequest(
-                cart_id=f"{self._run}-{name}-{made // additions}",
-                product_id=f"product-{made % PRODUCTS}",
+                cart_id=f"{self._run}-{name}-{added // additions}",
+                product_id=f"product-{added % PRODUCTS}",
                 quantity=1,
                 request_id=str(uuid.uuid4()),
             )
-            made += 1
-            await _answer(self._carts.AddItem(request, timeout=TIMEOUT_S))
+            added += 1
+            await _await_call(self._carts.AddItem(request, timeout=TIMEOUT_S))
 
         return add
 
 
-async def _answer(call: Awaitable[Any]) -> Any:
+async def _await_call(call: Awaitable[Any]) -> Any:
     try:
         return await call
     except grpc.aio.AioRpcError as error:

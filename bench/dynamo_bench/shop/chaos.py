@@ -1,4 +1,4 @@
-"""One run: a shop, customers, kills, and what everybody says afterwards."""
+"""Sells out a product while killing the shop's processes, then audits the result."""
 
 import asyncio
 import time
@@ -19,86 +19,85 @@ from dynamo_bench.shop.stubs import Stubs
 from dynamo_bench.shop.verdicts import verdicts
 from dynamo_protos.shop import provider_pb2_grpc, vault_pb2_grpc
 
-Tell = Callable[[str], None]
+Log = Callable[[str], None]
 
 
 class Plan(NamedTuple):
-    """What is to happen."""
+    """Parameters of a run. Field names are keys in JSON output."""
 
     clients: int
     units: int
-    """Of the one product that all of them want."""
+    """Initial stock of the contended product."""
     kills: int
     seconds: float
-    """In which they happen."""
+    """The period over which kills are spread."""
     seed: int
     closing_s: float = 15.0
-    """After the last kill customers still begin purchases for so long."""
+    """How long after the last kill customers may still start purchases."""
     patience_s: float = 60.0
-    """After that everything must have ended. Some steps wait for half a minute after failures."""
+    """Further time for everything to finish; some saga steps back off for 30 s."""
 
 
 class Outcome(NamedTuple):
-    """What came of it."""
-
     kills: list[Kill]
     failures: Counter[str]
-    """Calls that had no answer, and were repeated."""
+    """Retried calls by gRPC status."""
     purchases: int
     verdicts: list[Verdict]
 
     @property
     def holds(self) -> bool:
-        """Whether every promise was kept."""
         return all(verdict.holds for verdict in self.verdicts)
 
 
-async def run(plan: Plan, directory: Path | None, tell: Tell) -> Outcome:
-    """Open a shop for it; `tell` hears what is going on. Raises CannotMeasure, GaveUp."""
-    tell("opening the shop")
+async def run(plan: Plan, directory: Path | None, tell: Log) -> Outcome:
+    """Start a shop and run the plan. Raises CannotMeasure."""
+    tell("starting the shop")
     apart = [word for name in APART for word in ("--apart", name)]
     async with OpenShop("--stock", str(plan.units), *apart, directory=directory) as shop:
         return await bought_out(plan, shop, tell)
 
 
-async def bought_out(plan: Plan, shop: OpenShop, tell: Tell) -> Outcome:
-    """In a shop that has so many of the product, and a second `checkout`. Raises GaveUp."""
+async def bought_out(plan: Plan, shop: OpenShop, tell: Log) -> Outcome:
+    """Run the plan on a shop with `plan.units` in stock and a second checkout process."""
     async with AsyncExitStack() as stack:
         one, other, vault, provider = [
             await stack.enter_async_context(channel(address))
             for address in (
-                *(shop.facts["shop"], shop.facts["apart"]["checkout"]),
-                *(shop.facts["vault"], shop.facts["provider"]),
+                shop.facts["shop"], shop.facts["apart"]["checkout"],
+                shop.facts["vault"], shop.facts["provider"],
             )
         ]
-        patience, services, conductor = Patience(Random(plan.seed)), Stubs(one), Stubs(one)
-        conductor.checkout = Stubs(other).checkout
+        patience, services, second_checkout = Patience(Random(plan.seed)), Stubs(one), Stubs(one)
+        second_checkout.checkout = Stubs(other).checkout
         cards = vault_pb2_grpc.VaultServiceStub(vault)
-        buyers = Buyers([services, conductor], cards, patience, plan.seed)
+        buyers = Buyers([services, second_checkout], cards, patience, plan.seed)
         tell(f"{plan.clients} customers for {plan.units} of one product")
         kills = await _sell(plan, shop, buyers, patience, tell)
-        tell("asking everybody what came of it")
+        tell("auditing orders, stock, payments and mail")
         ledger = provider_pb2_grpc.ProviderServiceStub(provider)
         inspector = Inspector(services, ledger, Path(shop.facts["mails"]), patience)
         seen = await inspector.seen(buyers, [f"buyer-{n}" for n in range(plan.clients)])
-        told = verdicts(plan.units, buyers, seen)
-        return Outcome(kills, patience.failures, len(buyers.purchases), told)
+        results = verdicts(plan.units, buyers, seen)
+        return Outcome(kills, patience.failures, len(buyers.purchases), results)
 
 
 async def _sell(
-    plan: Plan, shop: OpenShop, buyers: Buyers, patience: Patience, tell: Tell
+    plan: Plan, shop: OpenShop, buyers: Buyers, patience: Patience, tell: Log
 ) -> list[Kill]:
-    """Customers come all the time, and processes die."""
 
-    async def later(number: int, act: Callable[[int], Awaitable[None]]) -> None:
+    async def start_later(number: int, act: Callable[[int], Awaitable[None]]) -> None:
         await asyncio.sleep(chance.uniform(0, plan.seconds * 0.8))
         await act(number)
 
     chance = Random(plan.seed)
     async with asyncio.TaskGroup() as group:
         customers = [
-            *(group.create_task(later(number, buyers.buy)) for number in range(plan.clients)),
-            *(group.create_task(later(number, buyers.leave_lying)) for number in range(plan.units)),
+            *(group.create_task(start_later(number, buyers.buy)) for number in range(plan.clients)),
+            *(
+                group.create_task(start_later(number, buyers.leave_lying))
+                for number in range(plan.units)
+            ),
         ]
         kills = await kill_all(shop, drawn(plan.seed, plan.seconds, plan.kills, shop.names), tell)
         patience.until = time.monotonic() + plan.closing_s + plan.patience_s

@@ -1,10 +1,4 @@
-"""What is said of the shop afterwards, by those who should agree: held against each other.
-
-goods     on the shelves + in orders = what there was
-money     what the provider's ledger captured = what the orders cost
-purchases all in a final state; asked again, the same answer
-mails     one for each order in the sink's directory, and no other
-"""
+"""Collects the final state of every service after a shop chaos run."""
 
 import asyncio
 import secrets
@@ -28,46 +22,41 @@ from dynamo_protos.shop import (
 
 FINAL = ("done", "failed", "cancelled")
 LOOK_S = 0.5
-"""Between two looks at what is not over."""
-AT_ONCE = 32
+CONCURRENCY = 32
 
 
 class Seen(NamedTuple):
-    """Everything that was asked afterwards."""
-
     orders: Sequence[order_pb2.Order]
     stock: inventory_pb2.Stock
     is_lying_free: bool
-    """Whether nothing is held any more of what nobody fetched."""
+    """Whether all abandoned reservations have been released."""
     stages: Counter[str]
-    """Of the purchases."""
+    """Purchases by saga stage."""
     captured: dict[str, int]
-    """Billionths, by payment; those that were taken back are not there."""
+    """Amount net of refunds, in nanos, by payment id."""
     aside: set[str]
-    """Payments of which something is set aside and neither taken nor given back."""
+    """Payments with an authorization that was neither captured nor voided."""
     mails: dict[str, int]
-    """How often each came, by order."""
+    """Deliveries by order id."""
     changed: int
-    """Purchases that answered something else when they were asked for again."""
+    """Purchases whose response changed when the request was repeated."""
 
 
 class Inspector:
-    """Asks all services."""
-
     def __init__(self, shop: Stubs, provider: Any, mails: Path, patience: Patience) -> None:
         self._shop, self._provider, self._mails = shop, provider, mails
-        self._patience, self._places = patience, asyncio.Semaphore(AT_ONCE)
+        self._patience, self._slots = patience, asyncio.Semaphore(CONCURRENCY)
 
     async def seen(self, buyers: Buyers, names: Iterable[str]) -> Seen:
-        """How it all ended. Raises GaveUp."""
+        """Wait for all sagas to finish and return the shop's state. Raises RetryTimeout."""
         purchases = buyers.purchases
         stages = Counter(await asyncio.gather(*(self._stage(each) for each in purchases)))
         is_lying_free = await self._is_free(LEFT_LYING)
         request = inventory_pb2.GetAvailabilityRequest(product_ids=[PRODUCT])
-        stock = (await self._asked(self._shop.inventory.GetAvailability, request)).stocks[0]
+        stock = (await self._call(self._shop.inventory.GetAvailability, request)).stocks[0]
         orders = await asyncio.gather(*(self._orders(name) for name in names))
         captured, aside = await self._ledger()
-        again = await asyncio.gather(*(self._is_same(each) for each in purchases))
+        again = await asyncio.gather(*(self._is_idempotent(each) for each in purchases))
         return Seen(
             [order for each in orders for order in each],
             stock,
@@ -80,27 +69,26 @@ class Inspector:
         )
 
     async def _stage(self, purchase: Purchase) -> str:
-        """Where a purchase ended; where it is, if the time runs out."""
+        """Return the final saga stage, or the current one at the deadline."""
         request = checkout_pb2.GetSagaRequest(order_id=purchase.checkout.order_id)
         while True:
-            stage = str((await self._asked(self._shop.checkout.GetSaga, request)).stage)
+            stage = str((await self._call(self._shop.checkout.GetSaga, request)).stage)
             if stage in FINAL or self._patience.is_short:
                 return stage
             await asyncio.sleep(LOOK_S)
 
     async def _is_free(self, product_id: str) -> bool:
-        """Whether all that is on the shelves can be taken off them: that is refused while any is
-        held, however long ago the time of the hold was over."""
+        """Try to remove all stock, which fails while any reservation exists, even an expired one."""
         while True:
-            ask = inventory_pb2.GetAvailabilityRequest(product_ids=[product_id])
-            stock = (await self._asked(self._shop.inventory.GetAvailability, ask)).stocks[0]
+            query = inventory_pb2.GetAvailabilityRequest(product_ids=[product_id])
+            stock = (await self._call(self._shop.inventory.GetAvailability, query)).stocks[0]
             if not stock.on_hand:
                 return True
             take = inventory_pb2.AdjustRequest(
                 product_id=product_id, difference=-stock.on_hand, request_id=secrets.token_hex(16)
             )
             try:
-                await self._asked(self._shop.inventory.Adjust, take)
+                await self._call(self._shop.inventory.Adjust, take)
             except grpc.aio.AioRpcError as error:
                 if error.code() is not grpc.StatusCode.FAILED_PRECONDITION:
                     raise
@@ -110,33 +98,35 @@ class Inspector:
 
     async def _orders(self, user_id: str) -> Sequence[order_pb2.Order]:
         request = order_pb2.ListOrdersRequest(user_id=user_id, limit=100)
-        answer: order_pb2.ListOrdersResponse = await self._asked(
+        response: order_pb2.ListOrdersResponse = await self._call(
             self._shop.orders.ListOrders, request
         )
-        return answer.orders
+        return response.orders
 
-    async def _is_same(self, purchase: Purchase) -> bool:
-        again = await self._asked(self._shop.checkout.PlaceOrder, purchase.request)
+    async def _is_idempotent(self, purchase: Purchase) -> bool:
+        again = await self._call(self._shop.checkout.PlaceOrder, purchase.request)
         return bool(again == purchase.checkout)
 
     async def _ledger(self) -> tuple[dict[str, int], set[str]]:
         captured, aside, last = Counter[str](), Counter[str](), 0
         while True:
             request = provider_pb2.ListLedgerRequest(after=last)
-            entries = (await self._asked(self._provider.ListLedger, request)).entries
+            entries = (await self._call(self._provider.ListLedger, request)).entries
             if not entries:
                 return dict(captured), {id for id, nanos in aside.items() if nanos}
             for entry in entries:
                 last = entry.entry
                 if entry.result == "succeeded":
-                    _enter(entry, captured, aside)
+                    _apply_entry(entry, captured, aside)
 
-    async def _asked(self, method: Any, request: Any) -> Any:
-        async with self._places:
-            return await self._patience.asked(method, request)
+    async def _call(self, method: Any, request: Any) -> Any:
+        async with self._slots:
+            return await self._patience.call(method, request)
 
 
-def _enter(entry: provider_pb2.LedgerEntry, captured: Counter[str], aside: Counter[str]) -> None:
+def _apply_entry(
+    entry: provider_pb2.LedgerEntry, captured: Counter[str], aside: Counter[str]
+) -> None:
     nanos, id = _nanos(entry.amount), entry.payment_id
     match entry.kind:
         case "authorize" | "confirm":
@@ -151,12 +141,12 @@ def _enter(entry: provider_pb2.LedgerEntry, captured: Counter[str], aside: Count
 
 
 def mails_in(directory: Path) -> dict[str, int]:
-    """How often each mail came, by the order that its name begins with."""
-    found = {}
+    """Count deliveries per order id, which is the prefix of each file name."""
+    deliveries = {}
     for file in directory.glob("*.eml"):
         with file.open("rb") as mail:
-            found[file.name.partition("@")[0]] = int(mail.readline().split()[1])
-    return found
+            deliveries[file.name.partition("@")[0]] = int(mail.readline().split()[1])
+    return deliveries
 
 
 def _nanos(money: Any) -> int:

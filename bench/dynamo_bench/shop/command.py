@@ -1,4 +1,4 @@
-"""`dynamo-bench chaos-shop`, `shoppers` and `boutique`: what may be said and what it means."""
+"""The `chaos-shop`, `shoppers` and `boutique` commands."""
 
 import asyncio
 import json
@@ -11,8 +11,8 @@ from rich.table import Table
 
 from dynamo_bench.chaos.report import MARKS
 from dynamo_bench.harness.machine import load_average, machine_facts
-from dynamo_bench.reports import terminal as reports
-from dynamo_bench.shop import latency as pace
+from dynamo_bench.reports import terminal
+from dynamo_bench.shop import latency
 from dynamo_bench.shop.boutique import Visits, visits
 from dynamo_bench.shop.calls import channel
 from dynamo_bench.shop.chaos import Outcome, Plan, run
@@ -21,28 +21,28 @@ from dynamo_bench.shop.process import OpenShop
 SEED_MAX = 1 << 32
 
 Directory = Annotated[
-    Path | None, typer.Option("--dir", help="Where the data lies during the run.")
+    Path | None, typer.Option("--dir", help="Directory for temporary data.")
 ]
 AsJson = Annotated[
-    bool, typer.Option("--json", help="One JSON object on stdout; what goes on, on stderr.")
+    bool, typer.Option("--json", help="Print the result as JSON, and progress on stderr.")
 ]
 
 
 def chaos_shop(
     clients: Annotated[int, typer.Option(min=1, help="Customers.")] = 200,
-    units: Annotated[int, typer.Option(min=1, help="Of the product that all want.")] = 20,
+    units: Annotated[int, typer.Option(min=1, help="Stock of the contended product.")] = 20,
     kills: Annotated[int, typer.Option(min=0, help="Processes killed, one after another.")] = 30,
-    seconds: Annotated[float, typer.Option(min=1, help="In which they are killed.")] = 60,
-    seed: Annotated[int | None, typer.Option(help="Who, and when. [default: a new one]")] = None,
+    seconds: Annotated[float, typer.Option(min=1, help="Period over which to kill them.")] = 60,
+    seed: Annotated[int | None, typer.Option(help="Seed of the kill schedule. [default: random]")] = None,
     directory: Directory = None,
     as_json: AsJson = False,
 ) -> None:
-    """Have too many customers buy out a shop whose processes are killed, and check every account.
+    """Sell out a product while killing shop processes, then audit the shop.
 
-    Exit status: 0 every promise was kept, 1 one was not, 2 wrong usage.
+    Exit status: 0 all checks passed, 1 a check failed, 2 usage error.
     """
     seed = SystemRandom().randrange(SEED_MAX) if seed is None else seed
-    out = reports.console(stderr=as_json)
+    out = terminal.console(stderr=as_json)
     out.print(f"seed {seed}")
     plan = Plan(clients, units, kills, seconds, seed)
     outcome = asyncio.run(run(plan, directory, lambda text: out.print(text, style="dim")))
@@ -59,71 +59,70 @@ def chaos_shop(
 
 
 def shoppers(
-    rate: Annotated[float, typer.Option(min=1, help="Actions a second.")] = 20,
-    seconds: Annotated[float, typer.Option(min=5, help="Of each rate, after a warm-up.")] = 60,
+    rate: Annotated[float, typer.Option(min=1, help="Actions per second.")] = 20,
+    seconds: Annotated[float, typer.Option(min=5, help="Seconds per rate, after warm-up.")] = 60,
     climb: Annotated[
-        bool, typer.Option("--climb/--no-climb", help="Find the highest rate that holds.")
+        bool, typer.Option("--climb/--no-climb", help="Find the highest rate that meets the targets.")
     ] = True,
     directory: Directory = None,
     as_json: AsJson = False,
 ) -> None:
-    """Measure a shop by the clock while a node of its store is killed; what `make bench-shop` runs.
+    """Measure shop latency at a fixed rate while a storage node is killed.
 
-    Exit status: 0 checkouts and carts are as fast as promised, 1 they are not, 2 wrong usage.
+    Exit status: 0 latency targets met, 1 a target was missed, 2 usage error.
     """
-    out, facts = reports.console(stderr=as_json), machine_facts()
-    plan = pace.Plan(rate, seconds, climb)
-    cells = asyncio.run(pace.measure(plan, directory, lambda text: out.print(text, style="dim")))
-    reports.show_figures(out, cells[0].figures)
-    reports.show_checks(out, cells[0].checks())
-    table = Table(*reports.numbers("actions/s", "checkout p99 ms", "add p99 ms", "failed"), "holds")
+    out, facts = terminal.console(stderr=as_json), machine_facts()
+    plan = latency.Plan(rate, seconds, climb)
+    cells = asyncio.run(latency.measure(plan, directory, lambda text: out.print(text, style="dim")))
+    terminal.show_figures(out, cells[0].figures)
+    terminal.show_checks(out, cells[0].checks())
+    table = Table(*terminal.numbers("actions/s", "checkout p99 ms", "add p99 ms", "failed"), "holds")
     for cell in sorted(cells):
         p99s = [str(cell.figures[action].p99_ms) for action in ("checkout", "add")]
         table.add_row(f"{cell.rate:.0f}", *p99s, str(cell.failed), MARKS[cell.holds])
     out.print(table)
     if best := max((cell.rate for cell in cells if cell.holds), default=None):
-        out.print(f"both hold up to {best:.0f} actions a second, {best / 10:.0f} checkouts")
+        out.print(f"targets met up to {best:.0f} actions per second, {best / 10:.0f} checkouts")
     facts["load_average_after"] = load_average()
-    reports.show_facts(out, facts)
+    terminal.show_facts(out, facts)
     if as_json:
-        typer.echo(json.dumps({"machine": facts, "cells": [_cell(cell) for cell in cells]}))
+        typer.echo(json.dumps({"machine": facts, "cells": [_result_json(cell) for cell in cells]}))
     raise typer.Exit(0 if cells[0].holds else 1)
 
 
 def boutique(
-    purchases: Annotated[int, typer.Option(min=1, help="Each through all pages.")] = 1000,
+    purchases: Annotated[int, typer.Option(min=1, help="Purchases to make.")] = 1000,
     at_once: Annotated[int, typer.Option(min=1, max=64, help="Visitors at a time.")] = 8,
     directory: Directory = None,
     as_json: AsJson = False,
 ) -> None:
-    """Go through the pages of the public demo Online Boutique, over its API, again and again.
+    """Replay Online Boutique page visits over its gRPC API.
 
-    Exit status: 0 every purchase was made without an error, 1 one was not, 2 wrong usage.
+    Exit status: 0 all purchases succeeded, 1 a purchase failed, 2 usage error.
     """
-    out = reports.console(stderr=as_json)
+    out = terminal.console(stderr=as_json)
 
-    async def visited() -> Visits:
-        out.print("opening the shop", style="dim")
+    async def visit() -> Visits:
+        out.print("starting the shop", style="dim")
         async with OpenShop(directory=directory) as shop, channel(shop.facts["shop"]) as services:
             out.print(f"{at_once} visitors, {purchases:,} purchases", style="dim")
             return await visits(services, purchases, at_once)
 
-    found = asyncio.run(visited())
-    for error, count in found.errors.most_common():
+    totals = asyncio.run(visit())
+    for error, count in totals.errors.most_common():
         out.print(f"{count:>6,} {error}", soft_wrap=True, markup=False)
-    out.print(f"{found.orders:,} orders, {found.calls:,} calls, {found.errors.total():,} errors")
+    out.print(f"{totals.orders:,} orders, {totals.calls:,} calls, {totals.errors.total():,} errors")
     if as_json:
-        typer.echo(json.dumps(found._asdict()))
-    raise typer.Exit(0 if found.orders == purchases else 1)
+        typer.echo(json.dumps(totals._asdict()))
+    raise typer.Exit(0 if totals.orders == purchases else 1)
 
 
-def _cell(cell: pace.Cell) -> dict[str, object]:
+def _result_json(cell: latency.Cell) -> dict[str, object]:
     figures = {action: each.as_json() for action, each in cell.figures.items()}
     return {"rate": cell.rate, "holds": cell.holds, "figures": figures}
 
 
 def _as_json(plan: Plan, outcome: Outcome) -> dict[str, object]:
-    """The shape that scripts rely on."""
     return {
         **plan._asdict(),
         "killed": [kill._asdict() for kill in outcome.kills],

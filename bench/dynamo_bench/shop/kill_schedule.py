@@ -1,4 +1,4 @@
-"""Who is killed when: drawn from the seed, so that a run can be repeated."""
+"""A reproducible schedule of process kills."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -8,19 +8,16 @@ from typing import NamedTuple
 from dynamo_bench.shop.process import OpenShop
 
 APART = ("checkout", "inventory", "payment")
-"""Services that also have a process of their own: the purchases' second conductor, and two that
-take part in them."""
+"""Services that also run in their own process: a second saga coordinator and two participants."""
 
 
 class Kill(NamedTuple):
-    """One `kill -9`."""
-
     at_s: float
     name: str
 
 
 def drawn(seed: int, seconds: float, kills: int, processes: Sequence[str]) -> list[Kill]:
-    """So many, spread over the time; everybody once before anybody twice."""
+    """Spread kills over `seconds`, hitting every process once before any twice."""
     chance, names = Random(seed), list[str]()
     while len(names) < kills:
         names += chance.sample(processes, len(processes))
@@ -31,7 +28,7 @@ def drawn(seed: int, seconds: float, kills: int, processes: Sequence[str]) -> li
 
 
 async def kill_all(shop: OpenShop, plan: list[Kill], tell: Callable[[str], None]) -> list[Kill]:
-    """Those that were running when their time came."""
+    """Run the schedule; return the kills that found their process running."""
     loop, done = asyncio.get_running_loop(), list[Kill]()
     begin_s = loop.time()
     for kill in plan:

@@ -1,10 +1,7 @@
-"""How fast a shop is while a node dies, and up to which rate it stays so.
+"""Measures shop latency during a node failure, and the highest rate that meets the targets.
 
-20 actions a second ─▶ both hold? ─▶ half as many more, and so on, until one does not
-                                 ─▶ halfway between the last two, as often as asked for
-
-Every cell is a run of its own in the same shop: some seconds until as many check out as begin, then
-those that count, with `kill -9` of a node after a third of them.
+Each rate gets a warm-up and a measured period, with a node killed a third of the way in. The rate
+grows by STEP until a target is missed, then is bisected.
 """
 
 import asyncio
@@ -25,19 +22,16 @@ from dynamo_protos.shop import vault_pb2_grpc
 
 CHECKOUT_P99_MS, ADD_P99_MS = 500.0, 50.0
 WARM_S = 2.0 * len(ACTIONS)
-"""Until every page has its share of shoppers."""
+"""Long enough for shoppers to spread over all pages."""
 KILL_AT = 1 / 3
-"""Of the seconds that count."""
 STEP = 1.5
 REST_S = 5.0
-"""Between two cells: purchases end, and a killed node catches up."""
-PATIENCE_S = 20.0
-"""After the last action."""
+"""Pause between rates, for purchases to finish and the killed node to catch up."""
+DRAIN_S = 20.0
+"""Time allowed for retries after the last action."""
 
 
 class Plan(NamedTuple):
-    """What is measured."""
-
     rate: float = 20.0
     seconds: float = 60.0
     climbs: bool = True
@@ -45,13 +39,10 @@ class Plan(NamedTuple):
 
 
 class Cell(NamedTuple):
-    """One rate."""
-
     rate: float
     figures: dict[str, Figures]
 
     def checks(self) -> list[Check]:
-        """What was promised."""
         return [
             _check("checkout p99", self.figures["checkout"], CHECKOUT_P99_MS),
             _check("cart add p99", self.figures["add"], ADD_P99_MS),
@@ -60,18 +51,16 @@ class Cell(NamedTuple):
 
     @property
     def failed(self) -> int:
-        """Actions that had no good end."""
         return sum(sum(each.errors.values()) for each in self.figures.values())
 
     @property
     def holds(self) -> bool:
-        """Whether all of it was kept."""
         return all(check.holds for check in self.checks())
 
 
 async def measure(plan: Plan, directory: Path | None, tell: Callable[[str], None]) -> list[Cell]:
-    """All cells in the order measured; the first has the rate asked for. Raises CannotMeasure."""
-    tell("opening the shop")
+    """Return results in measurement order, starting at `plan.rate`. Raises CannotMeasure."""
+    tell("starting the shop")
     async with (
         OpenShop(directory=directory) as shop,
         channel(shop.facts["shop"]) as services,
@@ -80,8 +69,8 @@ async def measure(plan: Plan, directory: Path | None, tell: Callable[[str], None
         stubs, cards = Stubs(services), vault_pb2_grpc.VaultServiceStub(vault)
         cells: list[Cell] = []
 
-        async def cell(rate: float) -> bool:
-            tell(f"{rate:.0f} actions a second for {plan.seconds:.0f} s")
+        async def try_rate(rate: float) -> bool:
+            tell(f"{rate:.0f} actions per second for {plan.seconds:.0f} s")
             patience = Patience(Random(len(cells)), pause_s=0.02)
             shoppers = Shoppers(stubs, cards, patience, rate, len(cells))
             await _run(shop, shoppers, patience, rate, plan.seconds, NODES[len(cells) % 3])
@@ -89,28 +78,27 @@ async def measure(plan: Plan, directory: Path | None, tell: Callable[[str], None
             await asyncio.sleep(REST_S)
             return cells[-1].holds
 
-        if await cell(plan.rate) and plan.climbs:
-            await climb(plan, cell)
+        if await try_rate(plan.rate) and plan.climbs:
+            await climb(plan, try_rate)
         return cells
 
 
-async def climb(plan: Plan, cell: Callable[[float], Awaitable[bool]]) -> None:
-    """Find the highest rate that holds."""
+async def climb(plan: Plan, try_rate: Callable[[float], Awaitable[bool]]) -> None:
     good, bad = plan.rate, plan.rate * STEP
-    while await cell(bad):
+    while await try_rate(bad):
         good, bad = bad, bad * STEP
     for _ in range(plan.halvings):
         middle = (good + bad) / 2
-        good, bad = (middle, bad) if await cell(middle) else (good, middle)
+        good, bad = (middle, bad) if await try_rate(middle) else (good, middle)
 
 
 async def _run(
     shop: OpenShop, shoppers: Shoppers, patience: Patience, rate: float, seconds: float, node: str
 ) -> None:
-    await shoppers.learn()
+    await shoppers.load_products()
     begin_s = time.monotonic()
     shoppers.measured_from = begin_s + WARM_S
-    patience.until = begin_s + WARM_S + seconds + PATIENCE_S
+    patience.until = begin_s + WARM_S + seconds + DRAIN_S
     async with asyncio.TaskGroup() as group:
         intended = arrivals(Random(rate), rate, WARM_S + seconds)
         group.create_task(open_loop(shoppers.act, intended, begin_s, time.monotonic))
@@ -118,6 +106,6 @@ async def _run(
         shop.kill(node)
 
 
-def _check(name: str, found: Figures, most_ms: float) -> Check:
-    holds = found.operations > 0 and found.p99_ms < most_ms
-    return Check(name, found.p99_ms, "ms", f"< {most_ms:.0f}", holds)
+def _check(name: str, measured: Figures, limit_ms: float) -> Check:
+    holds = measured.operations > 0 and measured.p99_ms < limit_ms
+    return Check(name, measured.p99_ms, "ms", f"< {limit_ms:.0f}", holds)

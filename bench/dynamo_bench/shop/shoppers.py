@@ -1,9 +1,6 @@
-"""Shoppers who act by the clock, whatever becomes of what they did before.
+"""Open-loop shoppers who each cycle through ACTIONS at about one action per second.
 
-home ─▶ product ─▶ add ─▶ product ─▶ add ─▶ what goes with it ─▶ add ─▶ quote ─▶ card ─▶ checkout
-
-Each does about one thing a second, so at any rate there are as many shoppers as actions a second,
-and one action of ten is a checkout. A latency counts from the intended start, through all attempts.
+Latency is measured from an action's scheduled start and includes retries.
 """
 
 import asyncio
@@ -29,18 +26,16 @@ from dynamo_protos.shop import (
 )
 
 ACTIONS = (
-    *("home", "product", "add", "product", "add"),
-    *("recommendations", "add", "quote", "card", "checkout"),
+    "home", "product", "add", "product", "add",
+    "recommendations", "add", "quote", "card", "checkout",
 )
 CURRENCY = "USD"
 
 
 class Shoppers:
-    """All of one run."""
-
     def __init__(self, shop: Stubs, vault: Any, patience: Patience, rate: float, seed: int) -> None:
         self._shop, self._vault, self._patience = shop, vault, patience
-        self._places = max(1, round(rate))
+        self._count = max(1, round(rate))
         self._chance, self._run = Random(seed), uuid.uuid4().hex[:12]
         self._begun = 0
         self._shoppers: dict[int, _Shopper] = {}
@@ -48,54 +43,52 @@ class Shoppers:
         self._latencies_s: dict[str, list[float]] = {action: [] for action in ACTIONS}
         self._errors: dict[str, Counter[str]] = {action: Counter() for action in ACTIONS}
         self.measured_from = float("inf")
-        """Actions that are meant to begin earlier do not count."""
+        """Actions scheduled before this time are warm-up."""
 
-    async def learn(self) -> None:
-        """What there is to buy."""
+    async def load_products(self) -> None:
         request = catalog_pb2.ListFeaturedRequest()
-        found = await self._patience.asked(self._shop.catalog.ListFeatured, request)
-        self._products = [product.product_id for product in found.products]
+        response = await self._patience.call(self._shop.catalog.ListFeatured, request)
+        self._products = [product.product_id for product in response.products]
 
     async def act(self, start_s: float) -> None:
-        """The next action of whoever's turn it is, meant to begin then (monotonic)."""
-        place, turn = self._begun % self._places, self._begun // self._places
+        """Run the next shopper's next action, scheduled at monotonic time `start_s`."""
+        index, turn = self._begun % self._count, self._begun // self._count
         self._begun += 1
-        turn -= place % len(ACTIONS)  # so that not all are at the same page
-        story, page = divmod(turn, len(ACTIONS))
+        turn -= index % len(ACTIONS)  # stagger shoppers across pages
+        visit, page = divmod(turn, len(ACTIONS))
         if turn < 0:
-            story, page = 0, 0
+            visit, page = 0, 0
         action = ACTIONS[page]
-        shopper = self._shoppers.setdefault(place, _Shopper())
-        counts = start_s >= self.measured_from
+        shopper = self._shoppers.setdefault(index, _Shopper())
+        is_measured = start_s >= self.measured_from
         async with shopper.turn:
             try:
-                await self._doing(action)(f"{self._run}-{place}-{story}", shopper)
+                await self._handler_for(action)(f"{self._run}-{index}-{visit}", shopper)
             except (GaveUp, grpc.aio.AioRpcError) as error:
                 name = error.code().name if isinstance(error, grpc.aio.AioRpcError) else "NO_ANSWER"
-                self._errors[action][name] += counts
+                self._errors[action][name] += is_measured
                 return
-        if counts:
+        if is_measured:
             self._latencies_s[action].append(time.monotonic() - start_s)
 
     def figures(self, seconds: float) -> dict[str, Figures]:
-        """What was measured, by action."""
         return {
             action: figures(latencies_s, seconds, +self._errors[action])
             for action, latencies_s in self._latencies_s.items()
         }
 
-    def _doing(self, action: str) -> "Callable[[str, _Shopper], Awaitable[None]]":
-        does: Callable[[str, _Shopper], Awaitable[None]] = getattr(self, f"_{action}")
-        return does
+    def _handler_for(self, action: str) -> "Callable[[str, _Shopper], Awaitable[None]]":
+        handler: Callable[[str, _Shopper], Awaitable[None]] = getattr(self, f"_{action}")
+        return handler
 
     async def _home(self, name: str, shopper: "_Shopper") -> None:
         request = catalog_pb2.ListFeaturedRequest()
-        await self._patience.asked(self._shop.catalog.ListFeatured, request)
+        await self._patience.call(self._shop.catalog.ListFeatured, request)
 
     async def _product(self, name: str, shopper: "_Shopper") -> None:
         shopper.product_id = self._chance.choice(self._products)
         request = catalog_pb2.GetProductRequest(product_id=shopper.product_id)
-        await self._patience.asked(self._shop.catalog.GetProduct, request)
+        await self._patience.call(self._shop.catalog.GetProduct, request)
 
     async def _add(self, name: str, shopper: "_Shopper") -> None:
         request = cart_pb2.AddItemRequest(
@@ -104,24 +97,24 @@ class Shoppers:
             quantity=1,
             request_id=uuid.uuid4().hex,
         )
-        await self._patience.asked(self._shop.carts.AddItem, request)
+        await self._patience.call(self._shop.carts.AddItem, request)
 
     async def _recommendations(self, name: str, shopper: "_Shopper") -> None:
         request = recommendation_pb2.ListRecommendationsRequest(product_ids=[shopper.product_id])
-        await self._patience.asked(self._shop.recommendations.ListRecommendations, request)
+        await self._patience.call(self._shop.recommendations.ListRecommendations, request)
 
     async def _quote(self, name: str, shopper: "_Shopper") -> None:
         request = checkout_pb2.CreateQuoteRequest(cart_id=name, currency_code=CURRENCY)
-        await self._patience.asked(self._shop.checkout.CreateQuote, request)
+        await self._patience.call(self._shop.checkout.CreateQuote, request)
 
     async def _card(self, name: str, shopper: "_Shopper") -> None:
         request = vault_pb2.TokenizeRequest(
             number=GOOD, security_code="123", expiration_year=2099, expiration_month=12
         )
-        shopper.card_token = (await self._patience.asked(self._vault.Tokenize, request)).card_token
+        shopper.card_token = (await self._patience.call(self._vault.Tokenize, request)).card_token
 
     async def _checkout(self, name: str, shopper: "_Shopper") -> None:
-        """Over when the order is confirmed."""
+        """Poll until the order is confirmed."""
         request = checkout_pb2.PlaceOrderRequest(
             idempotency_key="one",
             user_id=name,
@@ -132,13 +125,13 @@ class Shoppers:
         )
         state = checkout_pb2.CHECKOUT_STATE_PENDING
         while state == checkout_pb2.CHECKOUT_STATE_PENDING:
-            state = (await self._patience.asked(self._shop.checkout.PlaceOrder, request)).state
+            state = (await self._patience.call(self._shop.checkout.PlaceOrder, request)).state
         if state != checkout_pb2.CHECKOUT_STATE_CONFIRMED:
-            raise GaveUp("nothing was bought")
+            raise GaveUp("the checkout was not confirmed")
 
 
 class _Shopper:
-    """Who does one thing after the other."""
+    """One shopper's state; the lock keeps its actions in sequence."""
 
     def __init__(self) -> None:
         self.turn = asyncio.Lock()

@@ -1,4 +1,4 @@
-"""Stubs of the services that a load needs, at one place."""
+"""The shop's gRPC stubs on one channel."""
 
 from typing import Any
 
@@ -15,8 +15,6 @@ from dynamo_protos.shop import (
 
 
 class Stubs:
-    """All of them over one connection."""
-
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self.carts: Any = cart_pb2_grpc.CartServiceStub(channel)
         self.catalog: Any = catalog_pb2_grpc.CatalogServiceStub(channel)

@@ -1,4 +1,4 @@
-"""The promises of a shop, each as yes or no with a sentence."""
+"""Checks the shop's invariants on stock, money, orders and mail."""
 
 from collections import Counter
 from collections.abc import Iterator, Set
@@ -11,84 +11,84 @@ from dynamo_protos.shop import checkout_pb2, common_pb2
 NANOS = 10**9
 
 
-def verdicts(units: int, buyers: Buyers, seen: Seen) -> list[Verdict]:
-    """All of them, those that matter most first."""
+def verdicts(units: int, buyers: Buyers, state: Seen) -> list[Verdict]:
     return [
-        _goods(units, seen),
-        _holds(seen),
-        _money(seen),
-        _ends(buyers, seen),
-        _orders(buyers, seen),
-        _mails(seen),
+        _check_stock(units, state),
+        _check_reservations(state),
+        _check_payments(state),
+        _check_completion(buyers, state),
+        _check_orders(buyers, state),
+        _check_mails(state),
     ]
 
 
-def _goods(units: int, seen: Seen) -> Verdict:
+def _check_stock(units: int, state: Seen) -> Verdict:
     sold = sum(
-        line.quantity for order in seen.orders for line in order.lines if line.product_id == PRODUCT
+        line.quantity
+        for order in state.orders
+        for line in order.lines
+        if line.product_id == PRODUCT
     )
-    said = f"{sold} sold and {seen.stock.on_hand} on the shelves, of {units}"
-    return Verdict("never sold twice", sold + seen.stock.on_hand == units, said)
+    detail = f"{sold} sold and {state.stock.on_hand} in stock, of {units}"
+    return Verdict("never sold twice", sold + state.stock.on_hand == units, detail)
 
 
-def _holds(seen: Seen) -> Verdict:
-    said = f"{seen.stock.held} held after the last purchase; "
-    said += "what nobody fetched is free again" if seen.is_lying_free else "what nobody fetched is"
-    said += "" if seen.is_lying_free else " still held after its time"
-    return Verdict("nothing stays held", seen.is_lying_free and not seen.stock.held, said)
+def _check_reservations(state: Seen) -> Verdict:
+    detail = f"{state.stock.held} held after the last purchase; abandoned reservations "
+    detail += "were released" if state.is_lying_free else "outlived their TTL"
+    return Verdict("nothing stays held", state.is_lying_free and not state.stock.held, detail)
 
 
-def _money(seen: Seen) -> Verdict:
-    owed = {order.payment_id: nanos_of(order.total) for order in seen.orders}
-    taken = {id: nanos for id, nanos in seen.captured.items() if nanos}
-    said = f"{sum(taken.values()) / NANOS:,.2f} captured, {sum(owed.values()) / NANOS:,.2f} owed"
-    if seen.aside:
-        said += f"; still set aside: {_few(seen.aside)}"
+def _check_payments(state: Seen) -> Verdict:
+    owed = {order.payment_id: nanos_of(order.total) for order in state.orders}
+    taken = {id: nanos for id, nanos in state.captured.items() if nanos}
+    detail = f"{sum(taken.values()) / NANOS:,.2f} captured, {sum(owed.values()) / NANOS:,.2f} owed"
+    if state.aside:
+        detail += f"; still authorized: {_abbreviate(state.aside)}"
     if wrong := {id for id in owed.keys() | taken.keys() if owed.get(id) != taken.get(id)}:
-        said += f"; wrong: {_few(wrong)}"
-    return Verdict("money captured is money owed", owed == taken and not seen.aside, said)
+        detail += f"; wrong: {_abbreviate(wrong)}"
+    return Verdict("money captured is money owed", owed == taken and not state.aside, detail)
 
 
-def _ends(buyers: Buyers, seen: Seen) -> Verdict:
-    said = ", ".join(f"{count} {stage}" for stage, count in sorted(seen.stages.items()))
+def _check_completion(buyers: Buyers, state: Seen) -> Verdict:
+    detail = ", ".join(f"{count} {stage}" for stage, count in sorted(state.stages.items()))
     if reasons := Counter(
         each.checkout.reason for each in buyers.purchases if each.checkout.reason
     ):
-        said += f" ({', '.join(f'{count} {reason}' for reason, count in reasons.most_common())})"
-    holds = set(seen.stages) <= set(FINAL) and not buyers.unanswered and not buyers.refusals
+        detail += f" ({', '.join(f'{count} {reason}' for reason, count in reasons.most_common())})"
+    holds = set(state.stages) <= set(FINAL) and not buyers.unanswered and not buyers.refusals
     if buyers.unanswered:
-        said += f"; {buyers.unanswered} customers had no answer"
+        detail += f"; {buyers.unanswered} customers had no answer"
     if buyers.refusals:
-        said += f"; {len(buyers.refusals)} were told such as {buyers.refusals[0]!r}"
-    return Verdict("every purchase has ended", holds, said)
+        detail += f"; {len(buyers.refusals)} unexpected errors, such as {buyers.refusals[0]!r}"
+    return Verdict("every purchase has ended", holds, detail)
 
 
-def _orders(buyers: Buyers, seen: Seen) -> Verdict:
+def _check_orders(buyers: Buyers, state: Seen) -> Verdict:
     confirmed = checkout_pb2.CHECKOUT_STATE_CONFIRMED
-    told = {each.checkout.order_id for each in buyers.purchases if each.checkout.state == confirmed}
-    ids = [order.order_id for order in seen.orders]
-    said = f"{len(told)} customers were told that they bought, {len(ids)} orders are there; "
-    said += f"asked again, {seen.changed or 'no'} purchases answered otherwise"
-    holds = len(set(ids)) == len(ids) and set(ids) == told and not seen.changed
-    return Verdict("one order for each purchase", holds, said)
+    confirmed_ids = {
+        each.checkout.order_id for each in buyers.purchases if each.checkout.state == confirmed
+    }
+    ids = [order.order_id for order in state.orders]
+    detail = (
+        f"{len(confirmed_ids)} purchases confirmed, {len(ids)} orders stored; "
+    )
+    detail += f"on repeat, {state.changed or 'no'} responses changed"
+    holds = len(set(ids)) == len(ids) and set(ids) == confirmed_ids and not state.changed
+    return Verdict("one order for each purchase", holds, detail)
 
 
-def _mails(seen: Seen) -> Verdict:
-    ids = {order.order_id for order in seen.orders}
-    said = f"{len(seen.mails)} mails, delivered {sum(seen.mails.values())} times"
-    if wrong := ids ^ seen.mails.keys():
-        said += f"; wrong: {_few(wrong)}"
-    return Verdict("one mail for each order", ids == seen.mails.keys(), said)
+def _check_mails(state: Seen) -> Verdict:
+    ids = {order.order_id for order in state.orders}
+    detail = f"{len(state.mails)} mails, delivered {sum(state.mails.values())} times"
+    if wrong := ids ^ state.mails.keys():
+        detail += f"; wrong: {_abbreviate(wrong)}"
+    return Verdict("one mail for each order", ids == state.mails.keys(), detail)
 
 
 def nanos_of(money: common_pb2.Money) -> int:
-    """An amount in billionths."""
     return money.units * NANOS + money.nanos
 
 
-def _few(ids: Set[str]) -> str:
-    return ", ".join(_first(ids)) + (" …" if len(ids) > 3 else "")
-
-
-def _first(ids: Set[str]) -> Iterator[str]:
-    yield from sorted(ids)[:3]
+def _abbreviate(ids: Set[str]) -> str:
+    return ", ".join(sorted(ids)[:3]) + (" …" if len(ids) > 3 else "")

@@ -1,10 +1,7 @@
-"""Batches beside single operations: items a second, in turn, each on a cluster of its own.
+"""Compares the item throughput of batches and single operations in alternating rounds.
 
-    round 1:  puts, 64 in flight · batches of 100 puts, 8 in flight · gets · batches of gets
-    round 2:  the same again
-
-The ratio of a row is the median of the rounds' ratios: what else the machine does, it does to both.
-In one cluster a checkpoint would write the items of both, in the time of the quicker one.
+Each side has its own cluster; on a shared one, checkpoints would charge one side for the other's
+writes. The result is the median of the per-round ratios.
 """
 
 import asyncio
@@ -27,24 +24,19 @@ RATIO_MIN = 3.0
 
 
 class Plan(NamedTuple):
-    """How long a comparison takes."""
-
     rounds: int = 3
     seconds: float = 5.0
     settle_s: float = 1.0
-    """Rest before each measurement, so that one side's checkpoint is not charged to the other."""
+    """Pause before each measurement, so that the other side's checkpoint can finish."""
 
 
 class Round(NamedTuple):
-    """One turn of each, of one kind of operation."""
-
     singles: Figures
     batches: Figures
     """One operation is a batch."""
 
     @property
     def ratio(self) -> float:
-        """How many items batches move while single operations move one."""
         return self.batches.ops_per_s * BATCH_ITEMS / (self.singles.ops_per_s or 1.0)
 
 
@@ -52,8 +44,6 @@ Rounds = Mapping[CellWorkload, Sequence[Round]]
 
 
 class BatchLoad:
-    """Keys that are only touched in batches, with the newest context of each."""
-
     def __init__(self, table: BatchTable, keys: int, value_bytes: int) -> None:
         self._table, self._value = table, os.urandom(value_bytes)
         self._names = [b"batched-%d" % number for number in range(keys)]
@@ -63,20 +53,20 @@ class BatchLoad:
         """Write every key once."""
         for first in range(0, len(self._names), BATCH_ITEMS):
             names = self._names[first : first + BATCH_ITEMS]
-            found = good(await self._table.batch_get(names))
-            self._contexts |= {k: item.context for k, item in zip(names, found, strict=True)}
+            items = good(await self._table.batch_get(names))
+            self._contexts |= {k: item.context for k, item in zip(names, items, strict=True)}
             await self._put(names)
 
     async def measure(self, workload: CellWorkload, seconds: float) -> Figures:
-        """Run one cell; each worker has keys of its own."""
+        """Run a closed loop in which workers own disjoint keys."""
         workers = [self._worker(workload, first) for first in range(BATCHES_IN_FLIGHT)]
         return await closed_loop(workers, seconds)
 
     def _worker(self, workload: CellWorkload, first: int) -> Operate:
-        turns = itertools.cycle(self._names[first::BATCHES_IN_FLIGHT])
+        keys = itertools.cycle(self._names[first::BATCHES_IN_FLIGHT])
 
         async def operate() -> None:
-            names = list(itertools.islice(turns, BATCH_ITEMS))
+            names = list(itertools.islice(keys, BATCH_ITEMS))
             if workload == "put":
                 await self._put(names)
             else:
@@ -90,43 +80,45 @@ class BatchLoad:
         self._contexts.update(zip(names, after, strict=True))
 
 
-def good(answers: list[Any]) -> list[Any]:
-    """The same if no item failed. Raises the first error."""
-    for answer in answers:
-        if isinstance(answer, Exception):
-            raise answer
-    return answers
+def good(results: list[Any]) -> list[Any]:
+    """Return the batch results, or raise the first error among them."""
+    for result in results:
+        if isinstance(result, Exception):
+            raise result
+    return results
 
 
 async def measure_rounds(
-    singles: Load, batches: BatchLoad, plan: Plan, started: Callable[[str], None]
+    singles: Load, batches: BatchLoad, plan: Plan, log: Callable[[str], None]
 ) -> Rounds:
-    """Measure both in turn; both are filled."""
+    """Both loads must be filled first."""
     rounds: dict[CellWorkload, list[Round]] = {workload: [] for workload in WORKLOADS}
     for number in range(1, plan.rounds + 1):
         for workload in WORKLOADS:
-            started(f"round {number}/{plan.rounds}, {workload}s")
+            log(f"round {number}/{plan.rounds}, {workload}s")
             await asyncio.sleep(plan.settle_s)
-            alone = await singles.measure(
+            single_stats = await singles.measure(
                 workload, concurrency=SINGLES_IN_FLIGHT, seconds=plan.seconds
             )
             await asyncio.sleep(plan.settle_s)
-            together = await batches.measure(workload, plan.seconds)
-            rounds[workload].append(Round(alone, together))
+            batch_stats = await batches.measure(workload, plan.seconds)
+            rounds[workload].append(Round(single_stats, batch_stats))
     return rounds
 
 
 def checks(rounds: Rounds) -> list[Check]:
-    """The ratios against the number to hold."""
-    ratios = {workload: median(each.ratio for each in of) for workload, of in rounds.items()}
+    ratios = {
+        workload: median(each.ratio for each in samples) for workload, samples in rounds.items()
+    }
     return [
-        Check(f"items in batches, {what}s", ratio, "×", f"≥ {RATIO_MIN:.0f}", ratio >= RATIO_MIN)
-        for what, ratio in ratios.items()
+        Check(
+            f"items in batches, {workload}s", ratio, "×", f"≥ {RATIO_MIN:.0f}", ratio >= RATIO_MIN
+        )
+        for workload, ratio in ratios.items()
     ]
 
 
 def as_json(rounds: Rounds) -> dict[str, object]:
-    """The shape that scripts rely on."""
     return {
         "checks": [check._asdict() for check in checks(rounds)],
         "rounds": {
@@ -136,8 +128,8 @@ def as_json(rounds: Rounds) -> dict[str, object]:
                     "batches": each.batches.as_json(),
                     "ratio": round(each.ratio, 2),
                 }
-                for each in of
+                for each in samples
             ]
-            for workload, of in rounds.items()
+            for workload, samples in rounds.items()
         },
     }

@@ -1,12 +1,11 @@
-"""A node comes back far behind, and nobody asks for anything: how anti-entropy catches up.
+"""Measures anti-entropy after n3 misses many writes.
 
-    alone        n3 dies · many keys are written · n3 is back ──▶ equal: how long, how many bytes?
-    under load   the same while clients go on by the clock: their p99 before it and meanwhile
-    a step       the same, and clients suddenly ask for all they can: does the background give way,
-                 and does it come back afterwards?
+    idle         time and bytes needed to catch up
+    under load   client p99 before and during catch-up
+    load spike   how fast the background throttle backs off and recovers
 
-Three nodes own every key, so nobody can stand in: no hint helps. They are equal when n3 has seen
-all its partitions equal with those of both others since it was back (`dynamo_in_sync_age_seconds`).
+All three nodes own every key, so there are no fallback nodes and no hints. n3 has caught up once it
+has found all partitions in sync with both peers (`dynamo_in_sync_age_seconds`).
 """
 
 import asyncio
@@ -31,73 +30,67 @@ from dynamo_bench.suites.scale import Check
 from dynamo_client import Unavailable, connect
 
 NAMES = ("n1", "n2", "n3")
-BACK = "n3"
+LAGGING_NODE = "n3"
 LOOK_S = 0.25
-LOOK_SHARE = 0.1
-"""Of the time so far, until the next look whether all are equal. Each holds up the node and this
-process for some milliseconds; four a second would be the p99 that is to be measured."""
-EQUAL_WITHIN_S = 300.0
+POLL_BACKOFF = 0.1
+"""Poll interval as a fraction of elapsed time. A scrape stalls both processes for milliseconds, so
+frequent polling would dominate the measured p99."""
+SYNC_TIMEOUT_S = 300.0
 WRITERS = 128
-HARD_WORKERS = 128
+SPIKE_WORKERS = 128
 BYTES_RATIO_MAX, BYTES_MORE = 3.0, 1 << 20
 P99_RATIO_MAX = 2.0
 NOISE_MS = 5.0
-"""A p99 below this is no slower than another below it."""
+"""Differences in p99 below this floor are ignored."""
 FALLS_WITHIN_S = 2.0
 
 AGE = "dynamo_in_sync_age_seconds"
 LINK_BYTES = "dynamo_link_bytes_total{"
 SHARE = 'dynamo_background_share{kind="exchange"}'
 
-Started = Callable[[str], None]
+Log = Callable[[str], None]
 
 
 class Seen(NamedTuple):
-    """The least share of comparisons that any node gave them at one moment."""
+    """The lowest anti-entropy share of any node at one time."""
 
     at: float
     share: float
 
 
 class Plan(NamedTuple):
-    """How much is written, and how long is measured."""
-
     keys: int = 100_000
     base_keys: int = 5_000
-    """Those that clients go on with."""
+    """Keys of the foreground load."""
     value_bytes: int = 512
     rate: float = 300.0
-    """Operations a second of these, half of them puts."""
+    """Foreground operations per second, half of them puts."""
     calm_s: float = 15.0
     step_after_s: float = 3.0
     step_s: float = 6.0
     return_s: float = 20.0
-    """How long the share of the background may take to come back."""
+    """Time allowed for the throttle to recover."""
 
 
 class CaughtUp(NamedTuple):
-    """One return."""
-
     seconds: float
-    """From its first word until all were equal."""
+    """From the node's restart until it is in sync."""
     bytes_moved: float
-    """In and out at the node that was back, with both others, of all kinds."""
+    """All traffic to and from the recovering node."""
 
 
 class Step(NamedTuple):
-    """What the background was given of what it could take, at the busiest node."""
+    """The anti-entropy share of the busiest node around a load spike."""
 
     before: float
     least: float
     falls_s: float | None
-    """How long after the step it was half of that; None: never."""
+    """Time from the start of the spike until the share halved; None if it never did."""
     returns_s: float | None
-    """How long after the end of the step it was what it had been."""
+    """Time from the end of the spike until the share recovered."""
 
 
 class Found(NamedTuple):
-    """Everything that was measured."""
-
     alone: CaughtUp
     calm: Figures
     loaded: CaughtUp
@@ -105,23 +98,26 @@ class Found(NamedTuple):
     step: Step
 
 
-def checks(found: Found, plan: Plan) -> list[Check]:
-    """The figures against what they must be."""
-    lacked = plan.keys * plan.value_bytes
-    most = BYTES_RATIO_MAX * lacked + BYTES_MORE
-    slower = max(found.meanwhile.p99_ms, NOISE_MS) / max(found.calm.p99_ms, NOISE_MS)
-    falls, returns = found.step.falls_s, found.step.returns_s
-    failed = sum(found.meanwhile.errors.values())
+def checks(result: Found, plan: Plan) -> list[Check]:
+    missed_bytes = plan.keys * plan.value_bytes
+    bytes_limit = BYTES_RATIO_MAX * missed_bytes + BYTES_MORE
+    slowdown = max(result.meanwhile.p99_ms, NOISE_MS) / max(result.calm.p99_ms, NOISE_MS)
+    falls, returns = result.step.falls_s, result.step.returns_s
+    failed = sum(result.meanwhile.errors.values())
     return [
         Check(
             "bytes moved to what was lacked",
-            found.alone.bytes_moved / lacked,
+            result.alone.bytes_moved / missed_bytes,
             "×",
             f"≤ {BYTES_RATIO_MAX:.0f} and 1 MB",
-            found.alone.bytes_moved <= most,
+            result.alone.bytes_moved <= bytes_limit,
         ),
         Check(
-            "p99 meanwhile to before", slower, "×", f"≤ {P99_RATIO_MAX}", slower <= P99_RATIO_MAX
+            "p99 meanwhile to before",
+            slowdown,
+            "×",
+            f"≤ {P99_RATIO_MAX}",
+            slowdown <= P99_RATIO_MAX,
         ),
         Check("operations that failed meanwhile", failed, "", "0", failed == 0),
         Check(
@@ -141,26 +137,25 @@ def checks(found: Found, plan: Plan) -> list[Check]:
     ]
 
 
-def as_json(found: Found, made: Sequence[Check]) -> dict[str, object]:
-    """The shape that scripts rely on."""
+def as_json(result: Found, evaluated: Sequence[Check]) -> dict[str, object]:
     return {
-        "alone": found.alone._asdict(),
-        "loaded": found.loaded._asdict(),
-        "before": found.calm.as_json(),
-        "meanwhile": found.meanwhile.as_json(),
-        "step": found.step._asdict(),
-        "checks": [check._asdict() for check in made],
+        "alone": result.alone._asdict(),
+        "loaded": result.loaded._asdict(),
+        "before": result.calm.as_json(),
+        "meanwhile": result.meanwhile.as_json(),
+        "step": result.step._asdict(),
+        "checks": [check._asdict() for check in evaluated],
     }
 
 
-async def measure(directory: Path, plan: Plan, started: Started) -> Found:
-    """Tell all three stories on one cluster of real processes. Raises CannotMeasure."""
+async def measure(directory: Path, plan: Plan, log: Log) -> Found:
+    """Run all three scenarios on one cluster. Raises CannotMeasure."""
     async with filled(directory, plan) as (nodes, table, load):
-        started(f"{BACK} returns {plan.keys} keys behind, alone")
-        alone = await _caught_up(nodes, table, plan, "alone")
-        calm, loaded, meanwhile = await under_load(nodes, table, load, plan, started)
-        started("again, and a step of the load")
-        step = await _stepped(nodes, table, load, plan)
+        log(f"{LAGGING_NODE} returns {plan.keys} keys behind, without load")
+        alone = await _catch_up_idle(nodes, table, plan, "alone")
+        calm, loaded, meanwhile = await under_load(nodes, table, load, plan, log)
+        log("catching up during a load spike")
+        step = await _run_spike(nodes, table, load, plan)
     return Found(alone, calm, loaded, meanwhile, step)
 
 
@@ -168,11 +163,10 @@ async def measure(directory: Path, plan: Plan, started: Started) -> Found:
 async def filled(
     directory: Path, plan: Plan, limits: Mapping[str, Any] | None = None
 ) -> AsyncIterator[tuple[Nodes, Table, Load]]:
-    """Three nodes with such limits, and the keys that clients go on with. Raises CannotMeasure."""
     base = free_base_port(nodes=len(NAMES))
-    places = {name: Site(HOST, base + i, HOST, base + i, HOST) for i, name in enumerate(NAMES)}
+    addresses = {name: Site(HOST, base + i, HOST, base + i, HOST) for i, name in enumerate(NAMES)}
     async with (
-        Nodes(directory, places, {name: dict(limits or {}) for name in NAMES}) as nodes,
+        Nodes(directory, addresses, {name: dict(limits or {}) for name in NAMES}) as nodes,
         connect(",".join(nodes.seeds), timeout_ms=5000) as database,
     ):
         table = database.table(STRICT)
@@ -182,37 +176,37 @@ async def filled(
 
 
 async def under_load(
-    nodes: Nodes, table: Table, load: Load, plan: Plan, started: Started
+    nodes: Nodes, table: Table, load: Load, plan: Plan, log: Log
 ) -> tuple[Figures, CaughtUp, Figures]:
-    """What clients feel in calm, then a return, and what they feel meanwhile."""
-    started(f"calm, {plan.rate:.0f} operations a second")
-    calm = await _open(load, plan, plan.calm_s)
-    started(f"{BACK} returns {plan.keys} keys behind, under that load")
-    return calm, *await _under_load(nodes, table, load, plan)
+    """Return the client statistics before, the catch-up, and the statistics during it."""
+    log(f"reference load, {plan.rate:.0f} operations per second")
+    calm = await _run_open_loop(load, plan, plan.calm_s)
+    log(f"{LAGGING_NODE} returns {plan.keys} keys behind, under that load")
+    return calm, *await _catch_up_loaded(nodes, table, load, plan)
 
 
-async def _caught_up(nodes: Nodes, table: Table, plan: Plan, prefix: str) -> CaughtUp:
+async def _catch_up_idle(nodes: Nodes, table: Table, plan: Plan, prefix: str) -> CaughtUp:
     await _leave_behind(nodes, table, plan, prefix)
-    return await _until_equal(nodes)
+    return await _wait_in_sync(nodes)
 
 
 async def _leave_behind(nodes: Nodes, table: Table, plan: Plan, prefix: str) -> None:
-    """Write many keys while n3 is dead, and start it again."""
-    await nodes.by_name[BACK].kill()
+    """Kill n3, write `plan.keys` keys and restart it."""
+    await nodes.by_name[LAGGING_NODE].kill()
     value, numbers = b"v" * plan.value_bytes, iter(range(plan.keys))
 
     async def write() -> None:
         for number in numbers:
-            await _written(table, f"{prefix} {number}".encode(), value)
+            await _put_with_retries(table, f"{prefix} {number}".encode(), value)
 
     async with asyncio.TaskGroup() as group:
         for _ in range(WRITERS):
             group.create_task(write())
-    await nodes.by_name[BACK].start()
+    await nodes.by_name[LAGGING_NODE].start()
 
 
-async def _written(table: Table, key: bytes, value: bytes) -> None:
-    until = time.monotonic() + EQUAL_WITHIN_S
+async def _put_with_retries(table: Table, key: bytes, value: bytes) -> None:
+    until = time.monotonic() + SYNC_TIMEOUT_S
     while True:
         try:
             await table.put(key, value)
@@ -223,28 +217,26 @@ async def _written(table: Table, key: bytes, value: bytes) -> None:
             await asyncio.sleep(LOOK_S)
 
 
-async def _until_equal(nodes: Nodes) -> CaughtUp:
-    """Look until the node has seen itself equal with both others since now."""
+async def _wait_in_sync(nodes: Nodes) -> CaughtUp:
     began = time.monotonic()
-    while (took := time.monotonic() - began) < EQUAL_WITHIN_S:
-        told = await nodes.by_name[BACK].metrics()
-        age_s = told.get(AGE, took)
-        if age_s < took - LOOK_S:
-            moved = [value for name, value in told.items() if name.startswith(LINK_BYTES)]
-            return CaughtUp(took - age_s, sum(moved))
-        await asyncio.sleep(max(LOOK_S, took * LOOK_SHARE))
-    raise CannotMeasure(f"{BACK} was not equal with the others in {EQUAL_WITHIN_S:.0f} s")
+    while (elapsed_s := time.monotonic() - began) < SYNC_TIMEOUT_S:
+        metrics = await nodes.by_name[LAGGING_NODE].metrics()
+        age_s = metrics.get(AGE, elapsed_s)
+        if age_s < elapsed_s - LOOK_S:
+            moved = [value for name, value in metrics.items() if name.startswith(LINK_BYTES)]
+            return CaughtUp(elapsed_s - age_s, sum(moved))
+        await asyncio.sleep(max(LOOK_S, elapsed_s * POLL_BACKOFF))
+    raise CannotMeasure(f"{LAGGING_NODE} did not catch up within {SYNC_TIMEOUT_S:.0f} s")
 
 
-async def _open(
-    load: Load, plan: Plan, seconds: float, over: asyncio.Event | None = None
+async def _run_open_loop(
+    load: Load, plan: Plan, seconds: float, stop: asyncio.Event | None = None
 ) -> Figures:
-    """Operations by the clock; a latency counts from when one was meant to begin. `over`: ends it
-    before its time."""
+    """Run the foreground load for `seconds` or until `stop` is set."""
     operate, clock = load.worker("mixed"), time.perf_counter
     latencies, errors = array("d"), Counter[str]()
 
-    async def one(intended_s: float) -> None:
+    async def run_one(intended_s: float) -> None:
         try:
             await operate()
             latencies.append(clock() - intended_s)
@@ -253,47 +245,45 @@ async def _open(
 
     starts = arrivals(Random(plan.keys), plan.rate, seconds)
     began = clock()
-    going = starts if over is None else takewhile(lambda _: not over.is_set(), starts)
-    await open_loop(one, going, began, clock)
+    pending = starts if stop is None else takewhile(lambda _: not stop.is_set(), starts)
+    await open_loop(run_one, pending, began, clock)
     return figures(latencies, clock() - began, errors)
 
 
-async def _under_load(
+async def _catch_up_loaded(
     nodes: Nodes, table: Table, load: Load, plan: Plan
 ) -> tuple[CaughtUp, Figures]:
-    """The load begins when the node is back, and ends when it is equal."""
     await _leave_behind(nodes, table, plan, "loaded")
-    over = asyncio.Event()
-    going = asyncio.ensure_future(_open(load, plan, EQUAL_WITHIN_S, over))
+    stop = asyncio.Event()
+    pending = asyncio.ensure_future(_run_open_loop(load, plan, SYNC_TIMEOUT_S, stop))
     try:
-        caught_up = await _until_equal(nodes)
+        caught_up = await _wait_in_sync(nodes)
     finally:
-        over.set()
-        await asyncio.wait([going])
-    return caught_up, going.result()
+        stop.set()
+        await asyncio.wait([pending])
+    return caught_up, pending.result()
 
 
-async def _stepped(nodes: Nodes, table: Table, load: Load, plan: Plan) -> Step:
-    """A closed loop of many workers for a few seconds while the node catches up."""
+async def _run_spike(nodes: Nodes, table: Table, load: Load, plan: Plan) -> Step:
     await _leave_behind(nodes, table, plan, "stepped")
-    seen: list[Seen] = []
-    async with _watched(nodes, seen):
+    samples: list[Seen] = []
+    async with _sample_shares(nodes, samples):
         await asyncio.sleep(plan.step_after_s)
         begins = time.monotonic()
-        workers = [load.worker("mixed", first, HARD_WORKERS) for first in range(HARD_WORKERS)]
+        workers = [load.worker("mixed", first, SPIKE_WORKERS) for first in range(SPIKE_WORKERS)]
         await closed_loop(workers, plan.step_s)
         ends = time.monotonic()
         await asyncio.sleep(plan.return_s)
-    return read_step(seen, begins, ends)
+    return read_step(samples, begins, ends)
 
 
-def read_step(seen: Sequence[Seen], begins: float, ends: float) -> Step:
-    """What became of the share; it counts from the last look before the step."""
-    before = [each.share for each in seen if each.at <= begins]
+def read_step(samples: Sequence[Seen], begins: float, ends: float) -> Step:
+    """Evaluate the samples relative to the last one before the spike."""
+    before = [each.share for each in samples if each.at <= begins]
     if not before:
-        raise CannotMeasure("nobody looked at the share before the step")
-    during = [each for each in seen if begins < each.at <= ends]
-    after = [each for each in seen if each.at > ends]
+        raise CannotMeasure("no background share was sampled before the load spike")
+    during = [each for each in samples if begins < each.at <= ends]
+    after = [each for each in samples if each.at > ends]
     falls = next((each.at - begins for each in during if each.share <= before[-1] / 2), None)
     returns = next((each.at - ends for each in after if each.share >= before[-1]), None)
     least = min((each.share for each in during), default=before[-1])
@@ -301,20 +291,19 @@ def read_step(seen: Sequence[Seen], begins: float, ends: float) -> Step:
 
 
 @asynccontextmanager
-async def _watched(nodes: Nodes, seen: list[Seen]) -> AsyncIterator[None]:
-    """Look every so often while inside."""
+async def _sample_shares(nodes: Nodes, samples: list[Seen]) -> AsyncIterator[None]:
 
-    async def look() -> None:
+    async def poll() -> None:
         while True:
-            told = await asyncio.gather(*(nodes.by_name[name].metrics() for name in NAMES))
-            shares = [each[SHARE] for each in told if SHARE in each]
+            metrics = await asyncio.gather(*(nodes.by_name[name].metrics() for name in NAMES))
+            shares = [each[SHARE] for each in metrics if SHARE in each]
             if shares:
-                seen.append(Seen(time.monotonic(), min(shares)))
+                samples.append(Seen(time.monotonic(), min(shares)))
             await asyncio.sleep(LOOK_S)
 
-    looking = asyncio.ensure_future(look())
+    poller = asyncio.ensure_future(poll())
     try:
         yield
     finally:
-        looking.cancel()
-        await asyncio.wait([looking])
+        poller.cancel()
+        await asyncio.wait([poller])

@@ -1,9 +1,9 @@
-"""Processor time per operation: what three nodes and their client spend on it.
+"""Measures CPU time per operation in three nodes and their client.
 
     python -P -m dynamo_bench.suites.cpu
 
-A rate says as much of whatever else a machine does as of the store. Processor time says less of it,
-so that two versions can be told apart on a busy machine, run in turn.
+CPU time depends less on other load than throughput does, so it can compare two versions on a busy
+machine.
 """
 
 import time
@@ -26,17 +26,16 @@ ROUNDS, SECONDS = 5, 2.0
 
 
 class Spent(NamedTuple):
-    """Processor microseconds per operation."""
+    """CPU microseconds per item; `nodes_us` sums all nodes."""
 
     nodes_us: float
-    """Of all nodes together."""
     client_us: float
 
 
 async def spent(
     pids: Sequence[int], operate: Callable[[], Awaitable[Figures]], items: int
 ) -> Spent:
-    """What the processes `pids` and this one spend on each item of operations of so many."""
+    """Run `operate`, whose operations each cover `items` items, and measure its CPU cost."""
     nodes_s, client_s = _processor_s(pids), time.process_time()
     done = (await operate()).operations * items
     nodes_s, client_s = _processor_s(pids) - nodes_s, time.process_time() - client_s
@@ -44,30 +43,34 @@ async def spent(
 
 
 async def measure(rounds: int = ROUNDS, seconds: float = SECONDS) -> dict[str, list[Spent]]:
-    """One figure a round, by what was done."""
-    found: dict[str, list[Spent]] = {}
+    results: dict[str, list[Spent]] = {}
     async with Cluster() as cluster, connect(cluster.seeds) as database:
         table = database.table("cart", codec=RAW)
-        alone, together = Load(table, KEYS, VALUE_BYTES), BatchLoad(table, KEYS, VALUE_BYTES)
-        await alone.fill()
-        await together.fill()
+        single_load, batch_load = (
+            Load(table, KEYS, VALUE_BYTES),
+            BatchLoad(table, KEYS, VALUE_BYTES),
+        )
+        await single_load.fill()
+        await batch_load.fill()
         for _ in range(rounds):
-            for what in WORKLOADS:
-                one = partial(alone.measure, what, concurrency=SINGLES_IN_FLIGHT, seconds=seconds)
-                many = partial(together.measure, what, seconds)
+            for workload in WORKLOADS:
+                one = partial(
+                    single_load.measure, workload, concurrency=SINGLES_IN_FLIGHT, seconds=seconds
+                )
+                many = partial(batch_load.measure, workload, seconds)
                 singly = await spent(cluster.pids, one, 1)
-                found.setdefault(what, []).append(singly)
+                results.setdefault(workload, []).append(singly)
                 batched = await spent(cluster.pids, many, BATCH_ITEMS)
-                found.setdefault(f"{what} in batches of {BATCH_ITEMS}", []).append(batched)
-    return found
+                results.setdefault(f"{workload} in batches of {BATCH_ITEMS}", []).append(batched)
+    return results
 
 
 def _processor_s(pids: Sequence[int]) -> float:
-    """By the clocks of other processes, named as clock_getcpuclockid(3) does."""
+    """Sum the CPU clocks of other processes; clock ids are built as in clock_getcpuclockid(3)."""
     return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
 
 
 if __name__ == "__main__":
-    for what, of in uvloop.run(measure()).items():
-        nodes_us, client_us = (median(figures) for figures in zip(*of, strict=True))
-        print(f"{what}: {nodes_us:.1f} us in all nodes, {client_us:.1f} us in the client")
+    for workload, costs in uvloop.run(measure()).items():
+        nodes_us, client_us = (median(figures) for figures in zip(*costs, strict=True))
+        print(f"{workload}: {nodes_us:.1f} us in all nodes, {client_us:.1f} us in the client")

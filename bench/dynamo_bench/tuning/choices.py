@@ -1,4 +1,4 @@
-"""What each N, R and W does: as a sweep has measured it, or as the model expects."""
+"""The measured or predicted behaviour of each quorum configuration."""
 
 from bisect import bisect
 from collections.abc import Iterable, Mapping, Sequence
@@ -11,32 +11,28 @@ from dynamo_bench.harness.result import Cell
 from dynamo_bench.tuning.pbs.wars import Trials
 
 AGES_MS = (0.0, *np.geomspace(0.1, 100_000, 121).tolist())
-"""At which the model is asked; between them shares change evenly."""
+"""Write ages at which the model is evaluated; values between them are interpolated."""
 
 
 class Choice(NamedTuple):
-    """One of them."""
-
     n: int
     r: int
     w: int
     read_p99_ms: float
     write_p99_ms: float
     stale: Sequence[tuple[float, float]]
-    """So many ms after a write was acknowledged that share of reads misses it; by age."""
+    """(ms since acknowledgement, fraction of reads that miss the write), by age."""
     failed: Mapping[str, float]
-    """The share of operations that failed under each fault; empty: not measured."""
+    """Failed fraction by fault; empty if not measured."""
     measured_strict: bool = False
-    """Whether that was with no node to stand in for an owner."""
 
     @property
     def is_strict(self) -> bool:
-        """Whether its table must be. R + W > N shows every write only if all who answer are owners:
-        a write that fallbacks have acknowledged may be at none of those that a read asks."""
+        """Whether the table must be strict: fallback nodes break the overlap of R + W > N."""
         return self.measured_strict or self.r + self.w > self.n
 
     def stale_after(self, age_ms: float) -> float:
-        """The share of reads that begin so long after a write and miss it."""
+        """Interpolate the stale fraction at `age_ms` after a write."""
         at = bisect(self.stale, (age_ms, 2.0))
         if at in (0, len(self.stale)):
             return self.stale[min(at, len(self.stale) - 1)][1] if self.stale else 0.0
@@ -45,7 +41,7 @@ class Choice(NamedTuple):
 
 
 def measured(cells: Iterable[Cell]) -> list[Choice]:
-    """From cells of one load with one matrix of delays; those without faults say how it goes."""
+    """Summarize the results of one workload and delay matrix; latencies are without faults."""
     cells = list(cells)
     failed: dict[tuple[int, int, int], dict[str, float]] = {}
     for cell in cells:
@@ -55,7 +51,7 @@ def measured(cells: Iterable[Cell]) -> list[Choice]:
             *cell.setup[1:4],
             cell.reading.p99_ms,
             cell.writing.p99_ms,
-            _worse(cell),
+            _worst_staleness(cell),
             failed[cell.setup[1:4]],
             not cell.setup.sloppy,
         )
@@ -65,19 +61,19 @@ def measured(cells: Iterable[Cell]) -> list[Choice]:
 
 
 def expected(trials: Trials) -> list[Choice]:
-    """From the model, for one N."""
     n = len(trials.committed)
-    reads, writes = (np.quantile(of, 0.99, axis=1) for of in (trials.answered, trials.committed))
-    found = []
+    reads, writes = (
+        np.quantile(times, 0.99, axis=1) for times in (trials.answered, trials.committed)
+    )
+    choices = []
     for r, w in product(range(1, n + 1), repeat=2):
         shares = trials.stale_shares(r, w, np.array(AGES_MS)).tolist()
         stale = list(zip(AGES_MS, shares, strict=True))
-        found.append(Choice(n, r, w, float(reads[r - 1]), float(writes[w - 1]), stale, {}))
-    return found
+        choices.append(Choice(n, r, w, float(reads[r - 1]), float(writes[w - 1]), stale, {}))
+    return choices
 
 
-def _worse(cell: Cell) -> list[tuple[float, float]]:
-    """Of a few hundred reads none may be stale by chance, and the model knows no busy machine: what
-    holds is the worse of both."""
+def _worst_staleness(cell: Cell) -> list[tuple[float, float]]:
+    """Take the higher of both: a small sample can miss stale reads, and the model ignores load."""
     steps = cell.curve.steps if cell.curve else ()
     return [(step.t_ms, max(step.observed, step.model or 0.0)) for step in steps]

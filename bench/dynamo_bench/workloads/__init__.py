@@ -1,9 +1,4 @@
-"""What applications do to a store, as loads on a cluster.
-
-profile ─▶ drawn actions ─┐
-trace ──▶ timed actions ──┴─▶ player ─▶ notes ─┐   one process of several
-                             driver ◀──────────┘   leads them ─▶ `Cell`, a JSON document
-"""
+"""Synthetic and trace-based workloads, run by client processes under one driver."""
 
 from typing import Literal
 
@@ -23,6 +18,5 @@ Workload = Literal[
     "trace",
     "replay",
 ]
-"""Their names; `dynamo_bench.workloads.mixes` says what they are."""
+"""Defined in `dynamo_bench.workloads.mixes`."""
 Distribution = Literal["zipfian", "latest", "uniform"]
-"""Which items are chosen often."""

@@ -1,9 +1,6 @@
-"""One operation after the other, drawn from a profile: which items there are, and what is done to
-which of them how often.
+"""Generates operations from a profile of operation mix, item sizes and popularity.
 
-    kind    by the shares of the mix
-    item    number i with the probability weight(i) / sum of all weights
-    latest  the same, counted back from the newest: what was just written is read most
+With the order `latest`, popularity ranks count back from the newest insert.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -12,40 +9,36 @@ from typing import Literal, NamedTuple
 
 import numpy as np
 
-AT_ONCE = 4096
-"""Numbers drawn at a time: one by one each would cost as much as a read."""
+DRAW_BLOCK = 4096
+"""Random numbers are drawn in blocks; a single draw would cost as much as a read."""
 SCAN_ITEMS = 100
-"""A scan wants 1 to so many items."""
+"""Maximum scan length."""
 
 Order = Literal["drawn", "latest", "in turn"]
 
 
 class Action(NamedTuple):
-    """One operation."""
-
     kind: str
-    """Of `dynamo_bench.harness.result.READING` or `WRITING`."""
+    """One of `READING` or `WRITING` in `dynamo_bench.harness.result`."""
     key: bytes
     size: int
-    """Bytes to write, or that are expected there; of a scan, how many items."""
+    """Value size in bytes; for a scan, the number of items."""
     sort_key: bytes = b""
 
 
 class Profile(NamedTuple):
-    """What an application has, and does."""
-
     mix: Mapping[str, float]
     """The share of each kind of operation."""
     sizes: Sequence[int]
-    """Bytes of each item that is there before."""
+    """Size of each initial item in bytes."""
     weights: Sequence[float]
-    """How often each is chosen, to the others."""
+    """Relative popularity of each item."""
     order: Order = "drawn"
     threads: int = 0
-    """The items are posts in so many threads, in order of their sort keys; 0: each has a key."""
+    """For scans: spread items over this many keys, using sort keys. 0 gives each its own key."""
 
     def action(self, kind: str, number: int) -> Action:
-        """This to the item of that number; those beyond all are new ones."""
+        """Build an action on item `number`; numbers past the initial items are inserts."""
         size = self.sizes[number % len(self.sizes)]
         if not self.threads:
             return Action(kind, b"item%d" % number, size)
@@ -56,15 +49,15 @@ class Profile(NamedTuple):
 def drawn(
     profile: Profile, process: int, processes: int, random: np.random.Generator
 ) -> Iterator[Action]:
-    """Endless actions of one process (from 1) of several. No two insert the same item."""
+    """Yield actions forever for one 1-based process. Processes insert disjoint items."""
     kinds, count, inserted = list(profile.mix), len(profile.sizes), 0
     numbers = (
         cycle(range(process - 1, count, processes))
         if profile.order == "in turn"
-        else _numbers(profile.weights, random)
+        else _sample_indexes(profile.weights, random)
     )
-    lengths = _numbers([1.0] * SCAN_ITEMS, random)
-    for at in _numbers(list(profile.mix.values()), random):
+    lengths = _sample_indexes([1.0] * SCAN_ITEMS, random)
+    for at in _sample_indexes(list(profile.mix.values()), random):
         kind = kinds[at]
         if kind == "insert":
             number = count + inserted * processes + process - 1
@@ -80,8 +73,9 @@ def drawn(
         yield action
 
 
-def _numbers(weights: Sequence[float], random: np.random.Generator) -> Iterator[int]:
-    """Places in `weights`, each as often as it weighs."""
-    below = np.cumsum(weights)
+def _sample_indexes(weights: Sequence[float], random: np.random.Generator) -> Iterator[int]:
+    cumulative = np.cumsum(weights)
     while True:
-        yield from np.searchsorted(below, random.random(AT_ONCE) * below[-1], side="right").tolist()
+        yield from np.searchsorted(
+            cumulative, random.random(DRAW_BLOCK) * cumulative[-1], side="right"
+        ).tolist()

@@ -1,10 +1,9 @@
-"""One client process of a load, led by `dynamo_bench.workloads.driver`.
+"""A workload client process, controlled by `dynamo_bench.workloads.driver`.
 
-{"do": "fill", "in_flight": 32}                           write its share of the items
-{"do": "learn", "in_flight": 32}                          read those of the others
-{"do": "work", "begin": T, "warm_up_s": 2, "seconds": 10, "in_flight": 32}   a closed loop
-{"do": "work", …, "rate": 300}                            by the clock, so many a second
-{"do": "work", …, "speed_up": 3600}                       a trace, so much faster than it was
+fill(in_flight)                        write this process's share of the items
+prefetch(in_flight)                    read the contexts of the other items
+work(begin, warm_up_s, seconds, ...)   closed loop (in_flight), open loop (rate)
+                                       or trace replay (speed_up)
 """
 
 import asyncio
@@ -37,42 +36,39 @@ from dynamo_client import RAW, DynamoError, connect
 CONNECT_MS = 10_000
 
 
-class Client:
-    """What one process does when told."""
-
+class CommandHandler:
     def __init__(self, table: Table, spec: dict[str, Any]) -> None:
-        """`spec`: a `Plan` of the driver, and which process this is of how many."""
+        """`spec` holds the LoadPlan fields plus `process` and `processes`."""
         self._player = Player(table, Notes(0, 0))
         self._process, self._processes = spec["process"], spec["processes"]
         self._random = Random(f"{spec['seed']} {self._process}")
         self._file = Path(spec["file"]) if spec["file"] else None
         self._waiting = deque[Action]()
-        """Of a trace: those whose time has come."""
+        """Trace actions that are due."""
         if spec["workload"] == REPLAY:
             self._items: list[Action] = list(
                 there_before(action for _, action in timed(self._file))
             )
             self._actions: Iterator[Action] = iter(self._waiting.popleft, None)
             return
-        asked = spec["keys"], spec["value_bytes"], spec["distribution"], self._file
-        profile = profile_called(spec["workload"], *asked)
+        profile_args = spec["keys"], spec["value_bytes"], spec["distribution"], self._file
+        profile = profile_called(spec["workload"], *profile_args)
         self._items = [profile.action("update", number) for number in range(len(profile.sizes))]
         random = np.random.default_rng(self._random.getrandbits(64))
         self._actions = drawn(profile, self._process, self._processes, random)
 
-    async def obey(self, do: str, **order: Any) -> Answer:
-        """Do what a line says; the answer."""
-        answer: Answer = await getattr(self, f"_{do}")(**order)
-        return answer
+    async def obey(self, do: str, **arguments: Any) -> Answer:
+        reply: Answer = await getattr(self, f"_{do}")(**arguments)
+        return reply
 
     async def _fill(self, in_flight: int) -> Answer:
-        mine = self._items[self._process - 1 :: self._processes]
-        await for_each(mine, self._player.fill, in_flight=in_flight)
+        share = self._items[self._process - 1 :: self._processes]
+        await for_each(share, self._player.fill, in_flight=in_flight)
         return {"keys": len(self._items), "bytes": sum(item.size for item in self._items)}
 
-    async def _learn(self, in_flight: int) -> Answer:
-        """Else the first write of each would have to read it."""
-        read, known = self._player.kept.read, self._player.kept.contexts
+    async def _prefetch(self, in_flight: int) -> Answer:
+        """Cache contexts, so that a measured write never has to read first."""
+        read, known = self._player.cache.read, self._player.cache.contexts
         others = [item for item in self._items if (item.key, item.sort_key) not in known]
         await for_each(others, lambda a: read(a.key, a.sort_key), in_flight=in_flight)
         return {}
@@ -90,26 +86,25 @@ class Client:
         self._player.notes = Notes(begin + warm_up_s, seconds)
         seconds += warm_up_s
 
-        async def once() -> None:
+        async def run_now() -> None:
             await play(next(self._actions), clock())
 
-        async def at(intended_s: float) -> None:
-            with suppress(DynamoError):  # it is noted
+        async def run_scheduled(intended_s: float) -> None:
+            with suppress(DynamoError):  # already recorded
                 await play(next(self._actions), intended_s)
 
         if in_flight:
             await asyncio.sleep(begin - clock())
-            await closed_loop([once] * in_flight, seconds)
+            await closed_loop([run_now] * in_flight, seconds)
         elif rate:
-            await open_loop(at, arrivals(self._random, rate, seconds), begin, clock)
+            await open_loop(run_scheduled, arrivals(self._random, rate, seconds), begin, clock)
         else:
-            assert speed_up, "one of the three is said"
-            await open_loop(at, self._replayed(speed_up, seconds), begin, clock)
+            assert speed_up, "pass in_flight, rate or speed_up"
+            await open_loop(run_scheduled, self._schedule_replay(speed_up, seconds), begin, clock)
         return self._player.notes.as_json()
 
-    def _replayed(self, speed_up: float, seconds: float) -> Iterator[float]:
-        """When this process's part of the trace is to happen. All of one item are in one part, so
-        that their order is kept."""
+    def _schedule_replay(self, speed_up: float, seconds: float) -> Iterator[float]:
+        """Yield start times for this process's share, split by key to keep each key's order."""
         for at_s, action in timed(self._file):
             if at_s / speed_up >= seconds:
                 return
@@ -119,11 +114,10 @@ class Client:
 
 
 async def run(spec: dict[str, Any]) -> None:
-    """Obey until there are no more orders."""
     async with connect(
         spec["seeds"], reads=spec["reads"], connect_timeout_ms=CONNECT_MS
     ) as database:
-        await serve(Client(database.table(spec["table"], RAW), spec).obey)
+        await serve(CommandHandler(database.table(spec["table"], RAW), spec).obey)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""`dynamo-bench run`: what may be said and what it means."""
+"""The `run` command."""
 
 import json
 import tempfile
@@ -13,17 +13,17 @@ from rich.text import Text
 from dynamo_bench.baseline.load import Reads
 from dynamo_bench.harness.progress import progress_bar, steps
 from dynamo_bench.harness.result import Cell
-from dynamo_bench.reports import terminal as report
+from dynamo_bench.reports import terminal
 from dynamo_bench.workloads import Distribution, Workload
 from dynamo_bench.workloads.driver import Driver, Plan, setup_of
 
-Seeds = Annotated[str, typer.Option(metavar="HOST:PORT[,…]", help="Nodes to begin with.")]
+Seeds = Annotated[str, typer.Option(metavar="HOST:PORT[,…]", help="Nodes to connect to.")]
 Rate = Annotated[
     float | None,
-    typer.Option(min=0.1, help="Operations a second by the clock, not so many at a time."),
+    typer.Option(min=0.1, help="Open loop: operations per second. Overrides --concurrency."),
 ]
 ValueBytes = Annotated[
-    int | None, typer.Option(min=1, help="Of each item. [default: as the workload has it]")
+    int | None, typer.Option(min=1, help="Value size. [default: set by the workload]")
 ]
 File = Annotated[
     Path | None,
@@ -31,36 +31,36 @@ File = Annotated[
         exists=True,
         dir_okay=False,
         help="For trace, replay, cart, session, catalog: a trace, or invoices (CSV or XLSX). "
-        "[default: 20,000 lines of these]",
+        "[default: the bundled 20,000 invoice lines]",
     ),
 ]
-SpeedUp = Annotated[float, typer.Option(min=0.001, help="Of replay: so many seconds in one.")]
-Distributed = Annotated[
-    Distribution | None, typer.Option(help="Of YCSB, in the place of the workload's own.")
+SpeedUp = Annotated[float, typer.Option(min=0.001, help="Speed factor for replay.")]
+DistributionOption = Annotated[
+    Distribution | None, typer.Option(help="Override the workload's key distribution.")
 ]
-Save = Annotated[Path | None, typer.Option(dir_okay=False, help="Keep the JSON in this file.")]
-Json = Annotated[bool, typer.Option("--json", help="One JSON object on stdout, nothing else.")]
+Save = Annotated[Path | None, typer.Option(dir_okay=False, help="Write the JSON result to this file.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
 def run(
-    workload: Annotated[Workload, typer.Option(help="What the clients do.")] = "mixed",
+    workload: Annotated[Workload, typer.Option(help="Workload to run.")] = "mixed",
     seeds: Seeds = "127.0.0.1:7400",
-    table: Annotated[str, typer.Option(help="The table.")] = "cart",
+    table: Annotated[str, typer.Option(help="Table name.")] = "cart",
     concurrency: Annotated[int, typer.Option(min=1, help="Operations in flight.")] = 64,
     rate: Rate = None,
-    processes: Annotated[int, typer.Option(min=1, max=64, help="Clients.")] = 1,
-    duration: Annotated[float, typer.Option(min=0.1, help="Seconds that are measured.")] = 10,
-    warm_up: Annotated[float, typer.Option(min=0, help="Seconds before these.")] = 2,
-    keys: Annotated[int, typer.Option(min=1, help="Written before the run begins.")] = 20_000,
+    processes: Annotated[int, typer.Option(min=1, max=64, help="Client processes.")] = 1,
+    duration: Annotated[float, typer.Option(min=0.1, help="Seconds to measure.")] = 10,
+    warm_up: Annotated[float, typer.Option(min=0, help="Seconds of warm-up.")] = 2,
+    keys: Annotated[int, typer.Option(min=1, help="Items to write before the run.")] = 20_000,
     value_bytes: ValueBytes = None,
-    distribution: Distributed = None,
+    distribution: DistributionOption = None,
     file: File = None,
     speed_up: SpeedUp = 3600,
-    reads: Annotated[Reads, typer.Option(help="Who asks the replicas for a get.")] = "client",
+    reads: Annotated[Reads, typer.Option(help="Who coordinates reads.")] = "client",
     save: Save = None,
     as_json: Json = False,
 ) -> None:
-    """Load a running cluster as applications do. docs/tuning.md says what each workload is."""
+    """Run a YCSB, shop or trace workload against a running cluster."""
     if rate is None and concurrency > keys:
         raise typer.BadParameter("must not exceed --keys", param_hint="--concurrency")
     plan = Plan(
@@ -78,37 +78,35 @@ def run(
         warm_up_s=warm_up,
         seconds=duration,
     )
-    cell = uvloop.run(_measured(seeds, plan))
+    cell = uvloop.run(_measure(seeds, plan))
     if save:
         cell.save(save)
     if as_json:
         typer.echo(json.dumps(cell.as_json()))
     else:
-        show(report.console(), cell)
+        show(terminal.console(), cell)
 
 
-async def _measured(seeds: str, plan: Plan) -> Cell:
-    """Raises CannotMeasure, DynamoError."""
+async def _measure(seeds: str, plan: Plan) -> Cell:
     setup, tell = await setup_of(seeds, plan.table), steps()
     with tempfile.TemporaryDirectory(prefix="dynamo-bench-") as directory:
         async with Driver(seeds, plan, Path(directory)) as driver:
-            tell("writing what the workload wants to find")
+            tell("writing the initial items")
             await driver.fill()
             with progress_bar(plan.workload) as progress:
                 return await driver.measure(setup, progress)
 
 
 def show(out: Console, cell: Cell) -> None:
-    """One measurement for a person."""
     named = {name: kind.figures for name, kind in cell.kinds.items()}
-    report.show_figures(out, {**named, "all": cell.total} if len(named) > 1 else named)
+    terminal.show_figures(out, {**named, "all": cell.total} if len(named) > 1 else named)
     if cell.sibling_share:
         out.print(f"{cell.sibling_share:.2%} of the items read had siblings")
     if not cell.is_steady:
         out.print(
             Text("not steady:", "bold red"),
             f"the second half's median latency was {cell.drift:.2f} × the "
-            "first half's; let it warm up longer, or ask for less",
+            "first half's; raise --warm-up or lower the load",
             soft_wrap=True,
         )
-    report.show_facts(out, cell.machine)
+    terminal.show_facts(out, cell.machine)

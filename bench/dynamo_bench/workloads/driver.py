@@ -1,9 +1,4 @@
-"""Leads the client processes of a load, and makes one measurement of what they noted.
-
-async with Driver(seeds, plan, directory) as driver:
-    await driver.fill()
-    cell = await driver.measure(setup)
-"""
+"""Controls the client processes of a workload and merges their measurements."""
 
 import time
 from collections import Counter
@@ -25,28 +20,26 @@ from dynamo_client import connect
 
 CLIENT = "dynamo_bench.workloads.client"
 LEAD_S = 0.2
-"""Between the order to begin and the beginning."""
+"""Time for the start command to reach all clients."""
 FILL_IN_FLIGHT = 32
 
 
 class Plan(NamedTuple):
-    """What is wanted of a load."""
-
     workload: Workload
     table: str = "cart"
     keys: int = 20_000
     value_bytes: int | None = None
-    """None: as the workload has it."""
+    """None uses the workload's default."""
     distribution: Distribution | None = None
     file: str | None = None
-    """A trace, or a shop's invoices, for the workloads that are taken from one."""
+    """A trace or invoice file, for the workloads that need one."""
     processes: int = 1
     concurrency: int = 64
-    """Operations at a time, over all processes."""
+    """Operations in flight across all processes."""
     rate: float | None = None
-    """Operations a second by the clock instead."""
+    """Open-loop operations per second; overrides `concurrency`."""
     speed_up: float | None = None
-    """Of a trace, instead of both."""
+    """Trace replay speed; overrides `rate` and `concurrency`."""
     reads: Reads = "client"
     warm_up_s: float = 2.0
     seconds: float = 10.0
@@ -54,7 +47,7 @@ class Plan(NamedTuple):
 
 
 class Driver:
-    """Some client processes and what they are to do."""
+    """A context manager. Call `fill`, then `measure`."""
 
     def __init__(self, seeds: str, plan: Plan, directory: Path) -> None:
         self._plan = plan
@@ -75,37 +68,35 @@ class Driver:
         await self._clients.__aexit__(kind, error, trace)
 
     async def fill(self, in_flight: int = FILL_IN_FLIGHT) -> None:
-        """Write all items that the workload wants to find."""
         filled = (await self._clients.all(do="fill", in_flight=in_flight))[0]
         self._keys, self._bytes = filled["keys"], filled["bytes"]
         if self._plan.processes > 1:
-            await self._clients.all(do="learn", in_flight=in_flight)
+            await self._clients.all(do="prefetch", in_flight=in_flight)
 
     async def rung(self, warm_up_s: float, seconds: float, in_flight: int) -> Rung:
-        """What a closed loop reaches. One operation begins for each that ends, so the rate is of
-        those begun in time: how long the last ones are waited for says nothing of it."""
-        answers = await self._work(warm_up_s, seconds, None, in_flight=self._share(in_flight))
-        total = figures_together(together(answers).kinds.values())
+        """Run one closed loop. The rate excludes the time spent draining the last operations."""
+        replies = await self._work(warm_up_s, seconds, None, in_flight=self._per_process(in_flight))
+        total = figures_together(together(replies).kinds.values())
         rate = round(total.operations / seconds, 1)
         return Rung(in_flight, rate, total.p99_ms, round(total.failed_share, 6))
 
     async def measure(self, setup: Setup, progress: Progress | None = None) -> Cell:
         """Warm up, then measure."""
         plan = self._plan
-        how: dict[str, Any] = {"in_flight": self._share(plan.concurrency)}
+        mode: dict[str, Any] = {"in_flight": self._per_process(plan.concurrency)}
         if plan.speed_up:
-            how = {"speed_up": plan.speed_up}
+            mode = {"speed_up": plan.speed_up}
         elif plan.rate:
-            how = {"rate": plan.rate / plan.processes}
-        noted = together(await self._work(plan.warm_up_s, plan.seconds, progress, **how))
+            mode = {"rate": plan.rate / plan.processes}
+        merged = together(await self._work(plan.warm_up_s, plan.seconds, progress, **mode))
         traffic = Traffic(
             workload=plan.workload,
             table=plan.table,
             keys=self._keys,
             value_bytes=round(self._bytes / (self._keys or 1)),
             processes=plan.processes,
-            concurrency=how.get("in_flight") and plan.concurrency,
-            rate=how.get("rate") and plan.rate,
+            concurrency=mode.get("in_flight") and plan.concurrency,
+            rate=mode.get("rate") and plan.rate,
             reads=plan.reads,
             warm_up_s=plan.warm_up_s,
             distribution=plan.distribution,
@@ -113,52 +104,50 @@ class Driver:
             speed_up=plan.speed_up,
             duration_s=plan.seconds,
         )
-        return Cell(traffic, setup, *noted, None, None, machine_facts())
+        return Cell(traffic, setup, *merged, None, None, machine_facts())
 
     async def _work(
-        self, warm_up_s: float, seconds: float, progress: Progress | None, **how: Any
+        self, warm_up_s: float, seconds: float, progress: Progress | None, **mode: Any
     ) -> list[Answer]:
         begin = time.monotonic() + LEAD_S
-        when = {"begin": begin, "warm_up_s": warm_up_s, "seconds": seconds}
+        timing = {"begin": begin, "warm_up_s": warm_up_s, "seconds": seconds}
         async with ticking(progress, warm_up_s + seconds):
-            return await self._clients.all(do="work", **when, **how)
+            return await self._clients.all(do="work", **timing, **mode)
 
-    def _share(self, concurrency: int) -> int:
-        """Of each process, at least one."""
+    def _per_process(self, concurrency: int) -> int:
         return max(1, round(concurrency / self._plan.processes))
 
 
 class Noted(NamedTuple):
-    """What all processes noted; fields as in `Cell`."""
-
     kinds: dict[str, Kind]
     drift: float
     sibling_share: float
 
 
-def together(answers: Sequence[Answer]) -> Noted:
-    """The `Notes` of several processes as one."""
-    seconds = round(max(answer["seconds"] for answer in answers), 3)
+def together(replies: Sequence[Answer]) -> Noted:
+    seconds = round(max(reply["seconds"] for reply in replies), 3)
     halves = histogram_of(), histogram_of()
     kinds: dict[str, Kind] = {}
-    for name in sorted({name for answer in answers for name in answer["halves"]}):
-        both, errors = histogram_of(), Counter[str]()
-        for answer in answers:
-            errors.update(answer["errors"].get(name, {}))
-            for half, encoded in zip(halves, answer["halves"].get(name, ()), strict=False):
+    for name in sorted({name for reply in replies for name in reply["halves"]}):
+        combined, errors = histogram_of(), Counter[str]()
+        for reply in replies:
+            errors.update(reply["errors"].get(name, {}))
+            for half, encoded in zip(halves, reply["halves"].get(name, ()), strict=False):
                 decoded = HdrHistogram.decode(encoded)
                 half.add(decoded)
-                both.add(decoded)
-        kinds[name] = Kind(figures_of(both, seconds, errors), both.encode().decode())
+                combined.add(decoded)
+        kinds[name] = Kind(figures_of(combined, seconds, errors), combined.encode().decode())
     first, second = (float(half.get_value_at_percentile(50)) for half in halves)
-    found = sum(answer["found"] for answer in answers)
-    siblings = sum(answer["siblings"] for answer in answers)
-    return Noted(kinds, second / first if first else 1.0, siblings / found if found else 0.0)
+    items_read = sum(reply["found"] for reply in replies)
+    siblings = sum(reply["siblings"] for reply in replies)
+    return Noted(
+        kinds, second / first if first else 1.0, siblings / items_read if items_read else 0.0
+    )
 
 
 async def setup_of(seeds: str, table: str) -> Setup:
-    """A running cluster as its table has it. Raises DynamoError."""
+    """Read the node count and table settings of a running cluster. Raises DynamoError."""
     async with connect(seeds) as database:
         view = database.view()
-        has = view.table(table)
-        return Setup(len(view.ring.members), has.n, has.r, has.w, has.sloppy, None)
+        schema = view.table(table)
+        return Setup(len(view.ring.members), schema.n, schema.r, schema.w, schema.sloppy, None)

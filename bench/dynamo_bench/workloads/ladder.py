@@ -1,22 +1,20 @@
-"""How much a cluster takes at most: closed loops with ever more operations in flight.
+"""Finds peak throughput with closed loops of increasing concurrency.
 
-    rate = in flight / latency                                                    (Little's law)
-
-64 operations that each travel for 80 ms are 800 a second, however idle the nodes are. So long as
-distance is the limit, four times as many in flight are four times the rate; once the machines are,
-they are four times the latency. The ladder ends at the first rung that has not doubled the rate.
+By Little's law, rate = in flight / latency: 64 operations of 80 ms give 800/s even on idle nodes.
+Quadrupling concurrency quadruples the rate until the machines saturate, so the search stops at the
+first step that fails to double it.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
 IN_FLIGHT = (64, 256, 1024, 4096)
-"""The last is as many as one node takes."""
+"""The last equals a node's in-flight limit."""
 RISING = 2.0
 
 
 class Rung(NamedTuple):
-    """One closed loop; the figures are of operations that succeeded."""
+    """One closed loop; rate and latency cover successful operations."""
 
     in_flight: int
     ops_per_s: float
@@ -25,7 +23,7 @@ class Rung(NamedTuple):
 
 
 async def climbed(measure: Callable[[int], Awaitable[Rung]], *, is_far: bool) -> tuple[Rung, ...]:
-    """As many rungs as it takes, two at least. `is_far`: the first is known to be too few."""
+    """Measure at least two steps. `is_far` skips the lowest, which cannot saturate a WAN."""
     rungs: list[Rung] = []
     for in_flight in IN_FLIGHT[1:] if is_far else IN_FLIGHT:
         rungs.append(await measure(in_flight))
@@ -35,5 +33,4 @@ async def climbed(measure: Callable[[int], Awaitable[Rung]], *, is_far: bool) ->
 
 
 def is_rising(rungs: Sequence[Rung]) -> bool:
-    """Whether yet more in flight promise a higher rate."""
     return len(rungs) > 1 and rungs[-1].ops_per_s > RISING * rungs[-2].ops_per_s

@@ -1,4 +1,4 @@
-"""The workloads by their names.
+"""The named workloads.
 
     ycsb-a   read 50, update 50                  session store
     ycsb-b   read 95, update 5                   tags of photos
@@ -7,9 +7,9 @@
     ycsb-e   scan 95, insert 5                   posts of a thread
     ycsb-f   read 50, read and write 50          records that their users change
 
-(Cooper et al., "Benchmarking Cloud Serving Systems with YCSB", 2010.) An update writes the whole
-record, as a store must whose values are bytes. `put`, `get` and `mixed` go through all items in
-turn. `cart`, `session` and `catalog` do what a shop's invoices say (`shopping.py`).
+See Cooper et al., "Benchmarking Cloud Serving Systems with YCSB", 2010. Values are opaque, so an
+update writes the whole record. `put`, `get` and `mixed` cycle through all items; `cart`, `session`
+and `catalog` derive from invoices (`shopping.py`).
 """
 
 from collections.abc import Mapping
@@ -26,16 +26,14 @@ ZIPF = 0.99
 YCSB_BYTES = 10 * 100
 PLAIN_BYTES = 1024
 POSTS = 100
-"""Of each thread, before anything is inserted."""
+"""Initial items per scanned key."""
 TRACE: Workload = "trace"
-"""What the whole of a trace comes to."""
+"""Samples from the statistics of a trace."""
 REPLAY: Workload = "replay"
-"""The one without a profile: a trace as it was."""
+"""Follows a trace exactly, and so has no profile."""
 
 
 class Mix(NamedTuple):
-    """One of them."""
-
     shares: Mapping[str, float]
     distribution: Distribution | Literal["in turn"] = "zipfian"
     value_bytes: int = YCSB_BYTES
@@ -61,8 +59,10 @@ def profile_called(
     distribution: Distribution | None = None,
     file: Path | None = None,
 ) -> Profile:
-    """The profile of any workload but `replay`; None: as the workload has it. `file`: what a shop's
-    customers did. Raises BadTrace, BadRetailFile, OSError."""
+    """Build the profile of any workload except `replay`; None selects its default.
+
+    Raises BadTrace, BadRetailFile or OSError.
+    """
     if name in (TRACE, *SERVICES):
         prefix = b"" if name == TRACE else f"{name} ".encode()
         return profile_of(action for _, action in timed(file) if action.key.startswith(prefix))

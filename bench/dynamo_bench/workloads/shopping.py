@@ -1,11 +1,10 @@
-"""What the customers of a shop did to three services, taken from its invoices.
+"""Derives a trace of cart, session and catalog operations from invoices.
 
     for each line    read session · read article · add to cart (a modification)
     for each order   read cart · write session
     a new price      write article
 
-So the shares of reads and writes, the sizes, and who comes how often are the file's. An invoice has
-a minute, not seconds: its lines are spread over that minute.
+Invoice times have a resolution of one minute, so the lines are spread over that minute.
 """
 
 from collections.abc import Iterable, Iterator
@@ -23,25 +22,24 @@ SERVICES = ("cart", "session", "catalog")
 MINUTE_S = 60.0
 
 Timed: TypeAlias = tuple[float, Action]
-"""So many seconds after the first one."""
+"""Seconds since the start of the trace, and the action."""
 
 
 def shopping(orders: Iterable[Order]) -> Iterator[Timed]:
-    """All actions in the order of their time."""
     first: datetime | None = None
     prices: dict[str, str] = {}
-    for minute, together in groupby(orders, attrgetter("time")):
+    for minute, group in groupby(orders, attrgetter("time")):
         time = datetime.fromisoformat(minute)
         first = first or time
         at_s = (time - first).total_seconds()
-        done = [each for order in together for each in _ordered(order, at_s, prices)]
-        yield from sorted(done, key=itemgetter(0))
+        actions = [each for order in group for each in _trace_order(order, at_s, prices)]
+        yield from sorted(actions, key=itemgetter(0))
 
 
-def _ordered(order: Order, begin_s: float, prices: dict[str, str]) -> Iterator[Timed]:
-    """One order; whoever has no number is somebody else each time."""
-    who = order.invoice if order.customer == NOBODY else order.customer
-    cart, session = f"cart {who}".encode(), f"session {who}".encode()
+def _trace_order(order: Order, begin_s: float, prices: dict[str, str]) -> Iterator[Timed]:
+    """Each anonymous order counts as a different customer."""
+    customer = order.invoice if order.customer == NOBODY else order.customer
+    cart, session = f"cart {customer}".encode(), f"session {customer}".encode()
     cart_bytes = session_bytes = 0
     for at, line in enumerate(order.lines):
         at_s = begin_s + MINUTE_S * at / len(order.lines)

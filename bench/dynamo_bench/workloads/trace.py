@@ -1,11 +1,11 @@
-"""A file of operations: what an application did, line by line, as CSV (also .gz).
+"""Reads operation traces from CSV, optionally gzipped.
 
     at_s,operation,key,bytes
-    0.000,read,alice,812           at_s: seconds since the first one, never less than before
-    0.013,update,alice,840         operation: read, update, insert, or modify (read and write)
-    0.021,modify,bob,95            bytes: of the value that was written or found, 0 for none
+    0.000,read,alice,812       at_s: seconds since the start, non-decreasing
+    0.013,update,alice,840     operation: read, update, insert or modify (read and write)
+    0.021,modify,bob,95        bytes: size of the value written or read; 0 if absent
 
-The invoices of a shop (`dynamo_bench.retail.dataset`) are one as well.
+Invoice files (`dynamo_bench.retail.dataset`) are accepted too.
 """
 
 from collections import Counter, defaultdict
@@ -17,7 +17,7 @@ from dynamo.inputs.numbers import parse_decimal, parse_integer
 from dynamo.inputs.source import open_source
 from dynamo.inputs.tables import InputTable, read_table
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_bench.retail import dataset as retail
+from dynamo_bench.retail import dataset
 from dynamo_bench.retail.accounts import orders
 from dynamo_bench.workloads.actions import Action, Profile
 from dynamo_bench.workloads.shopping import Timed, shopping
@@ -27,26 +27,25 @@ OPERATIONS = ("read", "update", "insert", "modify")
 
 
 class BadTrace(CannotMeasure):
-    """The file is no trace; the message says where and why."""
+    """A trace file is invalid."""
 
 
 def timed(file: Path | None = None) -> Iterator[Timed]:
-    """All operations of a trace; without a file those of the invoices that are kept here. Raises
-    BadTrace, BadRetailFile, OSError."""
-    file = file or retail.SAMPLE
+    """Read a trace, by default the bundled invoices. Raises BadTrace, BadRetailFile or OSError."""
+    file = file or dataset.SAMPLE
     try:
         with open_source(file) as source:
-            table = read_table(source, HEADER, retail.HEADER)
+            table = read_table(source, HEADER, dataset.HEADER)
             if table.has(HEADER):
-                yield from _operations(table)
+                yield from _parse_operations(table)
                 return
     except InputError as error:
         raise BadTrace(str(error)) from None
-    yield from shopping(orders(retail.read_rows(file)))
+    yield from shopping(orders(dataset.read_rows(file)))
 
 
 def profile_of(actions: Iterable[Action]) -> Profile:
-    """What these operations come to: how often which kind, and which item; how large they are."""
+    """Derive the operation mix, key popularity and mean sizes."""
     kinds, touched = Counter[str](), Counter[bytes]()
     sizes: defaultdict[bytes, int] = defaultdict(int)
     for kind, key, size, _ in actions:
@@ -55,26 +54,26 @@ def profile_of(actions: Iterable[Action]) -> Profile:
         sizes[key] += size
     if not touched:
         raise BadTrace("the file has no operations of this workload")
-    often = touched.most_common()
+    by_popularity = touched.most_common()
     return Profile(
         {kind: count / kinds.total() for kind, count in kinds.items()},
-        [max(1, round(sizes[key] / count)) for key, count in often],
-        [float(count) for _, count in often],
+        [max(1, round(sizes[key] / count)) for key, count in by_popularity],
+        [float(count) for _, count in by_popularity],
     )
 
 
 def there_before(actions: Iterable[Action]) -> Iterator[Action]:
-    """What must be in the store when they begin: items that are found before they are written."""
-    met = set[bytes]()
+    """Yield the items that must exist before the trace starts."""
+    visited = set[bytes]()
     for action in actions:
-        if action.key not in met:
-            met.add(action.key)
+        if action.key not in visited:
+            visited.add(action.key)
             if action.kind in ("read", "update") and action.size:
                 yield action
 
 
-def _operations(table: InputTable) -> Iterator[Timed]:
-    before_s = 0.0
+def _parse_operations(table: InputTable) -> Iterator[Timed]:
+    previous_s = 0.0
     for line, (at, operation, key, size) in table.select(HEADER):
         try:
             at_s = float(parse_decimal(at, table.separator))
@@ -82,11 +81,11 @@ def _operations(table: InputTable) -> Iterator[Timed]:
             kind = str(operation).strip().lower()
             if kind not in OPERATIONS:
                 raise ValueError(f"unknown operation {operation!r}; use {', '.join(OPERATIONS)}")
-            if at_s < before_s:
-                raise ValueError(f"at_s {at} is before {before_s:g}; sort the lines by time")
+            if at_s < previous_s:
+                raise ValueError(f"at_s {at} is before {previous_s:g}; sort the lines by time")
             if size_bytes < 0:
                 raise ValueError(f"bytes must be 0 or more, not {size}")
         except ValueError as error:
             raise InputError(table.name, line, str(error)) from None
-        before_s = at_s
+        previous_s = at_s
         yield at_s, Action(kind, str(key).encode(), size_bytes)

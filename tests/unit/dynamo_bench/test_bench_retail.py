@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from openpyxl import Workbook
 
-from dynamo_bench.retail import download as retail_source
+from dynamo_bench.retail import download
 from dynamo_bench.retail.dataset import (
     HEADER,
     SAMPLE,
@@ -128,14 +128,14 @@ def test_fetching_accepts_only_the_rows_expected(
     with zipfile.ZipFile(published, "w") as archive:
         archive.write(sheet, sheet.name)
     with pytest.raises(BadRetailFile, match=r"expected 541909 rows with SHA-256 .* got 2 rows"):
-        retail_source.fetch(target, str(published))
+        download.fetch(target, str(published))
     assert not target.exists()
 
     count, digest = rows_digest([ROW_A, ROW_B])
-    monkeypatch.setattr(retail_source, "ROWS", count)
-    monkeypatch.setattr(retail_source, "ROWS_SHA256", digest)
-    assert retail_source.fetch(target, str(published))
-    assert not retail_source.fetch(target, "nowhere")
+    monkeypatch.setattr(download, "ROWS", count)
+    monkeypatch.setattr(download, "ROWS_SHA256", digest)
+    assert download.fetch(target, str(published))
+    assert not download.fetch(target, "nowhere")
     assert list(read_rows(target)) == [ROW_A, ROW_B]
     assert [file.name for file in target.parent.iterdir()] == ["x.csv.gz"]
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from dynamo_bench.harness.measure import Figures
-from dynamo_bench.shop import latency as pace
+from dynamo_bench.shop import latency
 from dynamo_bench.shop.buyers import PRODUCT, Buyers, Purchase
 from dynamo_bench.shop.checks import Seen
 from dynamo_bench.shop.kill_schedule import drawn
@@ -102,18 +102,18 @@ async def test_the_highest_rate_is_found_by_steps_and_halves(most: float, found:
         tried.append(rate)
         return rate <= most
 
-    await pace.climb(pace.Plan(rate=20), cell)
+    await latency.climb(latency.Plan(rate=20), cell)
     best = max([20.0, *(rate for rate in tried if rate <= most)])
     assert found - 4 <= best <= most
     assert len(tried) <= 7
 
 
 def test_a_cell_holds_only_with_both_and_without_failures() -> None:
-    def cell(checkout_ms: float, add_ms: float, errors: int = 0) -> pace.Cell:
+    def cell(checkout_ms: float, add_ms: float, errors: int = 0) -> latency.Cell:
         def figures(p99_ms: float) -> Figures:
             return Figures(100, 50.0, p99_ms / 2, p99_ms, p99_ms, {"LATE": errors})
 
-        return pace.Cell(20, {"checkout": figures(checkout_ms), "add": figures(add_ms)})
+        return latency.Cell(20, {"checkout": figures(checkout_ms), "add": figures(add_ms)})
 
     assert cell(499, 49).holds
     assert not any(each.holds for each in (cell(500, 49), cell(499, 50), cell(1, 1, errors=1)))

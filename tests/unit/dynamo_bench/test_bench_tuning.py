@@ -31,7 +31,7 @@ from dynamo_node.config_file import parse
 QUICK = Choice(3, 1, 1, 1.0, 5.0, [(0, 0.4), (10, 0.2), (20, 0.0)], {})
 SAFE = Choice(3, 2, 2, 2.0, 9.0, [(0, 0.0)], {})
 SLOW = Choice(3, 1, 3, 1.0, 50.0, [(0, 0.0)], {})
-ONE_AWAY = Wants(away=Away(1, "node"))
+ONE_AWAY = Wants(tolerance=Away(1, "node"))
 ALL = (SLOW, SAFE, QUICK)
 
 
@@ -61,11 +61,11 @@ def test_between_two_ages_the_share_changes_evenly() -> None:
         (QUICK, Wants(stale=Stale(0.1, 10)), ["20.00% stale after 10 ms"]),
         (QUICK, Wants(stale=Stale(0.01, None)), ["10.00% stale"]),
         (QUICK, ONE_AWAY, ["writes may be lost with 1 node"]),
-        (SAFE, Wants(away=Away(1, "zone")), []),
-        (SLOW, Wants(away=Away(1, "zone")), ["stops without 1 zone"]),
+        (SAFE, Wants(tolerance=Away(1, "zone")), []),
+        (SLOW, Wants(tolerance=Away(1, "zone")), ["stops without 1 zone"]),
         (
             SAFE,
-            Wants(away=Away(2, "node")),
+            Wants(tolerance=Away(2, "node")),
             ["writes may be lost with 2 nodes", "stops without 2 nodes"],
         ),
         (

@@ -1,0 +1,1 @@
+"""Correctness and availability checks for a chaos run."""

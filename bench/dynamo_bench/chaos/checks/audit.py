@@ -1,10 +1,7 @@
-"""Asks every replica itself what it holds: no quorum in between, no broken network, no repair.
+"""Reads each replica directly, bypassing quorums and injected network faults.
 
-    asked of each owner of a key    ReplicaGet ─▶ its record · nothing · refused (rebuilding)
-
-This is what a client does that coordinates its own reads, so a node answers it as it would a real
-reader; but nothing is told afterwards of what differs, so that looking changes nothing. As a reader
-does, it says on every link which ring it goes by.
+The auditor announces its ring epoch and sends ReplicaGet like any client that coordinates its own
+reads, but never triggers read repair, so auditing changes nothing.
 """
 
 import asyncio
@@ -39,30 +36,29 @@ from dynamo_bench.chaos.load.journal import Place
 from dynamo_bench.chaos.network.addresses import Site
 from dynamo_bench.chaos.nodes import TABLES, N
 
-ANSWER_S = 5.0
+REQUEST_TIMEOUT_S = 5.0
 WATCH_PAUSE_S = 0.2
 BATCH = 32
-"""Questions at a time, so that whoever else runs in this process is not held up for long."""
+"""Concurrent requests; kept small so that the proxy in this process is not stalled."""
 
 
 class Held(NamedTuple):
-    """What a replica said of one key."""
+    """One replica's response for one key, with monotonic request and response times."""
 
     record: bytes | None
-    """None: it holds nothing. It says nothing else, or it is not here at all."""
-    asked: float
+    """None if the replica has no record."""
+    requested: float
     answered: float
 
     def decoded(self) -> Record:
-        """The record."""
         return NOTHING if self.record is None else decode_record(self.record)
 
 
 class Auditor:
-    """Links to all nodes, past all faults of the network, inside the context."""
+    """Control connections to all nodes, as a context manager."""
 
-    def __init__(self, sites: Mapping[str, Site], places: Sequence[Place]) -> None:
-        self._sites, self.places = sites, places
+    def __init__(self, sites: Mapping[str, Site], refs: Sequence[Place]) -> None:
+        self._sites, self.refs = sites, refs
         self._waiting: dict[int, asyncio.Future[Message]] = {}
         self._numbers = count(1)
         self._links: dict[str, Link] = {}
@@ -82,99 +78,98 @@ class Auditor:
     ) -> None:
         await self._set.close("the audit is over")
 
-    async def learn(self) -> None:
-        """Whom to ask for what, by the newest ring that a node holds: who has left may know only an
-        older one. Raises OSError if none answers."""
-        said = await asyncio.gather(*(self.ring_at(node) for node in self._sites))
-        rings = [ring for ring in said if ring is not None]
+    async def refresh_ring(self) -> None:
+        """Adopt the newest ring of any node. Raises ConnectionError if none responds."""
+        responses = await asyncio.gather(*(self.ring_at(node) for node in self._sites))
+        rings = [ring for ring in responses if ring is not None]
         if not rings:
-            raise ConnectionError("no node says what its cluster is")
+            raise ConnectionError("no node returned its ring; check that the nodes are running")
         self.ring = max(rings, key=lambda ring: ring.epoch)
         for link in self._links.values():
             if link.is_open:
                 link.send((CLIENT_EPOCH, self.ring.epoch))
 
     async def ring_at(self, node: str) -> Ring | None:
-        """The ring that a node goes by; None: it does not say."""
-        answer = await self._ask(node, AskCluster(ASK_CLUSTER, 0))
-        if answer is None or answer[0] != CLUSTER_IS:
+        """Return the node's ring, or None if it does not respond."""
+        response = await self._request(node, AskCluster(ASK_CLUSTER, 0))
+        if response is None or response[0] != CLUSTER_IS:
             return None
-        return Ring.from_value(answer[2])
+        return Ring.from_value(response[2])
 
     async def status_at(self, node: str) -> dict[str, Any]:
-        """What a node says of itself; empty: nothing."""
-        answer = await self._ask(node, AskStatus(ASK_STATUS, 0))
-        return answer[2] if answer is not None and answer[0] == STATUS_IS else {}
+        """Return the node's status, or {} if it does not respond."""
+        response = await self._request(node, AskStatus(ASK_STATUS, 0))
+        return response[2] if response is not None and response[0] == STATUS_IS else {}
 
-    def owners(self, place: Place) -> tuple[NodeId, ...]:
-        """Who must hold a key."""
-        assert self.ring is not None, "learned before"
-        return self.ring.preference_list(self._partition(place), N)
+    def owners(self, ref: Place) -> tuple[NodeId, ...]:
+        assert self.ring is not None, "call refresh_ring first"
+        return self.ring.preference_list(self._partition(ref), N)
 
-    async def holdings(self, node: str, places: Sequence[Place]) -> dict[Place, Held]:
-        """What one node holds of these keys; keys that it refuses or does not answer are absent."""
-        found: dict[Place, Held] = {}
-        for first in range(0, len(places), BATCH):
-            batch = places[first : first + BATCH]
-            answers = await asyncio.gather(*(self._held(node, place) for place in batch))
-            found |= {p: held for p, held in zip(batch, answers, strict=True) if held is not None}
-        return found
+    async def read_node(self, node: str, refs: Sequence[Place]) -> dict[Place, Held]:
+        """Read keys from one node, omitting those that it rejects or does not answer."""
+        reads: dict[Place, Held] = {}
+        for first in range(0, len(refs), BATCH):
+            batch = refs[first : first + BATCH]
+            answers = await asyncio.gather(*(self._read_replica(node, ref) for ref in batch))
+            reads |= {p: read for p, read in zip(batch, answers, strict=True) if read is not None}
+        return reads
 
-    async def all_holdings(self) -> dict[Place, dict[str, Held]]:
-        """What all owners hold of all keys."""
-        found: dict[Place, dict[str, Held]] = {place: {} for place in self.places}
+    async def read_all(self) -> dict[Place, dict[str, Held]]:
+        reads: dict[Place, dict[str, Held]] = {ref: {} for ref in self.refs}
         for node in self._sites:
-            mine = [place for place in self.places if node in self.owners(place)]
-            for place, held in (await self.holdings(node, mine)).items():
-                found[place][node] = held
-        return found
+            owned = [ref for ref in self.refs if node in self.owners(ref)]
+            for ref, read in (await self.read_node(node, owned)).items():
+                reads[ref][node] = read
+        return reads
 
-    async def differing(self) -> int:
-        """Keys whose owners do not all hold the same."""
-        found = await self.all_holdings()
-        return sum(not are_alike(place_held, N) for place_held in found.values())
+    async def count_divergent(self) -> int:
+        """Count the keys whose owners disagree."""
+        reads = await self.read_all()
+        return sum(not are_alike(by_node, N) for by_node in reads.values())
 
-    async def caught_up(self, node: str, until: float) -> float | None:
-        """The seconds until the node held all that its fellow owners hold now; None: it did not.
+    async def time_catch_up(self, node: str, until: float) -> float | None:
+        """Return the seconds that `node` takes to learn what the other owners hold now.
 
-        `until`: the last moment (monotonic) to look.
+        Return None if the monotonic deadline `until` passes first.
         """
         began = time.monotonic()
-        mine = [place for place in self.places if node in self.owners(place)]
-        wanted: dict[Place, list[Held]] = {place: [] for place in mine}
+        owned = [ref for ref in self.refs if node in self.owners(ref)]
+        missing: dict[Place, list[Held]] = {ref: [] for ref in owned}
         for other in self._sites:
             if other != node:
-                theirs = [place for place in mine if other in self.owners(place)]
-                for place, held in (await self.holdings(other, theirs)).items():
-                    wanted[place].append(held)
-        while wanted and time.monotonic() < until:
-            for place, held in (await self.holdings(node, list(wanted))).items():
-                if all(knows(held, other) for other in wanted[place]):
-                    del wanted[place]
-            if wanted:
+                shared = [ref for ref in owned if other in self.owners(ref)]
+                for ref, read in (await self.read_node(other, shared)).items():
+                    missing[ref].append(read)
+        while missing and time.monotonic() < until:
+            for ref, read in (await self.read_node(node, list(missing))).items():
+                if all(knows(read, other) for other in missing[ref]):
+                    del missing[ref]
+            if missing:
                 await asyncio.sleep(WATCH_PAUSE_S)
-        return None if wanted else time.monotonic() - began
+        return None if missing else time.monotonic() - began
 
     async def watch(self, node: str, done: asyncio.Event) -> list[tuple[Place, Held]]:
-        """All that a node says of its keys, over and over until `done`, and once more after."""
-        mine = [place for place in self.places if node in self.owners(place)]
-        said: list[tuple[Place, Held]] = []
+        """Read the node's keys repeatedly until `done` is set, then once more."""
+        owned = [ref for ref in self.refs if node in self.owners(ref)]
+        responses: list[tuple[Place, Held]] = []
         while True:
             last = done.is_set()
-            said += (await self.holdings(node, mine)).items()
+            responses += (await self.read_node(node, owned)).items()
             if last:
-                return said
+                return responses
             await asyncio.sleep(WATCH_PAUSE_S)
 
-    async def _held(self, node: str, place: Place) -> Held | None:
-        asked = time.monotonic()
-        answer = await self._ask(node, ReplicaGet(REPLICA_GET, 0, self._item(place), None))
-        if answer is None or answer[0] == REPLICA_REFUSED:
+    async def _read_replica(self, node: str, ref: Place) -> Held | None:
+        requested = time.monotonic()
+        response = await self._request(node, ReplicaGet(REPLICA_GET, 0, self._item(ref), None))
+        if response is None or response[0] == REPLICA_REFUSED:
             return None
-        assert answer[0] == REPLICA_RECORD, f"asked for a record, not for {answer}"
-        return Held(answer[2], asked, time.monotonic())
+        assert response[0] == REPLICA_RECORD, f"expected a record, got {response}"
+        return Held(response[2], requested, time.monotonic())
 
-    async def _ask(self, node: str, message: AskCluster | AskStatus | ReplicaGet) -> Message | None:
+    async def _request(
+        self, node: str, message: AskCluster | AskStatus | ReplicaGet
+    ) -> Message | None:
         try:
             link = await self._link(node)
         except (OSError, TimeoutError):
@@ -184,7 +179,7 @@ class Auditor:
         self._waiting[number] = future
         link.send(message._replace(id=number))
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 return await future
         except (TimeoutError, ConnectionError):
             return None
@@ -202,16 +197,16 @@ class Auditor:
                     link.send((CLIENT_EPOCH, self.ring.epoch))
             return link
 
-    def _partition(self, place: Place) -> PartitionId:
-        assert self.ring is not None, "learned before"
-        table, key = place
+    def _partition(self, ref: Place) -> PartitionId:
+        assert self.ring is not None, "call refresh_ring first"
+        table, key = ref
         return partition_of(token_of(_table_id(table), key), self.ring.partitions)
 
-    def _item(self, place: Place) -> ItemKey:
-        table, key = place
-        return item_key(self._partition(place), _table_id(table), key, b"")
+    def _item(self, ref: Place) -> ItemKey:
+        table, key = ref
+        return item_key(self._partition(ref), _table_id(table), key, b"")
 
-    def _hello(self, theirs: Hello | None) -> Hello:
+    def _hello(self, shared: Hello | None) -> Hello:
         return Hello("client", "the audit", b"")
 
     def _received(self, link: Link, messages: list[Message]) -> None:
@@ -221,26 +216,26 @@ class Auditor:
                 future.set_result(message)
 
     def _lost(self, link: Link, reason: str | None) -> None:
-        """Whoever waits for an answer of that node waits in vain until its time is up."""
+        """Leave pending requests to time out."""
 
 
-def are_alike(held: Mapping[str, Held], owners: int) -> bool:
-    """Whether all owners answered, and hold the same."""
-    if len(held) < owners:
+def are_alike(read: Mapping[str, Held], owners: int) -> bool:
+    """Return whether all owners responded with equivalent records."""
+    if len(read) < owners:
         return False
-    first, *others = held.values()
+    first, *others = read.values()
     return all(
         other.record == first.record or alike(first.decoded(), other.decoded()) for other in others
     )
 
 
 def knows(one: Held, other: Held) -> bool:
-    """Whether one replica knows all that the other knew."""
+    """Return whether `one` includes everything in `other`."""
     return one.record == other.record or supersedes(one.decoded(), other.decoded())
 
 
 def _opened(link: Link, hello: Hello) -> None:
-    """Nothing to do: who dials waits for it."""
+    """Do nothing: `dial` already waits for the handshake."""
 
 
 def _table_id(table: str) -> TableId:

@@ -1,16 +1,13 @@
-"""Holds all that clients and replicas said against the promises, with the simulator's checkers.
+"""Checks client journals and replica reads with the simulator's checkers.
 
-    journals + watches ─▶ one line of moments ─▶ KeyHistory per key ─▶ check_read, check_record, …
+The events of all processes are merged by time. On a tie, a start sorts before an end, so a read is
+never required to see a concurrent write.
 
-The moments of all processes are brought into one order. Where two coincide a beginning counts as
-earlier than an end, so that nothing is asked of a read that it could not know.
+A read of a sloppy table may miss writes held by fallback nodes. It is checked only for rejected,
+unwritten or duplicate values; the final state is checked in full.
 
-A `sloppy` table promises less to a single read: it may miss, for a while, what fallbacks hold. So
-there a read is asked only for what is false (denied, unwritten, doubled), and the end for all.
-
-How often the client library sent a write is not told. It may have been more than once, and then
-the write may have several dots (`Write.uncertain`), if a connection may have broken meanwhile, or
-if it took so long that another node may have been asked.
+The client library does not report retries. A write may have several dots (`Write.uncertain`) if it
+was slow or if a connection may have broken during it.
 """
 
 from bisect import bisect_left
@@ -26,47 +23,44 @@ from dynamo.types import OperationId
 from dynamo_bench.chaos.load.journal import Place, Step
 
 RETRY_AFTER_S = 0.1
-"""A write that took longer may have been sent twice: the library waits 250 ms for a coordinator,
-and loses patience with a connection of which it hears nothing else after 150 ms."""
+"""A slower write may have been retried: the client waits 250 ms for a coordinator and 150 ms on a
+silent connection."""
 MOMENT_S = 0.3
-"""So near to the beginning or end of a fault a connection may have broken under a write."""
+"""A write this close to the start or end of a fault may have lost its connection."""
 
 BEGIN, END = 0, 1
 NO_OPERATION = OperationId(b"\0" * 20)
 
 
 class Said(NamedTuple):
-    """What a replica answered by itself."""
+    """A direct read from a node that is rebuilding after disk loss."""
 
     node: str
-    place: Place
+    ref: Place
     record: bytes | None
     since: float
-    """It must know what was acknowledged before."""
+    """The record must include every write acknowledged before this time."""
     answered: float
 
 
 class Judgement(NamedTuple):
-    """What came out."""
-
     reads: int
     writes: int
     watched: int
-    """Answers of replicas that were rebuilding."""
+    """Reads from rebuilding replicas."""
     replicas: int
-    """Replicas that said at the end what they hold of a key."""
+    """Replica records checked at the end."""
     violations: list[str]
     denied_what_was_there: int
-    """Violations by a replica that had lost its disk."""
+    """Violations by replicas that had lost their disk."""
 
     @property
     def holds(self) -> bool:
-        """Whether every promise was kept."""
         return not self.violations
 
 
 class Judge:
-    """The histories of all keys, and what was wrong in them."""
+    """Builds the history of each key and collects violations."""
 
     def __init__(self, sloppy: Iterable[str], moments: Sequence[float]) -> None:
         self._sloppy, self._moments = frozenset(sloppy), sorted(moments)
@@ -74,26 +68,25 @@ class Judge:
         self._contexts: dict[int, Context] = {}
         self._writes: dict[int, Write] = {}
         self._reads: dict[int, Read] = {}
-        self._spoiled: set[Place] = set()
+        self._violated: set[Place] = set()
         self.violations: list[str] = []
-        self.denied = 0
+        self.rebuild_violations = 0
 
-    def judge(
+    def check(
         self,
         steps: Sequence[Step],
         watched: Sequence[Said],
         final: Mapping[Place, Mapping[str, bytes | None]],
     ) -> Judgement:
-        """Go through everything in order of time."""
-        line: list[tuple[float, int, int, Callable[[], None]]] = []
+        events: list[tuple[float, int, int, Callable[[], None]]] = []
         for number, step in enumerate(steps):
-            for time, side, act in self._moments_of(step):
-                line.append((time, side, number, act))
-        for number, said in enumerate(watched, len(steps)):
-            line.append((said.since, BEGIN, number, self._watch_begins(said, number)))
-            line.append((said.answered, END, number, self._watch_ends(said, number)))
-        for _, _, _, act in sorted(line, key=lambda moment: moment[:3]):
-            act()
+            for time, side, apply in self._events_of(step):
+                events.append((time, side, number, apply))
+        for number, observed in enumerate(watched, len(steps)):
+            events.append((observed.since, BEGIN, number, self._watch_begins(observed, number)))
+            events.append((observed.answered, END, number, self._watch_ends(observed, number)))
+        for _, _, _, apply in sorted(events, key=lambda event: event[:3]):
+            apply()
         self._check_end(final)
         return Judgement(
             reads=sum(step.kind == "read" for step in steps),
@@ -101,42 +94,42 @@ class Judge:
             watched=len(watched),
             replicas=sum(map(len, final.values())),
             violations=self.violations,
-            denied_what_was_there=self.denied,
+            denied_what_was_there=self.rebuild_violations,
         )
 
-    def _moments_of(self, step: Step) -> list[tuple[float, int, Callable[[], None]]]:
+    def _events_of(self, step: Step) -> list[tuple[float, int, Callable[[], None]]]:
         if step.kind == "read":
             return [
-                (step.began, BEGIN, lambda: self._read_begins(step)),
-                (step.ended, END, lambda: self._read_ends(step)),
+                (step.began, BEGIN, lambda: self._on_read_start(step)),
+                (step.ended, END, lambda: self._on_read_end(step)),
             ]
         if step.kind == "write":
             return [
-                (step.began, BEGIN, lambda: self._write_begins(step)),
-                (step.ended, END, lambda: self._write_ends(step, step.number)),
+                (step.began, BEGIN, lambda: self._on_write_start(step)),
+                (step.ended, END, lambda: self._on_write_end(step, step.number)),
             ]
-        return [(step.ended, END, lambda: self._write_ends(step, step.after))]
+        return [(step.ended, END, lambda: self._on_write_end(step, step.after))]
 
-    def _read_begins(self, step: Step) -> None:
-        self._reads[step.number] = self._begun(self._history(step), step.began)
+    def _on_read_start(self, step: Step) -> None:
+        self._reads[step.number] = self._begin_read(self._history(step), step.began)
 
-    def _read_ends(self, step: Step) -> None:
+    def _on_read_end(self, step: Step) -> None:
         history, read = self._history(step), self._reads.pop(step.number)
         where = f"a read of {history.name} from {step.began:.3f} to {step.ended:.3f}"
-        found = self._checked(
-            step.place, lambda: check_read(history, read, step.payloads, 0, where)
+        found = self._run_check(
+            step.ref, lambda: check_read(history, read, step.payloads, 0, where)
         )
         self._contexts[step.number] = history.context_of_read(b"", found or 0, read, 0)
 
-    def _write_begins(self, step: Step) -> None:
+    def _on_write_start(self, step: Step) -> None:
         history = self._history(step)
         context = self._contexts.get(step.after, BLIND)
         payload = step.payloads[0] if step.payloads else None
         write = history.invoke(NO_OPERATION, payload, context, step.began)
-        write.uncertain = 2 if self._may_be_repeated(step) else 1
+        write.uncertain = 2 if self._may_be_retried(step) else 1
         self._writes[step.number] = write
 
-    def _write_ends(self, step: Step, number: int) -> None:
+    def _on_write_end(self, step: Step, number: int) -> None:
         history, write = self._history(step), self._writes[number]
         if step.status == "ok":
             history.acknowledge(write, step.ended)
@@ -146,35 +139,37 @@ class Judge:
         else:
             history.doubt(write, step.ended)
 
-    def _watch_begins(self, said: Said, number: int) -> Callable[[], None]:
+    def _watch_begins(self, observed: Said, number: int) -> Callable[[], None]:
         def begin() -> None:
-            history = self._histories.get(said.place)
+            history = self._histories.get(observed.ref)
             if history is not None:
-                self._reads[-number] = self._begun(history, said.since)
+                self._reads[-number] = self._begin_read(history, observed.since)
 
         return begin
 
-    def _watch_ends(self, said: Said, number: int) -> Callable[[], None]:
+    def _watch_ends(self, observed: Said, number: int) -> Callable[[], None]:
         def end() -> None:
             read = self._reads.pop(-number, None)
-            if read is None or said.place in self._spoiled:
+            if read is None or observed.ref in self._violated:
                 return
-            history = self._histories[said.place]
-            where = f"{said.node}, which had lost its disk, at {said.answered:.3f}"
-            record = _decoded(said.record)
-            found = self._checked(said.place, lambda: check_record(history, read, record, where))
-            self.denied += found is None
+            history = self._histories[observed.ref]
+            where = f"{observed.node}, which had lost its disk, at {observed.answered:.3f}"
+            record = _decoded(observed.record)
+            found = self._run_check(
+                observed.ref, lambda: check_record(history, read, record, where)
+            )
+            self.rebuild_violations += found is None
 
         return end
 
     def _check_end(self, final: Mapping[Place, Mapping[str, bytes | None]]) -> None:
-        for place, held in final.items():
-            history = self._histories.get(place)
-            for node, data in held.items():
+        for ref, records in final.items():
+            history = self._histories.get(ref)
+            for node, data in records.items():
                 if history is not None:
-                    self._check_replica(place, history, _decoded(data), f"{node} at the end")
+                    self._check_replica(ref, history, _decoded(data), f"{node} at the end")
 
-    def _check_replica(self, place: Place, history: KeyHistory, record: Record, where: str) -> None:
+    def _check_replica(self, ref: Place, history: KeyHistory, record: Record, where: str) -> None:
         read = history.begin_read(0.0)
 
         def check() -> int:
@@ -182,37 +177,37 @@ class Judge:
             check_final(history, found)
             return found
 
-        self._checked(place, check)
+        self._run_check(ref, check)
 
-    def _checked(self, place: Place, check: Callable[[], int]) -> int | None:
-        """What was found; None if it was wrong. A key is told once: one lie makes others."""
-        if place in self._spoiled:
+    def _run_check(self, ref: Place, check: Callable[[], int]) -> int | None:
+        """Run a check; return None on a violation. Only the first per key is reported."""
+        if ref in self._violated:
             return 0
         try:
             return check()
         except Violation as violation:
-            self._spoiled.add(place)
+            self._violated.add(ref)
             self.violations.append(str(violation))
             return None
 
-    def _begun(self, history: KeyHistory, at: float) -> Read:
+    def _begin_read(self, history: KeyHistory, at: float) -> Read:
         read = history.begin_read(at)
         if self._table(history) in self._sloppy:
             return read._replace(acknowledged=0, forbidden=0)
         return read
 
     def _history(self, step: Step) -> KeyHistory:
-        place = step.place
-        history = self._histories.get(place)
+        ref = step.ref
+        history = self._histories.get(ref)
         if history is None:
-            history = self._histories[place] = KeyHistory(0, "siblings", step.key)
+            history = self._histories[ref] = KeyHistory(0, "siblings", step.key)
             history.name = f"{step.table}/{step.key.decode()}"
         return history
 
     def _table(self, history: KeyHistory) -> str:
         return history.name.partition("/")[0]
 
-    def _may_be_repeated(self, step: Step) -> bool:
+    def _may_be_retried(self, step: Step) -> bool:
         if step.ended - step.began > RETRY_AFTER_S:
             return True
         near = bisect_left(self._moments, step.began - MOMENT_S)

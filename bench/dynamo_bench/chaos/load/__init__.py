@@ -1,0 +1,1 @@
+"""Client processes of a chaos run, their journals and latency statistics."""

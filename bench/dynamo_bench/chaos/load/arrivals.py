@@ -1,8 +1,7 @@
-"""When operations begin: by the clock, whatever becomes of those before.
+"""Open-loop load generation.
 
-A closed loop waits for an answer before it asks again, so while a cluster stands still it asks
-nothing, and the worst seconds leave hardly a trace (*coordinated omission*). Here every operation
-has an intended start, drawn beforehand, and its latency counts from then.
+A closed loop sends nothing while the cluster stalls, which hides the worst latencies (coordinated
+omission). Here each operation has a scheduled start, and latency is measured from that time.
 """
 
 import asyncio
@@ -10,14 +9,14 @@ from collections.abc import Awaitable, Callable, Iterator
 from random import Random
 
 IN_FLIGHT_MAX = 3000
-"""Operations of one process under way; at the bound the next waits, and its latency runs."""
+"""Per process. Further operations wait, and the wait counts as latency."""
 
 Operate = Callable[[float], Awaitable[None]]
-"""One operation, told its intended start."""
+"""Runs one operation, given its scheduled start."""
 
 
 def arrivals(rng: Random, rate: float, seconds: float) -> Iterator[float]:
-    """Intended starts from 0 to `seconds`: a Poisson process of so many a second."""
+    """Yield Poisson arrival times from 0 to `seconds`, at `rate` per second."""
     at_s = rng.expovariate(rate)
     while at_s < seconds:
         yield at_s
@@ -31,14 +30,14 @@ async def open_loop(
     clock: Callable[[], float],
     pause: Callable[[float], Awaitable[object]] = asyncio.sleep,
 ) -> None:
-    """Begin each operation at its time after `begin_s`; return when all have ended."""
-    room = asyncio.Semaphore(IN_FLIGHT_MAX)
+    """Start an operation at each offset from `begin_s` and wait for all to finish."""
+    slots = asyncio.Semaphore(IN_FLIGHT_MAX)
 
-    async def one(start_s: float) -> None:
+    async def run_one(start_s: float) -> None:
         try:
             await operate(start_s)
         finally:
-            room.release()
+            slots.release()
 
     async with asyncio.TaskGroup() as group:
         for offset_s in intended:
@@ -46,5 +45,5 @@ async def open_loop(
             early_s = start_s - clock()
             if early_s > 0:
                 await pause(early_s)
-            await room.acquire()
-            group.create_task(one(start_s))
+            await slots.acquire()
+            group.create_task(run_one(start_s))

@@ -1,13 +1,13 @@
-"""One client's part: reads and writes on a few hundred keys, each written down as it is told.
+"""Issues a random mix of operations and journals each result.
 
-    get      a read
-    put      with the newest context kept of its key, blind without one
-    blind    a put without context: a sibling
-    update   read, merge all siblings into one new value, write
-    delete   a read, then a delete of what it found
+    get      read
+    put      write with the latest known context, if any
+    blind    write without a context, creating a sibling
+    update   read, merge the siblings, write
+    delete   read, then delete what was read
 
-Every value is unique, so that whoever finds one knows who wrote it. Of each table some keys are
-*still*: written once at the start, only read afterwards; whoever denies one has lost it.
+Every value is unique and so identifies its write. Some keys are read-only after the initial fill,
+so that later writes cannot mask their loss.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -20,51 +20,38 @@ from dynamo_client import DynamoError, OutcomeUnknown
 
 WEIGHTS = {"get": 45, "put": 20, "update": 20, "delete": 10, "blind": 5}
 ONLY_WRITES = ("put", "blind")
-"""Kinds that read nothing."""
-ASKING_MAX = 32
-"""Questions about writes at a time."""
-STILL_SHARE = 5
-"""One key of so many is still."""
+OUTCOME_QUERIES_MAX = 32
+READ_ONLY_EVERY = 5
 
 Context = tuple[bytes, int]
-"""What the store gave, and the step that it came with."""
+"""A causal context and the number of the journal entry that returned it."""
 
 
 class Item(Protocol):
-    """What a read found."""
+    @property
+    def values(self) -> Sequence[bytes]: ...
 
     @property
-    def values(self) -> Sequence[bytes]:
-        """All siblings."""
-
-    @property
-    def context(self) -> bytes:
-        """What replaces them."""
+    def context(self) -> bytes: ...
 
 
 class Table(Protocol):
-    """What is asked of the client library's table."""
+    """The part of the client library's table that the load uses."""
 
-    async def get(self, key: bytes) -> Item:
-        """Read."""
+    async def get(self, key: bytes) -> Item: ...
 
-    async def put(self, key: bytes, value: bytes, context: bytes | None = None) -> bytes:
-        """Write."""
+    async def put(self, key: bytes, value: bytes, context: bytes | None = None) -> bytes: ...
 
-    async def delete(self, key: bytes, context: bytes | None = None) -> bytes:
-        """Remove."""
+    async def delete(self, key: bytes, context: bytes | None = None) -> bytes: ...
 
-    async def update(self, key: bytes, fn: Callable[[list[bytes]], bytes]) -> Item:
-        """Read, merge, write."""
+    async def update(self, key: bytes, fn: Callable[[list[bytes]], bytes]) -> Item: ...
 
 
-Ask = Callable[[str], Any]
-"""What became of a write: `Database.outcome`."""
+QueryOutcome = Callable[[str], Any]
+"""The signature of `Database.outcome`."""
 
 
 class Player:
-    """The operations of one process."""
-
     def __init__(
         self,
         name: str,
@@ -76,25 +63,25 @@ class Player:
     ) -> None:
         self._name, self._tables, self._journal, self._rng = name, tables, journal, rng
         self.keys = [f"k{number}".encode() for number in range(keys)]
-        self._moving = [key for number, key in enumerate(self.keys) if number % STILL_SHARE]
+        self._writable = [key for number, key in enumerate(self.keys) if number % READ_ONLY_EVERY]
         self._value_bytes, self._values = value_bytes, 0
-        self._kept: dict[tuple[str, bytes], Context] = {}
-        self._open: dict[int, Step] = {}
+        self._contexts: dict[tuple[str, bytes], Context] = {}
+        self._unresolved: dict[int, Step] = {}
         self._names, self._kinds = list(tables), list(WEIGHTS)
 
     async def operate(self, intended: float) -> None:
-        """One operation, drawn from the mix."""
+        """Run one random operation."""
         rng = self._rng
         (kind,) = rng.choices(self._kinds, list(WEIGHTS.values()))
         table = rng.choice(self._names)
-        key = rng.choice(self.keys if kind == "get" else self._moving)
+        key = rng.choice(self.keys if kind == "get" else self._writable)
         await self.do(kind, table, key, intended)
 
     async def do(self, kind: str, table: str, key: bytes, intended: float) -> bool:
-        """One operation, written down; whether it succeeded."""
+        """Run and journal one operation; return whether it succeeded."""
         error = why = ""
         try:
-            await self._act(kind, table, key)
+            await self._dispatch(kind, table, key)
         except DynamoError as failure:
             error, why = failure.kind, str(failure)
         ended = self._journal.now()
@@ -102,28 +89,27 @@ class Player:
         return not error
 
     async def read(self, table: str, key: bytes) -> tuple[Item, int]:
-        """A read and its step. Raises DynamoError."""
+        """Return the item and its journal entry number. Raises DynamoError."""
         began = self._journal.now()
         item = await self._tables[table].get(key)
-        return item, self._note_read(table, key, began, item.values)
+        return item, self._record_read(table, key, began, item.values)
 
-    async def settle(self, ask: Ask) -> int:
-        """Ask what became of every write whose fate is open; how many stay unknown."""
+    async def settle(self, query_outcome: QueryOutcome) -> int:
+        """Query the outcome of each unresolved write; return how many remain unknown."""
 
-        async def one(step: Step) -> None:
-            if await self._asked(ask, step):
-                self._open.pop(step.number, None)
+        async def resolve(step: Step) -> None:
+            if await self._resolve(query_outcome, step):
+                self._unresolved.pop(step.number, None)
 
-        await for_each(list(self._open.values()), one, in_flight=ASKING_MAX)
-        return len(self._open)
+        await for_each(list(self._unresolved.values()), resolve, in_flight=OUTCOME_QUERIES_MAX)
+        return len(self._unresolved)
 
-    def ended(self, step: Step) -> None:
-        """Note how a write ended."""
+    def record_write(self, step: Step) -> None:
         self._journal.steps.append(step)
         if step.status == "unknown":
-            self._open[step.number] = step
+            self._unresolved[step.number] = step
 
-    async def _act(self, kind: str, table: str, key: bytes) -> None:
+    async def _dispatch(self, kind: str, table: str, key: bytes) -> None:
         if kind == "get":
             await self.read(table, key)
         elif kind == "update":
@@ -133,8 +119,8 @@ class Player:
             if item.values:
                 await self._write(table, key, None, (item.context, step))
         else:
-            context = self._kept.get((table, key)) if kind == "put" else None
-            await self._write(table, key, self._value(), context)
+            context = self._contexts.get((table, key)) if kind == "put" else None
+            await self._write(table, key, self._next_value(), context)
 
     async def _write(
         self, table: str, key: bytes, value: bytes | None, context: Context | None
@@ -143,13 +129,13 @@ class Player:
         write = _Write(self, table, key, value, after)
         try:
             if value is None:
-                given = await self._tables[table].delete(key, token)
+                new_context = await self._tables[table].delete(key, token)
             else:
-                given = await self._tables[table].put(key, value, token)
+                new_context = await self._tables[table].put(key, value, token)
         except DynamoError as failure:
-            write.failed(failure)
+            write.fail(failure)
             raise
-        self._kept[table, key] = given, write.acknowledged()
+        self._contexts[table, key] = new_context, write.acknowledge()
 
     async def _update(self, table: str, key: bytes) -> None:
         began, write = self._journal.now(), None
@@ -158,9 +144,9 @@ class Player:
             """Called again only if the write before was certainly not applied."""
             nonlocal began, write
             if write is not None:
-                write.denied()
-            step = self._note_read(table, key, began, values)
-            value = self._value()
+                write.reject()
+            step = self._record_read(table, key, began, values)
+            value = self._next_value()
             write = _Write(self, table, key, value, step)
             began = self._journal.now()
             return value
@@ -169,16 +155,16 @@ class Player:
             item = await self._tables[table].update(key, merge)
         except DynamoError as failure:
             if write is not None:
-                write.failed(failure)
+                write.fail(failure)
             raise
         assert write is not None, "an update that succeeded has written"
-        self._kept[table, key] = item.context, write.acknowledged()
+        self._contexts[table, key] = item.context, write.acknowledge()
 
-    async def _asked(self, ask: Ask, step: Step) -> bool:
-        """Whether the cluster told what became of a write."""
+    async def _resolve(self, query_outcome: QueryOutcome, step: Step) -> bool:
+        """Query and journal a write's outcome; return whether it is now known."""
         began = self._journal.now()
         try:
-            answer = await ask(step.operation)
+            answer = await query_outcome(step.operation)
         except DynamoError:
             return False
         status: Status = "ok" if answer == "applied" else answer
@@ -193,26 +179,25 @@ class Player:
         self._journal.steps.append(outcome)
         return status != "unknown"
 
-    def _note_read(self, table: str, key: bytes, began: float, values: Sequence[bytes]) -> int:
+    def _record_read(self, table: str, key: bytes, began: float, values: Sequence[bytes]) -> int:
         step = Step(
-            *(self._journal.next(), "read", table, key, began, self._journal.now()),
-            *("ok", tuple(values), 0, ""),
+            self._journal.next(), "read", table, key, began, self._journal.now(),
+            "ok", tuple(values), 0, "",
         )
         self._journal.steps.append(step)
         return step.number
 
-    def _value(self) -> bytes:
+    def _next_value(self) -> bytes:
         self._values += 1
         return f"{self._name}-{self._values}.".encode().ljust(self._value_bytes, b".")
 
     @property
     def journal(self) -> Journal:
-        """Where it writes."""
         return self._journal
 
 
 class _Write:
-    """A write under way."""
+    """An in-flight write, journaled when it ends."""
 
     def __init__(
         self, player: Player, table: str, key: bytes, value: bytes | None, after: int
@@ -222,22 +207,19 @@ class _Write:
         began, number = self._journal.now(), self._journal.next()
         self._step = Step(number, "write", table, key, began, 0.0, "ok", payloads, after, "")
 
-    def acknowledged(self) -> int:
-        """It is applied; its step."""
+    def acknowledge(self) -> int:
         return self._end("ok")
 
-    def denied(self) -> int:
-        """It is not applied, and never will be."""
+    def reject(self) -> int:
         return self._end("not applied")
 
-    def failed(self, failure: DynamoError) -> None:
-        """What the error says."""
+    def fail(self, failure: DynamoError) -> None:
         if isinstance(failure, OutcomeUnknown):
             self._end("unknown", failure.operation_id)
         else:
-            self.denied()
+            self.reject()
 
     def _end(self, status: Status, operation: str = "") -> int:
         step = self._step._replace(ended=self._journal.now(), status=status, operation=operation)
-        self._player.ended(step)
+        self._player.record_write(step)
         return step.number

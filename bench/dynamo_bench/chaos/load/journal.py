@@ -1,8 +1,7 @@
-"""What one client process did and was told, written down for the judge.
+"""The operation log of a client process, input to the history checker.
 
-Times are of the system's monotonic clock, which all processes of a machine share. A step's `began`
-is read before the request leaves and its `ended` after the answer is there, and no two times of a
-process are equal, so that its order is kept.
+Times come from the system-wide monotonic clock and increase strictly within a process. `began` is
+taken before the request is sent and `ended` after the response arrives.
 """
 
 import math
@@ -16,7 +15,7 @@ Kind = Literal["read", "write", "outcome"]
 Status = Literal["ok", "not applied", "unknown"]
 
 STEPS_PER_PROCESS = 1 << 32
-"""Numbers of steps: unique among all processes."""
+"""Size of each process's range of entry numbers, which makes them globally unique."""
 
 
 Place = tuple[str, bytes]
@@ -24,7 +23,7 @@ Place = tuple[str, bytes]
 
 
 class Step(NamedTuple):
-    """One read, one write, or one question about a write."""
+    """One read, write or outcome query."""
 
     number: int
     kind: Kind
@@ -34,42 +33,37 @@ class Step(NamedTuple):
     ended: float
     status: Status
     payloads: tuple[bytes, ...]
-    """What a read found; of a write its one payload, none for a delete."""
+    """The values read, or the value written; empty for a delete."""
     after: int
-    """Of a write: the step that gave its context, 0 for none. Of an outcome: the write."""
+    """For a write, the entry that supplied its context (0: none); for an outcome, the write."""
     operation: str
-    """The id of a write whose fate is unknown."""
+    """The operation id of a write with an unknown outcome."""
 
     @property
-    def place(self) -> Place:
-        """Of which item."""
+    def ref(self) -> Place:
         return self.table, self.key
 
 
 class Operation(NamedTuple):
-    """What the application called, for the figures."""
+    """One application-level call, for latency and availability statistics."""
 
     kind: str
     intended: float
     ended: float
     error: str
-    """The error's kind; empty: it succeeded."""
+    """The error kind; empty on success."""
     why: str = ""
-    """The error's sentence."""
+    """The error message."""
     table: str = ""
     key: bytes = b""
 
 
 class Book(NamedTuple):
-    """A journal as it is read back."""
-
     steps: list[Step]
     operations: list[Operation]
 
 
 class Journal:
-    """The pen of one process."""
-
     def __init__(self, process: int, clock: Callable[[], float]) -> None:
         self._clock, self._last = clock, 0.0
         self._number = process * STEPS_PER_PROCESS
@@ -77,26 +71,24 @@ class Journal:
         self.operations: list[Operation] = []
 
     def now(self) -> float:
-        """The time, later than any before."""
+        """Return a strictly increasing time."""
         self._last = max(self._clock(), math.nextafter(self._last, math.inf))
         return self._last
 
     def next(self) -> int:
-        """A number for a step."""
+        """Allocate an entry number."""
         self._number += 1
         return self._number
 
     def save(self, file: Path) -> None:
-        """Write all down."""
         with file.open("wb") as stream:
             stream.write(msgpack.packb([self.steps, self.operations]))
 
 
 def load(files: Iterable[Path]) -> Book:
-    """The journals of several processes as one."""
-    book = Book([], [])
+    merged = Book([], [])
     for file in files:
         steps, operations = msgpack.unpackb(file.read_bytes(), use_list=False)
-        book.steps.extend(Step(*step) for step in steps)
-        book.operations.extend(Operation(*operation) for operation in operations)
-    return book
+        merged.steps.extend(Step(*step) for step in steps)
+        merged.operations.extend(Operation(*operation) for operation in operations)
+    return merged

@@ -1,14 +1,11 @@
-"""One client process: told on standard input what to do, a line of JSON each; answers likewise.
+"""A chaos client process, controlled through `dynamo_bench.harness.clients`.
 
-    {"do": "fill"}                                       write every key of this process's share
-    {"do": "stock"}                                      write its share of the items nobody touches
-    {"do": "maximum", "seconds": 3, "in_flight": 32}     a closed loop: how fast can it go?
-    {"do": "play", "rate": 300, "begin": T, "seconds": 60}   the open loop, from then on
-    {"do": "settle"}                                     what became of the unknown?
-    {"do": "inspect"}                                    are those items there as they were written?
-    {"do": "save", "directory": D}                       write the journal down, and say where
-
-`dynamo_bench.harness.clients` starts it.
+fill                          write this process's share of the keys
+write_cold, verify_cold       write or verify its share of the cold items
+maximum(seconds, in_flight)   measure closed-loop throughput
+load(rate, begin, seconds)    run the open loop
+resolve                       query unknown write outcomes
+save(directory)               write the journal and return its path
 """
 
 import asyncio
@@ -33,17 +30,14 @@ from dynamo_bench.harness.measure import closed_loop
 from dynamo_client import RAW, Database, connect
 
 TIMEOUT_MS = 5000
-"""The deadline within which the client library tries again what failed."""
+"""Deadline of an operation, including the client library's retries."""
 FILL_IN_FLIGHT = 32
-ASK_S = 1.0
-"""Between two rounds of questions. A record remembers 64 operations, and for a while only."""
-TRIES_MAX = 3
-"""Of a question at the end."""
+RESOLVE_INTERVAL_S = 1.0
+"""Outcomes must be queried promptly: a record retains 64 operation ids, for a limited time."""
+RESOLVE_ATTEMPTS = 3
 
 
-class Puppet:
-    """What one process does when told."""
-
+class CommandHandler:
     def __init__(self, database: Database, spec: dict[str, Any]) -> None:
         self._database, self._spec = database, spec
         self._process: int = spec["process"]
@@ -53,35 +47,33 @@ class Puppet:
         self._player = Player(
             f"c{self._process}", tables, self._journal, self._rng, spec["keys"], spec["value_bytes"]
         )
-        owners = {
+        strict_tables = {
             name: cast(Table, database.table(name, codec=RAW, strict=True))
             for name in spec["tables"]
         }
         share = range(self._process - 1, spec["items"], spec["processes"])
-        self._items = Items(owners, share, spec["value_bytes"])
+        self._items = Items(strict_tables, share, spec["value_bytes"])
 
-    async def obey(self, do: str, **order: Any) -> dict[str, Any]:
-        """Do what a line says; the answer."""
-        answer: dict[str, Any] = await getattr(self, f"_{do}")(**order)
+    async def obey(self, do: str, **arguments: Any) -> dict[str, Any]:
+        answer: dict[str, Any] = await getattr(self, f"_{do}")(**arguments)
         return answer
 
     async def _fill(self) -> dict[str, Any]:
-        """Each process writes its share, so that no key is written twice."""
         share = self._player.keys[self._process - 1 :: self._spec["processes"]]
 
-        async def one(place: tuple[str, bytes]) -> None:
-            while not await self._player.do("blind", *place, self._journal.now()):
+        async def write(ref: tuple[str, bytes]) -> None:
+            while not await self._player.do("blind", *ref, self._journal.now()):
                 await asyncio.sleep(0.05)
 
-        places = [(table, key) for key in share for table in self._spec["tables"]]
-        await for_each(places, one, in_flight=FILL_IN_FLIGHT)
+        refs = [(table, key) for key in share for table in self._spec["tables"]]
+        await for_each(refs, write, in_flight=FILL_IN_FLIGHT)
         self._journal.operations.clear()
-        return {"filled": len(places)}
+        return {"filled": len(refs)}
 
-    async def _stock(self) -> dict[str, Any]:
+    async def _write_cold(self) -> dict[str, Any]:
         return {"written": await self._items.write()}
 
-    async def _inspect(self) -> dict[str, Any]:
+    async def _verify_cold(self) -> dict[str, Any]:
         return (await self._items.read())._asdict()
 
     async def _maximum(self, seconds: float, in_flight: int) -> dict[str, Any]:
@@ -92,24 +84,23 @@ class Puppet:
         self._journal.operations.clear()
         return {"ops_per_s": figures.ops_per_s}
 
-    async def _play(self, rate: float, begin: float, seconds: float) -> dict[str, Any]:
+    async def _load(self, rate: float, begin: float, seconds: float) -> dict[str, Any]:
         intended = arrivals(self._rng, rate, seconds)
-        asking = asyncio.create_task(self._keep_asking())
+        resolver = asyncio.create_task(self._resolve_periodically())
         await open_loop(self._player.operate, intended, begin, time.monotonic)
-        asking.cancel()
+        resolver.cancel()
         with suppress(asyncio.CancelledError):
-            await asking
+            await resolver
         return {"operations": len(self._journal.operations)}
 
-    async def _keep_asking(self) -> None:
-        """What became of the unknown, while the store still remembers it."""
+    async def _resolve_periodically(self) -> None:
         while True:
-            await asyncio.sleep(ASK_S)
+            await asyncio.sleep(RESOLVE_INTERVAL_S)
             await self._player.settle(self._database.outcome)
 
-    async def _settle(self) -> dict[str, Any]:
+    async def _resolve(self) -> dict[str, Any]:
         unknown = 0
-        for _ in range(TRIES_MAX):
+        for _ in range(RESOLVE_ATTEMPTS):
             unknown = await self._player.settle(self._database.outcome)
             if not unknown:
                 break
@@ -122,12 +113,12 @@ class Puppet:
 
 
 async def run(spec: dict[str, Any]) -> None:
-    """Obey until there are no more orders. Every other process asks the replicas itself."""
+    """Serve commands. Processes alternate between client- and server-coordinated reads."""
     reads: Reads = "client" if spec["process"] % 2 else "server"
     async with connect(
         *spec["seeds"], reads=reads, timeout_ms=TIMEOUT_MS, connect_timeout_ms=10_000
     ) as database:
-        await serve(Puppet(database, spec).obey)
+        await serve(CommandHandler(database, spec).obey)
 
 
 if __name__ == "__main__":

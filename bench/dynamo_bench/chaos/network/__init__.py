@@ -1,0 +1,1 @@
+"""Network fault injection: a TCP proxy, network namespaces and link shaping."""

@@ -1,27 +1,25 @@
-"""Where each node is reached, where it listens, and how one looks at it past all faults."""
+"""The advertised, listening and control addresses of a node."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
 
 HOST = "127.0.0.1"
 FRONT, OWN = 0, 50
-"""Groups of ports above the base: where the proxy listens, and the nodes behind it."""
+"""Port offsets of the proxy and of the nodes behind it."""
 
 
 class Site(NamedTuple):
-    """One node's place in a network."""
-
     address: str
-    """Where clients and the other nodes reach it."""
+    """Advertised to clients and peers."""
     port: int
     listen_address: str
     listen_port: int
     control: str
-    """The address at which no fault lies between."""
+    """An address that bypasses injected faults."""
     prefix: tuple[str, ...] = ()
-    """Of the command that starts it."""
+    """Prepended to the node's command line."""
 
 
 def behind_proxy(names: Sequence[str], front: int, own: int) -> dict[str, Site]:
-    """All on this machine's loopback, each reached at its front."""
+    """Assign loopback ports, starting at `front` for the proxy and `own` for the nodes."""
     return {name: Site(HOST, front + i, HOST, own + i, HOST) for i, name in enumerate(names)}

@@ -1,4 +1,4 @@
-"""The weather between all parties: nodes by their names, and `clients`, who are one party."""
+"""The injected state of every link. All clients count as one endpoint, `clients`."""
 
 from collections.abc import Callable, Iterable
 
@@ -8,38 +8,33 @@ CLIENTS = "clients"
 
 
 class Weather:
-    """Each ordered pair's way; whoever changes one calls `changed`."""
+    """One LinkState per ordered pair of endpoints. Call `changed` after modifying any."""
 
     def __init__(self, nodes: Iterable[str]) -> None:
         self._nodes = (*nodes, CLIENTS)
-        self._ways = {(a, b): Way() for a in self._nodes for b in self._nodes if a != b}
+        self._links = {(a, b): Way() for a in self._nodes for b in self._nodes if a != b}
         self.changed: Callable[[], None] = lambda: None
-        """Called after every change."""
 
-    def way(self, sender: str, receiver: str) -> Way:
-        """The direction from one party to another; fine weather from and to strangers."""
-        return self._ways.get((sender, receiver)) or Way()
+    def link(self, sender: str, receiver: str) -> Way:
+        """Return the state of one direction; links of unknown endpoints are always healthy."""
+        return self._links.get((sender, receiver)) or Way()
 
     def between(self, node: str, others: Iterable[str]) -> list[Way]:
-        """Both directions between a node and some others."""
+        """Return the links in both directions."""
         others = tuple(others)
-        return [*self.to(node, others), *self.of(node, others)]
+        return [*self.inbound(node, others), *self.outbound(node, others)]
 
-    def to(self, node: str, others: Iterable[str]) -> list[Way]:
-        """From the others to the node."""
-        return [self.way(other, node) for other in others]
+    def inbound(self, node: str, others: Iterable[str]) -> list[Way]:
+        return [self.link(other, node) for other in others]
 
-    def of(self, node: str, others: Iterable[str]) -> list[Way]:
-        """From the node to the others."""
-        return [self.way(node, other) for other in others]
+    def outbound(self, node: str, others: Iterable[str]) -> list[Way]:
+        return [self.link(node, other) for other in others]
 
     def clear(self) -> None:
-        """Fine weather everywhere."""
-        for way in self._ways.values():
-            way.clear()
+        for link in self._links.values():
+            link.clear()
         self.changed()
 
     @property
     def is_clear(self) -> bool:
-        """Whether nothing is wrong anywhere."""
-        return all(way.is_clear for way in self._ways.values())
+        return all(link.is_clear for link in self._links.values())

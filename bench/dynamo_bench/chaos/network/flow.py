@@ -1,21 +1,20 @@
-"""One direction of one connection, in what weather: bytes come in, and go on when they may.
+"""Delays, throttles or holds the bytes of one direction of a connection.
 
     leaves(i) = max(arrived(i) + delay, leaves(i-1) + size(i-1) / rate),  and not while held
 
-Order is kept and nothing is lost: what is held goes on when the hold ends, as TCP sends again what
-a broken network dropped. Whoever has too much under way is not read from any more, so that a dead
-direction pushes back on its sender as a full window does.
+Bytes are never lost or reordered: held data is delivered when the hold ends, like a TCP
+retransmission. A full queue applies backpressure, like a full TCP window.
 """
 
 from collections import deque
 
 WAITING_BYTES_MAX = 256 << 10
-"""Beyond it the sender is not read from. Higher: more of what a partition holds arrives late in one
-piece; lower: throughput of a delayed link, which is at most so much per delay."""
+"""Reading pauses above this. Raising it enlarges the burst after a partition; lowering it limits
+the throughput of a delayed link."""
 
 
 class Way:
-    """The weather of one direction between two parties, shared by all their connections."""
+    """The faults on one direction between two endpoints, shared by all their connections."""
 
     __slots__ = ("bytes_per_s", "cut", "delay_s", "held")
 
@@ -23,54 +22,49 @@ class Way:
         self.clear()
 
     def clear(self) -> None:
-        """Fine weather."""
         self.delay_s = self.bytes_per_s = 0.0
-        """`bytes_per_s` 0: as fast as it can."""
+        """A rate of 0 is unlimited."""
         self.held = self.cut = False
-        """`held`: nothing arrives. `cut`: connections break, and no new one is made."""
+        """`held` stalls delivery; `cut` resets existing and new connections."""
 
     @property
     def is_clear(self) -> bool:
-        """Whether nothing is wrong here."""
         return not (self.delay_s or self.bytes_per_s or self.held or self.cut)
 
 
 class Flow:
-    """The bytes under way in one direction of one connection."""
+    __slots__ = ("_chunks", "_free_s", "waiting_bytes", "link")
 
-    __slots__ = ("_chunks", "_free_s", "waiting_bytes", "way")
-
-    def __init__(self, way: Way) -> None:
-        self.way = way
+    def __init__(self, link: Way) -> None:
+        self.link = link
         self._chunks: deque[tuple[float, bytes]] = deque()
         self._free_s = 0.0
         self.waiting_bytes = 0
 
     def push(self, data: bytes, now: float) -> None:
-        """Bytes came in; empty ones are the end of the stream, and arrive in their turn."""
+        """Queue bytes; empty bytes mark the end of the stream."""
         self._chunks.append((now, data))
         self.waiting_bytes += len(data)
 
     def take(self, now: float) -> tuple[bytes, bool]:
-        """What goes on now, and whether the stream ends with it."""
+        """Return the bytes that are due and whether the stream has ended."""
         taken: list[bytes] = []
         while (due := self.due()) is not None and due <= now:
             _, data = self._chunks.popleft()
             if not data:
                 return b"".join(taken), True
-            rate = self.way.bytes_per_s
+            rate = self.link.bytes_per_s
             self._free_s = due + len(data) / rate if rate else 0.0
             self.waiting_bytes -= len(data)
             taken.append(data)
         return b"".join(taken), False
 
     def due(self) -> float | None:
-        """When something may go on; None while nothing waits or nothing may pass."""
-        if not self._chunks or self.way.held:
+        """Return the next delivery time, or None if the queue is empty or held."""
+        if not self._chunks or self.link.held:
             return None
-        return max(self._chunks[0][0] + self.way.delay_s, self._free_s)
+        return max(self._chunks[0][0] + self.link.delay_s, self._free_s)
 
     @property
     def is_full(self) -> bool:
-        """Whether the sender should wait."""
         return self.waiting_bytes > WAITING_BYTES_MAX

@@ -1,12 +1,8 @@
-"""Nodes in network namespaces of their own, on one bridge: the kernel's own TCP, packets lost.
+"""Runs each node in a network namespace on one bridge, for real packet loss. Requires root.
 
-    n1 ── eth0 ─┐                    each has two addresses, on one interface: 198.18.X.i for
-    n2 ── eth0 ─┼─ bridge ─ here     clients and nodes, 198.19.X.i for whoever looks on
-    n3 ── eth0 ─┘
-
-Nothing passes from a to b while a takes b for a station that nobody is (a neighbour entry with an
-unused hardware address): one direction of one pair, in silence, as with a broken cable. That needs
-no packet filter, which small kernels lack. Whoever is root may make all this.
+Node i has the data address 198.18.X.i and the control address 198.19.X.i. Traffic from a to b is
+dropped silently by giving a a neighbour entry for b with an unused MAC address. This needs no
+packet filter, which minimal kernels lack.
 """
 
 import os
@@ -19,10 +15,9 @@ from dynamo_bench.chaos.network.addresses import Site
 from dynamo_bench.chaos.network.conditions import CLIENTS, Weather
 from dynamo_bench.harness.cluster import CannotMeasure
 
-NOBODY = "02:00:00:00:00:01"
-"""A hardware address of no interface here."""
-HERE = 254
-"""The last byte of this side's addresses."""
+UNUSED_MAC = "02:00:00:00:00:01"
+HOST_OCTET = 254
+"""Last byte of the host's addresses."""
 COMMAND_S = 10.0
 
 LEFT_OUT = ("slow",)
@@ -30,12 +25,10 @@ LEFT_OUT = ("slow",)
 
 
 class NoNamespaces(CannotMeasure):
-    """They cannot be made here; the sentence says why."""
+    """An `ip` command failed."""
 
 
 class Namespaces:
-    """One bridge with a namespace for each node, inside the context."""
-
     def __init__(self, weather: Weather, names: Sequence[str], port: int) -> None:
         number = os.getpid() % 250
         self._weather, self._names = weather, list(names)
@@ -44,19 +37,23 @@ class Namespaces:
         self._blocked: set[tuple[str, str]] = set()
         self.sites = {
             name: Site(
-                *(self._address(name), port + i, "0.0.0.0", port + i),
-                *(f"{self._control}.{i + 1}", ("ip", "netns", "exec", self._space(name))),
+                address=self._address(name),
+                port=port + i,
+                listen_address="0.0.0.0",
+                listen_port=port + i,
+                control=f"{self._control}.{i + 1}",
+                prefix=("ip", "netns", "exec", self._namespace(name)),
             )
             for i, name in enumerate(self._names)
         }
 
     async def __aenter__(self) -> "Namespaces":
         try:
-            self._make()
+            self._create()
         except BaseException:
             self._remove()
             raise
-        self._weather.changed = self._changed
+        self._weather.changed = self._apply_conditions
         return self
 
     async def __aexit__(
@@ -67,22 +64,22 @@ class Namespaces:
     ) -> None:
         self._remove()
 
-    def _make(self) -> None:
-        """First goes what a killed process of this number has left. Raises NoNamespaces."""
+    def _create(self) -> None:
+        """Create the bridge and namespaces, first removing any left by a killed run."""
         self._remove()
-        here = [
+        on_host = [
             f"link add {self._bridge} type bridge",
-            f"addr add {self._data}.{HERE}/24 dev {self._bridge}",
-            f"addr add {self._control}.{HERE}/24 dev {self._bridge}",
+            f"addr add {self._data}.{HOST_OCTET}/24 dev {self._bridge}",
+            f"addr add {self._control}.{HOST_OCTET}/24 dev {self._bridge}",
             f"link set {self._bridge} up",
         ]
-        _ip(here)
+        _ip(on_host)
         for number, name in enumerate(self._names, 1):
-            space, outer = self._space(name), f"{self._bridge[3:]}v{number}"
+            namespace, outer = self._namespace(name), f"{self._bridge[3:]}v{number}"
             _ip(
                 [
-                    f"netns add {space}",
-                    f"link add {outer} type veth peer name eth0 netns {space}",
+                    f"netns add {namespace}",
+                    f"link add {outer} type veth peer name eth0 netns {namespace}",
                     f"link set {outer} master {self._bridge} up",
                 ]
             )
@@ -92,72 +89,71 @@ class Namespaces:
                 f"addr add {self._control}.{number}/24 dev eth0",
                 "link set eth0 up",
             ]
-            _ip(inside, space)
+            _ip(inside, namespace)
 
     def _remove(self) -> None:
         for number, name in enumerate(self._names, 1):
-            outer = f"{self._bridge[3:]}v{number}"  # it would go with its namespace, but later
+            outer = f"{self._bridge[3:]}v{number}"  # deleting the namespace would free it too late
             subprocess.run(["ip", "link", "del", outer], capture_output=True)
-            subprocess.run(["ip", "netns", "del", self._space(name)], capture_output=True)
+            subprocess.run(["ip", "netns", "del", self._namespace(name)], capture_output=True)
         subprocess.run(["ip", "link", "del", self._bridge], capture_output=True)
 
-    def _changed(self) -> None:
-        """Block what the weather says, and nothing else."""
-        parties = [*self._names, CLIENTS]
-        wanted = set()
-        for a in parties:
-            for b in parties:
-                if a != b and (self._weather.way(a, b).held or self._weather.way(a, b).cut):
-                    wanted.add((a, b))
-        for sender in parties:
+    def _apply_conditions(self) -> None:
+        """Update the neighbour entries to match the current conditions."""
+        endpoints = [*self._names, CLIENTS]
+        blocked = set()
+        for a in endpoints:
+            for b in endpoints:
+                if a != b and (self._weather.link(a, b).held or self._weather.link(a, b).cut):
+                    blocked.add((a, b))
+        for sender in endpoints:
             lines = [
                 *(
                     f"neigh del {self._entry(sender, b)}"
-                    for a, b in sorted(self._blocked - wanted)
+                    for a, b in sorted(self._blocked - blocked)
                     if a == sender
                 ),
                 *(
-                    f"neigh replace {self._entry(sender, b)} lladdr {NOBODY} nud permanent"
-                    for a, b in sorted(wanted - self._blocked)
+                    f"neigh replace {self._entry(sender, b)} lladdr {UNUSED_MAC} nud permanent"
+                    for a, b in sorted(blocked - self._blocked)
                     if a == sender
                 ),
             ]
             if lines:
-                _ip(lines, None if sender == CLIENTS else self._space(sender))
-        self._blocked = wanted
+                _ip(lines, None if sender == CLIENTS else self._namespace(sender))
+        self._blocked = blocked
 
     def _entry(self, sender: str, receiver: str) -> str:
         device = self._bridge if sender == CLIENTS else "eth0"
         return f"{self._address(receiver)} dev {device}"
 
-    def _address(self, party: str) -> str:
-        last = HERE if party == CLIENTS else self._names.index(party) + 1
+    def _address(self, endpoint: str) -> str:
+        last = HOST_OCTET if endpoint == CLIENTS else self._names.index(endpoint) + 1
         return f"{self._data}.{last}"
 
-    def _space(self, name: str) -> str:
+    def _namespace(self, name: str) -> str:
         return f"{self._bridge}-{name}"
 
 
 def are_possible() -> bool:
-    """Whether this process may make network namespaces and links between them."""
+    """Return whether this process may create namespaces and bridges."""
     if os.geteuid() != 0 or shutil.which("ip") is None:
         return False
-    space, bridge = f"dyntry{os.getpid()}", f"dyntry{os.getpid() % 10_000}"
+    namespace, bridge = f"dyntry{os.getpid()}", f"dyntry{os.getpid() % 10_000}"
     try:
-        _ip([f"netns add {space}", f"link add {bridge} type bridge"])
+        _ip([f"netns add {namespace}", f"link add {bridge} type bridge"])
     except NoNamespaces:
         return False
     finally:
-        subprocess.run(["ip", "netns", "del", space], capture_output=True)
+        subprocess.run(["ip", "netns", "del", namespace], capture_output=True)
         subprocess.run(["ip", "link", "del", bridge], capture_output=True)
     return True
 
 
-def _ip(lines: Sequence[str], space: str | None = None) -> None:
-    """Run `ip` commands in a namespace. Raises NoNamespaces."""
-    command = ["ip", *(("-n", space) if space else ()), "-batch", "-"]
-    told = subprocess.run(
+def _ip(lines: Sequence[str], namespace: str | None = None) -> None:
+    command = ["ip", *(("-n", namespace) if namespace else ()), "-batch", "-"]
+    result = subprocess.run(
         command, input="\n".join(lines), text=True, capture_output=True, timeout=COMMAND_S
     )
-    if told.returncode:
-        raise NoNamespaces(f"ip {lines[0]}: {told.stderr.strip()}")
+    if result.returncode:
+        raise NoNamespaces(f"ip {lines[0]}: {result.stderr.strip()}")

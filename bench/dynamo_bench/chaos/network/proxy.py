@@ -1,15 +1,10 @@
-"""A TCP proxy in front of every node that knows who dials, and lets bytes pass as the weather is.
+"""A fault-injecting TCP proxy with one listener in front of each node.
 
-    n1 ──dials──▶ front of n2 ──▶ n2 (listens elsewhere: `listen_port`)
-    client ─────▶ front of n2 ──▶ n2
+The handshake (`Hello`) identifies the caller, so one listener per node and one cluster.yml suffice
+to control each direction of each pair separately.
 
-One front per node is enough, and one cluster.yml for all: who dials says so in the first bytes of
-the handshake (`Hello`), and so every connection is of an ordered pair of parties. Both directions
-of it have their own weather.
-
-A stream that ends here ends there after all that was under way; one that was reset is reset. What
-happens to a connection behind a held direction is learned only when the hold ends, as over a real
-broken network.
+EOFs and resets are forwarded after the queued data. On a held link they arrive only when the hold
+ends, as on a real partitioned network.
 """
 
 import asyncio
@@ -24,22 +19,20 @@ from dynamo_bench.chaos.network.addresses import HOST
 from dynamo_bench.chaos.network.conditions import CLIENTS, Weather
 from dynamo_bench.chaos.network.flow import Flow
 
-Place = tuple[int, int]
-"""(front port, the node's own port)"""
+PortPair = tuple[int, int]
+"""(proxy port, node port)"""
 
 
 class Proxy:
-    """All fronts of one cluster, open inside the context."""
-
-    def __init__(self, weather: Weather, places: Mapping[str, Place]) -> None:
-        self.weather, self._places = weather, places
-        self.crossings: dict[Crossing, None] = {}
+    def __init__(self, weather: Weather, ports: Mapping[str, PortPair]) -> None:
+        self.weather, self._ports = weather, ports
+        self.crossings: dict[ProxiedConnection, None] = {}
         self._servers: list[asyncio.Server] = []
 
     async def __aenter__(self) -> "Proxy":
         loop = asyncio.get_running_loop()
-        for node, (front, own) in self._places.items():
-            server = await loop.create_server(self._accepting(node, own), HOST, front)
+        for node, (front, own) in self._ports.items():
+            server = await loop.create_server(self._protocol_factory(node, own), HOST, front)
             self._servers.append(server)
         self.weather.changed = self._changed
         return self
@@ -52,56 +45,55 @@ class Proxy:
     ) -> None:
         for server in self._servers:
             server.close()
-        for crossing in list(self.crossings):
-            crossing.abort()
+        for connection in list(self.crossings):
+            connection.abort()
         for server in self._servers:
             await server.wait_closed()
 
-    def _accepting(self, node: str, port: int) -> Callable[[], asyncio.Protocol]:
-        return lambda: Crossing(self, node, port).near
+    def _protocol_factory(self, node: str, port: int) -> Callable[[], asyncio.Protocol]:
+        return lambda: ProxiedConnection(self, node, port).near
 
     def _changed(self) -> None:
-        for crossing in list(self.crossings):
-            crossing.weather_changed()
+        for connection in list(self.crossings):
+            connection.apply_conditions()
 
 
-class Crossing:
-    """One connection through the proxy: the side that dialed, and the side of the node."""
+class ProxiedConnection:
+    """A proxied connection: `near` faces the caller and `far` the node."""
 
     def __init__(self, proxy: Proxy, node: str, port: int) -> None:
         self._proxy, self._node, self._port = proxy, node, port
-        self.near, self.far = Side(self), Side(self)
+        self.near, self.far = ProxySocket(self), ProxySocket(self)
         self.near.other, self.far.other = self.far, self.near
-        self._greeter = HelloDecoder()
-        self._said = b""
+        self._hello_decoder = HelloDecoder()
+        self._buffered = b""
         self._dialing: asyncio.Task[None] | None = None
         proxy.crossings[self] = None
 
-    def arrived(self, side: "Side", data: bytes) -> None:
-        """Bytes of one side; until the dialer is known they wait here."""
+    def on_data(self, side: "ProxySocket", data: bytes) -> None:
+        """Forward data, or buffer it until the caller is identified."""
         if side.flow is not None:
-            side.take_in(data)
+            side.enqueue(data)
             return
-        self._said += data
+        self._buffered += data
         try:
-            hello = self._greeter.feed(data) if self._dialing is None else None
+            hello = self._hello_decoder.feed(data) if self._dialing is None else None
         except ProtocolViolation:
             self.abort()
             return
         if isinstance(hello, Hello):
             self._dialing = asyncio.get_running_loop().create_task(self._dial(hello))
 
-    def weather_changed(self) -> None:
-        """Break if the way is cut now; else let pass what may pass now."""
+    def apply_conditions(self) -> None:
+        """Reset the connection if its link is cut; otherwise deliver what is due."""
         for side in (self.near, self.far):
-            if side.flow is not None and side.flow.way.cut:
+            if side.flow is not None and side.flow.link.cut:
                 self.abort()
                 return
         for side in (self.near, self.far):
             side.pump()
 
     def abort(self) -> None:
-        """Reset both sides."""
         self._proxy.crossings.pop(self, None)
         if self._dialing is not None:
             self._dialing.cancel()
@@ -109,14 +101,12 @@ class Crossing:
             side.abort()
 
     def ended(self) -> None:
-        """Both sides are gone."""
         self._proxy.crossings.pop(self, None)
 
     async def _dial(self, hello: Hello) -> None:
-        """Connect to the node, now that it is known for whom."""
         dialer = CLIENTS if hello.role == "client" else hello.name
         weather = self._proxy.weather
-        to, back = weather.way(dialer, self._node), weather.way(self._node, dialer)
+        to, back = weather.link(dialer, self._node), weather.link(self._node, dialer)
         if to.cut or back.cut:
             self.abort()
             return
@@ -130,70 +120,65 @@ class Crossing:
             self.abort()
             return
         self.near.flow, self.far.flow = Flow(to), Flow(back)
-        said, self._said = self._said, b""
-        self.near.take_in(said)
+        buffered, self._buffered = self._buffered, b""
+        self.near.enqueue(buffered)
 
 
-class Side(asyncio.Protocol):
-    """One of the two connections of a crossing."""
+class ProxySocket(asyncio.Protocol):
+    """One of the two sockets of a proxied connection."""
 
-    other: "Side"
+    other: "ProxySocket"
 
-    def __init__(self, crossing: Crossing) -> None:
-        self._crossing = crossing
+    def __init__(self, connection: ProxiedConnection) -> None:
+        self._connection = connection
         self._transport: asyncio.Transport | None = None
         self.flow: Flow | None = None
-        """What came in here, on its way to the other side."""
+        """Data received here and queued for the other side."""
         self._timer: asyncio.TimerHandle | None = None
         self._is_blocked = self._is_paused = self._was_reset = False
         self.has_ended = self.is_lost = False
-        """`has_ended`: it will say no more. `is_lost`: it is gone."""
+        """`has_ended`: no more input. `is_lost`: the socket is closed."""
         self._is_finished = False
-        """Whether it was told that the other side has ended."""
+        """Whether the other side's EOF or reset has been forwarded."""
 
-    # asyncio's side
+    # asyncio callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The connection stands."""
         self._transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
-        """Bytes for the other side."""
-        self._crossing.arrived(self, data)
+        self._connection.on_data(self, data)
 
     def eof_received(self) -> bool:
-        """No more from here; the other direction lives on."""
+        """Keep the socket half-open."""
         self.has_ended = True
         self._end()
         return True
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """This side is gone: closed, or reset."""
         self.has_ended = self.is_lost = True
         self._was_reset = exc is not None
         self._end()
         if self.other.is_lost or self.other._transport is None:
-            self._crossing.ended()
+            self._connection.ended()
 
     def pause_writing(self) -> None:
-        """Who listens here is too slow."""
         self._is_blocked = True
 
     def resume_writing(self) -> None:
-        """It has caught up."""
         self._is_blocked = False
         self.other.pump()
 
-    # the crossing's side
+    # Forwarding
 
-    def take_in(self, data: bytes) -> None:
-        """Put bytes under way; empty ones are the end."""
+    def enqueue(self, data: bytes) -> None:
+        """Queue bytes; empty bytes mark the end of the stream."""
         assert self.flow is not None, "the dialer is known"
         self.flow.push(data, asyncio.get_running_loop().time())
         self.pump()
 
     def pump(self) -> None:
-        """Hand on what may go on now, and see to the rest."""
+        """Deliver what is due and schedule the next delivery."""
         flow, other = self.flow, self.other
         if flow is None or other._is_blocked:
             return
@@ -204,10 +189,10 @@ class Side(asyncio.Protocol):
         if ended:
             other.finish(self._was_reset, self.is_lost)
         self._throttle(flow)
-        self._wait(flow.due(), now)
+        self._schedule_pump(flow.due(), now)
 
     def finish(self, was_reset: bool, is_lost: bool) -> None:
-        """The other side has ended: so does this one, in the same way."""
+        """Mirror the other side's reset, close or EOF."""
         transport = self._transport
         self._is_finished = True
         if transport is None or transport.is_closing():
@@ -217,7 +202,7 @@ class Side(asyncio.Protocol):
         elif is_lost:
             transport.close()
         else:
-            with suppress(OSError):  # it was reset meanwhile, of which we are about to hear
+            with suppress(OSError):  # already reset; connection_lost will follow
                 transport.write_eof()
             self.close_if_over()
             self.other.close_if_over()
@@ -228,7 +213,6 @@ class Side(asyncio.Protocol):
             self._transport.close()
 
     def abort(self) -> None:
-        """Reset this side."""
         if self._timer is not None:
             self._timer.cancel()
         if self._transport is not None:
@@ -236,9 +220,9 @@ class Side(asyncio.Protocol):
 
     def _end(self) -> None:
         if self.flow is not None:
-            self.take_in(b"")
-        elif self._crossing.near is self:
-            self._crossing.abort()
+            self.enqueue(b"")
+        elif self._connection.near is self:
+            self._connection.abort()
 
     def _throttle(self, flow: Flow) -> None:
         transport = self._transport
@@ -251,7 +235,7 @@ class Side(asyncio.Protocol):
             else:
                 transport.resume_reading()
 
-    def _wait(self, due: float | None, now: float) -> None:
+    def _schedule_pump(self, due: float | None, now: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

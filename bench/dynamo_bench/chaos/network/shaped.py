@@ -14,21 +14,17 @@ from dynamo_bench.chaos.nodes import GRPC, METRICS, Nodes
 from dynamo_bench.harness.cluster import free_base_port
 
 LIMITS = {"operations_per_client_max": NodeLimits().operations_in_flight_max}
-"""One client stands for many, and on slow links much is under way."""
+"""One benchmark client represents many, and slow links keep many operations in flight."""
 
 
 class Shaped(NamedTuple):
-    """It, while it runs."""
-
     nodes: Nodes
     weather: Weather | None
-    """That of the proxy, if it can be cut."""
-    places: Mapping[str, tuple[str, int]]
-    """Where each node listens itself."""
+    """None unless the cluster runs behind the proxy."""
+    listeners: Mapping[str, tuple[str, int]]
 
     @property
     def seeds(self) -> str:
-        """What clients connect to."""
         return ",".join(self.nodes.seeds)
 
 
@@ -42,15 +38,19 @@ async def shaped_cluster(
     *,
     can_be_cut: bool = False,
 ) -> AsyncIterator[Shaped]:
-    """A node for each of `shapings`; `tables` and `timing` are as in cluster.yml. `can_be_cut`:
-    behind the proxy, which can break the network of nodes that run. Raises CannotMeasure."""
+    """Run one node per entry of `shapings`. Raises CannotMeasure.
+
+    `tables` and `timing` are as in cluster.yml. `can_be_cut` adds the proxy, to allow partitions.
+    """
     names = list(shapings)
     base = free_base_port((FRONT, OWN, GRPC, METRICS), len(names))
     sites = behind_proxy(names, base + FRONT, base + (OWN if can_be_cut else FRONT))
     weather = Weather(names) if can_be_cut else None
     limits = dict.fromkeys(names, LIMITS)
-    told = {name: asdict(shaping) for name, shaping in shapings.items()}
-    nodes = Nodes(directory, sites, limits, durability, tables=tables, timing=timing, shaping=told)
+    shaping_config = {name: asdict(shaping) for name, shaping in shapings.items()}
+    nodes = Nodes(
+        directory, sites, limits, durability, tables=tables, timing=timing, shaping=shaping_config
+    )
     async with AsyncExitStack() as stack:
         if weather is not None:
             fronts = {name: (site.port, site.listen_port) for name, site in sites.items()}

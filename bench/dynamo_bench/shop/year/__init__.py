@@ -1,0 +1,1 @@
+"""Replays a year of real invoices through the shop's API."""

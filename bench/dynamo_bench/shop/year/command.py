@@ -1,4 +1,4 @@
-"""`dynamo-bench shop-year`: real invoices bought in a running shop, and whether all adds up."""
+"""The `shop-year` command."""
 
 import json
 import statistics
@@ -27,22 +27,24 @@ SHOWN_MAX = 10
 
 def shop_year(
     file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="Retail CSV or XLSX.")],
-    address: Annotated[str, typer.Option(metavar="HOST:PORT", help="The shop.")] = "127.0.0.1:7900",
+    address: Annotated[str, typer.Option(metavar="HOST:PORT", help="Shop address.")] = "127.0.0.1:7900",
     vault: Annotated[
-        str, typer.Option(metavar="HOST:PORT", help="Its card vault.")
+        str, typer.Option(metavar="HOST:PORT", help="Card vault address.")
     ] = "127.0.0.1:7901",
-    lines: Annotated[int | None, typer.Option(min=1, help="Only that many lines.")] = None,
+    lines: Annotated[int | None, typer.Option(min=1, help="Read at most this many lines.")] = None,
     at_once: Annotated[int, typer.Option(min=1, max=256, help="Customers at a time.")] = 32,
     own: Annotated[
-        bool, typer.Option("--own", help="Open a shop for it, and remove that at the end.")
+        bool, typer.Option("--own", help="Start a temporary shop for the run.")
     ] = False,
     as_json: Annotated[
-        bool, typer.Option("--json", help="One JSON object on stdout, nothing else.")
+        bool, typer.Option("--json", help="Print the result as JSON.")
     ] = False,
 ) -> None:
-    """Buy what customers of a real shop bought, bring back what they brought back, and compare."""
+    """Replay real purchases and returns through the shop and verify the totals."""
     plan = Plan(orders(read_rows(file, lines)))
-    outcome = uvloop.run(_in_own(plan, at_once) if own else _run(plan, address, vault, at_once))
+    outcome = uvloop.run(
+        _run_in_temporary_shop(plan, at_once) if own else _run(plan, address, vault, at_once)
+    )
     facts = as_facts(plan, outcome)
     if as_json:
         typer.echo(json.dumps(facts))
@@ -53,7 +55,7 @@ def shop_year(
     raise typer.Exit(1 if outcome.differences else 0)
 
 
-async def _in_own(plan: Plan, at_once: int) -> Outcome:
+async def _run_in_temporary_shop(plan: Plan, at_once: int) -> Outcome:
     async with OpenShop() as shop:
         return await _run(plan, shop.facts["shop"], shop.facts["vault"], at_once)
 
@@ -73,7 +75,6 @@ async def _run(plan: Plan, address: str, vault: str, at_once: int) -> Outcome:
 
 
 def as_facts(plan: Plan, outcome: Outcome) -> dict[str, Any]:
-    """The shape that scripts rely on."""
     times = sorted(outcome.checkout_ms)
     p99 = times[min(len(times) - 1, len(times) * 99 // 100)] if times else 0.0
     return {

@@ -1,10 +1,7 @@
-"""Real invoices as purchases and returns: what each line becomes, or why it becomes nothing.
+"""Converts invoices into purchases and returns, and computes the expected totals.
 
-    invoice of a customer  ─▶ Purchase: pieces by product           an article at another price is
-    cancelled invoice      ─▶ Return of what was bought before      another product
-    anything odd           ─▶ counted by what is odd (docs/decisions/045)
-
-So what all purchases come to is known before one is made, by customer and by product.
+Each (article, price) pair is a separate product. Cancelled invoices become returns against earlier
+purchases. Lines that cannot be replayed are counted by reason (decision 045).
 """
 
 import re
@@ -16,54 +13,51 @@ from typing import NamedTuple
 from dynamo_bench.retail.accounts import NOBODY, Line, Order
 
 PIECES_MAX = 10_000
-"""Of a product in a cart."""
+"""Maximum quantity of a product in a cart."""
 PRODUCTS_MAX = 500
-"""In a cart; a longer invoice is several purchases."""
+"""Per cart; a longer invoice is split into several purchases."""
 PENNY = Decimal("0.01")
 
 
 class Purchase(NamedTuple):
-    """What a customer buys at one time."""
-
     customer: str
     name: str
-    """The same for the same invoice, in every run."""
+    """Derived from the invoice, so it can serve as an idempotency key."""
     pieces: dict[str, int]
-    """By product."""
+    """Quantity by product."""
 
 
 class Return(NamedTuple):
-    """What a customer brings back of one earlier purchase, at one time: one refund."""
+    """One refund against one earlier purchase."""
 
     customer: str
     name: str
     purchase: str
     pieces: dict[str, int]
-    """By product."""
 
 
 class Plan:
-    """Everything that happens, in order, and what it comes to."""
-
     def __init__(self, orders: Iterable[Order]) -> None:
         self.left_out: Counter[str] = Counter()
-        """Lines that nobody can buy, by what is odd about them."""
+        """Skipped lines by reason. The reasons are keys in JSON output."""
         self.spent: dict[str, Decimal] = {}
-        """Money by customer, less what came back; without deliveries."""
+        """Amount by customer, net of returns and excluding shipping."""
         self.sold: Counter[str] = Counter()
-        """Pieces by product, less those that came back."""
+        """Quantity by product, net of returns."""
         self.lines = 0
         self._bought: dict[tuple[str, str], list[tuple[str, int]]] = {}
-        """(customer, product) -> its purchases, and what of each is not back yet."""
+        """(customer, product) -> (purchase, quantity not yet returned)"""
         self.steps: list[Purchase | Return] = []
         for order in orders:
             self.lines += len(order.lines)
-            self.steps += self._returned(order) if order.is_cancelled else self._bought_in(order)
+            self.steps += (
+                self._plan_returns(order) if order.is_cancelled else self._plan_purchases(order)
+            )
 
-    def _bought_in(self, order: Order) -> Iterator[Purchase]:
+    def _plan_purchases(self, order: Order) -> Iterator[Purchase]:
         pieces: Counter[str] = Counter()
         for line in order.lines:
-            reason = _oddity(order, line)
+            reason = _skip_reason(order, line)
             if not reason and pieces[product_of(line)] + line.pieces > PIECES_MAX:
                 reason = "more pieces than a cart takes"
             if reason:
@@ -79,23 +73,23 @@ class Plan:
                 self._count(order.customer, product, count)
             yield Purchase(order.customer, name, chosen)
 
-    def _returned(self, order: Order) -> Iterator[Return]:
+    def _plan_returns(self, order: Order) -> Iterator[Return]:
         returns: dict[str, Counter[str]] = {}
         for line in order.lines:
-            back, product = line._replace(pieces=-line.pieces), product_of(line)
-            reason = _oddity(order, back)
-            held = self._bought.get((order.customer, product), [])
-            if not reason and sum(count for _, count in held) < back.pieces:
+            returned, product = line._replace(pieces=-line.pieces), product_of(line)
+            reason = _skip_reason(order, returned)
+            returnable = self._bought.get((order.customer, product), [])
+            if not reason and sum(count for _, count in returnable) < returned.pieces:
                 reason = "cancelled without a purchase"
             if reason:
                 self.left_out[reason] += 1
                 continue
-            left = back.pieces
+            left = returned.pieces
             while left:
-                purchase, count = held.pop()
+                purchase, count = returnable.pop()
                 taken = min(left, count)
                 if taken < count:
-                    held.append((purchase, count - taken))
+                    returnable.append((purchase, count - taken))
                 left -= taken
                 self._count(order.customer, product, -taken)
                 returns.setdefault(purchase, Counter())[product] += taken
@@ -109,17 +103,15 @@ class Plan:
 
 
 def product_of(line: Line) -> str:
-    """An article at its price, as a product's id."""
     return f"{re.sub(r'[^A-Za-z0-9._-]', '_', line.code)}@{line.price}"
 
 
 def price_of(product: str) -> Decimal:
-    """What one costs."""
     return Decimal(product.rpartition("@")[2])
 
 
-def _oddity(order: Order, line: Line) -> str:
-    """Why nobody can buy this; empty if somebody can."""
+def _skip_reason(order: Order, line: Line) -> str:
+    """Return why the line cannot be replayed, or an empty string."""
     price = Decimal(line.price)
     if order.customer == NOBODY:
         return "without a customer"

@@ -1,10 +1,7 @@
-"""A year of real purchases through the doors of a running shop, as fast as it holds.
+"""Replays purchases and returns against a running shop, then verifies orders, payments and stock.
 
-customer by customer, many at once:  AddItems ─▶ PlaceOrder      Refund ─▶ Advance ─▶ Receive
-in the end:                          orders, payments and stock ═ the plan
-
-Every call has a name made of the invoice, so one without an answer is repeated. What fails all the
-same is a difference, and the other customers go on.
+Request ids derive from the invoice, so every call can be retried. A permanent failure is recorded
+as a difference and stops only that customer.
 """
 
 import asyncio
@@ -38,27 +35,22 @@ STOCK = 10_000_000
 TIMEOUT_S, ATTEMPTS, PAUSE_S = 10.0, 120, 0.5
 OFFERS_AT_ONCE = 64
 CURRENCY = "GBP"
-_REPEAT = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
+_RETRYABLE = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
 
 
-class NotDone(Exception):
-    """The shop has answered, and not done what the file says."""
+class StepFailed(Exception):
+    """The shop rejected or did not complete a step."""
 
 
 class Outcome(NamedTuple):
-    """What a run did and found."""
-
     purchases: int
     returns: int
     seconds: float
     checkout_ms: list[float]
-    """How long each took, in order."""
     differences: list[str]
 
 
 class Year:
-    """The shop as its customers see it."""
-
     def __init__(self, channel: grpc.aio.Channel, card_token: str) -> None:
         self._card_token = card_token
         self._carts: Any = cart_pb2_grpc.CartServiceStub(channel)
@@ -71,13 +63,12 @@ class Year:
         self._offering = asyncio.Semaphore(OFFERS_AT_ONCE)
         self._order_ids: dict[str, str] = {}
         self._checkout_ms: list[float] = []
-        self._found: list[str] = []
-        """Differences."""
+        self._mismatches: list[str] = []
 
     async def replay(
         self, plan: Plan, at_once: int, report: Callable[[int], None] = lambda done: None
     ) -> Outcome:
-        """Do all of it, `at_once` customers at a time, and compare. Raises AioRpcError."""
+        """Replay `at_once` customers at a time, then verify. Raises AioRpcError."""
         waiting: dict[str, list[Purchase | Return]] = {}
         for step in plan.steps:
             waiting.setdefault(step.customer, []).append(step)
@@ -90,30 +81,30 @@ class Year:
                 done[type(step)] += 1
                 report(done.total())
 
-        # Who has most to do begins first, or he would still be buying when all others are done.
+        # Start the busiest customers first, so that they do not prolong the run.
         busiest = sorted(waiting, key=lambda customer: -len(waiting[customer]))
         await self._for_each(busiest, serve, at_once)
         seconds = time.perf_counter() - began
-        await self._differences(plan, waiting, at_once)
-        return Outcome(done[Purchase], done[Return], seconds, self._checkout_ms, self._found)
+        await self._verify_totals(plan, waiting, at_once)
+        return Outcome(done[Purchase], done[Return], seconds, self._checkout_ms, self._mismatches)
 
     async def _for_each(
         self, customers: Iterable[str], act: Callable[[str], Awaitable[None]], at_once: int
     ) -> None:
-        """Raises AioRpcError if the shop is gone."""
+        """Raises AioRpcError if the shop stays unreachable."""
         waiting = iter(customers)
 
         async def work() -> None:
             for customer in waiting:
                 try:
                     await act(customer)
-                except NotDone as error:
-                    self._found.append(f"customer {customer}: {error}")
+                except StepFailed as error:
+                    self._mismatches.append(f"customer {customer}: {error}")
 
         await asyncio.gather(*(work() for _ in range(at_once)))
 
     async def _buy(self, purchase: Purchase) -> None:
-        await asyncio.gather(*(self._offered(product) for product in purchase.pieces))
+        await asyncio.gather(*(self._ensure_product(product) for product in purchase.pieces))
         lines = [common_pb2.Line(product_id=id, quantity=n) for id, n in purchase.pieces.items()]
         add = cart_pb2.AddItemsRequest(
             cart_id=purchase.customer, lines=lines, request_id=f"add.{purchase.name}"
@@ -126,97 +117,100 @@ class Year:
             email=f"{purchase.customer}@example.com",
             card_token=self._card_token,
         )
-        await _asked(self._carts.AddItems, add)
+        await _call_with_retries(self._carts.AddItems, add)
         began = time.perf_counter()
         while True:
-            answer = await _asked(self._checkout.PlaceOrder, request)
-            if answer.state != checkout_pb2.CHECKOUT_STATE_PENDING:
+            response = await _call_with_retries(self._checkout.PlaceOrder, request)
+            if response.state != checkout_pb2.CHECKOUT_STATE_PENDING:
                 break
         self._checkout_ms.append((time.perf_counter() - began) * 1000)
-        if answer.state != checkout_pb2.CHECKOUT_STATE_CONFIRMED:
-            raise NotDone(f"invoice {purchase.name} was not bought: {answer.reason}")
-        self._order_ids[purchase.name] = answer.order_id
+        if response.state != checkout_pb2.CHECKOUT_STATE_CONFIRMED:
+            raise StepFailed(f"invoice {purchase.name} was not bought: {response.reason}")
+        self._order_ids[purchase.name] = response.order_id
 
-    async def _return(self, back: Return) -> None:
-        amount = sum((price_of(id) * count for id, count in back.pieces.items()), Decimal())
+    async def _return(self, returned: Return) -> None:
+        amount = sum((price_of(id) * count for id, count in returned.pieces.items()), Decimal())
         refund = payment_pb2.RefundRequest(
-            payment_id=self._order_ids[back.purchase], amount=_money(amount), request_id=back.name
+            payment_id=self._order_ids[returned.purchase],
+            amount=_money(amount),
+            request_id=returned.name,
         )
-        told = order_pb2.AdvanceRequest(  # never wholly: the delivery is not paid back
+        advance = order_pb2.AdvanceRequest(  # always partial: shipping is not refunded
             order_id=refund.payment_id,
             payment_state=order_pb2.ORDER_PAYMENT_STATE_PARTIALLY_REFUNDED,
         )
-        await self._sent(told.order_id)
-        await _asked(self._payments.Refund, refund)
-        await _asked(self._orders.Advance, told)
-        for id, count in back.pieces.items():
+        await self._wait_shipped(advance.order_id)
+        await _call_with_retries(self._payments.Refund, refund)
+        await _call_with_retries(self._orders.Advance, advance)
+        for id, count in returned.pieces.items():
             goods = inventory_pb2.ReceiveRequest(
-                product_id=id, quantity=count, request_id=back.name
+                product_id=id, quantity=count, request_id=returned.name
             )
-            await _asked(self._stock.Receive, goods)
+            await _call_with_retries(self._stock.Receive, goods)
 
-    async def _sent(self, order_id: str) -> None:
-        """Once it is paid and on its way, which is after the customer was told."""
+    async def _wait_shipped(self, order_id: str) -> None:
+        """Capture and shipping happen after the checkout is confirmed."""
         get = order_pb2.GetOrderRequest(order_id=order_id)
         for _ in range(ATTEMPTS):
-            if (await _asked(self._orders.GetOrder, get)).tracking_id:
+            if (await _call_with_retries(self._orders.GetOrder, get)).tracking_id:
                 return
             await asyncio.sleep(PAUSE_S)
-        raise NotDone(f"order {order_id} is not sent")
+        raise StepFailed(f"order {order_id} was not shipped in time")
 
-    def _offered(self, product: str) -> Awaitable[None]:
-        """The product is in the catalog, and there is plenty of it."""
+    def _ensure_product(self, product: str) -> Awaitable[None]:
+        """Create and stock the product on first use."""
         if product not in self._products:
-            self._products[product] = asyncio.ensure_future(self._offer(product))
+            self._products[product] = asyncio.ensure_future(self._create_product(product))
         return self._products[product]
 
-    async def _offer(self, product: str) -> None:
-        said = catalog_pb2.Product(
+    async def _create_product(self, product: str) -> None:
+        listing = catalog_pb2.Product(
             product_id=product, name=product, price=_money(price_of(product))
         )
         received = inventory_pb2.ReceiveRequest(
             product_id=product, quantity=STOCK, request_id="first"
         )
         async with self._offering:
-            await _asked(self._catalog.PutProduct, catalog_pb2.PutProductRequest(product=said))
-            await _asked(self._stock.Receive, received)
+            await _call_with_retries(
+                self._catalog.PutProduct, catalog_pb2.PutProductRequest(product=listing)
+            )
+            await _call_with_retries(self._stock.Receive, received)
 
-    async def _differences(
+    async def _verify_totals(
         self, plan: Plan, steps: dict[str, list[Purchase | Return]], at_once: int
     ) -> None:
-        """A sentence for each customer and product whose totals are not the plan's."""
 
         async def compare(customer: str) -> None:
             spent, ordered = await self._account(customer)
             self._compare(f"customer {customer}", plan.spent[customer], spent)
-            wanted: Counter[str] = Counter()
+            expected: Counter[str] = Counter()
             for step in steps[customer]:
-                wanted.update(step.pieces if isinstance(step, Purchase) else {})
-            for id in sorted(wanted | ordered):
-                self._compare(f"customer {customer}, {id}", wanted[id], ordered[id])
+                expected.update(step.pieces if isinstance(step, Purchase) else {})
+            for id in sorted(expected | ordered):
+                self._compare(f"customer {customer}, {id}", expected[id], ordered[id])
 
         await self._for_each(steps, compare, at_once)
-        for products in _parts(sorted(plan.sold)):
+        for products in _split_chunks(sorted(plan.sold)):
             request = inventory_pb2.GetAvailabilityRequest(product_ids=products)
-            for stock in (await _asked(self._stock.GetAvailability, request)).stocks:
+            for stock in (await _call_with_retries(self._stock.GetAvailability, request)).stocks:
                 self._compare(stock.product_id, plan.sold[stock.product_id], STOCK - stock.on_hand)
                 self._compare(f"{stock.product_id}, held", 0, stock.held)
 
-    def _compare(self, what: str, wanted: object, known: object) -> None:
-        if known != wanted:
-            self._found.append(f"{what}: {wanted} in the file, {known} in the shop")
+    def _compare(self, what: str, expected: object, actual: object) -> None:
+        if actual != expected:
+            self._mismatches.append(f"{what}: {expected} in the file, {actual} in the shop")
 
     async def _account(self, customer: str) -> tuple[Decimal, Counter[str]]:
-        """What was paid for goods and not paid back, and the pieces of all orders."""
+        """Return the net amount paid for goods and the quantities ordered."""
         total, token, ordered = Decimal(), "", Counter[str]()
         while True:
             request = order_pb2.ListOrdersRequest(user_id=customer, limit=100, page_token=token)
-            page = await _asked(self._orders.ListOrders, request)
+            page = await _call_with_retries(self._orders.ListOrders, request)
             for order in page.orders:
                 if not order.tracking_id:
-                    await self._sent(order.order_id)
+                    await self._wait_shipped(order.order_id)
                 get = payment_pb2.GetPaymentRequest(payment_id=order.payment_id)
-                payment = await _asked(self._payments.GetPayment, get)
+                payment = await _call_with_retries(self._payments.GetPayment, get)
                 total += _amount(payment.captured) - _amount(payment.refunded)
                 total -= _amount(order.shipping_cost)
                 ordered.update({line.product_id: line.quantity for line in order.lines})
@@ -225,8 +219,7 @@ class Year:
                 return total, ordered
 
 
-async def _asked(method: Any, request: Any) -> Any:
-    """The answer, patiently: every call has a name and may be repeated."""
+async def _call_with_retries(method: Any, request: Any) -> Any:
     for attempt in range(ATTEMPTS):
         try:
             return await method(request, timeout=TIMEOUT_S)
@@ -234,8 +227,8 @@ async def _asked(method: Any, request: Any) -> Any:
             code, is_last = error.code().name, attempt == ATTEMPTS - 1
             if is_last and code == "UNAVAILABLE":
                 raise
-            if is_last or code not in _REPEAT:
-                raise NotDone(f"{type(request).__name__}: {code}: {error.details()}") from None
+            if is_last or code not in _RETRYABLE:
+                raise StepFailed(f"{type(request).__name__}: {code}: {error.details()}") from None
         await asyncio.sleep(PAUSE_S)
     raise AssertionError("the last attempt returns or raises")
 
@@ -247,10 +240,10 @@ def _money(amount: Decimal) -> common_pb2.Money:
     )
 
 
-def _amount(said: common_pb2.Money) -> Decimal:
-    return said.units + Decimal(said.nanos) / 1_000_000_000
+def _amount(money: common_pb2.Money) -> Decimal:
+    return money.units + Decimal(money.nanos) / 1_000_000_000
 
 
-def _parts(products: Sequence[str]) -> Iterator[Sequence[str]]:
+def _split_chunks(products: Sequence[str]) -> Iterator[Sequence[str]]:
     for start in range(0, len(products), 50):
         yield products[start : start + 50]

@@ -1,1 +1,1 @@
-"""How stale reads are and how long operations take for every R and W (PBS, Bailis et al., 2012)."""
+"""Probabilistically Bounded Staleness (Bailis et al., 2012): prediction and measurement."""

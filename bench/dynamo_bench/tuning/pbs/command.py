@@ -1,7 +1,4 @@
-"""`dynamo-bench predict`: what may be said and what it means.
-
-numpy and the model are imported when the command runs, lest every other one wait for them.
-"""
+"""The `predict` command. It imports numpy lazily, for startup time."""
 
 import json
 from typing import TYPE_CHECKING, Annotated, Any
@@ -10,7 +7,7 @@ import typer
 import uvloop
 
 from dynamo_bench.harness.progress import steps
-from dynamo_bench.reports import terminal as report
+from dynamo_bench.reports import terminal
 from dynamo_bench.tuning.pbs.report import cells_table, curves_table
 
 if TYPE_CHECKING:
@@ -22,16 +19,16 @@ Fit = Annotated[
     str | None,
     typer.Option(
         metavar="NAME|FILE",
-        help="Delays: lnkd-ssd, lnkd-disk, ymmr or wan, as published, or those of a file.",
+        help="A published delay model (lnkd-ssd, lnkd-disk, ymmr, wan) or a YAML file.",
     ),
 ]
 Seeds = Annotated[
     str | None,
-    typer.Option(metavar="HOST:PORT[,…]", help="A running cluster, by the delays it has noted."),
+    typer.Option(metavar="HOST:PORT[,…]", help="Use the delays measured by this cluster."),
 ]
 Verify = Annotated[
     bool,
-    typer.Option("--verify", help="Start a cluster with delays, and hold the model against it."),
+    typer.Option("--verify", help="Check the model against a cluster with injected delays."),
 ]
 Seconds = Annotated[
     float | None,
@@ -49,51 +46,53 @@ def predict(
     verify: Verify = False,
     seconds: Seconds = None,
     n: Annotated[int, typer.Option("--n", min=1, max=9, help="Replicas of an item.")] = 3,
-    k: Annotated[int, typer.Option("--k", min=1, help="So many versions back is near enough.")] = 3,
+    k: Annotated[int, typer.Option("--k", min=1, help="Versions tolerated by k-staleness.")] = 3,
     delay_ms: Annotated[
         float, typer.Option(min=20, help="With --verify: the mean of all delays between nodes.")
     ] = 50,
     trials: Annotated[
-        int, typer.Option(min=1000, max=10_000_000, help="Writes and reads that are drawn.")
+        int, typer.Option(min=1000, max=10_000_000, help="Monte Carlo trials.")
     ] = 500_000,
-    seed: Annotated[int, typer.Option(min=0, help="Of all that the model draws.")] = 1,
+    seed: Annotated[int, typer.Option(min=0, help="Random seed.")] = 1,
     as_json: Annotated[
-        bool, typer.Option("--json", help="One JSON object on stdout, nothing else.")
+        bool, typer.Option("--json", help="Print the result as JSON.")
     ] = False,
 ) -> None:
-    """Predict for every R and W how stale reads are, and how long operations take.
+    """Predict staleness and latency for every R and W.
 
-    Exit status: 0 done, 1 it failed, or the model does not hold (--verify), 2 wrong usage.
+    Exit status: 0 success, 1 failure or a mismatch under --verify, 2 usage error.
     """
     if sum((fit is not None, seeds is not None, verify)) != 1:
-        raise typer.BadParameter("say one of --fit, --seeds and --verify")
-    asked: dict[str, Any] = {"n": n, "trials": trials, "seed": seed}
+        raise typer.BadParameter("pass exactly one of --fit, --seeds and --verify")
+    parameters: dict[str, Any] = {"n": n, "trials": trials, "seed": seed}
     if verify:
-        _verify({**asked, "mean_ms": delay_ms, "seconds": seconds or VERIFY_S}, as_json)
+        _verify({**parameters, "mean_ms": delay_ms, "seconds": seconds or VERIFY_S}, as_json)
         return
-    drawn = trials_of(fit, seeds, seconds, **asked)
+    simulated = trials_of(fit, seeds, seconds, **parameters)
     from dynamo_bench.tuning.pbs.wars import cells
 
-    found = cells(drawn, k)
+    results = cells(simulated, k)
     if as_json:
-        asked |= {"fit": fit, "seeds": seeds, "k": k}
-        typer.echo(json.dumps({"cells": [cell.as_json() for cell in found], **asked}))
+        parameters |= {"fit": fit, "seeds": seeds, "k": k}
+        typer.echo(
+            json.dumps({"cells": [prediction.as_json() for prediction in results], **parameters})
+        )
     else:
-        report.console().print(cells_table(found, k))
+        terminal.console().print(cells_table(results, k))
 
 
 def trials_of(
     fit: str | None, seeds: str | None, seconds: float | None, n: int, trials: int, seed: int
 ) -> "Trials":
-    """Of one of the two. Raises BadParameter, CannotMeasure, DynamoError."""
+    """Simulate `fit` if given, otherwise the cluster at `seeds`."""
     return (
-        _of_fit(fit, n, trials, seed)
+        _simulate_fit(fit, n, trials, seed)
         if fit
-        else _of_cluster(seeds or "", seconds or 0, n, trials, seed)
+        else _simulate_cluster(seeds or "", seconds or 0, n, trials, seed)
     )
 
 
-def _of_fit(fit: str, n: int, trials: int, seed: int) -> "Trials":
+def _simulate_fit(fit: str, n: int, trials: int, seed: int) -> "Trials":
     import numpy as np
 
     from dynamo_bench.tuning.pbs.fits import BadFit, fit_called
@@ -105,7 +104,7 @@ def _of_fit(fit: str, n: int, trials: int, seed: int) -> "Trials":
         raise typer.BadParameter(str(error), param_hint="--fit") from None
 
 
-def _of_cluster(seeds: str, seconds: float, n: int, trials: int, seed: int) -> "Trials":
+def _simulate_cluster(seeds: str, seconds: float, n: int, trials: int, seed: int) -> "Trials":
     import numpy as np
 
     from dynamo_bench.tuning.pbs.measured import store_at
@@ -115,15 +114,14 @@ def _of_cluster(seeds: str, seconds: float, n: int, trials: int, seed: int) -> "
     return store_trials(store, trials, np.random.default_rng(seed))
 
 
-def _verify(asked: dict[str, Any], as_json: bool) -> None:
-    """Measure, show, and exit with 1 if the model does not hold."""
+def _verify(parameters: dict[str, Any], as_json: bool) -> None:
     from dynamo_bench.tuning.pbs.verify import RMSE_MAX, Plan, verify
 
-    if asked["n"] < 2:
-        raise typer.BadParameter("one replica has nobody to differ from", param_hint="--n")
-    found = uvloop.run(verify(Plan(**asked), steps()))
+    if parameters["n"] < 2:
+        raise typer.BadParameter("--verify needs at least 2 replicas", param_hint="--n")
+    results = uvloop.run(verify(Plan(**parameters), steps()))
     if as_json:
-        typer.echo(json.dumps({"curves": [curve.as_json() for curve in found], **asked}))
+        typer.echo(json.dumps({"curves": [curve.as_json() for curve in results], **parameters}))
     else:
-        report.console().print(curves_table(found, RMSE_MAX))
-    raise typer.Exit(0 if all(curve.rmse < RMSE_MAX for curve in found) else 1)
+        terminal.console().print(curves_table(results, RMSE_MAX))
+    raise typer.Exit(0 if all(curve.rmse < RMSE_MAX for curve in results) else 1)

@@ -1,15 +1,14 @@
-"""What one-way delays are like: the published fits, and files of the same form.
+"""One-way delay distributions for the WARS model, read from YAML.
 
-    w:                                      a write on its way to a replica
-      - {share: 0.38, pareto: [1.05, 1.51]}     at least 1.05 ms, with the shape 1.51
-      - {share: 0.62, exponential: 0.183}       at a rate per ms: 1/0.183 ms in the mean
-    a: [0.21, 0.24, 0.3]                    its acknowledgement on the way back: samples, in ms
-    r: …                                    a read on its way there
-    s: …                                    the answer on its way back
-    remote_ms: 75                           all replicas but one are so much farther, each way
+    w:                                         write, coordinator to replica
+      - {share: 0.38, pareto: [1.05, 1.51]}    minimum in ms, shape
+      - {share: 0.62, exponential: 0.183}      rate per ms
+    a: [0.21, 0.24, 0.3]                       acknowledgement; here as samples in ms
+    r: ...                                     read request
+    s: ...                                     read response
+    remote_ms: 75                              extra one-way delay to all replicas but one
 
-What a file does not say of a, r and s is as the one before: with `w` alone all four are alike.
-Numbers only; `dynamo_bench.tuning.pbs.wars` draws from them.
+Each of a, r and s defaults to the one before it.
 """
 
 from pathlib import Path
@@ -19,47 +18,41 @@ from dynamo.inputs.errors import InputError
 from dynamo.inputs.yaml_files import read_yaml
 
 PUBLISHED = ("lnkd-ssd", "lnkd-disk", "ymmr", "wan")
-WAYS = ("w", "a", "r", "s")
-SHARES_DIFFER = 0.001
-"""From 1, all shares together: published ones are rounded."""
+LEGS = ("w", "a", "r", "s")
+SHARE_TOLERANCE = 0.001
+"""Published shares are rounded and need not sum to exactly 1."""
 
 
 class BadFit(ValueError):
-    """A file that says no delays; the message says where and why."""
+    """A delay file is unreadable or invalid."""
 
 
 class Pareto(NamedTuple):
-    """Never below the least, and the larger the shape the fewer far above it."""
-
     share: float
     least_ms: float
     shape: float
 
 
 class Exponential(NamedTuple):
-    """At a rate per ms: the mean is 1 / rate."""
+    """`rate` is per ms."""
 
     share: float
     rate: float
 
 
 class Mixture(NamedTuple):
-    """Each delay is of one of the parts, drawn by their shares."""
-
     parts: tuple[Pareto | Exponential, ...]
 
 
 class Samples(NamedTuple):
-    """Delays that were measured; each is as likely as the others."""
-
     ms: tuple[float, ...]
 
 
 class Buckets(NamedTuple):
-    """What a histogram knows of delays that were measured: even between two bounds."""
+    """A histogram of delays, assumed uniform within each bucket."""
 
     bounds_ms: tuple[float, ...]
-    """The upper ones, ascending; the first bucket begins at 0."""
+    """Upper bounds, ascending; the first bucket starts at 0."""
     counts: tuple[float, ...]
 
 
@@ -67,68 +60,64 @@ Delays: TypeAlias = Mixture | Samples | Buckets
 
 
 class Fit(NamedTuple):
-    """The one-way delays of the model, by the paper's letters."""
-
     w: Delays
     a: Delays
     r: Delays
     s: Delays
     remote_ms: float = 0.0
-    """How much farther, one way, all replicas are but the one beside whoever asks."""
 
 
 def fit_called(name: str) -> Fit:
-    """A published fit by its name, or that of a file. Raises BadFit, also if it cannot be read."""
+    """Load a published fit by name, or a file by path. Raises BadFit."""
     file = Path(__file__).with_name(f"{name}.yml") if name in PUBLISHED else Path(name)
     try:
-        told = read_yaml(file)
+        value = read_yaml(file)
     except OSError as error:
         known = ", ".join(PUBLISHED)
-        raise BadFit(f"{name} is none of {known}, and no file: {error.strerror}") from error
+        raise BadFit(f"{name} is not one of {known} or a readable file: {error.strerror}") from error
     except InputError as error:
         raise BadFit(str(error)) from error
-    return fit_of(told)
+    return fit_of(value)
 
 
-def fit_of(told: object) -> Fit:
-    """What a file says. Raises BadFit."""
-    if not isinstance(told, dict) or "w" not in told:
-        raise BadFit("a fit is a map of w and, if they differ, a, r, s and remote_ms")
-    if unknown := [str(name) for name in told if name not in (*WAYS, "remote_ms")]:
-        raise BadFit(f"nothing is called {', '.join(unknown)} in a fit")
-    w = _delays("w", told["w"])
-    a = _delays("a", told["a"]) if "a" in told else w
-    r = _delays("r", told["r"]) if "r" in told else a
-    s = _delays("s", told["s"]) if "s" in told else r
-    remote_ms = _number("remote_ms", told.get("remote_ms", 0), zero_allowed=True)
+def fit_of(value: object) -> Fit:
+    if not isinstance(value, dict) or "w" not in value:
+        raise BadFit("expected a map with w and optionally a, r, s and remote_ms")
+    if unknown := [str(name) for name in value if name not in (*LEGS, "remote_ms")]:
+        raise BadFit(f"unknown key {', '.join(unknown)}; use w, a, r, s or remote_ms")
+    w = _parse_delays("w", value["w"])
+    a = _parse_delays("a", value["a"]) if "a" in value else w
+    r = _parse_delays("r", value["r"]) if "r" in value else a
+    s = _parse_delays("s", value["s"]) if "s" in value else r
+    remote_ms = _parse_number("remote_ms", value.get("remote_ms", 0), zero_allowed=True)
     return Fit(w, a, r, s, remote_ms)
 
 
-def _delays(path: str, told: object) -> Delays:
-    if not isinstance(told, list) or not told:
-        raise BadFit(f"{path}: a list of delays in ms, or of parts with their shares")
-    if not isinstance(told[0], dict):
-        return Samples(tuple(_number(path, each, zero_allowed=True) for each in told))
-    parts = tuple(_part(f"{path}[{at}]", each) for at, each in enumerate(told))
+def _parse_delays(path: str, value: object) -> Delays:
+    if not isinstance(value, list) or not value:
+        raise BadFit(f"{path}: expected a list of delays in ms, or of parts with their shares")
+    if not isinstance(value[0], dict):
+        return Samples(tuple(_parse_number(path, each, zero_allowed=True) for each in value))
+    parts = tuple(_parse_component(f"{path}[{at}]", each) for at, each in enumerate(value))
     shares = sum(part.share for part in parts)
-    if abs(shares - 1) > SHARES_DIFFER:
-        raise BadFit(f"{path}: the shares are {shares:g} together, not 1")
+    if abs(shares - 1) > SHARE_TOLERANCE:
+        raise BadFit(f"{path}: the shares sum to {shares:g}, not 1")
     return Mixture(parts)
 
 
-def _part(path: str, told: object) -> Pareto | Exponential:
-    match told:
+def _parse_component(path: str, value: object) -> Pareto | Exponential:
+    match value:
         case {"share": share, "pareto": [least_ms, shape], **rest} if not rest:
-            return Pareto(*[_number(path, each) for each in (share, least_ms, shape)])
+            return Pareto(*[_parse_number(path, each) for each in (share, least_ms, shape)])
         case {"share": share, "exponential": rate, **rest} if not rest:
-            return Exponential(_number(path, share), _number(path, rate))
-    raise BadFit(f"{path}: a share with `pareto: [least_ms, shape]` or `exponential: rate`")
+            return Exponential(_parse_number(path, share), _parse_number(path, rate))
+    raise BadFit(f"{path}: expected a share with `pareto: [least_ms, shape]` or `exponential: rate`")
 
 
-def _number(path: str, told: Any, *, zero_allowed: bool = False) -> float:
-    if isinstance(told, str):
-        raise BadFit(f"{path}: {told!r} is text; write a number without quotes or units")
-    is_number = isinstance(told, int | float) and not isinstance(told, bool)
-    if is_number and (0 < told < float("inf") or (zero_allowed and told == 0)):
-        return float(told)
-    raise BadFit(f"{path}: {told!r} is no number above 0")
+def _parse_number(path: str, value: Any, *, zero_allowed: bool = False) -> float:
+    if isinstance(value, str):
+        raise BadFit(f"{path}: {value!r} is text; write a number without quotes or units")
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    if is_number and (0 < value < float("inf") or (zero_allowed and value == 0)):
+        return float(value)
+    raise BadFit(f"{path}: {value!r} is not a positive number")

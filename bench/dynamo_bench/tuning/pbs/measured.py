@@ -1,10 +1,4 @@
-"""What a running cluster knows of its own delays, as the model wants it.
-
-    seeds ─▶ status: members, ring, where each serves its metrics
-          ─▶ /metrics of each: journeys from every peer · arrival of a write until it is durable
-
-The histograms count from the start of each process; what two looks differ by happened in between.
-"""
+"""Builds the model's input from a running cluster's link and storage latency histograms."""
 
 import asyncio
 from collections import defaultdict
@@ -20,24 +14,25 @@ from dynamo_client import connect
 
 LINK_BUCKET = "dynamo_link_journey_seconds_bucket"
 OPERATION_BUCKET = "dynamo_operation_seconds_bucket"
-LEAST = 100
-"""Fewer delays of one kind than this say nothing of its tail, and little of its middle."""
+SAMPLES_MIN = 100
 
 Histograms: TypeAlias = dict[str, dict[float, float]]
-"""By peer, or empty for writes stored here: how many were at or below each bound, in s."""
+"""Cumulative counts by upper bound in seconds, per peer; the key "" holds local write latency."""
 
 
 async def store_at(seeds: str, n: int, seconds: float) -> Store:
-    """The cluster as it is in the next so many seconds (0: as it was since its nodes started), for
-    items with N replicas. Raises CannotMeasure, DynamoError."""
+    """Observe the cluster for `seconds`, or use totals since node start if 0.
+
+    Raises CannotMeasure or DynamoError.
+    """
     async with connect(seeds) as database:
         nodes, ring = (await database.status())["nodes"], database.ring()
     if n > len(nodes):
         raise CannotMeasure(f"{len(nodes)} nodes cannot hold {n} copies")
-    pages = await _pages(nodes)
+    pages = await _scrape_all(nodes)
     if seconds:
         await asyncio.sleep(seconds)
-        later = await _pages(nodes)
+        later = await _scrape_all(nodes)
         pages = {name: since(pages[name], later[name]) for name in nodes}
     ring = ring.at(ring.epoch, max(n, ring.n_max))
     owners = [ring.preference_list(PartitionId(at), n) for at in range(ring.partitions)]
@@ -45,64 +40,67 @@ async def store_at(seeds: str, n: int, seconds: float) -> Store:
 
 
 def store_of(pages: Mapping[str, Histograms], owners: Sequence[Sequence[str]]) -> Store:
-    """The same from what each node has noted. Raises CannotMeasure if one has noted too little."""
+    """Raises CannotMeasure if any histogram has too few samples."""
     number = {name: at for at, name in enumerate(pages)}
     return Store(
         [[number[name] for name in replicas] for replicas in owners],
         [
             [
-                Samples((0.0,)) if to == sender else _delays(seen, sender, f"{sender} to {to}")
-                for to, seen in pages.items()
+                Samples((0.0,))
+                if to == sender
+                else _to_buckets(buckets, sender, f"{sender} to {to}")
+                for to, buckets in pages.items()
             ]
             for sender in pages
         ],
-        [_delays(seen, "", f"arrival to disk on {name}") for name, seen in pages.items()],
+        [_to_buckets(buckets, "", f"arrival to disk on {name}") for name, buckets in pages.items()],
     )
 
 
 def histograms(text: str) -> Histograms:
-    """What a page of metrics says of delays."""
-    found: Histograms = defaultdict(dict)
+    parsed: Histograms = defaultdict(dict)
     for sample in parse_samples(text, lambda line: LINK_BUCKET in line or '"replica_put"' in line):
         labels = sample.labels
         if sample.name == LINK_BUCKET:
-            found[labels["peer"]][float(labels["le"])] = sample.value
+            parsed[labels["peer"]][float(labels["le"])] = sample.value
         elif sample.name == OPERATION_BUCKET and labels["outcome"] == "ok":
-            found[""][float(labels["le"])] = sample.value
-    return found
+            parsed[""][float(labels["le"])] = sample.value
+    return parsed
 
 
-async def _pages(nodes: Mapping[str, Mapping[str, object]]) -> dict[str, Histograms]:
-    pages = await asyncio.gather(*(_histograms(name, told) for name, told in nodes.items()))
+async def _scrape_all(nodes: Mapping[str, Mapping[str, object]]) -> dict[str, Histograms]:
+    pages = await asyncio.gather(*(_scrape(name, status) for name, status in nodes.items()))
     return dict(zip(nodes, pages, strict=True))
 
 
-async def _histograms(name: str, told: Mapping[str, object]) -> Histograms:
-    host, _, _ = str(told["address"]).rpartition(":")
-    port = told.get("metrics_port")
+async def _scrape(name: str, status: Mapping[str, object]) -> Histograms:
+    host, _, _ = str(status["address"]).rpartition(":")
+    port = status.get("metrics_port")
     text = await page(host.strip("[]"), port, "/metrics") if isinstance(port, int) else None
     if text is None:
-        raise CannotMeasure(f"{name} shows no metrics at {host}:{port}")
+        raise CannotMeasure(f"{name} does not serve metrics at {host}:{port}")
     return histograms(text)
 
 
 def since(before: Histograms, after: Histograms) -> Histograms:
-    """What was noted between two looks."""
     return {
-        which: {bound: count - before.get(which, {}).get(bound, 0) for bound, count in seen.items()}
-        for which, seen in after.items()
+        peer: {
+            bound: count - before.get(peer, {}).get(bound, 0) for bound, count in buckets.items()
+        }
+        for peer, buckets in after.items()
     }
 
 
-def _delays(seen: Histograms, which: str, way: str) -> Buckets:
-    below = seen.get(which, {})
+def _to_buckets(buckets: Histograms, peer: str, label: str) -> Buckets:
+    cumulative = buckets.get(peer, {})
     counts = [
-        now - before for now, before in zip(below.values(), (0, *below.values()), strict=False)
+        now - before
+        for now, before in zip(cumulative.values(), (0, *cumulative.values()), strict=False)
     ]
-    if sum(counts) < LEAST:
+    if sum(counts) < SAMPLES_MIN:
         raise CannotMeasure(
-            f"only {sum(counts):.0f} delays are known of {way}, fewer than {LEAST}: "
-            "let the cluster work a while (`dynamo-bench run`)"
+            f"only {sum(counts):.0f} delay samples for {label}, fewer than {SAMPLES_MIN}: "
+            "generate some load first (`dynamo-bench run`)"
         )
-    *bounds_ms, _ = (bound * 1000 for bound in below)
+    *bounds_ms, _ = (bound * 1000 for bound in cumulative)
     return Buckets((*bounds_ms, 2 * bounds_ms[-1]), tuple(counts))

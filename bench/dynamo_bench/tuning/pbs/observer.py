@@ -1,17 +1,13 @@
-"""Measures staleness: writes, and asks every owner for each write as it grows older.
+"""Measures staleness by reading each write through every owner as it ages.
 
-    put through one owner ─▶ acknowledged ── t ──▶ asked for through each owner: there, or missed
+Coordinators are chosen uniformly among the owners, as the model assumes. Reads that are due
+together go to each node in one frame: R = 1 as replica reads, larger R as coordinated gets.
 
-A client that chooses who coordinates, all owners alike, as dynamo_bench.tuning.pbs.store has it. What is
-of age at one moment is asked for in one frame to each node: with R=1 as clients do that read by
-themselves, one replica's records; with a larger R by gets that the node coordinates.
+A read's age is the difference of two node timestamps on the same machine: those of the write
+acknowledgement and of the replica response. Client delays therefore do not distort it.
 
-t lies between two stamps of nodes, by the clock of one machine: of the frame that acknowledged the
-write, and of the one that brought the records, which leaves as soon as the question is there.
-Neither a late client nor a busy node makes t wrong.
-
-An item may be written several times, each as soon as the one before is acknowledged and through the
-next owner, and is asked for after the last: so it is seen how many versions readers are behind.
+An item may be written several times in a row, through successive owners, to measure how many
+versions behind a read is.
 """
 
 import asyncio
@@ -41,41 +37,36 @@ from dynamo.types import ItemKey, TableId
 from dynamo.wire import Message
 from dynamo.wire.link import KIND_GOODBYE
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_bench.tuning.pbs.line import Line
+from dynamo_bench.tuning.pbs.conn import Line
 
 DEADLINE_MS = 5000
 UNANSWERED_MAX = 2000
-"""Operations; beyond it the machine is behind, and no more is written until it has caught up."""
+"""Writes are skipped while this many operations are outstanding."""
 FAILED_SHARE = 0.001
-"""Of all operations: beyond it the cluster was not well, and the measure says nothing."""
+"""A higher failure rate invalidates the measurement."""
 
 Seen: TypeAlias = dict[tuple[int, int], list[tuple[int, float, int]]]
-"""By R and W, of each read: between which ages it was meant to begin, how many ms after the
-acknowledgement it did, and how many versions it was behind; who finds nothing is behind by all."""
+"""By (R, W), per read: age bucket, actual age in ms, and versions behind."""
 
 
 class Schedule(NamedTuple):
-    """When what is asked."""
-
     writes_per_s: float
-    """Items."""
+    """New items per second."""
     seconds: float
     ages_ms: Sequence[float]
-    """Each item is asked for once between every two neighbours of these."""
+    """Bucket boundaries; each item is read once per bucket."""
     quorums: Mapping[int, Sequence[int]]
-    """The Ws of the writes, in turn, and for each the Rs of its reads."""
+    """The R values to read with, for each W."""
     quorums_one_in: int
-    """Of so many times that an item is of age, it is asked for once with R above 1: that costs
-    more."""
+    """Only one in this many probes also uses R > 1, which is more expensive."""
     versions: int = 1
-    """Of each item."""
+    """Writes per item."""
     tick_s: float = 0.01
-    """So often questions go out. Raising it: fewer, longer frames; lowering it: the reverse, and
-    more reads at the ages below it."""
+    """Probe interval. Raising it sends fewer, larger frames; lowering it resolves smaller ages."""
 
 
-class Written(NamedTuple):
-    """An item whose last version was acknowledged at that moment of the nodes' clock."""
+class ProbeItem(NamedTuple):
+    """A probed item. `acknowledged_ms` is by the nodes' clock."""
 
     item: ItemKey
     key: bytes
@@ -84,128 +75,119 @@ class Written(NamedTuple):
     version: int = 1
     acknowledged_ms: float = 0.0
     step: int = 0
-    """Between which ages it is asked for. Not when the answer comes says that: the owner that has
-    just written answers later than others, and would be missing among the youngest reads."""
+    """The scheduled age bucket. Bucketing by response time would bias the youngest bucket, because
+    the owner that just wrote responds later."""
 
 
-class Question(NamedTuple):
-    """What one node was asked in one message."""
-
-    writes: Sequence[Written]
+class PendingRead(NamedTuple):
+    writes: Sequence[ProbeItem]
     r: int
     began_ms: list[float]
-    """Of the frame that it was in; empty until the records are here."""
+    """Shared by all reads of a frame; filled in when the replica response arrives."""
 
 
 class Observer:
-    """One measurement of a table."""
-
     def __init__(
         self, table: TableId, n: int, ring: Ring, schedule: Schedule, random: Random
     ) -> None:
-        """`n`: the table's."""
         self._table, self._n, self._ring = table, n, ring
         self._schedule, self._random = schedule, random
         self._clock, self._numbers = HybridClock(0), count(1)
-        self._lines: dict[str, Line] = {}
-        self._puts: dict[int, Written] = {}
-        self._asked: dict[int, Question] = {}
-        self._due: list[tuple[float, int, Written]] = []
-        """When which item is to be asked for next; the numbers only keep items from comparing."""
-        self._seen: Seen = defaultdict(list)
-        self._refused = 0
-        self._failed: Message | None = None
-        """The first refusal, or why a node hung up."""
+        self._connections: dict[str, Line] = {}
+        self._puts: dict[int, ProbeItem] = {}
+        self._reads: dict[int, PendingRead] = {}
+        self._due: list[tuple[float, int, ProbeItem]] = []
+        """A heap of (due time in ms, tie breaker, item)."""
+        self._observations: Seen = defaultdict(list)
+        self._failure_count = 0
+        self._first_failure: Message | None = None
+        """The first failure or goodbye message."""
 
-    async def observe(self, places: Mapping[str, tuple[str, int]]) -> Seen:
-        """Measure through the nodes that listen there, by their names. Raises OSError."""
+    async def observe(self, addresses: Mapping[str, tuple[str, int]]) -> Seen:
+        """Run the schedule against nodes given as name -> (host, port). Raises OSError."""
         loop = asyncio.get_running_loop()
         try:
-            for name, (host, port) in places.items():
-                line = self._lines[name] = Line(self._received)
-                await loop.create_connection(lambda line=line: line, host, port)  # type: ignore[misc]
-            await self._go(loop.time())
+            for name, (host, port) in addresses.items():
+                conn = self._connections[name] = Line(self._received)
+                await loop.create_connection(lambda conn=conn: conn, host, port)  # type: ignore[misc]
+            await self._run(loop.time())
         finally:
-            for line in self._lines.values():
-                line.close()
-        return dict(self._seen)
+            for conn in self._connections.values():
+                conn.close()
+        return dict(self._observations)
 
     def check(self) -> None:
-        """Raise CannotMeasure if more operations failed than in a cluster that is well."""
-        lost = self._refused + len(self._puts) + len(self._asked)
-        answered = sum(map(len, self._seen.values()))
+        """Raise CannotMeasure if too many operations failed."""
+        lost = self._failure_count + len(self._puts) + len(self._reads)
+        answered = sum(map(len, self._observations.values()))
         if lost > answered * FAILED_SHARE:
-            why = f": {self._failed}" if self._failed else ""
+            why = f": {self._first_failure}" if self._first_failure else ""
             raise CannotMeasure(f"{lost} operations failed, {answered} did not{why}")
 
-    async def _go(self, begin_s: float) -> None:
-        """Write by the clock, ask for what is of age; at the end wait for the last answers."""
+    async def _run(self, begin_s: float) -> None:
         schedule, loop, written = self._schedule, asyncio.get_running_loop(), 0
-        while self._is_whole and (passed_s := loop.time() - begin_s) < schedule.seconds:
+        while self._is_connected and (passed_s := loop.time() - begin_s) < schedule.seconds:
             while written < passed_s * schedule.writes_per_s:
-                if len(self._asked) + len(self._puts) < UNANSWERED_MAX:
+                if len(self._reads) + len(self._puts) < UNANSWERED_MAX:
                     self._write(written)
                 written += 1
-            self._ask()
+            self._send_due_reads()
             await asyncio.sleep(schedule.tick_s)
         with suppress(TimeoutError):
             async with asyncio.timeout(DEADLINE_MS / 1000):
-                while self._is_whole and (self._due or self._puts or self._asked):
-                    self._ask()
+                while self._is_connected and (self._due or self._puts or self._reads):
+                    self._send_due_reads()
                     await asyncio.sleep(schedule.tick_s)
 
     @property
-    def _is_whole(self) -> bool:
-        """Whether no node has hung up."""
-        return not any(line.is_lost for line in self._lines.values())
+    def _is_connected(self) -> bool:
+        return not any(conn.is_lost for conn in self._connections.values())
 
     def _write(self, number: int) -> None:
-        """An item, through each owner in turn, and with each W."""
+        """Write a new item, rotating through owners and W values."""
         key, ws = b"%d" % number, list(self._schedule.quorums)
         partition = partition_of(token_of(self._table, key), self._ring.partitions)
         names = self._ring.preference_list(partition, self._n)
-        owners = [self._lines[name] for name in names if name in self._lines]
+        owners = [self._connections[name] for name in names if name in self._connections]
         if owners:
             w = ws[number // len(owners) % len(ws)]
             item = item_key(partition, self._table, key, b"")
-            self._put(Written(item, key, w, owners), None)
+            self._put(ProbeItem(item, key, w, owners), None)
 
-    def _put(self, written: Written, context: bytes | None) -> None:
-        """Its next version."""
+    def _put(self, written: ProbeItem, context: bytes | None) -> None:
         id, version = next(self._numbers), written.version
         self._puts[id] = written
-        where = (self._ring.epoch, self._table, written.key, b"")
+        target = (self._ring.epoch, self._table, written.key, b"")
         operation = operation_id(self._clock.next(time.time_ns() // 1_000_000), 1, id)
-        put = Put(PUT, id, DEADLINE_MS, *where, context, b"%d" % version, operation, written.w)
+        put = Put(PUT, id, DEADLINE_MS, *target, context, b"%d" % version, operation, written.w)
         written.owners[(int(written.key) + version) % len(written.owners)].send([put])
 
-    def _ask(self) -> None:
-        """Ask all owners for what is of age, in one frame to each node."""
-        now_ms, due = time.monotonic() * 1000, list[Written]()
+    def _send_due_reads(self) -> None:
+        now_ms, due = time.monotonic() * 1000, list[ProbeItem]()
         while self._due and self._due[0][0] <= now_ms and len(due) < ITEMS_AT_ONCE_MAX:
             due.append(heappop(self._due)[2])
         if not due:
             return
         quorums, one_in = self._schedule.quorums, self._schedule.quorums_one_in
-        rare = [each for each in due if not self._random.randrange(one_in)]
-        for line in self._lines.values():
-            mine, began_ms = [each for each in due if line in each.owners], list[float]()
-            if not mine:
+        sampled = [each for each in due if not self._random.randrange(one_in)]
+        for conn in self._connections.values():
+            owned, began_ms = [each for each in due if conn in each.owners], list[float]()
+            if not owned:
                 continue
-            id = self._question(mine, 1, began_ms)  # also where no R is 1: it tells when all began
-            items = tuple(each.item for each in mine)
+            id = self._register_read(owned, 1, began_ms)  # always sent, for its timestamp
+            items = tuple(each.item for each in owned)
             messages: list[Message] = [ReplicaGets(REPLICA_GETS, id, 0, items)]
-            for written in rare:
-                where = (self._ring.epoch, self._table, written.key, b"")
-                for r in quorums[written.w] if line in written.owners else ():
+            for written in sampled:
+                target = (self._ring.epoch, self._table, written.key, b"")
+                for r in quorums[written.w] if conn in written.owners else ():
                     if r > 1:
-                        id = self._question([written], r, began_ms)
-                        messages.append(Get(GET, id, DEADLINE_MS, *where, r))
-            line.send(messages)
+                        id = self._register_read([written], r, began_ms)
+                        messages.append(Get(GET, id, DEADLINE_MS, *target, r))
+            conn.send(messages)
 
-    def _question(self, writes: Sequence[Written], r: int, began_ms: list[float]) -> int:
+    def _register_read(self, writes: Sequence[ProbeItem], r: int, began_ms: list[float]) -> int:
         id = next(self._numbers)
-        self._asked[id] = Question(writes, r, began_ms)
+        self._reads[id] = PendingRead(writes, r, began_ms)
         return id
 
     def _received(self, message: Message, sent_ms: float) -> None:
@@ -215,37 +197,34 @@ class Observer:
             if written.version < self._schedule.versions:
                 self._put(written._replace(version=written.version + 1), message[2])
             else:
-                self._acknowledged(written._replace(acknowledged_ms=sent_ms))
+                self._schedule_reads(written._replace(acknowledged_ms=sent_ms))
         elif kind == REPLICA_RECORDS:
-            question, refused = self._asked.pop(message[1]), message[3]
-            question.began_ms.append(sent_ms)
-            for place, (written, record) in enumerate(
-                zip(question.writes, message[2], strict=True)
-            ):
-                if place not in refused and 1 in self._schedule.quorums[written.w]:
-                    self._note(written, 1, sent_ms, self._version(record))
+            pending, refused = self._reads.pop(message[1]), message[3]
+            pending.began_ms.append(sent_ms)
+            for index, (written, record) in enumerate(zip(pending.writes, message[2], strict=True)):
+                if index not in refused and 1 in self._schedule.quorums[written.w]:
+                    self._record(written, 1, sent_ms, self._version(record))
         elif kind == GET_DONE:
-            (written,), r, (began_ms,) = self._asked.pop(message[1])
-            self._note(written, r, began_ms, max(map(int, message[2]), default=0))
+            (written,), r, (began_ms,) = self._reads.pop(message[1])
+            self._record(written, r, began_ms, max(map(int, message[2]), default=0))
         elif kind in (FAILED, KIND_GOODBYE):
-            self._failed = self._failed or message
+            self._first_failure = self._first_failure or message
             if kind == FAILED:
-                self._refused += 1
+                self._failure_count += 1
                 self._puts.pop(message[1], None)
-                self._asked.pop(message[1], None)
+                self._reads.pop(message[1], None)
 
     def _version(self, record: bytes | None) -> int:
-        """The newest in a replica's record; 0: it has none."""
+        """Return the newest version in a record, or 0."""
         if record is None or self._schedule.versions == 1:
             return int(record is not None)
         return max(map(int, payloads_of(decode_record(record), "siblings")), default=0)
 
-    def _acknowledged(self, written: Written) -> None:
-        """It is to be asked for at each age."""
+    def _schedule_reads(self, written: ProbeItem) -> None:
         for step, ages_ms in enumerate(pairwise(self._schedule.ages_ms)):
             due_ms = written.acknowledged_ms + self._random.uniform(*ages_ms)
             heappush(self._due, (due_ms, next(self._numbers), written._replace(step=step)))
 
-    def _note(self, written: Written, r: int, began_ms: float, version: int) -> None:
+    def _record(self, written: ProbeItem, r: int, began_ms: float, version: int) -> None:
         t_ms = began_ms - written.acknowledged_ms
-        self._seen[r, written.w].append((written.step, t_ms, written.version - version))
+        self._observations[r, written.w].append((written.step, t_ms, written.version - version))

@@ -1,10 +1,7 @@
-"""Holds the model against a cluster in which messages take long, and each its own time.
+"""Validates the model against a cluster with exponentially distributed message delays.
 
-    n1 ◀─ exponential delays ─▶ n2     readers ask for each write as it ages ─▶ share that misses it
-    what the nodes noted of their journeys meanwhile ─▶ model ─▶ share expected of the same reads
-
-Nothing else brings writes to replicas: no hedges, no repair, no comparisons. Nodes keep their data
-in memory. What a busy machine adds to the delays is in what nodes note, as it is in production.
+Hedging, read repair and anti-entropy are off and data stays in memory. The model is fed the delays
+that the nodes measured, so it includes any added by a busy machine.
 """
 
 import asyncio
@@ -31,14 +28,11 @@ from dynamo_bench.tuning.pbs.wars import Trials
 from dynamo_client import connect
 
 RMSE_MAX = 0.02
-"""Beyond it the model does not hold."""
 STEPS, SPAN = 10, 4
-"""At so many ages each write is asked for, up to so many mean delays: then 1 read in 80 misses it
-with R=1 and W=1."""
+"""Age buckets, and their range in mean delays. At that age 1 in 80 reads is stale at R = W = 1."""
 WRITES_PER_S = 240
 QUORUMS_ONE_IN = 5
-"""Of so many times that a write is asked for with R=1, once also with larger R. Raising the first,
-lowering the second: less chance in the figures, and more load, which adds delays of its own."""
+"""More writes or quorum reads reduce sampling noise, but their load adds delay."""
 TRIALS = 500_000
 NEVER_MS = 1_000_000_000
 TIMING = {
@@ -51,19 +45,16 @@ TIMING = {
 
 
 class Plan(NamedTuple):
-    """What is measured."""
-
     n: int
     """Nodes, and replicas of each item."""
     mean_ms: float
-    """Of the delay of every message between two nodes."""
+    """Mean delay of a message between nodes."""
     seconds: float
     trials: int
     seed: int
 
     @property
     def schedule(self) -> Schedule:
-        """When what is written and read."""
         ages_ms = [SPAN * self.mean_ms * step / STEPS for step in range(STEPS + 1)]
         quorums = {w: range(1, self.n - w + 1) for w in range(1, self.n)}
         return Schedule(WRITES_PER_S, self.seconds, ages_ms, quorums, QUORUMS_ONE_IN)
@@ -74,17 +65,16 @@ async def verify(plan: Plan, tell: Callable[[str], None]) -> list[Curve]:
     directory = Path(tempfile.mkdtemp(prefix="dynamo-bench-"))
     try:
         async with AsyncExitStack() as stack:
-            seen, noted = await _measured(stack, directory, plan, tell)
+            observations, cluster_model = await _measure(stack, directory, plan, tell)
     finally:
         await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
-    model = store_trials(noted, plan.trials, np.random.default_rng(plan.seed))
-    return curves(seen, model)
+    model = store_trials(cluster_model, plan.trials, np.random.default_rng(plan.seed))
+    return curves(observations, model)
 
 
-async def _measured(
+async def _measure(
     stack: AsyncExitStack, directory: Path, plan: Plan, tell: Callable[[str], None]
 ) -> tuple[Seen, Store]:
-    """What readers saw, and what the nodes noted meanwhile."""
     tell(f"starting {plan.n} nodes")
     table = {"id": 1, "n": plan.n, "r": 1, "w": 1, "conflict_rule": "siblings", "sloppy": False}
     shapings = dict.fromkeys(named(plan.n), Shaping(scatter_ms=plan.mean_ms))
@@ -95,25 +85,25 @@ async def _measured(
         ring = database.ring()
     tell(f"writing and reading for {plan.seconds:.0f} s")
     observer = Observer(TableId(1), plan.n, ring, plan.schedule, Random(plan.seed))
-    seen, noted = await both(
-        observer.observe(shaped.places), store_at(shaped.seeds, plan.n, plan.seconds)
+    observations, cluster_model = await both(
+        observer.observe(shaped.listeners), store_at(shaped.seeds, plan.n, plan.seconds)
     )
     observer.check()
-    return seen, noted
+    return observations, cluster_model
 
 
-def curves(seen: Seen, model: Trials | None) -> list[Curve]:
-    """What was seen at each age, beside what the model expects of reads that began just then."""
-    found = []
-    for (r, w), reads in sorted(seen.items()):
-        of_step, ages, behind = map(np.array, zip(*reads, strict=True))
+def curves(observations: Seen, model: Trials | None) -> list[Curve]:
+    """Aggregate reads by age bucket, with the model's prediction for the same ages."""
+    results = []
+    for (r, w), reads in sorted(observations.items()):
+        buckets, ages, behind = map(np.array, zip(*reads, strict=True))
         shares = [ages, behind > 0]
         if model is not None:
             shares.append(model.stale_shares(r, w, ages))
         steps = [
-            Step(*[float(each[of_step == step].mean()) for each in shares])
-            for step in np.unique(of_step)
+            Step(*[float(each[buckets == step].mean()) for each in shares])
+            for step in np.unique(buckets)
         ]
         versions = np.bincount(behind) / len(reads)
-        found.append(Curve(r, w, len(reads), steps, versions.tolist()))
-    return found
+        results.append(Curve(r, w, len(reads), steps, versions.tolist()))
+    return results

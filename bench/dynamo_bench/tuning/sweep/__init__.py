@@ -1,6 +1,4 @@
-"""Every N, R and W of a grid, under several loads and in all weathers, each on a fresh cluster.
+"""Benchmarks a grid of N, R, W, workloads, faults and delays, each point on a fresh cluster.
 
-    grid ─▶ point ─▶ nodes that shape their links ─▶ load and observer at once ─▶ `Cell`, a file
-
-A directory holds the cells that are measured; who goes on with it measures only the others.
+Each result is one file, so an interrupted sweep resumes with the missing points.
 """

@@ -1,4 +1,4 @@
-"""One cell: a fresh cluster, shaped, under load, and watched for stale reads meanwhile."""
+"""Measures the latency, staleness and capacity of one sweep point on a fresh cluster."""
 
 import asyncio
 from functools import partial
@@ -28,43 +28,42 @@ from dynamo_client import connect
 
 TABLE = "load"
 AGES_MS = (0, 2, 5, 10, 20, 50, 100, 200, 400)
-WATCHED_PER_S = 25.0
-"""Items written for the observer, and asked for at each age through each owner."""
-SELDOM = 8
-"""Where R + W > N no read should miss a write: so many times fewer are asked."""
+PROBES_PER_S = 25.0
+"""Items written per second to probe staleness."""
+OVERLAP_SAMPLE_EVERY = 8
+"""With R + W > N no stale reads are expected, so only one in this many probes is sent."""
 FILL_IN_FLIGHT = 500
-"""Many, for the zones are apart already when the items are written."""
+"""High, because inter-zone delays already apply during the fill."""
 TICK_S = 0.002
 TRIALS = 100_000
 FAR_MS = 5.0
-"""Zones this far apart have the timing of `wan`."""
+"""Larger delays select the `wan` timing preset."""
 
 
 class Wanted(NamedTuple):
-    """What is the same in all cells."""
+    """Settings shared by all points."""
 
     nodes: int
     load: Plan
-    """Its workload is the point's."""
+    """Each point overrides the workload."""
     sloppy: bool
     durability: Durability
     directory: Path | None
-    """Where the nodes keep their data for as long as a cell takes."""
 
 
-async def measured(point: Point, wanted: Wanted) -> Cell:
+async def measured(point: Point, options: Wanted) -> Cell:
     """Raises CannotMeasure, BadDelays, DynamoError, OSError."""
     matrix = matrix_called(point.delays)
     is_far = max(map(max, matrix)) > FAR_MS
     timing = "wan" if is_far else "local"
-    load = wanted.load._replace(workload=point.workload, table=TABLE, warm_up_s=WARM_UP_S)
-    table = {"id": 1, "n": point.n, "r": point.r, "w": point.w, "sloppy": wanted.sloppy}
-    nodes, cut = shapings(named(wanted.nodes), point.fault, matrix), point.fault == "zone-cut"
-    with TemporaryDirectory(prefix="dynamo-bench-", dir=wanted.directory) as place:
-        directory = Path(place)
+    load = options.load._replace(workload=point.workload, table=TABLE, warm_up_s=WARM_UP_S)
+    table = {"id": 1, "n": point.n, "r": point.r, "w": point.w, "sloppy": options.sloppy}
+    nodes, cut = shapings(named(options.nodes), point.fault, matrix), point.fault == "zone-cut"
+    with TemporaryDirectory(prefix="dynamo-bench-", dir=options.directory) as scratch:
+        directory = Path(scratch)
         async with (
             shaped_cluster(
-                directory, nodes, {TABLE: table}, wanted.durability, timing, can_be_cut=cut
+                directory, nodes, {TABLE: table}, options.durability, timing, can_be_cut=cut
             ) as shaped,
             Driver(shaped.seeds, load, directory) as driver,
         ):
@@ -75,40 +74,51 @@ async def measured(point: Point, wanted: Wanted) -> Cell:
             observer = Observer(TableId(1), point.n, ring, schedule, Random(load.seed))
             await strike(shaped, point.fault)
             setup = Setup(
-                *(wanted.nodes, point.n, point.r, point.w, wanted.sloppy, wanted.durability),
-                *(point.fault, Path(point.delays).stem),
+                nodes=options.nodes,
+                n=point.n,
+                r=point.r,
+                w=point.w,
+                sloppy=options.sloppy,
+                durability=options.durability,
+                fault=point.fault,
+                delays=Path(point.delays).stem,
             )
-            cell, (seen, noted) = await both(
-                driver.measure(setup), _watched(shaped, observer, point, schedule)
+            cell, (observations, cluster_model) = await both(
+                driver.measure(setup), _observe(shaped, observer, point, schedule)
             )
-            # Not meanwhile: to draw them takes a core for as long as a hundredth of the operations.
-            model = noted and store_trials(noted, TRIALS, np.random.default_rng(1))
-            curve = next(iter(curves(seen, model)), None)
+            # Simulate afterwards: the CPU time would distort the measured p99.
+            model = cluster_model and store_trials(cluster_model, TRIALS, np.random.default_rng(1))
+            curve = next(iter(curves(observations, model)), None)
             ladder = await climbed(partial(driver.rung, RUNG_WARM_UP_S, RUNG_S), is_far=is_far)
-            most = max(rung.ops_per_s for rung in ladder)
-            return cell._replace(curve=curve, capacity_per_s=most, ladder=ladder)
+            peak = max(rung.ops_per_s for rung in ladder)
+            return cell._replace(curve=curve, capacity_per_s=peak, ladder=ladder)
 
 
 def _schedule(point: Point, seconds: float) -> Schedule:
-    """One R and W."""
-    one_in = 1 if point.r + point.w <= point.n else SELDOM
+    one_in = 1 if point.r + point.w <= point.n else OVERLAP_SAMPLE_EVERY
     quorums = {point.w: (point.r,)}
-    return Schedule(WATCHED_PER_S, seconds, AGES_MS, quorums, one_in, VERSIONS, TICK_S)
+    return Schedule(PROBES_PER_S, seconds, AGES_MS, quorums, one_in, VERSIONS, TICK_S)
 
 
-async def _watched(
+async def _observe(
     shaped: Shaped, observer: Observer, point: Point, schedule: Schedule
 ) -> tuple[Seen, Store | None]:
-    """How stale reads are, and what the nodes have noted meanwhile for a model of that."""
-    hurt = hurt_by(point.fault, shaped.nodes.names)
-    places = {name: place for name, place in shaped.places.items() if name not in hurt}
+    unreachable = hurt_by(point.fault, shaped.nodes.names)
+    listeners = {
+        name: address for name, address in shaped.listeners.items() if name not in unreachable
+    }
     await asyncio.sleep(WARM_UP_S)
-    return await both(observer.observe(places), _noted(shaped, point, schedule.seconds, bool(hurt)))
+    return await both(
+        observer.observe(listeners),
+        _model_cluster(shaped, point, schedule.seconds, bool(unreachable)),
+    )
 
 
-async def _noted(shaped: Shaped, point: Point, seconds: float, is_hurt: bool) -> Store | None:
-    """None: the model knows no dead nodes, or the nodes have noted too little."""
-    if is_hurt:
+async def _model_cluster(
+    shaped: Shaped, point: Point, seconds: float, has_outage: bool
+) -> Store | None:
+    """Return None if nodes are unreachable (not modelled) or have too few samples."""
+    if has_outage:
         return None
     try:
         return await store_at(shaped.seeds, point.n, seconds)

@@ -1,16 +1,12 @@
-"""What is wrong while a cell is measured, and how far apart the zones are.
+"""The faults and inter-zone delays of a sweep.
 
-    none        nothing
-    node-down   one node is dead
-    slow-node   all that goes to and from one node is late
-    lossy       one in a thousand pieces between nodes is lost, and sent again
-    zone-cut    one zone hears neither the others nor clients
+    node-down   the last node is killed
+    slow-node   all traffic of the last node is delayed
+    lossy       0.1 % of transmissions between nodes are lost and resent
+    zone-cut    the last node's zone is isolated from peers and clients
 
-It is so from before the warm-up on: how long a cluster takes to notice, `dynamo-bench chaos` tells.
-Whoever is hurt is the last node, or its zone. Clients are beside the first.
-
-What is late or lost is the nodes' own shaping, from their start. A death and a cut come when the
-items are written.
+Clients are in the first zone. Delay and loss use the nodes' own shaping from startup; kills and
+partitions follow the fill. All precede the warm-up, so detection time is not measured.
 """
 
 from collections.abc import Mapping, Sequence
@@ -31,38 +27,36 @@ LOST_SHARE = 0.001
 DELAY_MS_MAX = 1000
 
 Matrix: TypeAlias = Sequence[Sequence[float]]
-"""One-way delays in ms: from each zone (row) to each."""
+"""One-way delays in ms, indexed [from zone][to zone]."""
 DELAYS: Mapping[str, Matrix] = {
     "none": [[0] * ZONES] * ZONES,
     "wan": [[0, 35, 40], [35, 0, 70], [40, 70, 0]],
 }
-"""`wan`: the east and the west of a continent, and one beyond the ocean of the first."""
+"""`wan` models both coasts of a continent and one overseas zone."""
 
 
 class BadDelays(ValueError):
-    """A file that says no delays; the message says what it must be."""
+    """A delay matrix is unreadable or invalid."""
 
 
 def matrix_called(name: str) -> Matrix:
-    """Delays by their name, or those of a file: YAML, as many rows of as many numbers as there are
-    zones. Raises BadDelays."""
+    """Return a built-in matrix, or read one from a YAML file. Raises BadDelays."""
     if name in DELAYS:
         return DELAYS[name]
-    wanted = f"{name} must be one of {', '.join(DELAYS)}, or a file with {ZONES} rows of {ZONES} ms"
+    usage = f"{name} must be one of {', '.join(DELAYS)}, or a file with {ZONES} rows of {ZONES} ms"
     try:
         rows = read_yaml(Path(name))
-        found = [[float(each) for each in row] for row in rows]
+        matrix = [[float(each) for each in row] for row in rows]
     except (OSError, TypeError, ValueError, OverflowError) as error:
-        raise BadDelays(f"{wanted}: {error}") from None
-    if [len(row) for row in found] != [ZONES] * ZONES:
-        raise BadDelays(wanted)
-    if not all(0 <= each <= DELAY_MS_MAX for row in found for each in row):
-        raise BadDelays(f"{wanted}, each from 0 to {DELAY_MS_MAX}")
-    return found
+        raise BadDelays(f"{usage}: {error}") from None
+    if [len(row) for row in matrix] != [ZONES] * ZONES:
+        raise BadDelays(usage)
+    if not all(0 <= each <= DELAY_MS_MAX for row in matrix for each in row):
+        raise BadDelays(f"{usage}, each from 0 to {DELAY_MS_MAX}")
+    return matrix
 
 
 def hurt_by(fault: Fault, names: Sequence[str]) -> list[str]:
-    """The nodes that clients cannot reach."""
     if fault == "node-down":
         return [names[-1]]
     if fault == "zone-cut":
@@ -71,7 +65,7 @@ def hurt_by(fault: Fault, names: Sequence[str]) -> list[str]:
 
 
 def shapings(names: Sequence[str], fault: Fault, matrix: Matrix) -> dict[str, Shaping]:
-    """How each node delays what it sends. The observer of staleness is beside every one."""
+    """Return each node's shaping. The staleness observer is never delayed."""
     zones = {name: int(zone_of(name)[1:]) - 1 for name in names} | {CLIENTS: 0}
 
     def delay_ms(sender: str, receiver: str) -> float:
@@ -89,14 +83,13 @@ def shapings(names: Sequence[str], fault: Fault, matrix: Matrix) -> dict[str, Sh
 
 
 async def strike(shaped: Shaped, fault: Fault) -> None:
-    """Kill or cut off whom the fault hurts."""
     weather, names = shaped.weather, shaped.nodes.names
     victims = hurt_by(fault, names)
     if fault == "node-down":
         await shaped.nodes.by_name[victims[0]].kill()
     elif fault == "zone-cut":
-        assert weather is not None, "the cluster was made so that it can be cut"
+        assert weather is not None, "zone-cut needs can_be_cut=True"
         others = [name for name in (*names, CLIENTS) if name not in victims]
-        for way in (way for name in victims for way in weather.between(name, others)):
-            way.held = True
+        for link in (link for name in victims for link in weather.between(name, others)):
+            link.held = True
         weather.changed()
