@@ -10,9 +10,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from dynamo_bench.baseline.wire import GET, PUT, Asker
+from dynamo_bench.baseline.wire import GET, PUT, Requester
 from dynamo_bench.harness.concurrency import for_each
-from dynamo_bench.harness.measure import Figures, Operate, Progress, closed_loop
+from dynamo_bench.harness.measure import LatencyStats, Operate, Progress, closed_loop
 
 NODES = 3
 KEY_STRIDE = 7919
@@ -22,7 +22,7 @@ STOP_TIMEOUT_S = 10
 FILL_IN_FLIGHT = 64
 
 
-class Yardstick:
+class BaselineCluster:
     """Three node processes and a connection to each, as a context manager."""
 
     def __init__(
@@ -38,10 +38,10 @@ class Yardstick:
         self._fdatasync = fdatasync
         self._parent = directory
         self._nodes: list[subprocess.Popen[bytes]] = []
-        self._requesters: list[Asker] = []
+        self._requesters: list[Requester] = []
         self._numbers = itertools.count()
 
-    async def __aenter__(self) -> "Yardstick":
+    async def __aenter__(self) -> "BaselineCluster":
         self._path = Path(tempfile.mkdtemp(prefix="yardstick-", dir=self._parent))
         ports = _free_ports(NODES)
         try:
@@ -49,7 +49,7 @@ class Yardstick:
             for node in self._nodes:
                 await asyncio.to_thread(_wait_until_ready, node)
             for port in ports:
-                requester = Asker()
+                requester = Requester()
                 await requester.connect(port)
                 self._requesters.append(requester)
         except BaseException:
@@ -70,7 +70,7 @@ class Yardstick:
 
     async def measure(
         self, workload: str, *, concurrency: int, seconds: float, progress: Progress | None = None
-    ) -> Figures:
+    ) -> LatencyStats:
         """Run a closed loop; `workload` is `put` or `get`."""
         operate = self._operation(workload)
         return await closed_loop([operate] * concurrency, seconds, progress)

@@ -10,42 +10,42 @@ from collections.abc import Callable, Mapping, Sequence
 from statistics import median
 from typing import NamedTuple, Protocol
 
-from dynamo_bench.baseline.load import Reads
-from dynamo_bench.baseline.targets import CELLS, TARGETS, Cell, CellWorkload, Target
-from dynamo_bench.harness.measure import Figures
+from dynamo_bench.baseline.load import ReadMode
+from dynamo_bench.baseline.targets import CASES, TARGETS, BenchCase, CaseWorkload, Target
+from dynamo_bench.harness.measure import LatencyStats
 
 
-class Plan(NamedTuple):
+class ComparePlan(NamedTuple):
     rounds: int = 3
     seconds: float = 10.0
     settle_s: float = 1.0
     """Pause before each measurement, so that the other side's checkpoint can finish."""
 
 
-class Side(Protocol):
+class Measurable(Protocol):
     """The baseline, or a load on a cluster."""
 
     async def measure(
-        self, workload: CellWorkload, *, concurrency: int, seconds: float
-    ) -> Figures: ...
+        self, workload: CaseWorkload, *, concurrency: int, seconds: float
+    ) -> LatencyStats: ...
 
 
 class Rounds(NamedTuple):
     """One measurement per case and round."""
 
-    baseline: Mapping[Cell, Sequence[Figures]]
-    cluster: Mapping[Cell, Mapping[Reads, Sequence[Figures]]]
+    baseline: Mapping[BenchCase, Sequence[LatencyStats]]
+    cluster: Mapping[BenchCase, Mapping[ReadMode, Sequence[LatencyStats]]]
     """By read mode. Puts do not depend on it and are measured under the first only."""
 
 
-class Row(NamedTuple):
+class TargetResult(NamedTuple):
     target: Target
     baseline: float
     cluster: float
     ratio: float
     ratios: list[float]
     """One per round."""
-    reads: Reads
+    reads: ReadMode
     """The faster read mode."""
 
     def as_json(self) -> dict[str, object]:
@@ -65,23 +65,23 @@ class Row(NamedTuple):
 
 
 async def measure_rounds(
-    baseline: Side,
-    loads: Mapping[Reads, Side],
-    plan: Plan,
+    baseline: Measurable,
+    loads: Mapping[ReadMode, Measurable],
+    plan: ComparePlan,
     log: Callable[[str], None],
 ) -> Rounds:
-    baseline_stats: dict[Cell, list[Figures]] = {case: [] for case in CELLS}
-    cluster_stats: dict[Cell, dict[Reads, list[Figures]]] = {
-        case: {reads: [] for reads in _read_modes(case, loads)} for case in CELLS
+    baseline_stats: dict[BenchCase, list[LatencyStats]] = {case: [] for case in CASES}
+    cluster_stats: dict[BenchCase, dict[ReadMode, list[LatencyStats]]] = {
+        case: {reads: [] for reads in _read_modes(case, loads)} for case in CASES
     }
 
-    async def measure(side: Side, case: Cell, label: str) -> Figures:
+    async def measure(side: Measurable, case: BenchCase, label: str) -> LatencyStats:
         log(label)
         await asyncio.sleep(plan.settle_s)
         return await side.measure(case.workload, concurrency=case.concurrency, seconds=plan.seconds)
 
     for number in range(1, plan.rounds + 1):
-        for case in CELLS:
+        for case in CASES:
             label = f"round {number}/{plan.rounds}, {case.workload} × {case.concurrency}"
             baseline_stats[case].append(await measure(baseline, case, f"{label}, baseline"))
             for reads, results in cluster_stats[case].items():
@@ -89,32 +89,32 @@ async def measure_rounds(
     return Rounds(baseline_stats, cluster_stats)
 
 
-def rows(rounds: Rounds, targets: Sequence[Target] = TARGETS) -> list[Row]:
+def build_rows(rounds: Rounds, targets: Sequence[Target] = TARGETS) -> list[TargetResult]:
     """Return one row per target, using the faster read mode."""
     return [_row(rounds, target) for target in targets]
 
 
-def errors(rounds: Rounds) -> dict[str, int]:
+def count_errors(rounds: Rounds) -> dict[str, int]:
     """Count the cluster's failed operations by error kind."""
     total: Counter[str] = Counter()
     for by_mode in rounds.cluster.values():
         for results in by_mode.values():
-            for figures in results:
-                total.update(figures.errors)
+            for stats in results:
+                total.update(stats.errors)
     return dict(total)
 
 
 def as_json(rounds: Rounds) -> dict[str, object]:
     return {
-        "rows": [row.as_json() for row in rows(rounds)],
-        "errors": errors(rounds),
+        "rows": [row.as_json() for row in build_rows(rounds)],
+        "errors": count_errors(rounds),
         "cells": [
             {
                 "workload": case.workload,
                 "concurrency": case.concurrency,
-                "yardstick": [figures.as_json() for figures in rounds.baseline[case]],
+                "yardstick": [stats.as_json() for stats in rounds.baseline[case]],
                 "cluster": {
-                    reads: [figures.as_json() for figures in results]
+                    reads: [stats.as_json() for stats in results]
                     for reads, results in by_mode.items()
                 },
             }
@@ -123,21 +123,21 @@ def as_json(rounds: Rounds) -> dict[str, object]:
     }
 
 
-def _read_modes(case: Cell, loads: Mapping[Reads, Side]) -> list[Reads]:
+def _read_modes(case: BenchCase, loads: Mapping[ReadMode, Measurable]) -> list[ReadMode]:
     return list(loads) if case.workload == "get" else list(loads)[:1]
 
 
-def _row(rounds: Rounds, target: Target) -> Row:
-    baseline_stats = [target.figure(figures) for figures in rounds.baseline[target.case]]
+def _row(rounds: Rounds, target: Target) -> TargetResult:
+    baseline_stats = [target.figure(stats) for stats in rounds.baseline[target.case]]
     candidates = []
     for reads, results in rounds.cluster[target.case].items():
-        cluster_stats = [target.figure(figures) for figures in results]
+        cluster_stats = [target.figure(stats) for stats in results]
         ratios = [
             _ratio(value, reference)
             for value, reference in zip(cluster_stats, baseline_stats, strict=True)
         ]
         candidates.append(
-            Row(
+            TargetResult(
                 target, median(baseline_stats), median(cluster_stats), median(ratios), ratios, reads
             )
         )

@@ -11,7 +11,7 @@ from typing import Any, TypeAlias
 from dynamo.inputs.errors import InputError
 from dynamo.inputs.json_files import read_objects
 from dynamo.inputs.source import open_source
-from dynamo_bench.harness.result import BadCell
+from dynamo_bench.harness.result import BadResultFile
 
 Run: TypeAlias = Mapping[str, Any]
 
@@ -22,16 +22,18 @@ def append_run(file: Path, run: Run) -> None:
         lines.write(json.dumps({name: run[name] for name in ("machine", "rows")}) + "\n")
 
 
-def runs_of(file: Path) -> list[Run]:
+def read_runs(file: Path) -> list[Run]:
     """Read all runs. Raises BadResultFile or OSError."""
     try:
         with open_source(file) as source:
             numbered = list(read_objects(source))
     except InputError as error:
-        raise BadCell(str(error)) from error
+        raise BadResultFile(str(error)) from error
     for number, run in numbered:
         try:
             str(run["machine"]["date"]), run["rows"][0]["ratio"]  # required fields
         except (IndexError, KeyError, TypeError, ValueError) as error:
-            raise BadCell(f"{file}:{number} is not a `compare` result; remove the line") from error
+            raise BadResultFile(
+                f"{file}:{number} is not a `compare` result; remove the line"
+            ) from error
     return [run for _, run in numbered]

@@ -11,12 +11,12 @@ from collections.abc import Iterator
 from typing import Literal
 
 from dynamo_bench.harness.concurrency import for_each
-from dynamo_bench.harness.contexts import Kept
-from dynamo_bench.harness.measure import Figures, Operate, Progress, closed_loop
+from dynamo_bench.harness.contexts import ContextCache
+from dynamo_bench.harness.measure import LatencyStats, Operate, Progress, closed_loop
 from dynamo_bench.harness.ports import Table
 
 Workload = Literal["put", "get", "mixed"]
-Reads = Literal["client", "server"]
+ReadMode = Literal["client", "server"]
 """Who coordinates a get: the client or a node."""
 
 FILL_IN_FLIGHT = 64
@@ -29,7 +29,7 @@ class Load:
     """
 
     def __init__(self, table: Table, keys: int = 20_000, value_bytes: int = 1024) -> None:
-        self._table, self._cache = table, Kept(table)
+        self._table, self._cache = table, ContextCache(table)
         self._keys = keys
         self._value = os.urandom(value_bytes)
 
@@ -37,7 +37,7 @@ class Load:
         """Return a load that shares these keys and contexts but uses another connection."""
         other = Load(table, 0, 0)
         other._keys, other._value = self._keys, self._value
-        other._cache = Kept(table, self._cache.contexts)
+        other._cache = ContextCache(table, self._cache.contexts)
         return other
 
     async def fill(self, progress: Progress | None = None) -> None:
@@ -63,7 +63,7 @@ class Load:
         concurrency: int,
         seconds: float,
         progress: Progress | None = None,
-    ) -> Figures:
+    ) -> LatencyStats:
         """Run a closed loop. Call `fill` first."""
         if concurrency > self._keys:
             raise ValueError(f"{concurrency} workers need as many keys, not {self._keys}")

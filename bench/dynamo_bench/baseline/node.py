@@ -24,7 +24,7 @@ import mmh3
 import msgpack
 import uvloop
 
-from dynamo_bench.baseline.wire import FETCH, PUT, STORE, Asker, Wire
+from dynamo_bench.baseline.wire import FETCH, PUT, STORE, Requester, Wire
 
 W = 2
 SEGMENT_BYTES = 1 << 28
@@ -120,7 +120,7 @@ class Store:
 
 
 class Coordinator:
-    def __init__(self, node_index: int, store: Store, peers: list[Asker]) -> None:
+    def __init__(self, node_index: int, store: Store, peers: list[Requester]) -> None:
         self._index = node_index
         self._store = store
         self._peers = peers
@@ -173,7 +173,7 @@ async def serve(node_index: int, directory: Path, ports: list[int], *, fdatasync
     """Print `ready` once connected to the peers, then serve until stdin closes."""
     loop = asyncio.get_running_loop()
     store = Store(directory, fdatasync=fdatasync)
-    peers = [Asker() for port in ports if port != ports[node_index]]
+    peers = [Requester() for port in ports if port != ports[node_index]]
     coordinator = Coordinator(node_index, store, peers)
     await loop.create_server(
         lambda: Wire(coordinator.handle_requests), "127.0.0.1", ports[node_index]

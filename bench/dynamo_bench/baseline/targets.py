@@ -6,22 +6,22 @@ Bounds are minimums for throughput and maximums for latency. Names are keys in t
 from collections.abc import Callable
 from typing import Literal, NamedTuple
 
-from dynamo_bench.harness.measure import Figures
+from dynamo_bench.harness.measure import LatencyStats
 
-CellWorkload = Literal["put", "get"]
-WORKLOADS: tuple[CellWorkload, ...] = ("put", "get")
+CaseWorkload = Literal["put", "get"]
+WORKLOADS: tuple[CaseWorkload, ...] = ("put", "get")
 
 
-class Cell(NamedTuple):
-    workload: CellWorkload
+class BenchCase(NamedTuple):
+    workload: CaseWorkload
     concurrency: int
 
 
 class Target(NamedTuple):
     name: str
-    case: Cell
+    case: BenchCase
     unit: str
-    figure: Callable[[Figures], float]
+    figure: Callable[[LatencyStats], float]
     at_least: float
     aim: float
     more_is_better: bool
@@ -31,20 +31,20 @@ class Target(NamedTuple):
         return ratio >= bound if self.more_is_better else ratio <= bound
 
 
-def _rate(figures: Figures) -> float:
-    return figures.ops_per_s
+def _rate(stats: LatencyStats) -> float:
+    return stats.ops_per_s
 
 
-def _p50(figures: Figures) -> float:
-    return figures.p50_ms
+def _p50(stats: LatencyStats) -> float:
+    return stats.p50_ms
 
 
-def _p99(figures: Figures) -> float:
-    return figures.p99_ms
+def _p99(stats: LatencyStats) -> float:
+    return stats.p99_ms
 
 
-PUT_1, PUT_64, PUT_256 = (Cell("put", concurrency) for concurrency in (1, 64, 256))
-GET_1, GET_64, GET_256 = (Cell("get", concurrency) for concurrency in (1, 64, 256))
+PUT_1, PUT_64, PUT_256 = (BenchCase("put", concurrency) for concurrency in (1, 64, 256))
+GET_1, GET_64, GET_256 = (BenchCase("get", concurrency) for concurrency in (1, 64, 256))
 
 TARGETS = (
     Target("durable puts, 64 in flight", PUT_64, "/s", _rate, 0.5, 1.0, True),
@@ -56,4 +56,4 @@ TARGETS = (
     Target("one put in flight, p50", PUT_1, "ms", _p50, 1.8, 1.2, False),
     Target("one get in flight, p50", GET_1, "ms", _p50, 1.8, 1.2, False),
 )
-CELLS = (PUT_1, GET_1, PUT_64, GET_64, PUT_256, GET_256)
+CASES = (PUT_1, GET_1, PUT_64, GET_64, PUT_256, GET_256)

@@ -47,7 +47,7 @@ class Wire(asyncio.Protocol):
         self._outgoing.reset()
 
 
-class Asker:
+class Requester:
     """The client end of a connection: matches replies to callbacks."""
 
     def __init__(self) -> None:

@@ -39,7 +39,7 @@ class Ballast:
     async def keep(self) -> None:
         """Hold free space at the target until cancelled."""
         try:
-            self.give_back()
+            self.release()
             while True:
                 await asyncio.to_thread(self._adjust)
                 await asyncio.sleep(ADJUST_S)
@@ -50,7 +50,7 @@ class Ballast:
         """Make the disk appear full to the target node."""
         self._target_bytes = self.reserve_bytes - ROOM_BYTES
 
-    def give_back(self) -> None:
+    def release(self) -> None:
         self._target_bytes = self.reserve_bytes + ROOM_BYTES
 
     def _adjust(self) -> None:

@@ -10,11 +10,19 @@ import uvloop
 from rich.console import Console
 
 from dynamo.config import Durability
-from dynamo_bench.chaos.network.namespaces import are_possible
-from dynamo_bench.chaos.plan import MAXIMUM_S, Network, Outcome, Plan
+from dynamo_bench.chaos.network.namespaces import can_create_namespaces
+from dynamo_bench.chaos.plan import MAXIMUM_S, ChaosPlan, ChaosResult, Network
 from dynamo_bench.chaos.report import as_json, show
 from dynamo_bench.chaos.run import run
-from dynamo_bench.chaos.schedule import KINDS, NEWCOMERS, Schedule, draw, length_s, named, usual
+from dynamo_bench.chaos.schedule import (
+    JOIN_COUNTS,
+    KINDS,
+    FaultSchedule,
+    default_kinds,
+    draw_schedule,
+    length_s,
+    node_names,
+)
 from dynamo_bench.harness.machine import machine_facts
 from dynamo_bench.reports import terminal
 
@@ -75,11 +83,11 @@ def chaos(
     Exit status: 0 all checks passed, 1 a check failed, 2 usage error.
     """
     schedule = _build_schedule(nodes, seconds, seed, faults)
-    out = terminal.console(stderr=json_output)
+    out = terminal.create_console(stderr=json_output)
     for line in schedule.lines():
         out.print(line, soft_wrap=True)
     maximum_s = min(MAXIMUM_S, schedule.seconds / 5)
-    plan = Plan(
+    plan = ChaosPlan(
         schedule=schedule,
         nodes=nodes,
         clients=clients,
@@ -99,25 +107,25 @@ def chaos(
 
 def _build_schedule(
     nodes: int, seconds: float | None, seed: int | None, faults: str | None
-) -> Schedule:
-    kinds = usual(nodes) if faults is None else [kind.strip() for kind in faults.split(",")]
+) -> FaultSchedule:
+    kinds = default_kinds(nodes) if faults is None else [kind.strip() for kind in faults.split(",")]
     if seed is None:
         seed = SystemRandom().randrange(SEED_MAX)
     try:
-        return draw(seed, seconds or length_s(kinds), named(nodes), kinds)
+        return draw_schedule(seed, seconds or length_s(kinds), node_names(nodes), kinds)
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint="--faults") from None
 
 
 def _default_network() -> Network:
-    return "namespaces" if are_possible() else "proxy"
+    return "namespaces" if can_create_namespaces() else "proxy"
 
 
-def _default_items(schedule: Schedule) -> int:
-    return ITEMS if any(fault.kind in NEWCOMERS for fault in schedule.faults) else 0
+def _default_items(schedule: FaultSchedule) -> int:
+    return ITEMS if any(fault.kind in JOIN_COUNTS for fault in schedule.faults) else 0
 
 
-def _report(out: Console, plan: Plan, outcome: Outcome, json_output: bool) -> None:
+def _report(out: Console, plan: ChaosPlan, outcome: ChaosResult, json_output: bool) -> None:
     if json_output:
         typer.echo(json.dumps({"machine": machine_facts(), **as_json(plan, outcome)}))
     else:

@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 from dynamo_bench.chaos.ballast import Ballast
 from dynamo_bench.chaos.checks.audit import Auditor
-from dynamo_bench.chaos.load.journal import Place
-from dynamo_bench.chaos.members import Change, Members
-from dynamo_bench.chaos.network.conditions import CLIENTS, Weather
-from dynamo_bench.chaos.nodes import N, Nodes, R
-from dynamo_bench.chaos.schedule import NEWCOMERS, TAKES_ALL, TWO, Fault
+from dynamo_bench.chaos.load.journal import KeyRef
+from dynamo_bench.chaos.members import MembershipChange, MembershipChanger
+from dynamo_bench.chaos.network.conditions import CLIENTS, NetworkConditions
+from dynamo_bench.chaos.nodes import N, NodeGroup, R
+from dynamo_bench.chaos.schedule import CRASH, JOIN_COUNTS, TWO, Fault
 
 FLAP_S = 0.7
 """Half a period of a flapping link."""
@@ -22,30 +22,32 @@ EMPTY_DOWN_S = 1.0
 """Downtime of a wiped node."""
 
 
-class Happened(NamedTuple):
+class InjectedFault(NamedTuple):
     """An injected fault, with monotonic start and heal times."""
 
     fault: Fault
     began: float
     healed: float
     note: str = ""
-    changes: tuple[Change, ...] = ()
-    stripped: frozenset[Place] = frozenset()
+    changes: tuple[MembershipChange, ...] = ()
+    without_quorum: frozenset[KeyRef] = frozenset()
     """Keys that lost their read quorum; only sloppy writes to them must succeed."""
 
 
-class Faults:
+class FaultInjector:
     """Implements each fault kind in a method named `_<kind>`."""
 
-    def __init__(self, nodes: Nodes, weather: Weather, ballast: Ballast, auditor: Auditor) -> None:
-        self._nodes, self._weather, self._ballast = nodes, weather, ballast
-        self.moments: list[float] = []
+    def __init__(
+        self, nodes: NodeGroup, conditions: NetworkConditions, ballast: Ballast, auditor: Auditor
+    ) -> None:
+        self._nodes, self._conditions, self._ballast = nodes, conditions, ballast
+        self.disruptions: list[float] = []
         """Times at which connections may have broken, causing writes to be retried."""
-        self._auditor, self._changer = auditor, Members(nodes, auditor, self.moments)
+        self._auditor, self._changer = auditor, MembershipChanger(nodes, auditor, self.disruptions)
         self.wiped: dict[str, float] = {}
         """Restart time of each wiped node."""
 
-    async def inflict(self, fault: Fault) -> Happened:
+    async def inject(self, fault: Fault) -> InjectedFault:
         """Apply a fault for its duration, then heal it. Raises CannotMeasure."""
         apply: Callable[[Fault], Awaitable[str]] = getattr(self, f"_{fault.kind.replace('-', '_')}")
         began = self._record_disruption()
@@ -54,16 +56,16 @@ class Faults:
         finally:
             self.heal()
         changes, self._changer.changes = tuple(self._changer.changes), []
-        return Happened(
+        return InjectedFault(
             fault, began, self._record_disruption(), note, changes, self._keys_without_quorum(fault)
         )
 
     def victims(self, fault: Fault) -> list[str]:
-        if fault.kind == TAKES_ALL:
+        if fault.kind == CRASH:
             return list(self._nodes.names)
         if fault.kind == TWO:
             return [fault.node, fault.also]
-        if fault.kind in NEWCOMERS:
+        if fault.kind in JOIN_COUNTS:
             return []
         if fault.kind == "zone":
             zones = self._nodes.zones
@@ -72,29 +74,29 @@ class Faults:
 
     def heal(self) -> None:
         """Undo network, disk and pause faults. Dead nodes are not restarted."""
-        self._weather.clear()
-        self._ballast.give_back()
+        self._conditions.clear()
+        self._ballast.release()
         for node in self._nodes.by_name.values():
             node.signal(signal.SIGCONT)
 
     async def _kill(self, fault: Fault) -> str:
-        return await self._kill_and_restart([fault.node], fault.lasts_s)
+        return await self._kill_and_restart([fault.node], fault.duration_s)
 
     async def _zone(self, fault: Fault) -> str:
-        return await self._kill_and_restart(self.victims(fault), fault.lasts_s)
+        return await self._kill_and_restart(self.victims(fault), fault.duration_s)
 
     async def _two(self, fault: Fault) -> str:
-        return await self._kill_and_restart(self.victims(fault), fault.lasts_s)
+        return await self._kill_and_restart(self.victims(fault), fault.duration_s)
 
     async def _members(self, fault: Fault) -> str:
-        await self._changer.walk(fault)
+        await self._changer.apply_changes(fault)
         members = ", ".join(self._nodes.names)
         return f"members are now {members}"
 
     _members_kill = _members
 
     async def _crash(self, fault: Fault) -> str:
-        return await self._kill_and_restart(self.victims(fault), fault.lasts_s)
+        return await self._kill_and_restart(self.victims(fault), fault.duration_s)
 
     async def _kill_and_restart(self, names: Sequence[str], seconds: float) -> str:
         nodes = [self._nodes.by_name[name] for name in names]
@@ -107,29 +109,29 @@ class Faults:
         node = self._nodes.by_name[fault.node]
         await node.kill()
         await asyncio.to_thread(node.wipe)
-        await asyncio.sleep(min(EMPTY_DOWN_S, fault.lasts_s))
+        await asyncio.sleep(min(EMPTY_DOWN_S, fault.duration_s))
         self.wiped[fault.node] = time.monotonic()
         return f"served {await node.start():.1f} s after restart with an empty directory"
 
     async def _stop(self, fault: Fault) -> str:
         self._nodes.by_name[fault.node].signal(signal.SIGSTOP)
-        await asyncio.sleep(fault.lasts_s)
+        await asyncio.sleep(fault.duration_s)
         return ""
 
     async def _partition(self, fault: Fault) -> str:
-        for link in self._weather.between(fault.node, self._others(fault)):
+        for link in self._conditions.between(fault.node, self._others(fault)):
             link.held = True
-        return await self._apply_network(fault.lasts_s)
+        return await self._apply_network(fault.duration_s)
 
     async def _one_way(self, fault: Fault) -> str:
-        direction = self._weather.inbound if fault.variant % 2 else self._weather.outbound
+        direction = self._conditions.inbound if fault.variant % 2 else self._conditions.outbound
         for link in direction(fault.node, self._peers(fault)):
             link.held = True
-        return await self._apply_network(fault.lasts_s)
+        return await self._apply_network(fault.duration_s)
 
     async def _flapping(self, fault: Fault) -> str:
-        links = self._weather.between(fault.node, [*self._peers(fault), CLIENTS])
-        until, times = time.monotonic() + fault.lasts_s, 0
+        links = self._conditions.between(fault.node, [*self._peers(fault), CLIENTS])
+        until, times = time.monotonic() + fault.duration_s, 0
         while time.monotonic() < until:
             for link in links:
                 link.cut = not link.cut
@@ -139,18 +141,18 @@ class Faults:
         return f"cut {times} times"
 
     async def _slow(self, fault: Fault) -> str:
-        for link in self._weather.between(fault.node, [*self._peers(fault), CLIENTS]):
+        for link in self._conditions.between(fault.node, [*self._peers(fault), CLIENTS]):
             link.delay_s, link.bytes_per_s = SLOW_DELAY_S, SLOW_BYTES_PER_S
-        return await self._apply_network(fault.lasts_s)
+        return await self._apply_network(fault.duration_s)
 
     async def _full(self, fault: Fault) -> str:
         self._ballast.take()
-        await asyncio.sleep(fault.lasts_s)
+        await asyncio.sleep(fault.duration_s)
         refuses = await self._nodes.by_name[fault.node].refuses_writes()
         return "it refused writes" if refuses else "it did NOT refuse writes"
 
     async def _apply_network(self, seconds: float) -> str:
-        self._weather.changed()
+        self._conditions.changed()
         await asyncio.sleep(seconds)
         return ""
 
@@ -160,7 +162,7 @@ class Faults:
     def _peers(self, fault: Fault) -> list[str]:
         return [name for name in self._nodes.names if name != fault.node]
 
-    def _keys_without_quorum(self, fault: Fault) -> frozenset[Place]:
+    def _keys_without_quorum(self, fault: Fault) -> frozenset[KeyRef]:
         dead = {*self.victims(fault)} if fault.kind == TWO else set()
         owners = self._auditor.owners
         refs = self._auditor.refs if dead else ()
@@ -168,5 +170,5 @@ class Faults:
 
     def _record_disruption(self) -> float:
         now = time.monotonic()
-        self.moments.append(now)
+        self.disruptions.append(now)
         return now

@@ -19,14 +19,14 @@ from dynamo.ring import Member, Ring
 from dynamo.ring.placement import slots_of
 from dynamo.types import NodeId
 from dynamo_bench.chaos.checks.audit import Auditor
-from dynamo_bench.chaos.checks.history import MOMENT_S
-from dynamo_bench.chaos.nodes import Nodes
-from dynamo_bench.chaos.operator import Operator, Refused
+from dynamo_bench.chaos.checks.history import DISRUPTION_MARGIN_S
+from dynamo_bench.chaos.nodes import NodeGroup
+from dynamo_bench.chaos.operator import CommandFailed, Operator
 from dynamo_bench.chaos.schedule import Fault
 
 JOINT, FINAL = 1, 2
 """Epoch offsets of the two phases of a change."""
-LOOK_S = 0.2
+POLL_S = 0.2
 FINAL_S = 60.0
 """Time allowed for all members to adopt the final ring after the command returns."""
 HEALTHY_TIMEOUT_S = 30.0
@@ -35,7 +35,7 @@ DEAD_S = 4.0
 """Downtime of a node that is killed during a change."""
 
 
-class Change(NamedTuple):
+class MembershipChange(NamedTuple):
     """One join or leave; times are monotonic."""
 
     what: str
@@ -60,20 +60,20 @@ class Change(NamedTuple):
         return sum(self.gained.values())
 
     @property
-    def is_least(self) -> bool:
+    def is_minimal(self) -> bool:
         """Whether the module's invariant holds."""
         copied = all(count == self.gained.get(node, 0) for node, count in self.reported.items())
         return self.moved == self.planned == self.least and copied
 
 
-class Members:
-    def __init__(self, nodes: Nodes, auditor: Auditor, moments: list[float]) -> None:
+class MembershipChanger:
+    def __init__(self, nodes: NodeGroup, auditor: Auditor, disruptions: list[float]) -> None:
         """Times at which writes may be retried are appended to `disruptions`."""
-        self._nodes, self._auditor, self._moments = nodes, auditor, moments
+        self._nodes, self._auditor, self._disruptions = nodes, auditor, disruptions
         self._operator = Operator(lambda: nodes.seeds)
-        self.changes: list[Change] = []
+        self.changes: list[MembershipChange] = []
 
-    async def walk(self, fault: Fault) -> None:
+    async def apply_changes(self, fault: Fault) -> None:
         """Run the joins, then the leaves, stopping at the first failure.
 
         Raises CannotMeasure if a node does not start.
@@ -91,7 +91,7 @@ class Members:
             if not await self._change(fault, Leave(NodeId(name)), ("leave", name), after):
                 return
             await self._nodes.leave(name)
-            self._moments.append(time.monotonic())
+            self._disruptions.append(time.monotonic())
 
     async def _change(
         self, fault: Fault, request: Join | Leave, arguments: Sequence[str], after: Sequence[str]
@@ -100,27 +100,29 @@ class Members:
         assert self._auditor.ring is not None, "call refresh_ring first"
         what, before = " ".join(arguments[:2]), self._auditor.ring
         failure, planned = "", 0
-        monitor = Look(self._auditor, {*self._nodes.names, *after}, after)
+        monitor = ChangeMonitor(self._auditor, {*self._nodes.names, *after}, after)
         try:
             await self._wait_healthy()
             monitor.epoch = (before := await self._agreed_ring(self._nodes.names)).epoch
             planned = (await asyncio.to_thread(plan_of, request, before)).copies
             commit = ("commit", *arguments, "--epoch", str(before.epoch), "--wait")
-            async with self._kill_during(fault.node if what == fault.struck else None, monitor):
+            async with self._kill_during(
+                fault.node if what == fault.interrupted_change else None, monitor
+            ):
                 await monitor.during(self._operator.member(*commit))
             new_ring = await self._agreed_ring(after)
-        except Refused as error:
+        except CommandFailed as error:
             failure, new_ring = str(error), before
         await self._auditor.refresh_ring()
-        self._moments += monitor.moments
-        change = Change(
+        self._disruptions += monitor.disruptions
+        change = MembershipChange(
             what=what,
             began=monitor.began,
             ended=time.monotonic(),
             planned=planned,
-            gained=gained(before, new_ring),
+            gained=count_gains(before, new_ring),
             reported=monitor.reported,
-            least=least(before, new_ring),
+            least=count_minimum_moves(before, new_ring),
             failure=failure,
             killed=monitor.killed,
         )
@@ -128,7 +130,7 @@ class Members:
         return not failure
 
     @asynccontextmanager
-    async def _kill_during(self, name: str | None, monitor: "Look") -> AsyncIterator[None]:
+    async def _kill_during(self, name: str | None, monitor: "ChangeMonitor") -> AsyncIterator[None]:
         """Kill the node once the change starts; on exit, wait for its restart."""
         if name is None:
             yield
@@ -142,21 +144,21 @@ class Members:
             with suppress(asyncio.CancelledError):
                 await killing
 
-    async def _kill(self, name: str, monitor: "Look") -> None:
+    async def _kill(self, name: str, monitor: "ChangeMonitor") -> None:
         await monitor.has_begun.wait()
         await self._nodes.by_name[name].kill()
-        self._moments.append(time.monotonic())
+        self._disruptions.append(time.monotonic())
         await monitor.note_kill(name)
         await asyncio.sleep(DEAD_S)
         await self._nodes.by_name[name].start()
-        self._moments.append(time.monotonic())
+        self._disruptions.append(time.monotonic())
 
     async def _wait_healthy(self) -> None:
         until = time.monotonic() + HEALTHY_TIMEOUT_S
-        while not await self._nodes.are_whole():
+        while not await self._nodes.are_healthy():
             if time.monotonic() > until:
-                raise Refused(f"a member is still unhealthy after {HEALTHY_TIMEOUT_S:g} s")
-            await asyncio.sleep(LOOK_S)
+                raise CommandFailed(f"a member is still unhealthy after {HEALTHY_TIMEOUT_S:g} s")
+            await asyncio.sleep(POLL_S)
 
     async def _agreed_ring(self, members: Sequence[str]) -> Ring:
         """Return the ring that all members hold. Raises CommandFailed if they disagree."""
@@ -167,11 +169,11 @@ class Members:
                 f"{name}: {'nothing' if ring is None else f'epoch {ring.epoch}'}"
                 for name, ring in zip(members, rings, strict=True)
             )
-            raise Refused(f"the members disagree on the ring: {reported}")
+            raise CommandFailed(f"the members disagree on the ring: {reported}")
         return by_digest.popitem()[1]
 
 
-class Look:
+class ChangeMonitor:
     """Polls the status of all nodes during a membership change."""
 
     def __init__(self, auditor: Auditor, nodes: Iterable[str], after: Sequence[str]) -> None:
@@ -181,7 +183,7 @@ class Look:
         self._polled_at = self.began = time.monotonic()
         self.epoch = 0
         """The epoch before the change."""
-        self.moments: list[float] = []
+        self.disruptions: list[float] = []
         """Times that cover each observed epoch switch."""
         self.reported: dict[str, int] = {}
         self.has_begun = asyncio.Event()
@@ -197,7 +199,7 @@ class Look:
             until = time.monotonic() + FINAL_S
             while not await self._poll():
                 if time.monotonic() > until:
-                    raise Refused(f"not every member held the final ring {FINAL_S:g} s later")
+                    raise CommandFailed(f"not every member held the final ring {FINAL_S:g} s later")
         finally:
             task.cancel()
 
@@ -213,7 +215,7 @@ class Look:
         epochs = {node: _epoch(status) for node, status in statuses.items()}
         now = time.monotonic()
         if self._epochs and epochs != self._epochs:
-            self.moments += cover_interval(self._polled_at, now)
+            self.disruptions += cover_interval(self._polled_at, now)
         if max(self._epochs.values(), default=0) <= self.epoch < max(epochs.values()):
             self.began = now
             self.has_begun.set()
@@ -221,7 +223,7 @@ class Look:
         for node, status in statuses.items():
             if epochs[node] == self.epoch + JOINT and "transfers" in status:
                 self.reported[node] = status["transfers"]["of"]
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
         return all(epochs[node] >= self.epoch + FINAL for node in self._after)
 
     async def _fetch_statuses(self, nodes: Sequence[str]) -> dict[str, dict[str, Any]]:
@@ -229,11 +231,11 @@ class Look:
         return dict(zip(nodes, statuses, strict=True))
 
 
-def gained(before: Ring, after: Ring) -> dict[str, int]:
+def count_gains(before: Ring, after: Ring) -> dict[str, int]:
     return dict(Counter(move.node for move in after.gains(before, after.n_max)))
 
 
-def least(before: Ring, after: Ring) -> int:
+def count_minimum_moves(before: Ring, after: Ring) -> int:
     had = slots_of(before, before.n_max)
     has = slots_of(after, after.n_max)
     return sum(max(0, count - had.get(node, 0)) for node, count in has.items())
@@ -241,8 +243,8 @@ def least(before: Ring, after: Ring) -> int:
 
 def cover_interval(since: float, until: float) -> list[float]:
     """Return times DISRUPTION_MARGIN_S apart that cover the interval."""
-    count = math.ceil((until - since) / MOMENT_S)
-    return [*(since + MOMENT_S * number for number in range(count)), until]
+    count = math.ceil((until - since) / DISRUPTION_MARGIN_S)
+    return [*(since + DISRUPTION_MARGIN_S * number for number in range(count)), until]
 
 
 def _epoch(status: Mapping[str, Any]) -> int:

@@ -17,10 +17,10 @@ from types import TracebackType
 from typing import Any
 
 from dynamo.config import Durability
-from dynamo_bench.chaos.network.addresses import Site
+from dynamo_bench.chaos.network.addresses import NodeAddress
 from dynamo_bench.chaos.schedule import zone_of
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_bench.harness.http import page, parse_values
+from dynamo_bench.harness.http import fetch_page, parse_values
 
 GRPC, METRICS = 100, 200
 """Offsets from the native port."""
@@ -37,13 +37,13 @@ HAS_LEFT = 3
 LOG_TAIL_BYTES = 3000
 
 
-class Nodes:
+class NodeGroup:
     """The node processes of one cluster, as a context manager."""
 
     def __init__(
         self,
         directory: Path,
-        sites: Mapping[str, Site],
+        addresses: Mapping[str, NodeAddress],
         limits: Mapping[str, dict[str, int]],
         durability: Durability = "fsync",
         joining: Sequence[str] = (),
@@ -55,31 +55,32 @@ class Nodes:
 
         Values have the same form as in cluster.yml.
         """
-        self.directory, self._sites = directory, sites
+        self.directory, self._addresses = directory, addresses
         configs = {
-            name: _node_config(directory, name, site, durability) for name, site in sites.items()
+            name: _node_config(directory, name, site, durability)
+            for name, site in addresses.items()
         }
         for name, bounds in limits.items():
             configs[name]["limits"] = bounds
         for name, delays in (shaping or {}).items():
             configs[name]["shaping"] = delays
-        self.zones = {name: zone_of(name) for name in sites}
-        self.names = [name for name in sites if name not in joining]
+        self.zones = {name: zone_of(name) for name in addresses}
+        self.names = [name for name in addresses if name not in joining]
         """Current members."""
         initial = {name: configs[name] for name in self.names}
         cluster = {"name": "chaos", "id": token_hex(16)}
         shared = {"cluster": cluster, "tables": tables, "timing": timing}
         common = _write_config(directory / "cluster.yml", {**shared, "nodes": initial})
-        self.by_name = {name: Daemon(name, common, sites[name], None) for name in self.names}
+        self.by_name = {name: Daemon(name, common, addresses[name], None) for name in self.names}
         """Past, current and future members."""
         for name in joining:
             nodes = {**initial, name: configs[name]}
             own = _write_config(directory / f"cluster-{name}.yml", {**shared, "nodes": nodes})
-            self.by_name[name] = Daemon(name, own, sites[name], lambda: self.seeds)
+            self.by_name[name] = Daemon(name, own, addresses[name], lambda: self.seeds)
         self.left: list[int] = []
         """Exit statuses of former members."""
 
-    async def __aenter__(self) -> "Nodes":
+    async def __aenter__(self) -> "NodeGroup":
         try:
             await self.start(bootstrap=True)
         except BaseException:
@@ -100,7 +101,7 @@ class Nodes:
         return [self.seed(name) for name in self.names]
 
     def seed(self, name: str) -> str:
-        return f"{self._sites[name].address}:{self._sites[name].port}"
+        return f"{self._addresses[name].address}:{self._addresses[name].port}"
 
     async def join(self, name: str) -> None:
         """Start a node that waits to be added. Raises CannotMeasure."""
@@ -116,9 +117,9 @@ class Nodes:
         """Start all members that are down."""
         await asyncio.gather(*(node.start(bootstrap=bootstrap) for node in self._members))
 
-    async def are_whole(self) -> bool:
+    async def are_healthy(self) -> bool:
         """Return whether every member serves all of its partitions."""
-        return all(await asyncio.gather(*(node.is_whole() for node in self._members)))
+        return all(await asyncio.gather(*(node.is_healthy() for node in self._members)))
 
     async def hints(self) -> int | None:
         """Count stored hints; return None if a member does not respond."""
@@ -146,7 +147,7 @@ class Daemon:
     """One node across restarts."""
 
     def __init__(
-        self, name: str, config: Path, site: Site, seeds: Callable[[], list[str]] | None
+        self, name: str, config: Path, site: NodeAddress, seeds: Callable[[], list[str]] | None
     ) -> None:
         """`seeds` returns the current members for a joining node; None for an initial member."""
         self.name, self.directory, self._seeds = name, config.with_name(name), seeds
@@ -182,7 +183,9 @@ class Daemon:
         except (TimeoutError, ConnectionError):
             ready = b""
         if not ready:
-            raise CannotMeasure(f"{self.name} failed to start; its log ends with:\n{self.log_tail()}")
+            raise CannotMeasure(
+                f"{self.name} failed to start; its log ends with:\n{self.log_tail()}"
+            )
         return time.monotonic() - began
 
     async def kill(self) -> None:
@@ -212,7 +215,7 @@ class Daemon:
         assert not self.is_up, "stop the node before wiping it"
         shutil.rmtree(self.directory)
 
-    async def is_whole(self) -> bool:
+    async def is_healthy(self) -> bool:
         return self.is_up and await self._http("/health") is not None
 
     async def refuses_writes(self) -> bool:
@@ -232,9 +235,16 @@ class Daemon:
     def _command(self, ready_fd: int, bootstrap: bool) -> list[str]:
         return [
             *self._site.prefix,
-            str(Path(sys.executable).with_name("dynamo-node")), "run",
-            "--config", str(self._config), "--name", self.name,
-            "--lifeline-fd", str(ready_fd), "--log-format", "text",
+            str(Path(sys.executable).with_name("dynamo-node")),
+            "run",
+            "--config",
+            str(self._config),
+            "--name",
+            self.name,
+            "--lifeline-fd",
+            str(ready_fd),
+            "--log-format",
+            "text",
             *(("--bootstrap",) if bootstrap and self._seeds is None else ()),
             *(() if self._seeds is None else ("--join", ",".join(self._seeds()))),
         ]
@@ -245,7 +255,7 @@ class Daemon:
             self._ready_socket = None
 
     async def _http(self, path: str) -> str | None:
-        return await page(self._site.control, self._site.port + METRICS, path)
+        return await fetch_page(self._site.control, self._site.port + METRICS, path)
 
 
 def _write_config(file: Path, config: Mapping[str, Any]) -> Path:
@@ -254,7 +264,9 @@ def _write_config(file: Path, config: Mapping[str, Any]) -> Path:
     return file
 
 
-def _node_config(directory: Path, name: str, site: Site, durability: Durability) -> dict[str, Any]:
+def _node_config(
+    directory: Path, name: str, site: NodeAddress, durability: Durability
+) -> dict[str, Any]:
     return {
         "address": site.address,
         "port": site.port,

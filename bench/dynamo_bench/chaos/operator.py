@@ -14,7 +14,7 @@ TIMEOUT_MS = 5000
 ERROR_CHARS_MAX = 300
 
 
-class Refused(Exception):
+class CommandFailed(Exception):
     """A membership command failed or timed out."""
 
 
@@ -27,7 +27,10 @@ class Operator:
         """Run `dynamo --json member ...` and return its output. Raises CommandFailed."""
         options = ("--seeds", ",".join(self._seeds()), "--json", "--timeout-ms", str(TIMEOUT_MS))
         process = await asyncio.create_subprocess_exec(
-            str(Path(sys.executable).with_name("dynamo")), *options, "member", *arguments,
+            str(Path(sys.executable).with_name("dynamo")),
+            *options,
+            "member",
+            *arguments,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
@@ -38,7 +41,7 @@ class Operator:
             async with asyncio.timeout(COMMAND_TIMEOUT_S):
                 stdout, stderr = await process.communicate()
         except TimeoutError:
-            raise Refused(f"{command}: timed out after {COMMAND_TIMEOUT_S:g} s") from None
+            raise CommandFailed(f"{command}: timed out after {COMMAND_TIMEOUT_S:g} s") from None
         finally:
             with suppress(ProcessLookupError):
                 process.kill()
@@ -47,6 +50,6 @@ class Operator:
             message = " ".join((stderr or stdout).decode(errors="replace").split())[
                 :ERROR_CHARS_MAX
             ]
-            raise Refused(f"{command}: exit status {process.returncode}, {message}")
+            raise CommandFailed(f"{command}: exit status {process.returncode}, {message}")
         answer: dict[str, Any] = json.loads(stdout)
         return answer

@@ -6,18 +6,18 @@ from typing import Literal, NamedTuple
 
 from dynamo.config import Durability
 from dynamo_bench.chaos.checks.health import Health
-from dynamo_bench.chaos.checks.history import Judgement
-from dynamo_bench.chaos.checks.verdicts import End, Verdict
-from dynamo_bench.chaos.load.windows import Around, Fates, Window
-from dynamo_bench.chaos.schedule import Schedule
+from dynamo_bench.chaos.checks.history import HistoryResult
+from dynamo_bench.chaos.checks.verdicts import FinalState, Verdict
+from dynamo_bench.chaos.load.windows import FaultStats, OperationTotals, Window
+from dynamo_bench.chaos.schedule import FaultSchedule
 
 MAXIMUM_S = 4.0
 
 Network = Literal["proxy", "namespaces"]
 
 
-class Plan(NamedTuple):
-    schedule: Schedule
+class ChaosPlan(NamedTuple):
+    schedule: FaultSchedule
     nodes: int = 3
     clients: int = 2
     keys: int = 200
@@ -32,18 +32,18 @@ class Plan(NamedTuple):
     """Cold items: written before the load and verified after it."""
 
 
-class Outcome(NamedTuple):
+class ChaosResult(NamedTuple):
     maximum: float | None
     """Closed-loop operations per second without faults, if measured."""
     rate: float
     windows: list[Window]
-    faults: list[Around]
+    faults: list[FaultStats]
     skipped: list[str]
     """Skipped faults, with reasons."""
-    judgement: Judgement
+    check_result: HistoryResult
     verdicts: list[Verdict]
-    totals: Fates
-    end: End
+    totals: OperationTotals
+    end: FinalState
     health: Health | None
     """None if a node did not respond."""
 
@@ -53,4 +53,4 @@ class Outcome(NamedTuple):
         return all(verdict.holds is not False for verdict in self.verdicts)
 
 
-Tell = Callable[[str], None]
+Log = Callable[[str], None]

@@ -6,9 +6,9 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from dynamo_bench.chaos.load.windows import Around, Measured, Window
-from dynamo_bench.chaos.plan import Outcome, Plan
-from dynamo_bench.reports.terminal import numbers
+from dynamo_bench.chaos.load.windows import ChangeStats, FaultStats, Window
+from dynamo_bench.chaos.plan import ChaosPlan, ChaosResult
+from dynamo_bench.reports.terminal import numeric_columns
 
 SHOWN_MAX = 20
 """Violations and error messages shown in the terminal; JSON has all of them."""
@@ -16,7 +16,7 @@ SHOWN_MAX = 20
 MARKS = {True: Text("yes", "green"), False: Text("NO", "bold red"), None: Text("?", "yellow")}
 
 
-def show(out: Console, outcome: Outcome) -> None:
+def show(out: Console, outcome: ChaosResult) -> None:
     _show_windows(out, outcome.windows, outcome.faults)
     _show_faults(out, outcome.faults)
     for each in outcome.faults:
@@ -29,14 +29,14 @@ def show(out: Console, outcome: Outcome) -> None:
         out.print(MARKS[verdict.holds], f" {verdict.claim}: {verdict.because}", soft_wrap=True)
     for message, count in outcome.totals.messages.most_common(SHOWN_MAX):
         out.print(Text("  failed", "bold red"), f"{count:,} × {message}", soft_wrap=True)
-    violations = outcome.judgement.violations
+    violations = outcome.check_result.violations
     for violation in violations[:SHOWN_MAX]:
         out.print(Text("  violation", "bold red"), violation, soft_wrap=True)
     if len(violations) > SHOWN_MAX:
         out.print(f"  and {len(violations) - SHOWN_MAX:,} more", soft_wrap=True)
 
 
-def _summarize(outcome: Outcome) -> list[str]:
+def _summarize(outcome: ChaosResult) -> list[str]:
     totals = outcome.totals
     failed = totals.unexcused.total() + totals.excused.total()
     reached = ""
@@ -52,8 +52,8 @@ def _summarize(outcome: Outcome) -> list[str]:
     return lines
 
 
-def as_json(plan: Plan, outcome: Outcome) -> dict[str, object]:
-    judgement = outcome.judgement
+def as_json(plan: ChaosPlan, outcome: ChaosResult) -> dict[str, object]:
+    check_result = outcome.check_result
     return {
         "seed": plan.schedule.seed,
         "nodes": plan.nodes,
@@ -63,12 +63,12 @@ def as_json(plan: Plan, outcome: Outcome) -> dict[str, object]:
         "faults": [_fault(each) for each in outcome.faults],
         "left_out": outcome.skipped,
         "checked": {
-            "reads": judgement.reads,
-            "writes": judgement.writes,
-            "rebuilding_answers": judgement.watched,
-            "replica_records": judgement.replicas,
+            "reads": check_result.reads,
+            "writes": check_result.writes,
+            "rebuilding_answers": check_result.watched,
+            "replica_records": check_result.replicas,
         },
-        "violations": judgement.violations,
+        "violations": check_result.violations,
         "succeeded": outcome.totals.succeeded,
         "failed": {
             "while_at_most_one_copy_was_hurt": dict(outcome.totals.unexcused),
@@ -84,11 +84,13 @@ def as_json(plan: Plan, outcome: Outcome) -> dict[str, object]:
     }
 
 
-def _show_windows(out: Console, windows: Sequence[Window], faults: Sequence[Around]) -> None:
-    table = Table("seconds", *numbers("ops/s", "p50 ms", "p99 ms", "failed"), "active faults")
+def _show_windows(out: Console, windows: Sequence[Window], faults: Sequence[FaultStats]) -> None:
+    table = Table(
+        "seconds", *numeric_columns("ops/s", "p50 ms", "p99 ms", "failed"), "active faults"
+    )
     for window in windows:
         active = [
-            each.happened.fault.name
+            each.injected.fault.name
             for each in faults
             if each.began < window.ends and window.begins < each.healed
         ]
@@ -96,10 +98,12 @@ def _show_windows(out: Console, windows: Sequence[Window], faults: Sequence[Arou
     out.print(table)
 
 
-def _show_faults(out: Console, faults: Sequence[Around]) -> None:
-    table = Table("fault", "window", *numbers("ops/s", "p50 ms", "p99 ms", "failed"), "note")
+def _show_faults(out: Console, faults: Sequence[FaultStats]) -> None:
+    table = Table(
+        "fault", "window", *numeric_columns("ops/s", "p50 ms", "p99 ms", "failed"), "note"
+    )
     for each in faults:
-        fault = each.happened.fault
+        fault = each.injected.fault
         if each.changes:
             caught_up = ""
         elif each.caught_up_s is None:
@@ -108,19 +112,22 @@ def _show_faults(out: Console, faults: Sequence[Around]) -> None:
             caught_up = f"caught up {each.caught_up_s:.1f} s after healing"
         table.add_row(fault.name, "before", *_cells(each.before), "")
         for number, window in enumerate(each.during):
-            note = "" if number else each.happened.note
+            note = "" if number else each.injected.note
             table.add_row("", f"during {_span(window)}", *_cells(window), note)
         table.add_row("", "after", *_cells(each.after), caught_up, end_section=True)
     out.print(table)
 
 
-def _show_changes(out: Console, changes: Sequence[Measured]) -> None:
-    heads = numbers("s", "moved", "planned", "least", "ops/s", "p50 ms", "p99 ms", "failed")
+def _show_changes(out: Console, changes: Sequence[ChangeStats]) -> None:
+    heads = numeric_columns("s", "moved", "planned", "least", "ops/s", "p50 ms", "p99 ms", "failed")
     table = Table("change", *heads, "note")
     for change, window, _ in changes:
         table.add_row(
-            change.what, f"{window.ends - window.begins:.1f}",
-            f"{change.moved:,}", f"{change.planned:,}", f"{change.least:,}",
+            change.what,
+            f"{window.ends - window.begins:.1f}",
+            f"{change.moved:,}",
+            f"{change.planned:,}",
+            f"{change.least:,}",
             *_cells(window),
             change.failure or (change.killed and f"{change.killed} was killed meanwhile"),
         )
@@ -128,7 +135,7 @@ def _show_changes(out: Console, changes: Sequence[Measured]) -> None:
 
 
 def _cells(window: Window) -> tuple[str, str, str, Text]:
-    stats = window.figures
+    stats = window.stats
     failed = Text(str(window.failed), "bold red" if window.failed else "")
     return f"{stats.ops_per_s:,.0f}", f"{stats.p50_ms:.1f}", f"{stats.p99_ms:.1f}", failed
 
@@ -141,12 +148,12 @@ def _window(window: Window) -> dict[str, object]:
     return {
         "begins_s": round(window.begins, 1),
         "ends_s": round(window.ends, 1),
-        **window.figures.as_json(),
+        **window.stats.as_json(),
     }
 
 
-def _fault(each: Around) -> dict[str, object]:
-    fault = each.happened.fault
+def _fault(each: FaultStats) -> dict[str, object]:
+    fault = each.injected.fault
     return {
         "kind": fault.kind,
         "node": fault.node,
@@ -157,12 +164,12 @@ def _fault(each: Around) -> dict[str, object]:
         "during": [_window(window) for window in each.during],
         "after": _window(each.after),
         "caught_up_s": None if each.caught_up_s is None else round(each.caught_up_s, 2),
-        "note": each.happened.note,
+        "note": each.injected.note,
         **({"changes": [_change(change) for change in each.changes]} if each.changes else {}),
     }
 
 
-def _change(each: Measured) -> dict[str, object]:
+def _change(each: ChangeStats) -> dict[str, object]:
     change = each.change
     return {
         "what": change.what,

@@ -13,22 +13,22 @@ from pathlib import Path
 from typing import Any
 
 from dynamo_bench.chaos.ballast import Ballast
-from dynamo_bench.chaos.checks.audit import Auditor, Held
-from dynamo_bench.chaos.checks.health import Look, health, look
-from dynamo_bench.chaos.checks.history import Judge, Said
-from dynamo_bench.chaos.checks.verdicts import End, verdicts
-from dynamo_bench.chaos.faults import Faults, Happened
-from dynamo_bench.chaos.load.cold_items import Found, together
-from dynamo_bench.chaos.load.journal import Place, load
-from dynamo_bench.chaos.load.windows import around, fates, windows
-from dynamo_bench.chaos.network.addresses import FRONT, OWN, behind_proxy
-from dynamo_bench.chaos.network.conditions import Weather
-from dynamo_bench.chaos.network.namespaces import LEFT_OUT, Namespaces
+from dynamo_bench.chaos.checks.audit import Auditor, ReplicaRead
+from dynamo_bench.chaos.checks.health import RepairCounters, compute_health, sample_counters
+from dynamo_bench.chaos.checks.history import HistoryChecker, RebuildRead
+from dynamo_bench.chaos.checks.verdicts import FinalState, build_verdicts
+from dynamo_bench.chaos.faults import FaultInjector, InjectedFault
+from dynamo_bench.chaos.load.cold_items import ColdItemsResult, merge_results
+from dynamo_bench.chaos.load.journal import KeyRef, load_journals
+from dynamo_bench.chaos.load.windows import count_outcomes, measure_fault, measure_windows
+from dynamo_bench.chaos.network.addresses import LISTEN_OFFSET, PROXY_OFFSET, assign_addresses
+from dynamo_bench.chaos.network.conditions import NetworkConditions
+from dynamo_bench.chaos.network.namespaces import PROXY_ONLY_FAULTS, Namespaces
 from dynamo_bench.chaos.network.proxy import Proxy
-from dynamo_bench.chaos.nodes import GRPC, METRICS, SLOPPY, TABLES, N, Nodes
-from dynamo_bench.chaos.plan import Outcome, Plan, Tell
-from dynamo_bench.chaos.schedule import NEWCOMERS, Fault, named
-from dynamo_bench.harness.clients import Clients
+from dynamo_bench.chaos.nodes import GRPC, METRICS, SLOPPY, TABLES, N, NodeGroup
+from dynamo_bench.chaos.plan import ChaosPlan, ChaosResult, Log
+from dynamo_bench.chaos.schedule import JOIN_COUNTS, Fault, node_names
+from dynamo_bench.harness.clients import ClientProcesses
 from dynamo_bench.harness.cluster import free_base_port
 
 LOAD = "dynamo_bench.chaos.load.process"
@@ -49,12 +49,12 @@ EXTENSION_S = 5.0
 """The load is extended in steps of this length while a membership change overruns."""
 
 
-async def run(plan: Plan, tell: Tell) -> Outcome:
+async def run(plan: ChaosPlan, log: Log) -> ChaosResult:
     """Run the plan, reporting progress to `log`. Raises CannotMeasure."""
     directory = Path(tempfile.mkdtemp(prefix="dynamo-chaos-", dir=plan.directory))
     try:
         async with AsyncExitStack() as stack:
-            return await ChaosRun(plan, tell, directory).execute(stack)
+            return await ChaosRun(plan, log, directory).execute(stack)
     except BaseExceptionGroup as errors:
         raise _first_error(errors) from None
     finally:
@@ -62,36 +62,36 @@ async def run(plan: Plan, tell: Tell) -> Outcome:
 
 
 class ChaosRun:
-    def __init__(self, plan: Plan, tell: Tell, directory: Path) -> None:
-        self._plan, self._tell, self._directory = plan, tell, directory
+    def __init__(self, plan: ChaosPlan, log: Log, directory: Path) -> None:
+        self._plan, self._log, self._directory = plan, log, directory
         self._ballast = Ballast(directory)
         joining = [name for fault in plan.schedule.faults for name in fault.joining]
-        names = [*named(plan.nodes), *joining]
-        base = free_base_port((FRONT, OWN, GRPC, METRICS), len(names))
-        self._weather = Weather(names)
+        names = [*node_names(plan.nodes), *joining]
+        base = free_base_port((PROXY_OFFSET, LISTEN_OFFSET, GRPC, METRICS), len(names))
+        self._conditions = NetworkConditions(names)
         self._network: Proxy | Namespaces
         if plan.network == "namespaces":
-            self._network = Namespaces(self._weather, names, base)
-            sites = self._network.sites
+            self._network = Namespaces(self._conditions, names, base)
+            addresses = self._network.addresses
         else:
-            sites = behind_proxy(names, base + FRONT, base + OWN)
-            ports = {name: (site.port, site.listen_port) for name, site in sites.items()}
-            self._network = Proxy(self._weather, ports)
-        self._nodes = Nodes(directory, sites, self._limits(), plan.durability, joining)
-        self._happened: list[tuple[Happened, float | None]] = []
+            addresses = assign_addresses(names, base + PROXY_OFFSET, base + LISTEN_OFFSET)
+            ports = {name: (site.port, site.listen_port) for name, site in addresses.items()}
+            self._network = Proxy(self._conditions, ports)
+        self._nodes = NodeGroup(directory, addresses, self._limits(), plan.durability, joining)
+        self._injected: list[tuple[InjectedFault, float | None]] = []
         self._skipped: list[str] = []
-        self._watched: list[Said] = []
-        self._samples: list[Look | None] = []
+        self._watched: list[RebuildRead] = []
+        self._samples: list[RepairCounters | None] = []
         """Taken at the start of the load and before the first fault."""
         self._begin, self._seconds = 0.0, plan.schedule.seconds
         """Monotonic start and actual duration of the load."""
         self._late_s, self._changing = 0.0, False
         """Total overrun of membership changes, and whether one is in progress."""
         keys = [(table, f"k{n}".encode()) for table in TABLES for n in range(plan.keys)]
-        self._auditor = Auditor(sites, keys)
-        self._faults = Faults(self._nodes, self._weather, self._ballast, self._auditor)
+        self._auditor = Auditor(addresses, keys)
+        self._faults = FaultInjector(self._nodes, self._conditions, self._ballast, self._auditor)
 
-    async def execute(self, stack: AsyncExitStack) -> Outcome:
+    async def execute(self, stack: AsyncExitStack) -> ChaosResult:
         if self._full_disk_nodes:
             ballast_task = asyncio.create_task(self._ballast.keep())
             stack.push_async_callback(_cancel, ballast_task)
@@ -100,56 +100,56 @@ class ChaosRun:
         await stack.enter_async_context(self._auditor)
         clients = await stack.enter_async_context(self._create_clients())
         await self._auditor.refresh_ring()
-        self._tell("filling")
+        self._log("filling")
         await clients.all(do="fill")
         if self._plan.items:
-            self._tell(f"writing {self._plan.items:,} cold items")
+            self._log(f"writing {self._plan.items:,} cold items")
             await clients.all(do="write_cold")
         maximum, rate = await self._choose_rate(clients)
-        self._tell(f"{rate:,.0f} operations/s, open loop")
+        self._log(f"{rate:,.0f} operations/s, open loop")
         await self._run_load_and_faults(clients, rate)
         end, final = await self._finish(clients)
         saved = await clients.all(do="save", directory=str(self._directory))
-        journal = load(Path(answer["file"]) for answer in saved)
-        self._tell(f"checking {len(journal.steps):,} journal entries")
-        checker = Judge([SLOPPY], self._faults.moments)
-        judgement = await asyncio.to_thread(checker.check, journal.steps, self._watched, final)
+        journal = load_journals(Path(answer["file"]) for answer in saved)
+        self._log(f"checking {len(journal.steps):,} journal entries")
+        checker = HistoryChecker([SLOPPY], self._faults.disruptions)
+        check_result = await asyncio.to_thread(checker.check, journal.steps, self._watched, final)
         schedule = self._plan.schedule._replace(seconds=self._seconds)
         faults = [
-            around(happened, journal.operations, self._begin, schedule, caught_up)
-            for happened, caught_up in self._happened
+            measure_fault(injected, journal.operations, self._begin, schedule, caught_up)
+            for injected, caught_up in self._injected
         ]
-        totals = fates(journal.operations, [each.happened for each in faults])
-        initial_health = health(self._samples, journal.operations)
-        return Outcome(
+        totals = count_outcomes(journal.operations, [each.injected for each in faults])
+        initial_health = compute_health(self._samples, journal.operations)
+        return ChaosResult(
             maximum=maximum,
             rate=rate,
-            windows=windows(journal.operations, self._begin, 0.0, schedule.seconds),
+            windows=measure_windows(journal.operations, self._begin, 0.0, schedule.seconds),
             faults=faults,
             skipped=self._skipped,
-            judgement=judgement,
-            verdicts=verdicts(judgement, faults, totals, end, initial_health),
+            check_result=check_result,
+            verdicts=build_verdicts(check_result, faults, totals, end, initial_health),
             totals=totals,
             end=end,
             health=initial_health,
         )
 
-    async def _choose_rate(self, clients: Clients) -> tuple[float | None, float]:
+    async def _choose_rate(self, clients: ClientProcesses) -> tuple[float | None, float]:
         """Return the measured capacity, if any, and the rate to run at."""
         if self._plan.rate is not None:
             return None, self._plan.rate
-        self._tell("measuring capacity")
+        self._log("measuring capacity")
         answers = await clients.all(do="maximum", seconds=self._plan.maximum_s, in_flight=IN_FLIGHT)
         maximum = sum(float(answer["ops_per_s"]) for answer in answers)
         return maximum, min(LOAD_SHARE * maximum, RATE_MAX)
 
-    async def _run_load_and_faults(self, clients: Clients, rate: float) -> None:
+    async def _run_load_and_faults(self, clients: ClientProcesses, rate: float) -> None:
         self._begin = time.monotonic() + LEAD_S
         async with asyncio.TaskGroup() as group:
             group.create_task(self._load(clients, rate))
             group.create_task(self._inject_all())
 
-    async def _load(self, clients: Clients, rate: float) -> None:
+    async def _load(self, clients: ClientProcesses, rate: float) -> None:
         share, at = rate / self._plan.clients, self._begin
         ends = self._ends()
         while at < ends:
@@ -160,19 +160,19 @@ class ChaosRun:
     async def _inject_all(self) -> None:
         """Inject the faults in order. A slow membership change postpones the later ones."""
         await _sleep_until(self._begin)
-        self._samples = [await look(self._nodes)]
+        self._samples = [await sample_counters(self._nodes)]
         for fault in self._plan.schedule.faults:
             await _sleep_until(self._begin + self._late_s + fault.at_s)
             if len(self._samples) == 1:
-                self._samples.append(await look(self._nodes))
-            began, self._changing = time.monotonic(), fault.kind in NEWCOMERS
+                self._samples.append(await sample_counters(self._nodes))
+            began, self._changing = time.monotonic(), fault.kind in JOIN_COUNTS
             await self._inject(fault)
             if self._changing:
-                self._late_s += max(0.0, time.monotonic() - began - fault.lasts_s)
+                self._late_s += max(0.0, time.monotonic() - began - fault.duration_s)
                 self._changing = False
 
     async def _inject(self, fault: Fault) -> None:
-        if self._plan.network == "namespaces" and fault.kind in LEFT_OUT:
+        if self._plan.network == "namespaces" and fault.kind in PROXY_ONLY_FAULTS:
             self._skipped.append(f"{fault.name}: needs --network proxy")
             return
         if fault.kind == "full" and not self._ballast.is_possible:
@@ -181,26 +181,26 @@ class ChaosRun:
         if not await self._wait_healthy(HEALTHY_TIMEOUT_S):
             self._skipped.append(f"{fault.name}: the cluster had not recovered")
             return
-        if not self._changing and time.monotonic() + fault.lasts_s > self._ends():
+        if not self._changing and time.monotonic() + fault.duration_s > self._ends():
             self._skipped.append(f"{fault.name}: no time was left")
             return
-        self._tell(f"{time.monotonic() - self._begin:6.1f} s  {fault.name}{fault.detail}")
+        self._log(f"{time.monotonic() - self._begin:6.1f} s  {fault.name}{fault.detail}")
         done = asyncio.Event()
         async with asyncio.TaskGroup() as group:
             watch = group.create_task(self._watch(fault, done))
-            happened = await self._faults.inflict(fault)
+            injected = await self._faults.inject(fault)
             until = self._begin + self._late_s + self._next_after(fault)
             caught_up = await self._time_catch_up(self._faults.victims(fault), until)
             done.set()
         self._watched += watch.result()
-        self._happened.append((happened, caught_up))
+        self._injected.append((injected, caught_up))
 
     async def _time_catch_up(self, nodes: Sequence[str], until: float) -> float | None:
         """Return the longest catch-up time in seconds, or None on timeout."""
         took_s = [await self._auditor.time_catch_up(node, until) for node in nodes]
         return None if None in took_s else max(filter(None, took_s), default=0.0)
 
-    async def _watch(self, fault: Fault, done: asyncio.Event) -> list[Said]:
+    async def _watch(self, fault: Fault, done: asyncio.Event) -> list[RebuildRead]:
         """Record a wiped node's responses from the moment it restarts."""
         if fault.kind != "wipe":
             return []
@@ -208,16 +208,18 @@ class ChaosRun:
             await asyncio.sleep(POLL_S)
         since = self._faults.wiped.pop(fault.node)
         reads = await self._auditor.watch(fault.node, done)
-        return [Said(fault.node, p, read.record, since, read.answered) for p, read in reads]
+        return [RebuildRead(fault.node, p, read.record, since, read.answered) for p, read in reads]
 
-    async def _finish(self, clients: Clients) -> tuple[End, dict[Place, dict[str, bytes | None]]]:
+    async def _finish(
+        self, clients: ClientProcesses
+    ) -> tuple[FinalState, dict[KeyRef, dict[str, bytes | None]]]:
         """Heal, wait for convergence, read all replicas and stop the nodes."""
         began = time.monotonic()
         self._faults.heal()
         await self._nodes.start()
         await self._wait_healthy(HEALTHY_TIMEOUT_S)
         unknown = sum(int(answer["unknown"]) for answer in await clients.all(do="resolve"))
-        self._tell("waiting for replicas to converge")
+        self._log("waiting for replicas to converge")
         differing = await self._wait_converged(CONVERGED_S)
         seconds = None if differing else time.monotonic() - began
         hints = await self._wait_hints_delivered(CONVERGED_S)
@@ -225,8 +227,8 @@ class ChaosRun:
         replicas = await self._auditor.read_all()
         statuses = await self._nodes.stop()
         silent = N * len(replicas) - sum(map(len, replicas.values()))
-        unheard = sum(not read for read in replicas.values())
-        end = End(unknown, differing, silent, unheard, seconds, statuses, hints, items)
+        unreadable = sum(not read for read in replicas.values())
+        end = FinalState(unknown, differing, silent, unreadable, seconds, statuses, hints, items)
         return end, {ref: _records(read) for ref, read in replicas.items()}
 
     async def _wait_converged(self, timeout_s: float) -> int:
@@ -243,15 +245,17 @@ class ChaosRun:
             await asyncio.sleep(POLL_S)
         return remaining
 
-    async def _verify_cold_items(self, clients: Clients) -> Found | None:
+    async def _verify_cold_items(self, clients: ClientProcesses) -> ColdItemsResult | None:
         if not self._plan.items:
             return None
-        self._tell(f"reading {self._plan.items:,} items")
-        return together([Found(**answer) for answer in await clients.all(do="verify_cold")])
+        self._log(f"reading {self._plan.items:,} items")
+        return merge_results(
+            [ColdItemsResult(**answer) for answer in await clients.all(do="verify_cold")]
+        )
 
     async def _wait_healthy(self, timeout_s: float) -> bool:
         until = time.monotonic() + timeout_s
-        while not (healthy := await self._nodes.are_whole()) and time.monotonic() < until:
+        while not (healthy := await self._nodes.are_healthy()) and time.monotonic() < until:
             await asyncio.sleep(POLL_S)
         return healthy
 
@@ -275,7 +279,7 @@ class ChaosRun:
         faults = self._plan.schedule.faults if self._ballast.is_possible else ()
         return [fault.node for fault in faults if fault.kind == "full"]
 
-    def _create_clients(self) -> Clients:
+    def _create_clients(self) -> ClientProcesses:
         spec: dict[str, Any] = {
             "seeds": self._nodes.seeds,
             "seed": self._plan.schedule.seed,
@@ -284,7 +288,7 @@ class ChaosRun:
             "value_bytes": self._plan.value_bytes,
             "items": self._plan.items,
         }
-        return Clients(LOAD, spec, self._plan.clients, self._directory)
+        return ClientProcesses(LOAD, spec, self._plan.clients, self._directory)
 
 
 async def _sleep_until(moment: float) -> None:
@@ -302,5 +306,5 @@ def _first_error(error: BaseException) -> BaseException:
     return error
 
 
-def _records(read: dict[str, Held]) -> dict[str, bytes | None]:
+def _records(read: dict[str, ReplicaRead]) -> dict[str, bytes | None]:
     return {node: one.record for node, one in read.items()}

@@ -11,8 +11,19 @@ from random import Random
 from typing import NamedTuple
 
 KINDS = (
-    "kill", "stop", "partition", "one-way", "flapping",
-    "slow", "full", "wipe", "crash", "zone", "two", "members", "members-kill",
+    "kill",
+    "stop",
+    "partition",
+    "one-way",
+    "flapping",
+    "slow",
+    "full",
+    "wipe",
+    "crash",
+    "zone",
+    "two",
+    "members",
+    "members-kill",
 )
 """Fault kinds:
 
@@ -30,19 +41,19 @@ KINDS = (
     members       three nodes join in turn, then one per zone leaves
     members-kill  one node joins and one leaves; any node may be killed during either change
 """
-TAKES_ALL = "crash"
+CRASH = "crash"
 """Takes down every replica, so operations may fail."""
 TWO, MEMBERS, MEMBERS_KILL = "two", "members", "members-kill"
 ZONES = 3
-NEWCOMERS = {MEMBERS: ZONES, MEMBERS_KILL: 1}
+JOIN_COUNTS = {MEMBERS: ZONES, MEMBERS_KILL: 1}
 """Joining nodes per membership fault. One node then leaves each zone that gained one."""
 NODES_MIN = {TWO: 5}
 """With fewer nodes, too few would survive to accept writes."""
 
-CALM_S = 5.0
+QUIET_S = 5.0
 """Quiet period after each fault: one statistics window, or less in a short run."""
-LASTS_S = {"kill": 12.0, "zone": 12.0, "two": 12.0, "wipe": 4.0, "crash": 1.0}
-LASTS_S |= {MEMBERS: 45.0, MEMBERS_KILL: 25.0}
+DURATIONS_S = {"kill": 12.0, "zone": 12.0, "two": 12.0, "wipe": 4.0, "crash": 1.0}
+DURATIONS_S |= {MEMBERS: 45.0, MEMBERS_KILL: 25.0}
 """A kill spans the 5 s recovery time and a full window. Membership changes may overrun."""
 DEFAULT_DURATION_S = 7.0
 SHRINK_MIN = 0.25
@@ -56,7 +67,7 @@ class Fault(NamedTuple):
     kind: str
     node: str
     at_s: float
-    lasts_s: float
+    duration_s: float
     variant: int
     """Selects among the variations of a kind; see `detail`."""
     also: str = ""
@@ -65,18 +76,18 @@ class Fault(NamedTuple):
     leaving: tuple[str, ...] = ()
 
     def describe(self) -> str:
-        until = self.at_s + self.lasts_s
+        until = self.at_s + self.duration_s
         return f"{self.at_s:6.1f} s to {until:6.1f} s  {self.name}{self.detail}"
 
     @property
     def name(self) -> str:
-        if self.kind == TAKES_ALL:
+        if self.kind == CRASH:
             return f"{self.kind} of all"
         if self.kind == TWO:
             return f"kill {self.node} and {self.also}"
-        if self.kind in NEWCOMERS:
+        if self.kind in JOIN_COUNTS:
             changes = f"join {', '.join(self.joining)}, leave {', '.join(self.leaving)}"
-            return f"{changes}, kill {self.node} meanwhile" if self.struck else changes
+            return f"{changes}, kill {self.node} meanwhile" if self.interrupted_change else changes
         return f"{self.kind} of {self.node}" if self.kind == "zone" else f"{self.kind} {self.node}"
 
     @property
@@ -85,45 +96,47 @@ class Fault(NamedTuple):
             return " (inbound blocked)" if self.variant % 2 else " (outbound blocked)"
         if self.kind == "partition":
             return " (from clients too)" if self.variant % 2 else " (clients reach it)"
-        return f" (during {self.struck})" if self.struck else ""
+        return f" (during {self.interrupted_change})" if self.interrupted_change else ""
 
     @property
-    def struck(self) -> str:
+    def interrupted_change(self) -> str:
         """For `members-kill`, the change during which the node is killed."""
         if self.kind != MEMBERS_KILL:
             return ""
         return f"leave {self.leaving[0]}" if self.variant % 2 else f"join {self.joining[0]}"
 
 
-class Schedule(NamedTuple):
+class FaultSchedule(NamedTuple):
     seed: int
     seconds: float
-    calm_s: float
+    quiet_s: float
     faults: tuple[Fault, ...]
 
     def lines(self) -> list[str]:
         return [f"seed {self.seed}, {self.seconds:g} s of load", *map(Fault.describe, self.faults)]
 
 
-def draw(seed: int, seconds: float, nodes: Sequence[str], kinds: Sequence[str]) -> Schedule:
+def draw_schedule(
+    seed: int, seconds: float, nodes: Sequence[str], kinds: Sequence[str]
+) -> FaultSchedule:
     """Raises ValueError if a kind is unknown or needs more nodes."""
     _validate_kinds(kinds, len(nodes))
     rng = Random(seed)
     scale = max(SHRINK_MIN, min(1.0, seconds / length_s(kinds)))
-    calm_s = CALM_S * scale
+    quiet_s = QUIET_S * scale
     full, members, known = rng.choice(nodes), list(nodes), len(nodes)
     faults: list[Fault] = []
-    at_s = calm_s * INITIAL_QUIET_PERIODS
+    at_s = quiet_s * INITIAL_QUIET_PERIODS
     for kind in _shuffle_rounds(rng, kinds):
-        lasts_s = LASTS_S.get(kind, DEFAULT_DURATION_S) * scale
-        if at_s + lasts_s + calm_s > seconds + ROUNDING_S:
+        duration_s = DURATIONS_S.get(kind, DEFAULT_DURATION_S) * scale
+        if at_s + duration_s + quiet_s > seconds + ROUNDING_S:
             break
         node = full if kind == "full" else rng.choice(members)
-        fault = Fault(kind, node, round(at_s, 1), round(lasts_s, 1), rng.randrange(1 << 16))
+        fault = Fault(kind, node, round(at_s, 1), round(duration_s, 1), rng.randrange(1 << 16))
         if kind == TWO:
             fault = fault._replace(also=_pick_from_other_zone(rng, node, members))
-        elif kind in NEWCOMERS:
-            joining = newcomers(known, NEWCOMERS[kind])
+        elif kind in JOIN_COUNTS:
+            joining = joining_names(known, JOIN_COUNTS[kind])
             known, candidates = known + len(joining), [*members, *joining]
             fault = fault._replace(
                 joining=joining, leaving=_pick_leaving(rng, candidates, joining, full)
@@ -132,22 +145,22 @@ def draw(seed: int, seconds: float, nodes: Sequence[str], kinds: Sequence[str]) 
                 fault = fault._replace(node=rng.choice(candidates))
             members = [each for each in candidates if each not in fault.leaving]
         faults.append(fault)
-        at_s += lasts_s + calm_s
-    return Schedule(seed, seconds, calm_s, tuple(faults))
+        at_s += duration_s + quiet_s
+    return FaultSchedule(seed, seconds, quiet_s, tuple(faults))
 
 
-def usual(nodes: int) -> tuple[str, ...]:
+def default_kinds(nodes: int) -> tuple[str, ...]:
     """Return the kinds that apply to a cluster of this size."""
     least = {"zone": ZONES + 1, **NODES_MIN}
     return tuple(kind for kind in KINDS if nodes >= least.get(kind, 0))
 
 
-def named(nodes: int) -> list[str]:
+def node_names(nodes: int) -> list[str]:
     return [f"n{number}" for number in range(1, nodes + 1)]
 
 
-def newcomers(known: int, count: int) -> tuple[str, ...]:
-    return tuple(named(known + count)[known:])
+def joining_names(known: int, count: int) -> tuple[str, ...]:
+    return tuple(node_names(known + count)[known:])
 
 
 def zone_of(name: str) -> str:
@@ -156,15 +169,15 @@ def zone_of(name: str) -> str:
 
 
 def length_s(kinds: Iterable[str]) -> float:
-    lasts_s = (LASTS_S.get(kind, DEFAULT_DURATION_S) for kind in set(kinds))
-    return CALM_S * INITIAL_QUIET_PERIODS + sum(each_s + CALM_S for each_s in lasts_s)
+    duration_s = (DURATIONS_S.get(kind, DEFAULT_DURATION_S) for kind in set(kinds))
+    return QUIET_S * INITIAL_QUIET_PERIODS + sum(each_s + QUIET_S for each_s in duration_s)
 
 
 def _shuffle_rounds(rng: Random, kinds: Sequence[str]) -> Iterator[str]:
     """Yield shuffled rounds of all kinds, starting with `kill`."""
     first = True
     while True:
-        round_ = [kind for kind in dict.fromkeys(kinds) if first or kind not in NEWCOMERS]
+        round_ = [kind for kind in dict.fromkeys(kinds) if first or kind not in JOIN_COUNTS]
         if not round_:
             return
         rng.shuffle(round_)

@@ -19,16 +19,16 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
 
     from dynamo_bench.cli.commands import app
     from dynamo_bench.harness.cluster import CannotMeasure
-    from dynamo_bench.harness.result import BadCell
+    from dynamo_bench.harness.result import BadResultFile
     from dynamo_bench.retail.dataset import BadRetailFile
-    from dynamo_bench.retail.replay import AlreadyThere, GaveUp
+    from dynamo_bench.retail.replay import ReplayTimeout, TableNotEmpty
     from dynamo_client import DynamoError
 
     try:
         app(args=arguments)
-    except (AlreadyThere, BadCell, BadRetailFile, CannotMeasure) as error:
+    except (TableNotEmpty, BadResultFile, BadRetailFile, CannotMeasure) as error:
         _exit(str(error))
-    except (DynamoError, GaveUp, OSError) as error:
+    except (DynamoError, ReplayTimeout, OSError) as error:
         _exit(str(error))
     sys.exit(0)
 

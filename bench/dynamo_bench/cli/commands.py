@@ -9,35 +9,33 @@ from typing import Annotated, Any
 
 import typer
 import uvloop
+from dynamo.terminal.help import group_commands
 from rich.console import Console
 
 from dynamo_bench.baseline import compare as compare_suite
-from dynamo_bench.baseline.cluster import Yardstick
+from dynamo_bench.baseline.cluster import BaselineCluster
 from dynamo_bench.baseline.history import append_run
 from dynamo_bench.baseline.load import Load
-from dynamo_bench.baseline.targets import WORKLOADS, Cell
+from dynamo_bench.baseline.targets import WORKLOADS, BenchCase
 from dynamo_bench.chaos.command import chaos
 from dynamo_bench.harness.cluster import Cluster
-from dynamo_bench.harness.connection import loads_over
+from dynamo_bench.harness.connection import open_loads
 from dynamo_bench.harness.machine import load_average, machine_facts
-from dynamo_bench.harness.measure import Figures
-from dynamo_bench.harness.progress import progress_bar, steps
-from dynamo_bench.harness.random_coordinator import Anyone
+from dynamo_bench.harness.measure import LatencyStats
+from dynamo_bench.harness.progress import create_step_logger, progress_bar
+from dynamo_bench.harness.random_coordinator import RandomCoordinator
 from dynamo_bench.other_stores.command import peers
 from dynamo_bench.paper.command import paper
 from dynamo_bench.reports import terminal
-from dynamo_bench.reports.command import history
-from dynamo_bench.reports.command import report
-from dynamo_bench.retail import dataset
-from dynamo_bench.retail import download
+from dynamo_bench.reports.command import history, report
+from dynamo_bench.retail import dataset, download
 from dynamo_bench.retail.command import retail
-from dynamo_bench.retail.replay import Comparison, Replayer
-from dynamo_bench.shop.carts import CartWorkload, cart_load_over
+from dynamo_bench.retail.replay import CartComparison, Replayer
+from dynamo_bench.shop.carts import CartWorkload, open_cart_load
 from dynamo_bench.shop.command import boutique, chaos_shop, shoppers
 from dynamo_bench.shop.year.command import shop_year
 from dynamo_bench.suites import batches as batches_suite
-from dynamo_bench.suites import catch_up
-from dynamo_bench.suites import scale
+from dynamo_bench.suites import catch_up, scale
 from dynamo_bench.suites import strong as strong_suite
 from dynamo_bench.tuning.command import tune
 from dynamo_bench.tuning.pbs.command import predict
@@ -45,7 +43,17 @@ from dynamo_bench.tuning.sweep.command import sweep
 from dynamo_bench.workloads.command import run
 from dynamo_client import RAW, connect
 
+SECTIONS = {
+    "Choose N, R and W": ("tune", "predict", "sweep", "report"),
+    "Benchmark the store": ("run", "batches", "strong", "behind", "paper"),
+    "Compare performance": ("compare", "yardstick", "history", "peers"),
+    "Benchmark the shop": ("shop", "shoppers", "boutique"),
+    "Inject faults": ("chaos", "chaos-shop"),
+    "Verify with real invoices": ("data", "replay", "retail", "shop-year"),
+}
+
 app = typer.Typer(
+    cls=group_commands(SECTIONS),
     name="dynamo-bench",
     help="Benchmark, tune and chaos-test dynamo-kv.",
     no_args_is_help=True,
@@ -55,10 +63,10 @@ app = typer.Typer(
 )
 
 app.command()(chaos)
-app.command("retail")(load_retail)
+app.command()(retail)
 app.command()(history)
 app.command()(paper)
-app.command("report")(report_page)
+app.command()(report)
 app.command()(peers)
 app.command()(predict)
 app.command("shop-year")(shop_year)
@@ -82,7 +90,9 @@ Directory = Annotated[
 
 @app.command()
 def shop(
-    workload: Annotated[CartWorkload, typer.Option(help="With hot, all workers add to one cart.")] = "add",
+    workload: Annotated[
+        CartWorkload, typer.Option(help="With hot, all workers add to one cart.")
+    ] = "add",
     address: Annotated[
         str, typer.Option(metavar="HOST:PORT", help="Where `dynamo-shop serve` listens.")
     ] = "127.0.0.1:7900",
@@ -92,18 +102,18 @@ def shop(
 ) -> None:
     """Benchmark the cart service of a running shop over gRPC."""
 
-    async def measure() -> Figures:
-        async with cart_load_over(address) as load:
+    async def measure() -> LatencyStats:
+        async with open_cart_load(address) as load:
             with progress_bar(workload) as progress:
                 return await load.measure(
                     workload, concurrency=concurrency, seconds=duration, progress=progress
                 )
 
-    figures = asyncio.run(measure())
+    stats = asyncio.run(measure())
     if as_json:
-        _print_json({**figures.as_json(), "workload": workload, "concurrency": concurrency})
+        _print_json({**stats.as_json(), "workload": workload, "concurrency": concurrency})
     else:
-        terminal.show_figures(terminal.console(), {f"{workload} × {concurrency}": figures})
+        terminal.show_stats(terminal.create_console(), {f"{workload} × {concurrency}": stats})
 
 
 @app.command()
@@ -119,9 +129,9 @@ def replay(
     as_json: Json = False,
 ) -> None:
     """Replay invoices as carts and verify that no line is lost or duplicated."""
-    invoices = dataset.invoices(dataset.read_rows(file, lines))
+    invoices = dataset.group_invoices(dataset.read_rows(file, lines))
 
-    async def run_replay() -> tuple[Figures | None, Comparison]:
+    async def run_replay() -> tuple[LatencyStats | None, CartComparison]:
         async with connect(seeds) as database:
             replayer = Replayer(database, database.table(table), in_flight=in_flight)
             written = None
@@ -138,9 +148,9 @@ def replay(
             facts |= {"lines_per_s": round(written.ops_per_s, 1), "update": written.as_json()}
         _print_json(facts)
     else:
-        console = terminal.console()
+        console = terminal.create_console()
         if written:
-            terminal.show_figures(console, {"update": written})
+            terminal.show_stats(console, {"update": written})
         terminal.show_comparison(console, comparison)
     raise typer.Exit(0 if comparison.exact else 1)
 
@@ -149,7 +159,9 @@ def replay(
 def compare(
     rounds: Annotated[int, typer.Option(min=1, help="Rounds per measurement.")] = 3,
     seconds: Annotated[float, typer.Option(min=0.1, help="Seconds per measurement.")] = 10,
-    settle: Annotated[float, typer.Option(min=0, help="Seconds to pause between measurements.")] = 1,
+    resolve_outcomes: Annotated[
+        float, typer.Option(min=0, help="Seconds to pause between measurements.")
+    ] = 1,
     keys: Annotated[
         int,
         typer.Option(min=256, help="Number of keys. Above 20000, compare with 20000 keys instead."),
@@ -163,14 +175,16 @@ def compare(
     as_json: Json = False,
 ) -> None:
     """Compare a fresh cluster with the minimal baseline store."""
-    if history_file and keys > scale.Plan().few_keys:
-        raise typer.BadParameter("records baseline ratios only; lower --keys", param_hint="--history")
-    facts, console = machine_facts(), terminal.console(stderr=as_json)
-    if keys > scale.Plan().few_keys:
-        plan = scale.Plan(keys=keys, value_bytes=value_bytes, rounds=rounds, seconds=seconds)
+    if history_file and keys > scale.ScalePlan().few_keys:
+        raise typer.BadParameter(
+            "records baseline ratios only; lower --keys", param_hint="--history"
+        )
+    facts, console = machine_facts(), terminal.create_console(stderr=as_json)
+    if keys > scale.ScalePlan().few_keys:
+        plan = scale.ScalePlan(keys=keys, value_bytes=value_bytes, rounds=rounds, seconds=seconds)
         result = _compare_sizes(plan, directory, console)
     else:
-        compare_plan = compare_suite.Plan(rounds, seconds, settle)
+        compare_plan = compare_suite.ComparePlan(rounds, seconds, resolve_outcomes)
         result = _compare_with_baseline(compare_plan, keys, value_bytes, directory, console)
     facts["load_average_after"] = load_average()
     terminal.show_facts(console, facts)
@@ -191,7 +205,7 @@ def batches(
     as_json: Json = False,
 ) -> None:
     """Compare batches (100 items, 8 in flight) with single operations (64 in flight)."""
-    facts, console = machine_facts(), terminal.console(stderr=as_json)
+    facts, console = machine_facts(), terminal.create_console(stderr=as_json)
 
     async def measure() -> batches_suite.Rounds:
         async with (
@@ -201,14 +215,18 @@ def batches(
             connect(other.seeds) as batch_db,
         ):
             single_load = Load(single_db.table("cart", codec=RAW), keys, value_bytes)
-            batch_load = batches_suite.BatchLoad(batch_db.table("cart", codec=RAW), keys, value_bytes)
+            batch_load = batches_suite.BatchLoad(
+                batch_db.table("cart", codec=RAW), keys, value_bytes
+            )
             await single_load.fill()
             await batch_load.fill()
-            plan = batches_suite.Plan(rounds, seconds)
-            return await batches_suite.measure_rounds(single_load, batch_load, plan, steps())
+            plan = batches_suite.BatchPlan(rounds, seconds)
+            return await batches_suite.measure_rounds(
+                single_load, batch_load, plan, create_step_logger()
+            )
 
     results = uvloop.run(measure())
-    checks = batches_suite.checks(results)
+    checks = batches_suite.build_checks(results)
     terminal.show_checks(console, checks)
     facts["load_average_after"] = load_average()
     terminal.show_facts(console, facts)
@@ -219,20 +237,24 @@ def batches(
 
 @app.command()
 def behind(
-    keys: Annotated[int, typer.Option(min=1000, help="Keys written while the node is down.")] = 100_000,
+    keys: Annotated[
+        int, typer.Option(min=1000, help="Keys written while the node is down.")
+    ] = 100_000,
     value_bytes: ValueBytes = 512,
-    rate: Annotated[float, typer.Option(min=1, help="Operations per second during catch-up.")] = 300,
+    rate: Annotated[
+        float, typer.Option(min=1, help="Operations per second during catch-up.")
+    ] = 300,
     directory: Directory = None,
     as_json: Json = False,
 ) -> None:
     """Measure how a node catches up after missing many writes."""
-    facts, console = machine_facts(), terminal.console(stderr=as_json)
-    plan = catch_up.Plan(keys=keys, value_bytes=value_bytes, rate=rate)
+    facts, console = machine_facts(), terminal.create_console(stderr=as_json)
+    plan = catch_up.CatchUpPlan(keys=keys, value_bytes=value_bytes, rate=rate)
     with tempfile.TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as scratch:
-        results = uvloop.run(catch_up.measure(Path(scratch), plan, steps()))
-    checks = catch_up.checks(results, plan)
+        results = uvloop.run(catch_up.measure(Path(scratch), plan, create_step_logger()))
+    checks = catch_up.build_checks(results, plan)
     terminal.show_checks(console, checks)
-    terminal.show_figures(console, {"before": results.calm, "meanwhile": results.meanwhile})
+    terminal.show_stats(console, {"before": results.before, "meanwhile": results.during})
     facts["load_average_after"] = load_average()
     terminal.show_facts(console, facts)
     if as_json:
@@ -250,27 +272,33 @@ def strong(
 ) -> None:
     """Compare strong tables with sibling tables, and measure a contended key."""
 
-    async def measure() -> strong_suite.Cells:
+    async def measure() -> strong_suite.StrongResults:
         async with Cluster(directory) as cluster, connect(cluster.seeds, codec=RAW) as database:
             load = Load(database.table("cart"), strong_suite.KEYS, value_bytes)
-            ledger, plan = database.strong("ledger"), strong_suite.Plan(rounds, seconds)
-            async with Anyone(cluster.seeds, database.view().table("ledger").id) as anyone:
-                return await strong_suite.measure(load, ledger, anyone, value_bytes, plan, steps())
+            ledger, plan = database.strong("ledger"), strong_suite.StrongPlan(rounds, seconds)
+            async with RandomCoordinator(
+                cluster.seeds, database.view().table("ledger").id
+            ) as balancer:
+                return await strong_suite.measure(
+                    load, ledger, balancer, value_bytes, plan, create_step_logger()
+                )
 
-    cells, facts = uvloop.run(measure()), machine_facts()
+    cases, facts = uvloop.run(measure()), machine_facts()
     if as_json:
-        _print_json({"machine": facts, **cells.as_json()})
+        _print_json({"machine": facts, **cases.as_json()})
         return
-    console = terminal.console()
-    terminal.show_figures(console, {name: each[-1] for name, each in cells.figures.items()})
+    console = terminal.create_console()
+    terminal.show_stats(console, {name: each[-1] for name, each in cases.stats.items()})
     for name, other in (("strong put", "put"), ("scattered put", "put"), ("strong get", "get")):
-        console.print(f"{name}s: {cells.ratio(name, other):.2f} × the rate of a sibling table")
+        console.print(f"{name}s: {cases.ratio(name, other):.2f} × the rate of a sibling table")
     terminal.show_facts(console, facts)
 
 
 @app.command()
 def yardstick(
-    concurrency: Annotated[str, typer.Option(help="Operations in flight, comma-separated.")] = "1,64,256",
+    concurrency: Annotated[
+        str, typer.Option(help="Operations in flight, comma-separated.")
+    ] = "1,64,256",
     seconds: Annotated[float, typer.Option(min=0.1, help="Seconds per measurement.")] = 10,
     keys: Annotated[int, typer.Option(min=1, help="Number of keys.")] = 20_000,
     value_bytes: ValueBytes = 1024,
@@ -280,30 +308,34 @@ def yardstick(
 ) -> None:
     """Benchmark the minimal baseline store alone."""
     try:
-        cells = [
-            Cell(workload, int(each)) for each in concurrency.split(",") for workload in WORKLOADS
+        cases = [
+            BenchCase(workload, int(each))
+            for each in concurrency.split(",")
+            for workload in WORKLOADS
         ]
     except ValueError:
-        raise typer.BadParameter(f"expected integers such as 1,64, got {concurrency!r}", param_hint="--concurrency") from None
-    baseline = Yardstick(
+        raise typer.BadParameter(
+            f"expected integers such as 1,64, got {concurrency!r}", param_hint="--concurrency"
+        ) from None
+    baseline = BaselineCluster(
         keys=keys, value_bytes=value_bytes, fdatasync=fdatasync, directory=directory
     )
 
-    async def measure() -> dict[str, Figures]:
+    async def measure() -> dict[str, LatencyStats]:
         results = {}
         async with baseline:
-            for workload, workers in cells:
+            for workload, workers in cases:
                 with progress_bar(f"{workload} × {workers}") as progress:
                     results[f"{workload} × {workers}"] = await baseline.measure(
                         workload, concurrency=workers, seconds=seconds, progress=progress
                     )
         return results
 
-    figures = uvloop.run(measure())
+    stats = uvloop.run(measure())
     if as_json:
-        _print_json({name: cell.as_json() for name, cell in figures.items()})
+        _print_json({name: measured.as_json() for name, measured in stats.items()})
     else:
-        terminal.show_figures(terminal.console(), figures)
+        terminal.show_stats(terminal.create_console(), stats)
 
 
 @app.command()
@@ -319,38 +351,44 @@ def data(
 
 
 def _compare_with_baseline(
-    plan: compare_suite.Plan, keys: int, value_bytes: int, directory: Path | None, console: Console
+    plan: compare_suite.ComparePlan,
+    keys: int,
+    value_bytes: int,
+    directory: Path | None,
+    console: Console,
 ) -> dict[str, object]:
 
     async def measure() -> compare_suite.Rounds:
-        baseline = Yardstick(keys=keys, value_bytes=value_bytes, directory=directory)
+        baseline = BaselineCluster(keys=keys, value_bytes=value_bytes, directory=directory)
         async with (
             baseline,
             Cluster(directory) as cluster,
-            loads_over(cluster.seeds, keys, value_bytes) as loads,
+            open_loads(cluster.seeds, keys, value_bytes) as loads,
         ):
             await baseline.fill()
             await next(iter(loads.values())).fill()
-            return await compare_suite.measure_rounds(baseline, loads, plan, steps())
+            return await compare_suite.measure_rounds(baseline, loads, plan, create_step_logger())
 
     rounds = uvloop.run(measure())
-    terminal.show_rows(console, compare_suite.rows(rounds))
+    terminal.show_rows(console, compare_suite.build_rows(rounds))
     return compare_suite.as_json(rounds)
 
 
-def _compare_sizes(plan: scale.Plan, directory: Path | None, console: Console) -> dict[str, object]:
+def _compare_sizes(
+    plan: scale.ScalePlan, directory: Path | None, console: Console
+) -> dict[str, object]:
 
-    async def measure() -> scale.Scale:
+    async def measure() -> scale.ScaleResult:
         async with (
             Cluster(directory) as small,
             Cluster(directory) as large,
-            loads_over(small.seeds, plan.few_keys, plan.value_bytes) as few,
-            loads_over(large.seeds, plan.keys, plan.value_bytes) as many,
+            open_loads(small.seeds, plan.few_keys, plan.value_bytes) as few,
+            open_loads(large.seeds, plan.keys, plan.value_bytes) as many,
         ):
-            return await scale.measure_scale(few, many, large, plan, steps())
+            return await scale.measure_scale(few, many, large, plan, create_step_logger())
 
     results = uvloop.run(measure())
-    terminal.show_checks(console, scale.checks(results))
+    terminal.show_checks(console, scale.build_checks(results))
     return scale.as_json(results)
 
 

@@ -6,11 +6,11 @@ from typing import TypeVar
 import typer
 
 T = TypeVar("T")
-COPIES = range(1, 10)
+REPLICA_COUNTS = range(1, 10)
 """Valid replication factors."""
 
 
-def chosen(text: str, choices: Iterable[T], option: str) -> list[T]:
+def parse_choices(text: str, choices: Iterable[T], option: str) -> list[T]:
     """Return the listed choices without duplicates. Raises BadParameter."""
     known = {str(each): each for each in choices}
     words = dict.fromkeys(word.strip() for word in text.split(","))

@@ -18,10 +18,10 @@ from dynamo_bench.harness.cluster import CannotMeasure
 LINE_BYTES_MAX = 1 << 20
 STOP_TIMEOUT_S = 10.0
 
-Answer = dict[str, Any]
+Reply = dict[str, Any]
 
 
-class Clients:
+class ClientProcesses:
     def __init__(self, module: str, spec: dict[str, Any], processes: int, directory: Path) -> None:
         """Each process gets `spec` plus `process` (1-based) and `processes`.
 
@@ -31,7 +31,7 @@ class Clients:
         self._count, self._directory = processes, directory
         self._processes: list[asyncio.subprocess.Process] = []
 
-    async def __aenter__(self) -> "Clients":
+    async def __aenter__(self) -> "ClientProcesses":
         try:
             for number in range(1, self._count + 1):
                 self._processes.append(await self._spawn(number))
@@ -50,7 +50,7 @@ class Clients:
     ) -> None:
         await self._stop()
 
-    async def all(self, **command: Any) -> list[Answer]:
+    async def all(self, **command: Any) -> list[Reply]:
         """Send a command to every process. Raises CannotMeasure if one has exited."""
         return await asyncio.gather(*(self._send(p, command) for p in self._processes))
 
@@ -58,7 +58,11 @@ class Clients:
         spec = {**self._spec, "process": number, "processes": self._count}
         with self._log(number).open("ab") as log:
             return await asyncio.create_subprocess_exec(
-                sys.executable, "-P", "-m", self._module, json.dumps(spec),
+                sys.executable,
+                "-P",
+                "-m",
+                self._module,
+                json.dumps(spec),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,
@@ -66,19 +70,19 @@ class Clients:
                 start_new_session=True,
             )
 
-    async def _send(self, process: asyncio.subprocess.Process, command: dict[str, Any]) -> Answer:
+    async def _send(self, process: asyncio.subprocess.Process, command: dict[str, Any]) -> Reply:
         assert process.stdin is not None, "started with a pipe"
         with suppress(ConnectionError):  # _read_reply reports the exit
             process.stdin.write(json.dumps(command).encode() + b"\n")
         return await self._read_reply(process)
 
-    async def _read_reply(self, process: asyncio.subprocess.Process) -> Answer:
+    async def _read_reply(self, process: asyncio.subprocess.Process) -> Reply:
         assert process.stdout is not None, "started with a pipe"
         line = await process.stdout.readline()
         if not line:
             log = self._log(self._processes.index(process) + 1).read_text(errors="replace")
             raise CannotMeasure(f"a client process exited; its log ends with:\n{log[-2000:]}")
-        reply: Answer = json.loads(line)
+        reply: Reply = json.loads(line)
         return reply
 
     async def _stop(self) -> None:
@@ -96,15 +100,15 @@ class Clients:
         return self._directory / f"client-{number}.log"
 
 
-async def serve(obey: Callable[..., Awaitable[Answer]]) -> None:
+async def serve(handle_command: Callable[..., Awaitable[Reply]]) -> None:
     """Answer each command on stdin with `handle_command(do, ...)`."""
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     _write_reply({"ready": True})
     while line := await reader.readline():
-        _write_reply(await obey(**json.loads(line)))
+        _write_reply(await handle_command(**json.loads(line)))
 
 
-def _write_reply(reply: Answer) -> None:
+def _write_reply(reply: Reply) -> None:
     print(json.dumps(reply), flush=True)

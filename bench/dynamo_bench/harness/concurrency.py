@@ -24,7 +24,7 @@ async def for_each(
             group.create_task(worker())
 
 
-async def both(one: Coroutine[Any, Any, T], other: Coroutine[Any, Any, U]) -> tuple[T, U]:
+async def run_both(one: Coroutine[Any, Any, T], other: Coroutine[Any, Any, U]) -> tuple[T, U]:
     async with _group() as group:
         tasks = group.create_task(one), group.create_task(other)
     return tasks[0].result(), tasks[1].result()

@@ -3,19 +3,19 @@
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 
-from dynamo_bench.baseline.load import Load, Reads
+from dynamo_bench.baseline.load import Load, ReadMode
 from dynamo_client import RAW, connect
 
-READS: tuple[Reads, ...] = ("client", "server")
+READS: tuple[ReadMode, ...] = ("client", "server")
 
 
 @asynccontextmanager
-async def loads_over(
+async def open_loads(
     seeds: str, keys: int, value_bytes: int, *, table: str = "cart"
-) -> AsyncIterator[dict[Reads, Load]]:
+) -> AsyncIterator[dict[ReadMode, Load]]:
     """Yield one load per read mode, with shared keys and separate connections."""
     async with AsyncExitStack() as connections:
-        loads: dict[Reads, Load] = {}
+        loads: dict[ReadMode, Load] = {}
         for reads in READS:
             database = await connections.enter_async_context(connect(seeds, reads=reads))
             handle = database.table(table, codec=RAW)

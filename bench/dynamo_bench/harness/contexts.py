@@ -10,7 +10,7 @@ FILL_TRIES_MAX = 100
 FILL_PAUSE_S = 0.05
 
 
-class Kept:
+class ContextCache:
     def __init__(self, table: Table, contexts: dict[Any, Any] | None = None) -> None:
         """Pass `contexts` to share the cache with another connection."""
         self.table = table

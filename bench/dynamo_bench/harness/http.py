@@ -10,7 +10,7 @@ from prometheus_client.samples import Sample
 TIMEOUT_S = 2.0
 
 
-async def page(host: str, port: int, path: str) -> str | None:
+async def fetch_page(host: str, port: int, path: str) -> str | None:
     """Return the response body, or None on any error or a status other than 200."""
     try:
         async with asyncio.timeout(TIMEOUT_S):

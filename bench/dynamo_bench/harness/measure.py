@@ -26,7 +26,7 @@ ERROR_PAUSE_S = 0.005
 PROGRESS_INTERVAL_S = 0.2
 
 
-class Figures(NamedTuple):
+class LatencyStats(NamedTuple):
     """Throughput, latency percentiles and errors of one measurement."""
 
     operations: int
@@ -59,29 +59,31 @@ class Figures(NamedTuple):
         }
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> "Figures":
+    def from_json(cls, document: Mapping[str, Any]) -> "LatencyStats":
         return cls(*[document[name] for name in cls._fields])
 
 
 async def closed_loop(
     workers: Sequence[Operate], seconds: float, progress: Progress | None = None
-) -> Figures:
+) -> LatencyStats:
     """Run every worker for `seconds`, then wait for the operations in flight."""
     latencies = array("d")
     errors: Counter[str] = Counter()
     began = time.perf_counter()
     until = began + seconds
-    async with ticking(progress, seconds), asyncio.TaskGroup() as group:
+    async with report_elapsed(progress, seconds), asyncio.TaskGroup() as group:
         for operate in workers:
             group.create_task(_work(operate, until, latencies, errors))
-    return figures(latencies, time.perf_counter() - began, errors)
+    return compute_stats(latencies, time.perf_counter() - began, errors)
 
 
-def figures(latencies_s: Sequence[float], seconds: float, errors: Counter[str]) -> Figures:
-    return figures_of(histogram_of(latencies_s), seconds, errors)
+def compute_stats(
+    latencies_s: Sequence[float], seconds: float, errors: Counter[str]
+) -> LatencyStats:
+    return summarize_histogram(build_histogram(latencies_s), seconds, errors)
 
 
-def histogram_of(latencies_s: Sequence[float] = ()) -> HdrHistogram:
+def build_histogram(latencies_s: Sequence[float] = ()) -> HdrHistogram:
     """Return a histogram in microseconds."""
     histogram = HdrHistogram(1, LATENCY_US_MAX, SIGNIFICANT_DIGITS)
     for microseconds, count in Counter(round(s * 1e6) for s in latencies_s).items():
@@ -89,12 +91,14 @@ def histogram_of(latencies_s: Sequence[float] = ()) -> HdrHistogram:
     return histogram
 
 
-def figures_of(histogram: HdrHistogram, seconds: float, errors: Counter[str]) -> Figures:
+def summarize_histogram(
+    histogram: HdrHistogram, seconds: float, errors: Counter[str]
+) -> LatencyStats:
 
     def percentile_ms(percentile: float) -> float:
         return round(float(histogram.get_value_at_percentile(percentile)) / 1e3, 3)
 
-    return Figures(
+    return LatencyStats(
         operations=histogram.get_total_count(),
         seconds=seconds,
         p50_ms=percentile_ms(50),
@@ -123,7 +127,7 @@ async def _work(
 
 
 @asynccontextmanager
-async def ticking(progress: Progress | None, seconds: float) -> AsyncIterator[None]:
+async def report_elapsed(progress: Progress | None, seconds: float) -> AsyncIterator[None]:
     """Report the elapsed fraction of `seconds` while the context is open."""
     began = time.perf_counter()
 

@@ -44,7 +44,7 @@ def progress_bar(title: str) -> Iterator[Report | None]:
         yield report
 
 
-def steps() -> Callable[[str], None]:
+def create_step_logger() -> Callable[[str], None]:
     """Return a logger that prints one line per step; animation would disturb measurements."""
     console = SafeConsole(stderr=True)
 

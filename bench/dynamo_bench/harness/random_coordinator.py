@@ -31,17 +31,17 @@ class ReadResult(NamedTuple):
         return bool(self.values)
 
 
-class Anyone:
+class RandomCoordinator:
     def __init__(self, seeds: str, table: TableId, seed: int = 0) -> None:
         """`seeds` lists HOST:PORT of every node, comma-separated; `seed` seeds the RNG."""
         self._addresses = [address.rpartition(":") for address in seeds.split(",")]
-        self._table, self._chance = table, random.Random(seed)
+        self._table, self._rng = table, random.Random(seed)
         self._numbers, self._session = count(1), random.getrandbits(64)
         self._pending: dict[int, asyncio.Future[Any]] = {}
         self._links: list[Link] = []
         self._stack = AsyncExitStack()
 
-    async def __aenter__(self) -> "Anyone":
+    async def __aenter__(self) -> "RandomCoordinator":
         hello = Hello("client", "dynamo-bench", b"")
         callbacks = Callbacks(lambda _: hello, lambda *_: None, self._on_messages, self._lost)
         links = await self._stack.enter_async_context(LinkSet(callbacks))
@@ -85,7 +85,7 @@ class Anyone:
         if not self._links:
             raise ConnectionError("lost the connections to all nodes")
         self._pending[message[1]] = future = asyncio.get_running_loop().create_future()
-        self._chance.choice(self._links).send(tuple(message))
+        self._rng.choice(self._links).send(tuple(message))
         response = await future
         if isinstance(response, Failed):
             raise failure_of(response).error()

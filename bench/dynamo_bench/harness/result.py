@@ -14,9 +14,9 @@ from typing import Any, Literal, NamedTuple
 from hdrh.histogram import HdrHistogram
 
 from dynamo.inputs.json_files import read_json
-from dynamo_bench.harness.measure import Figures, figures_of, histogram_of
-from dynamo_bench.tuning.pbs.curve import Curve
-from dynamo_bench.workloads.ladder import Rung
+from dynamo_bench.harness.measure import LatencyStats, build_histogram, summarize_histogram
+from dynamo_bench.tuning.pbs.curve import StalenessCurve
+from dynamo_bench.workloads.ladder import LoadStep
 
 FORMAT = 1
 READING = ("read", "scan")
@@ -28,11 +28,11 @@ STEADY = (0.8, 1.25)
 """The range of `drift` that counts as steady state."""
 
 
-class BadCell(ValueError):
+class BadResultFile(ValueError):
     """A file does not contain a valid benchmark result."""
 
 
-class Traffic(NamedTuple):
+class LoadSettings(NamedTuple):
     workload: str
     table: str
     keys: int
@@ -57,7 +57,7 @@ class Traffic(NamedTuple):
     """How long operations were issued; the last may finish much later."""
 
 
-class Setup(NamedTuple):
+class ClusterSetup(NamedTuple):
     nodes: int
     n: int
     r: int
@@ -71,23 +71,23 @@ class Setup(NamedTuple):
     """Name of the inter-zone delay matrix."""
 
 
-class Kind(NamedTuple):
-    figures: Figures
+class OperationStats(NamedTuple):
+    stats: LatencyStats
     histogram: str
     """Latencies in microseconds, for `HdrHistogram.decode`."""
 
     def as_json(self) -> dict[str, Any]:
-        return {**self.figures.as_json(), "histogram": self.histogram}
+        return {**self.stats.as_json(), "histogram": self.histogram}
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> "Kind":
-        return cls(Figures.from_json(document), document["histogram"])
+    def from_json(cls, document: Mapping[str, Any]) -> "OperationStats":
+        return cls(LatencyStats.from_json(document), document["histogram"])
 
 
-class Cell(NamedTuple):
-    traffic: Traffic
-    setup: Setup
-    kinds: Mapping[str, Kind]
+class BenchResult(NamedTuple):
+    traffic: LoadSettings
+    setup: ClusterSetup
+    kinds: Mapping[str, OperationStats]
     """By operation kind, for the kinds in the workload."""
     drift: float
     """The median latency of the second half divided by that of the first."""
@@ -95,21 +95,21 @@ class Cell(NamedTuple):
     """Fraction of items read that had siblings."""
     capacity_per_s: float | None
     """Peak closed-loop throughput, if measured."""
-    curve: Curve | None
+    curve: StalenessCurve | None
     machine: Mapping[str, Any]
-    ladder: tuple[Rung, ...] = ()
+    ladder: tuple[LoadStep, ...] = ()
     """The closed-loop runs behind `capacity_per_s`."""
 
     @property
-    def total(self) -> Figures:
+    def total(self) -> LatencyStats:
         return self.stats_for(self.kinds)
 
     @property
-    def reading(self) -> Figures:
+    def reading(self) -> LatencyStats:
         return self.stats_for(READING)
 
     @property
-    def writing(self) -> Figures:
+    def writing(self) -> LatencyStats:
         return self.stats_for(WRITING)
 
     @property
@@ -121,8 +121,8 @@ class Cell(NamedTuple):
         least, most = STEADY
         return least <= self.drift <= most
 
-    def stats_for(self, names: Iterable[str]) -> Figures:
-        return figures_together(self.kinds[name] for name in names if name in self.kinds)
+    def stats_for(self, names: Iterable[str]) -> LatencyStats:
+        return merge_stats(self.kinds[name] for name in names if name in self.kinds)
 
     def as_json(self) -> dict[str, Any]:
         return {
@@ -133,7 +133,7 @@ class Cell(NamedTuple):
             "failed_share": round(self.failed_share, 6),
             "sibling_share": round(self.sibling_share, 6),
             "capacity_per_s": self.capacity_per_s,
-            "ladder": [rung._asdict() for rung in self.ladder],
+            "ladder": [load_step._asdict() for load_step in self.ladder],
             "drift": round(self.drift, 3),
             "steady": self.is_steady,
             "kinds": {name: kind.as_json() for name, kind in self.kinds.items()},
@@ -142,29 +142,31 @@ class Cell(NamedTuple):
         }
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> "Cell":
+    def from_json(cls, document: Mapping[str, Any]) -> "BenchResult":
         """Raises BadResultFile for an unsupported format version."""
         if document.get("format") != FORMAT:
-            raise BadCell(f"format {document.get('format')}, not {FORMAT}")
+            raise BadResultFile(f"format {document.get('format')}, not {FORMAT}")
         return cls(
-            Traffic(**{name: document[name] for name in Traffic._fields if name in document}),
-            Setup(*[document[name] for name in Setup._fields]),
-            {name: Kind.from_json(kind) for name, kind in document["kinds"].items()},
+            LoadSettings(
+                **{name: document[name] for name in LoadSettings._fields if name in document}
+            ),
+            ClusterSetup(*[document[name] for name in ClusterSetup._fields]),
+            {name: OperationStats.from_json(kind) for name, kind in document["kinds"].items()},
             document["drift"],
             document["sibling_share"],
             document["capacity_per_s"],
-            Curve.from_json(document["curve"]) if document["curve"] else None,
+            StalenessCurve.from_json(document["curve"]) if document["curve"] else None,
             document["machine"],
-            tuple(Rung(**rung) for rung in document.get("ladder", ())),
+            tuple(LoadStep(**load_step) for load_step in document.get("ladder", ())),
         )
 
     @classmethod
-    def load(cls, file: Path) -> "Cell":
+    def load(cls, file: Path) -> "BenchResult":
         """Raises BadResultFile or OSError."""
         try:
             return cls.from_json(read_json(file))
         except (AttributeError, KeyError, TypeError, ValueError) as error:
-            raise BadCell(f"{file} is not a benchmark result: {error}") from error
+            raise BadResultFile(f"{file} is not a benchmark result: {error}") from error
 
     def save(self, file: Path) -> None:
         """Write the file atomically."""
@@ -174,15 +176,15 @@ class Cell(NamedTuple):
         unfinished.replace(file)
 
 
-def figures_together(kinds: Iterable[Kind]) -> Figures:
-    histogram, errors, seconds = histogram_of(), Counter[str](), 0.0
+def merge_stats(kinds: Iterable[OperationStats]) -> LatencyStats:
+    histogram, errors, seconds = build_histogram(), Counter[str](), 0.0
     for kind in kinds:
         histogram.add(HdrHistogram.decode(kind.histogram))
-        errors.update(kind.figures.errors)
-        seconds = kind.figures.seconds
-    return figures_of(histogram, seconds, errors)
+        errors.update(kind.stats.errors)
+        seconds = kind.stats.seconds
+    return summarize_histogram(histogram, seconds, errors)
 
 
-def load_cells(directory: Path) -> list[Cell]:
+def load_results(directory: Path) -> list[BenchResult]:
     """Load every JSON file in the directory, sorted by name."""
-    return [Cell.load(file) for file in sorted(directory.glob("*.json"))]
+    return [BenchResult.load(file) for file in sorted(directory.glob("*.json"))]

@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 import uvloop
 
-from dynamo_bench.cli.options import chosen
+from dynamo_bench.cli.options import parse_choices
 from dynamo_bench.harness.machine import load_average, machine_facts
-from dynamo_bench.harness.progress import steps
+from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.reports import terminal
 from dynamo_bench.workloads import Workload
 from dynamo_bench.workloads.command import Json
 
 if TYPE_CHECKING:
-    from dynamo_bench.other_stores.comparison import Measured, Plan
-    from dynamo_bench.other_stores.peer import Peer, Wanted
+    from dynamo_bench.other_stores.adapter import AdapterOptions, StoreAdapter
+    from dynamo_bench.other_stores.comparison import StoreComparisonPlan, StoreResults
 
 NAMES = ("dynamo-kv", "redis", "etcd", "cassandra", "dynamodb")
 ALL = ",".join(NAMES)
@@ -57,28 +57,39 @@ def peers(
     as_json: Json = False,
 ) -> None:
     """Compare dynamo-kv with Redis, etcd, Cassandra or DynamoDB."""
-    from dynamo_bench.other_stores.comparison import Plan, figures_table, page_of, settings_table
-    from dynamo_bench.other_stores.peer import Wanted
+    from dynamo_bench.other_stores.adapter import AdapterOptions
+    from dynamo_bench.other_stores.comparison import (
+        StoreComparisonPlan,
+        render_page,
+        results_table,
+        settings_table,
+    )
 
-    names, loads = chosen(only, NAMES, "--only"), chosen(workloads, WORKLOADS, "--workloads")
+    names, loads = (
+        parse_choices(only, NAMES, "--only"),
+        parse_choices(workloads, WORKLOADS, "--workloads"),
+    )
     if concurrency > keys:
         raise typer.BadParameter("must not exceed --keys", param_hint="--concurrency")
-    plan, facts = Plan(rounds, seconds, keys, value_bytes, concurrency, loads), machine_facts()
+    plan, facts = (
+        StoreComparisonPlan(rounds, seconds, keys, value_bytes, concurrency, loads),
+        machine_facts(),
+    )
     with tempfile.TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as scratch:
-        options = Wanted(Path(scratch), concurrency, cassandra, dynamodb)
+        options = AdapterOptions(Path(scratch), concurrency, cassandra, dynamodb)
         stores, absent, results = uvloop.run(_measure(names, options, plan))
     facts["load_average_after"] = load_average()
     if page and stores:
         page.parent.mkdir(parents=True, exist_ok=True)
-        page.write_text(page_of(results, stores, absent, plan, facts))
-    console = terminal.console(stderr=as_json)
-    for table in (figures_table(results, plan), settings_table(stores)) if stores else ():
+        page.write_text(render_page(results, stores, absent, plan, facts))
+    console = terminal.create_console(stderr=as_json)
+    for table in (results_table(results, plan), settings_table(stores)) if stores else ():
         console.print(table.for_terminal())
     for name, reason in absent.items():
         console.print(f"not compared: {name}: {reason}", markup=False, soft_wrap=True)
     terminal.show_facts(console, facts)
     if as_json:
-        figures = {
+        stats = {
             name: {
                 workload: [each.as_json() for each in samples]
                 for workload, samples in kinds.items()
@@ -86,17 +97,17 @@ def peers(
             for name, kinds in results.items()
         }
         settings = {peer.name: peer.settings for peer in stores}
-        document = {"machine": facts, "figures": figures, "settings": settings, "absent": absent}
+        document = {"machine": facts, "figures": stats, "settings": settings, "absent": absent}
         typer.echo(json.dumps(document))
     raise typer.Exit(0 if stores else 1)
 
 
 async def _measure(
-    names: "list[str]", options: "Wanted", plan: "Plan"
-) -> "tuple[list[Peer], dict[str, str], Measured]":
+    names: "list[str]", options: "AdapterOptions", plan: "StoreComparisonPlan"
+) -> "tuple[list[StoreAdapter], dict[str, str], StoreResults]":
     from dynamo_bench.other_stores.comparison import compare, open_all
 
-    tell = steps()
+    log = create_step_logger()
     async with AsyncExitStack() as stack:
-        stores, absent = await open_all(stack, names, options, plan, tell)
-        return stores, absent, await compare(stores, plan, tell)
+        stores, absent = await open_all(stack, names, options, plan, log)
+        return stores, absent, await compare(stores, plan, log)

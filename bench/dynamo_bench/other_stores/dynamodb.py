@@ -3,16 +3,23 @@
 from contextlib import AsyncExitStack
 from typing import Any
 
-from dynamo_bench.other_stores.peer import TIMEOUT_S, Absent, Peer, Wanted, client, until
+from dynamo_bench.other_stores.adapter import (
+    TIMEOUT_S,
+    AdapterOptions,
+    StoreAdapter,
+    StoreUnavailable,
+    import_client,
+    wait_ready,
+)
 
 TABLE = "dynamo-bench"
 REGION = "us-east-1"
 
 
-async def opened(stack: AsyncExitStack, options: Wanted) -> Peer:
+async def open_store(stack: AsyncExitStack, options: AdapterOptions) -> StoreAdapter:
     if options.dynamodb is None:
-        raise Absent("name a running endpoint: --dynamodb http://HOST:PORT")
-    session, config = client("aiobotocore.session"), client("aiobotocore.config")
+        raise StoreUnavailable("name a running endpoint: --dynamodb http://HOST:PORT")
+    session, config = import_client("aiobotocore.session"), import_client("aiobotocore.config")
     client_config = config.AioConfig(
         max_pool_connections=options.in_flight,
         connect_timeout=TIMEOUT_S,
@@ -24,7 +31,7 @@ async def opened(stack: AsyncExitStack, options: Wanted) -> Peer:
     )
     database = await stack.enter_async_context(client_context)
     await database.list_tables()  # fail fast on a wrong endpoint or missing credentials
-    await until(lambda: _ensure_table(database), options.dynamodb)
+    await wait_ready(lambda: _ensure_table(database), options.dynamodb)
 
     async def get(key: bytes) -> object:
         return await database.get_item(
@@ -35,7 +42,7 @@ async def opened(stack: AsyncExitStack, options: Wanted) -> Peer:
         item = {"key": {"B": key}, "value": {"B": value}}
         return await database.put_item(TableName=TABLE, Item=item)
 
-    return Peer(
+    return StoreAdapter(
         name="DynamoDB",
         writes="the endpoint responds; the protocol does not expose its durability",
         reads="strongly consistent",

@@ -3,23 +3,23 @@
 from contextlib import AsyncExitStack
 from itertools import cycle
 
-from dynamo_bench.other_stores.peer import (
+from dynamo_bench.other_stores.adapter import (
     HOST,
     SERVERS,
     TIMEOUT_S,
-    Peer,
-    Wanted,
-    client,
+    AdapterOptions,
+    StoreAdapter,
+    find_program,
     free_ports,
-    program,
-    serving,
-    until,
+    import_client,
+    start_server,
+    wait_ready,
 )
 
 
-async def opened(stack: AsyncExitStack, options: Wanted) -> Peer:
-    aetcd = client("aetcd")
-    command = program("etcd", "etcd-server")
+async def open_store(stack: AsyncExitStack, options: AdapterOptions) -> StoreAdapter:
+    aetcd = import_client("aetcd")
+    command = find_program("etcd", "etcd-server")
     ports = free_ports(2 * SERVERS)
     urls = [f"http://{HOST}:{port}" for port in ports]
     client_urls, peer_urls = urls[:SERVERS], urls[SERVERS:]
@@ -37,14 +37,14 @@ async def opened(stack: AsyncExitStack, options: Wanted) -> Peer:
             "initial-cluster": cluster,
         }
         arguments = [f"--{name}={value}" for name, value in flags.items()]
-        await serving(stack, directory / "log", [command, *arguments])
+        await start_server(stack, directory / "log", [command, *arguments])
     members = [aetcd.Client(host=HOST, port=port, timeout=TIMEOUT_S) for port in ports[:SERVERS]]
     for member in members:
         stack.push_async_callback(member.close)
-        await until(lambda member=member: member.put(b"ready", b""), "etcd")  # type: ignore[misc]
+        await wait_ready(lambda member=member: member.put(b"ready", b""), "etcd")  # type: ignore[misc]
     round_robin = cycle(members)
     version = (await members[0].status()).version
-    return Peer(
+    return StoreAdapter(
         name=f"etcd {version}",
         writes="a majority has it on disk",
         reads="one member, confirmed by a majority (linearizable)",

@@ -3,17 +3,17 @@
 from contextlib import AsyncExitStack
 from typing import Any
 
-from dynamo_bench.other_stores.peer import (
+from dynamo_bench.other_stores.adapter import (
     HOST,
     SERVERS,
     TIMEOUT_S,
-    Peer,
-    Wanted,
-    client,
+    AdapterOptions,
+    StoreAdapter,
+    find_program,
     free_ports,
-    program,
-    serving,
-    until,
+    import_client,
+    start_server,
+    wait_ready,
 )
 
 DURABLE = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
@@ -25,16 +25,18 @@ class NotReplicated(Exception):
     """Too few replicas acknowledged a write in time."""
 
 
-async def opened(stack: AsyncExitStack, options: Wanted) -> Peer:
-    redis = client("redis.asyncio")
-    command = program("redis-server", "redis-server")
+async def open_store(stack: AsyncExitStack, options: AdapterOptions) -> StoreAdapter:
+    redis = import_client("redis.asyncio")
+    command = find_program("redis-server", "redis-server")
     ports = free_ports(SERVERS)
     for number, port in enumerate(ports):
         directory = options.directory / f"redis-{number}"
         directory.mkdir()
         replica_flags = ("--replicaof", HOST, str(ports[0])) if number else ()
         listen_flags = ("--bind", HOST, "--port", str(port), "--dir", str(directory))
-        await serving(stack, directory / "log", [command, *listen_flags, *DURABLE, *replica_flags])
+        await start_server(
+            stack, directory / "log", [command, *listen_flags, *DURABLE, *replica_flags]
+        )
     primary = redis.Redis(
         host=HOST,
         port=ports[0],
@@ -42,20 +44,20 @@ async def opened(stack: AsyncExitStack, options: Wanted) -> Peer:
         socket_timeout=TIMEOUT_S,
     )
     stack.push_async_callback(primary.aclose)
-    await until(lambda: written(primary, b"", b"", SERVERS - 1), "Redis")
+    await wait_ready(lambda: write_and_wait(primary, b"", b"", SERVERS - 1), "Redis")
     version = (await primary.info("server"))["redis_version"]
-    return Peer(
+    return StoreAdapter(
         name=f"Redis {version}",
         writes="the primary has it on disk, one replica in memory",
         reads="the primary alone",
         chosen="appendfsync always to match dynamo-kv's durability; "
         "WAIT 1, so that two of three servers have a write; hiredis as the parser",
         get=primary.get,
-        put=lambda key, value: written(primary, key, value, REPLICAS),
+        put=lambda key, value: write_and_wait(primary, key, value, REPLICAS),
     )
 
 
-async def written(primary: Any, key: bytes, value: bytes, replicas: int) -> None:
+async def write_and_wait(primary: Any, key: bytes, value: bytes, replicas: int) -> None:
     """Pipeline SET and WAIT. Raises NotReplicated."""
     pipeline = primary.pipeline(transaction=False)
     pipeline.set(key, value)

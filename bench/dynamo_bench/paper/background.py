@@ -12,37 +12,41 @@ from statistics import median
 from typing import NamedTuple
 
 from dynamo_bench.harness.machine import machine_facts
-from dynamo_bench.harness.measure import Figures
-from dynamo_bench.paper.clusters import middle
-from dynamo_bench.paper.document import Column, Found, Table, Value
-from dynamo_bench.paper.plan import Plan
-from dynamo_bench.suites.catch_up import CaughtUp, filled, under_load
-from dynamo_bench.suites.catch_up import CatchUpPlan
+from dynamo_bench.harness.measure import LatencyStats
+from dynamo_bench.paper.clusters import median_of
+from dynamo_bench.paper.document import Column, Experiment, Table, Value
+from dynamo_bench.paper.plan import ExperimentPlan
+from dynamo_bench.suites.catch_up import (
+    CatchUpCost,
+    CatchUpPlan,
+    measure_under_load,
+    open_filled_cluster,
+)
 
 KEYS, VALUE_BYTES, RATE = 20_000, 512, 300.0
 VARIANTS = {"with the governor": {}, "without it": {"background_share_min": 1}}
 
 
-class Return(NamedTuple):
-    calm: Figures
-    caught_up: CaughtUp
-    meanwhile: Figures
+class Recovery(NamedTuple):
+    before: LatencyStats
+    caught_up: CatchUpCost
+    during: LatencyStats
 
 
-async def background(plan: Plan, directory: Path) -> Found:
+async def background(plan: ExperimentPlan, directory: Path) -> Experiment:
     """Measure both variants alternately, each time on a fresh cluster."""
     machine = machine_facts()
-    results: dict[str, list[Return]] = {variant: [] for variant in VARIANTS}
-    catch_up_plan = CatchUpPlan(keys=KEYS, value_bytes=VALUE_BYTES, rate=RATE, calm_s=plan.seconds)
+    results: dict[str, list[Recovery]] = {variant: [] for variant in VARIANTS}
+    catch_up_plan = CatchUpPlan(keys=KEYS, value_bytes=VALUE_BYTES, rate=RATE, quiet_s=plan.seconds)
     for number in range(1, plan.rounds + 1):
         for variant, limits in VARIANTS.items():
-            plan.tell(f"round {number}/{plan.rounds}, {variant}")
+            plan.log(f"round {number}/{plan.rounds}, {variant}")
             scratch = Path(tempfile.mkdtemp(dir=directory))
-            async with filled(scratch, catch_up_plan, limits) as (nodes, table, load):
-                recovery = await under_load(nodes, table, load, catch_up_plan, plan.tell)
-            results[variant].append(Return(*recovery))
+            async with open_filled_cluster(scratch, catch_up_plan, limits) as (nodes, table, load):
+                recovery = await measure_under_load(nodes, table, load, catch_up_plan, plan.log)
+            results[variant].append(Recovery(*recovery))
             await asyncio.to_thread(shutil.rmtree, scratch)
-    return Found(
+    return Experiment(
         name="background",
         title="Background work with and without throttling",
         section="Section 6.5",
@@ -52,14 +56,14 @@ async def background(plan: Plan, directory: Path) -> Found:
         f"half of them puts. One node is killed, misses {KEYS:,} keys of {VALUE_BYTES} bytes, "
         f"restarts and catches up. Medians of {plan.rounds} recoveries per variant. "
         "Repair barely affects a load this light, so the throttle only prolongs it; "
-        "`dynamo-bench behind` tests the throttle with a load spike.",
-        tables=[table_of(results)],
+        "`dynamo-bench behind` tests the throttle (the governor) with a load spike.",
+        tables=[build_table(results)],
         machine=machine,
         measured={
             variant: [
                 {
-                    "calm": each.calm.as_json(),
-                    "meanwhile": each.meanwhile.as_json(),
+                    "calm": each.before.as_json(),
+                    "meanwhile": each.during.as_json(),
                     "caught_up": each.caught_up._asdict(),
                 }
                 for each in recoveries
@@ -69,13 +73,17 @@ async def background(plan: Plan, directory: Path) -> Found:
     )
 
 
-def table_of(results: Mapping[str, Sequence[Return]]) -> Table:
+def build_table(results: Mapping[str, Sequence[Recovery]]) -> Table:
     rows: list[list[Value]] = []
     for variant, recoveries in results.items():
-        calm, meanwhile = [r.calm for r in recoveries], [r.meanwhile for r in recoveries]
-        tails = middle(calm, "p99_ms"), middle(meanwhile, "p99_ms"), middle(meanwhile, "p999_ms")
+        before, during = [r.before for r in recoveries], [r.during for r in recoveries]
+        tails = (
+            median_of(before, "p99_ms"),
+            median_of(during, "p99_ms"),
+            median_of(during, "p999_ms"),
+        )
         seconds = median(each.caught_up.seconds for each in recoveries)
-        rows.append([variant, *tails, middle(meanwhile, "failed_share"), seconds])
+        rows.append([variant, *tails, median_of(during, "failed_share"), seconds])
     columns = [
         Column("background work"),
         Column("99th before, ms", ".1f"),

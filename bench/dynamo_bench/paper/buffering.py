@@ -13,10 +13,10 @@ from dynamo.config import Durability
 from dynamo_bench.baseline.load import Load
 from dynamo_bench.chaos.nodes import STRICT
 from dynamo_bench.harness.machine import machine_facts
-from dynamo_bench.harness.measure import Figures
-from dynamo_bench.paper.clusters import middle, started
-from dynamo_bench.paper.document import Column, Found, Table, Value
-from dynamo_bench.paper.plan import Plan
+from dynamo_bench.harness.measure import LatencyStats
+from dynamo_bench.paper.clusters import median_of, start_cluster
+from dynamo_bench.paper.document import Column, Experiment, Table, Value
+from dynamo_bench.paper.plan import ExperimentPlan
 from dynamo_client import RAW, connect
 
 NODES = 3
@@ -24,22 +24,22 @@ KEYS, VALUE_BYTES = 5000, 1024
 IN_FLIGHT = (8, 64)
 VARIANTS: dict[str, Durability] = {"durable": "fsync", "buffered": "interval"}
 
-Results = Mapping[tuple[str, int], list[Figures]]
+Results = Mapping[tuple[str, int], list[LatencyStats]]
 """By variant and concurrency, one per round."""
 
 
-async def buffering(plan: Plan, directory: Path) -> Found:
+async def buffering(plan: ExperimentPlan, directory: Path) -> Experiment:
     machine = machine_facts()
     async with AsyncExitStack() as stack:
         loads = {}
         for variant, durability in VARIANTS.items():
-            plan.tell(f"starting {NODES} nodes, {variant}")
-            nodes = await started(stack, directory, NODES, durability=durability)
+            plan.log(f"starting {NODES} nodes, {variant}")
+            nodes = await start_cluster(stack, directory, NODES, durability=durability)
             database = await stack.enter_async_context(connect(*nodes.seeds))
             loads[variant] = Load(database.table(STRICT, codec=RAW), KEYS, VALUE_BYTES)
             await loads[variant].fill()
         results = await _measure_rounds(loads, plan)
-    return Found(
+    return Experiment(
         name="buffering",
         title="Durable and buffered writes",
         section="Section 6.1, figure 5",
@@ -50,7 +50,7 @@ async def buffering(plan: Plan, directory: Path) -> Found:
         "bytes; one syncs each group of writes before it acknowledges them (`durability: fsync`), "
         "the other ten times a second (`interval`). "
         f"Medians of {plan.rounds} rounds of {plan.seconds:g} s, in turn.",
-        tables=[table_of(results)],
+        tables=[build_table(results)],
         machine=machine,
         measured={
             f"{variant} {in_flight}": [f.as_json() for f in each]
@@ -59,24 +59,26 @@ async def buffering(plan: Plan, directory: Path) -> Found:
     )
 
 
-async def _measure_rounds(loads: Mapping[str, Load], plan: Plan) -> Results:
-    results: dict[tuple[str, int], list[Figures]] = {}
+async def _measure_rounds(loads: Mapping[str, Load], plan: ExperimentPlan) -> Results:
+    results: dict[tuple[str, int], list[LatencyStats]] = {}
     for number in range(1, plan.rounds + 1):
         for in_flight in IN_FLIGHT:
             for variant, load in loads.items():
-                plan.tell(f"round {number}/{plan.rounds}, {variant} puts, {in_flight} in flight")
+                plan.log(f"round {number}/{plan.rounds}, {variant} puts, {in_flight} in flight")
                 await asyncio.sleep(plan.settle_s)
-                figures = await load.measure("put", concurrency=in_flight, seconds=plan.seconds)
-                results.setdefault((variant, in_flight), []).append(figures)
+                stats = await load.measure("put", concurrency=in_flight, seconds=plan.seconds)
+                results.setdefault((variant, in_flight), []).append(stats)
     return results
 
 
-def table_of(results: Results) -> Table:
+def build_table(results: Results) -> Table:
     rows: list[list[Value]] = []
     for (variant, in_flight), measured in results.items():
-        tail, buffered = (middle(f, "p999_ms") for f in (measured, results["buffered", in_flight]))
-        figures = [middle(measured, name) for name in ("ops_per_s", "p50_ms", "p99_ms")]
-        rows.append([variant, in_flight, *figures, tail, tail / buffered if buffered else None])
+        tail, buffered = (
+            median_of(f, "p999_ms") for f in (measured, results["buffered", in_flight])
+        )
+        stats = [median_of(measured, name) for name in ("ops_per_s", "p50_ms", "p99_ms")]
+        rows.append([variant, in_flight, *stats, tail, tail / buffered if buffered else None])
     columns = [
         Column("writes"),
         Column("in flight", ",.0f"),

@@ -8,28 +8,32 @@ from statistics import median
 from typing import Any
 
 from dynamo.config import Durability
-from dynamo_bench.chaos.network.addresses import HOST, Site
-from dynamo_bench.chaos.nodes import Nodes
+from dynamo_bench.chaos.network.addresses import HOST, NodeAddress
+from dynamo_bench.chaos.nodes import NodeGroup
 from dynamo_bench.harness.cluster import free_base_port
-from dynamo_bench.harness.measure import Figures
+from dynamo_bench.harness.measure import LatencyStats
 
 
-async def started(
+async def start_cluster(
     stack: AsyncExitStack,
     directory: Path,
     count: int,
     *,
     durability: Durability = "fsync",
     limits: Mapping[str, Any] | None = None,
-) -> Nodes:
+) -> NodeGroup:
     """Run nodes n1, n2, ... with the chaos tables until the stack closes. Raises CannotMeasure."""
     own_directory = Path(tempfile.mkdtemp(dir=directory))
     base = free_base_port(nodes=count)
-    addresses = {f"n{i + 1}": Site(HOST, base + i, HOST, base + i, HOST) for i in range(count)}
+    addresses = {
+        f"n{i + 1}": NodeAddress(HOST, base + i, HOST, base + i, HOST) for i in range(count)
+    }
     node_limits = {name: dict(limits) for name in addresses} if limits else {}
-    return await stack.enter_async_context(Nodes(own_directory, addresses, node_limits, durability))
+    return await stack.enter_async_context(
+        NodeGroup(own_directory, addresses, node_limits, durability)
+    )
 
 
-def middle(rounds: Sequence[Figures], name: str) -> float:
+def median_of(rounds: Sequence[LatencyStats], name: str) -> float:
     """Return the median of attribute `name` over all rounds."""
-    return float(median(getattr(figures, name) for figures in rounds))
+    return float(median(getattr(stats, name) for stats in rounds))

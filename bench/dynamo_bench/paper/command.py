@@ -9,8 +9,8 @@ from typing import Annotated, Any, Literal, get_args
 import typer
 import uvloop
 
-from dynamo_bench.harness.progress import steps
-from dynamo_bench.paper.plan import Plan
+from dynamo_bench.harness.progress import create_step_logger
+from dynamo_bench.paper.plan import ExperimentPlan
 from dynamo_bench.reports import terminal
 
 Name = Literal["partitioning", "coordination", "buffering", "versions", "background"]
@@ -37,21 +37,22 @@ def paper(
     ] = None,
 ) -> None:
     """Run the Dynamo paper's experiments on this store."""
-    from dynamo_bench.paper.book import found_in
-    from dynamo_bench.paper.book import render_page
+    from dynamo_bench.paper.page import load_experiments, render_page
 
-    console = terminal.console()
+    console = terminal.create_console()
     for each in NAMES if name == "all" else (name,):
-        experiment = _run_experiment(each, Plan(seconds, rounds, steps()), directory)
+        experiment = _run_experiment(
+            each, ExperimentPlan(seconds, rounds, create_step_logger()), directory
+        )
         experiment.save(out)
         for table in experiment.tables:
             console.print(table.for_terminal())
     if page:
         page.parent.mkdir(parents=True, exist_ok=True)
-        page.write_text(render_page(found_in(out, NAMES)))
+        page.write_text(render_page(load_experiments(out, NAMES)))
 
 
-def _run_experiment(name: Name, plan: Plan, directory: Path | None) -> Any:
+def _run_experiment(name: Name, plan: ExperimentPlan, directory: Path | None) -> Any:
     """Import lazily, so that other commands do not pay for numpy."""
     run: Callable[..., Any] = getattr(import_module(f"dynamo_bench.paper.{name}"), name)
     if name in SIMULATED:

@@ -17,14 +17,14 @@ from typing import Any, cast
 from dynamo_bench.baseline.load import Load
 from dynamo_bench.baseline.targets import WORKLOADS
 from dynamo_bench.chaos.nodes import STRICT, N
-from dynamo_bench.harness.connection import loads_over
+from dynamo_bench.harness.connection import open_loads
 from dynamo_bench.harness.machine import machine_facts
-from dynamo_bench.harness.measure import Figures
+from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.harness.ports import Table as KvTable
-from dynamo_bench.harness.random_coordinator import Anyone
-from dynamo_bench.paper.clusters import middle, started
-from dynamo_bench.paper.document import Column, Found, Table, Value
-from dynamo_bench.paper.plan import Plan
+from dynamo_bench.harness.random_coordinator import RandomCoordinator
+from dynamo_bench.paper.clusters import median_of, start_cluster
+from dynamo_bench.paper.document import Column, Experiment, Table, Value
+from dynamo_bench.paper.plan import ExperimentPlan
 from dynamo_client import connect
 
 NODES = 6
@@ -38,34 +38,34 @@ ANY, OWNER, CLIENT = "any node, by chance", "an owner", "the client (reads)"
 class BalancedTable:
     """Adapts RandomCoordinator to the table interface that `Load` uses."""
 
-    def __init__(self, anyone: Anyone) -> None:
-        self._anyone = anyone
-        self.get = anyone.get
+    def __init__(self, balancer: RandomCoordinator) -> None:
+        self._balancer = balancer
+        self.get = balancer.get
 
     async def put(
         self, key: bytes, value: bytes, *, context: Any = None, sort_key: bytes = b""
     ) -> bytes:
-        return await self._anyone.replace(key, value, context, sort_key)
+        return await self._balancer.replace(key, value, context, sort_key)
 
 
-async def coordination(plan: Plan, directory: Path) -> Found:
+async def coordination(plan: ExperimentPlan, directory: Path) -> Experiment:
     machine = machine_facts()
     async with AsyncExitStack() as stack:
-        plan.tell(f"starting {NODES} nodes")
-        nodes = await started(stack, directory, NODES)
+        plan.log(f"starting {NODES} nodes")
+        nodes = await start_cluster(stack, directory, NODES)
         seeds = ",".join(nodes.seeds)
-        loads = await stack.enter_async_context(loads_over(seeds, KEYS, VALUE_BYTES, table=STRICT))
+        loads = await stack.enter_async_context(open_loads(seeds, KEYS, VALUE_BYTES, table=STRICT))
         async with connect(seeds) as database:
             table = database.view().table(STRICT).id
-        anyone = await stack.enter_async_context(Anyone(seeds, table))
+        balancer = await stack.enter_async_context(RandomCoordinator(seeds, table))
         await loads["client"].fill()
         variants = {
-            ANY: loads["client"].with_table(cast(KvTable, BalancedTable(anyone))),
+            ANY: loads["client"].with_table(cast(KvTable, BalancedTable(balancer))),
             OWNER: loads["server"],
             CLIENT: loads["client"],
         }
         results = await _measure_rounds(variants, plan)
-    return Found(
+    return Experiment(
         name="coordination",
         title="Server-driven and client-driven coordination",
         section="Section 6.4, table 2",
@@ -77,7 +77,7 @@ async def coordination(plan: Plan, directory: Path) -> Found:
         f"of {plan.seconds:g} s, in turn. To emulate a load balancer the client picks a node at "
         "random, which forwards the request if it is not an owner. Writes always have an owner as "
         "their coordinator, so the last two lines differ in reads alone.",
-        tables=[table_of(results)],
+        tables=[build_table(results)],
         machine=machine,
         measured={
             variant: {
@@ -88,30 +88,30 @@ async def coordination(plan: Plan, directory: Path) -> Found:
     )
 
 
-Results = Mapping[str, Mapping[str, list[Figures]]]
+Results = Mapping[str, Mapping[str, list[LatencyStats]]]
 """By variant and workload, one per round."""
 
 
-async def _measure_rounds(variants: Mapping[str, Load], plan: Plan) -> Results:
-    results: dict[str, dict[str, list[Figures]]] = {
+async def _measure_rounds(variants: Mapping[str, Load], plan: ExperimentPlan) -> Results:
+    results: dict[str, dict[str, list[LatencyStats]]] = {
         variant: {workload: [] for workload in WORKLOADS} for variant in variants
     }
     for number in range(1, plan.rounds + 1):
         for workload in WORKLOADS:
             for variant, load in variants.items():
-                plan.tell(f"round {number}/{plan.rounds}, {workload}s, coordinated by {variant}")
+                plan.log(f"round {number}/{plan.rounds}, {workload}s, coordinated by {variant}")
                 await asyncio.sleep(plan.settle_s)
-                figures = await load.measure(workload, concurrency=IN_FLIGHT, seconds=plan.seconds)
-                results[variant][workload].append(figures)
+                stats = await load.measure(workload, concurrency=IN_FLIGHT, seconds=plan.seconds)
+                results[variant][workload].append(stats)
     return results
 
 
-def table_of(results: Results) -> Table:
+def build_table(results: Results) -> Table:
     """Mirror the paper's table, with medians instead of means."""
     rows: list[list[Value]] = [
         [variant]
         + [
-            middle(by_workload[workload], name)
+            median_of(by_workload[workload], name)
             for name in ("p999_ms", "p50_ms")
             for workload in ("get", "put")
         ]

@@ -54,7 +54,7 @@ class Table(NamedTuple):
         ]
 
 
-class Found(NamedTuple):
+class Experiment(NamedTuple):
     name: str
     title: str
     section: str
@@ -93,7 +93,7 @@ class Found(NamedTuple):
         return {"format": FORMAT, "experiment": self.name, **self._asdict(), "tables": tables}
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> "Found":
+    def from_json(cls, document: Mapping[str, Any]) -> "Experiment":
         """Raises ValueError for an unsupported format version."""
         if document.get("format") != FORMAT or "experiment" not in document:
             raise ValueError(f"expected an experiment in format {FORMAT}; run it again")

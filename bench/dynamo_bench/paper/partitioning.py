@@ -8,8 +8,8 @@ from collections.abc import Sequence
 import numpy as np
 
 from dynamo_bench.harness.machine import machine_facts
-from dynamo_bench.paper.document import Column, Found, Table, Value
-from dynamo_bench.paper.strategies import Floats, Layout, Strategy, layout
+from dynamo_bench.paper.document import Column, Experiment, Table, Value
+from dynamo_bench.paper.strategies import Floats, Layout, Strategy, build_layout
 
 NODES, N = 30, 3
 """As in the paper."""
@@ -41,9 +41,9 @@ NAMES: dict[Strategy, str] = {
 }
 
 
-def partitioning() -> Found:
+def partitioning() -> Experiment:
     random = np.random.default_rng(7)
-    return Found(
+    return Experiment(
         name="partitioning",
         title="Partitioning strategies",
         section="Section 6.2, figures 6 and 8",
@@ -66,7 +66,7 @@ def _efficiency(random: np.random.Generator) -> Table:
     weights = (np.arange(1, KEYS + 1) ** -SKEW).astype(float)
     for strategy, sizes in SIZES:
         for size in sizes:
-            rings = [layout(strategy, NODES, N, size, random) for _ in range(RINGS)]
+            rings = [build_layout(strategy, NODES, N, size, random) for _ in range(RINGS)]
             samples = [efficiency(ring.load(random.random(KEYS), weights)) for ring in rings]
             parts = size * NODES if strategy in ("1", "2") else size
             metadata_bytes = rings[0].membership_bytes
@@ -86,14 +86,14 @@ def _efficiency(random: np.random.Generator) -> Table:
 def _out_of_balance(random: np.random.Generator) -> Table:
     rows: list[list[Value]] = []
     for strategy, size in IN_FIGURE_6:
-        rings = [layout(strategy, NODES, N, size, random) for _ in range(RINGS)]
+        rings = [build_layout(strategy, NODES, N, size, random) for _ in range(RINGS)]
         shares = [
             _mean_imbalance(rings, round(PEAK_KEYS * load), random) for load in LOADS.values()
         ]
         rows.append([NAMES[strategy], *shares])
     columns = [Column("strategy"), *(Column(header, ".1%") for header in LOADS)]
     return Table(
-        f"Nodes whose load is more than {TOLERANCE:.0%} off the mean within half an hour (figure 6)",
+        f"Nodes more than {TOLERANCE:.0%} off the mean load within half an hour (figure 6)",
         columns,
         rows,
     )
@@ -102,7 +102,9 @@ def _out_of_balance(random: np.random.Generator) -> Table:
 def _mean_imbalance(rings: Sequence[Layout], keys: int, random: np.random.Generator) -> float:
     """Requests per item are geometrically distributed with mean 5."""
     times = [random.geometric(0.2, keys).astype(float) for _ in rings]
-    samples = [off(r.load(random.random(keys), n)) for r, n in zip(rings, times, strict=True)]
+    samples = [
+        imbalance_ratio(r.load(random.random(keys), n)) for r, n in zip(rings, times, strict=True)
+    ]
     return float(np.mean(samples))
 
 
@@ -111,6 +113,6 @@ def efficiency(load: Floats) -> float:
     return float(load.mean() / load.max())
 
 
-def off(load: Floats) -> float:
+def imbalance_ratio(load: Floats) -> float:
     """Return the fraction of nodes more than TOLERANCE away from the mean load."""
     return float(np.mean(np.abs(load / load.mean() - 1) > TOLERANCE))

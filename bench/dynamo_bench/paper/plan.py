@@ -4,10 +4,10 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 
-class Plan(NamedTuple):
+class ExperimentPlan(NamedTuple):
     seconds: float
     """Per measurement."""
     rounds: int
-    tell: Callable[[str], None]
+    log: Callable[[str], None]
     settle_s: float = 1.0
     """Pause before each measurement, so that the other side's checkpoint can finish."""

@@ -48,7 +48,7 @@ class Layout(NamedTuple):
         return np.bincount(self.owners.ravel(), np.repeat(of_partition, n)).astype(float)
 
 
-def layout(
+def build_layout(
     strategy: Strategy, nodes: int, n: int, size: int, random: np.random.Generator
 ) -> Layout:
     """`size` is tokens per node for strategies 1 and 2, otherwise the partition count.

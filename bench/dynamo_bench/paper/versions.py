@@ -11,14 +11,14 @@ from itertools import cycle
 from pathlib import Path
 from random import Random
 
-from dynamo_bench.chaos.nodes import SLOPPY, Nodes
+from dynamo_bench.chaos.nodes import SLOPPY, NodeGroup
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.machine import machine_facts
 from dynamo_bench.harness.measure import Operate, closed_loop
 from dynamo_bench.harness.ports import Table as KvTable
-from dynamo_bench.paper.clusters import started
-from dynamo_bench.paper.document import Column, Found, Table, Value
-from dynamo_bench.paper.plan import Plan
+from dynamo_bench.paper.clusters import start_cluster
+from dynamo_bench.paper.document import Column, Experiment, Table, Value
+from dynamo_bench.paper.plan import ExperimentPlan
 from dynamo_client import connect
 
 NODES = 4
@@ -35,17 +35,17 @@ CONDITIONS = {
 """(kill a node, use robots) by condition."""
 
 
-async def versions(plan: Plan, directory: Path) -> Found:
+async def versions(plan: ExperimentPlan, directory: Path) -> Experiment:
     """Run each condition on one cluster, with separate carts."""
     machine, results = machine_facts(), {}
     async with AsyncExitStack() as stack:
-        plan.tell(f"starting {NODES} nodes")
-        nodes = await started(stack, directory, NODES)
+        plan.log(f"starting {NODES} nodes")
+        nodes = await start_cluster(stack, directory, NODES)
         database = await stack.enter_async_context(connect(*nodes.seeds))
         for name, (dies, robots) in CONDITIONS.items():
-            plan.tell(name)
+            plan.log(name)
             version_counts = Counter[int]()
-            shop = Shop(
+            shop = CartUpdater(
                 database.table(SLOPPY), name, version_counts, ROBOTS_ONE_IN if robots else 0
             )
             await for_each(range(CARTS), shop.open, in_flight=CUSTOMERS)
@@ -56,7 +56,7 @@ async def versions(plan: Plan, directory: Path) -> Found:
                 if dies:
                     group.create_task(_kill_and_restart(nodes, seconds / 3))
             results[name] = version_counts
-    return Found(
+    return Experiment(
         name="versions",
         title="Divergent versions",
         section="Section 6.3",
@@ -66,7 +66,7 @@ async def versions(plan: Plan, directory: Path) -> Found:
         f"customers read and change {CARTS:,} carts for {plan.seconds * plan.rounds:g} s in each "
         "line, each cart one at a time. In the second line a node is killed and starts again "
         f"meanwhile; in the third one of {ROBOTS_ONE_IN:,} changes is made twice concurrently.",
-        tables=[table_of(results)],
+        tables=[build_table(results)],
         machine=machine,
         measured={
             name: dict(sorted(version_counts.items())) for name, version_counts in results.items()
@@ -74,7 +74,7 @@ async def versions(plan: Plan, directory: Path) -> Found:
     )
 
 
-class Shop:
+class CartUpdater:
     """Updates carts and counts reads by their number of siblings."""
 
     def __init__(
@@ -108,7 +108,7 @@ class Shop:
         await self._carts.put(cart, added, context=item.context)
 
 
-async def _kill_and_restart(nodes: Nodes, after_s: float) -> None:
+async def _kill_and_restart(nodes: NodeGroup, after_s: float) -> None:
     victim = nodes.by_name[VICTIM]
     await asyncio.sleep(after_s)
     await victim.kill()
@@ -116,7 +116,7 @@ async def _kill_and_restart(nodes: Nodes, after_s: float) -> None:
     await victim.start()
 
 
-def table_of(results: dict[str, Counter[int]]) -> Table:
+def build_table(results: dict[str, Counter[int]]) -> Table:
     rows: list[list[Value]] = []
     for name, version_counts in results.items():
         total = version_counts.total() or 1

@@ -5,16 +5,17 @@ from typing import Annotated
 
 import typer
 
-from dynamo_bench.baseline.history import runs_of
+from dynamo_bench.baseline.history import read_runs
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_bench.harness.result import load_cells
-from dynamo_bench.paper.book import found_in
+from dynamo_bench.harness.result import load_results
 from dynamo_bench.paper.command import NAMES, OUT
+from dynamo_bench.paper.page import load_experiments
 
 HISTORY = Path("bench/history.jsonl")
 
 Pictures = Annotated[
-    Path | None, typer.Option("--png", file_okay=False, help="Also save PNG charts in this directory.")
+    Path | None,
+    typer.Option("--png", file_okay=False, help="Also save PNG charts in this directory."),
 ]
 
 
@@ -29,19 +30,19 @@ def report(
     ] = OUT,
 ) -> None:
     """Render a sweep as an HTML page with recommendations and charts."""
+    from dynamo_bench.reports.drawing import save_png
     from dynamo_bench.reports.report import group_sections, render_report
-    from dynamo_bench.reports.drawing import png
 
-    cells, experiments = load_cells(directory), found_in(paper, NAMES)
-    if not cells and not experiments:
+    results, experiments = load_results(directory), load_experiments(paper, NAMES)
+    if not results and not experiments:
         raise CannotMeasure(f"{directory} has no results; run `dynamo-bench sweep` first")
-    out.write_text(render_report(cells, experiments), encoding="utf-8")
-    typer.echo(f"{out}: {len(cells)} measurements, {len(experiments)} experiments")
+    out.write_text(render_report(results, experiments), encoding="utf-8")
+    typer.echo(f"{out}: {len(results)} measurements, {len(experiments)} experiments")
     if pictures:
         pictures.mkdir(parents=True, exist_ok=True)
-        for section in group_sections(cells):
+        for section in group_sections(results):
             for name, chart in section.charts.items():
-                png(pictures / f"{name.replace(' ', '-')}.png", chart)
+                save_png(pictures / f"{name.replace(' ', '-')}.png", chart)
 
 
 def history(
@@ -54,16 +55,16 @@ def history(
     """Chart the recorded baseline ratios over time."""
     from functools import partial
 
+    from dynamo_bench.reports.drawing import save_png
     from dynamo_bench.reports.history import plot_ratios, render_history
-    from dynamo_bench.reports.drawing import png
 
     if not file.exists():
         raise typer.BadParameter(f"{file} does not exist; `make bench` creates it")
-    runs = runs_of(file)
+    runs = read_runs(file)
     if not runs:
         raise CannotMeasure(f"{file} is empty; `make bench` appends to it")
     out.write_text(render_history(runs), encoding="utf-8")
     typer.echo(f"{out}: {len(runs)} runs")
     if pictures:
         pictures.mkdir(parents=True, exist_ok=True)
-        png(pictures / "history.png", partial(plot_ratios, runs))
+        save_png(pictures / "history.png", partial(plot_ratios, runs))

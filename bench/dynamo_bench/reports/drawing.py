@@ -65,7 +65,7 @@ DARK = Palette(
     series_4="#b48cf0",
     series_5="#ea80b0",
 )
-MARKS = Palette(*(f"#0{number:x}fe0{number:x}" for number in range(len(Palette._fields))))
+PLACEHOLDERS = Palette(*(f"#0{number:x}fe0{number:x}" for number in range(len(Palette._fields))))
 
 Chart: TypeAlias = Callable[[Palette], Figure]
 
@@ -82,32 +82,34 @@ _STYLE: dict[Any, Any] = {
 }
 
 
-def svg(name: str, chart: Chart) -> str:
+def render_svg(name: str, chart: Chart) -> str:
     """Return an inline SVG element. `name` must be unique within the page."""
     buffer = StringIO()
-    with mpl.rc_context({**_STYLE, **_colours(MARKS), "svg.hashsalt": name}):
-        chart(MARKS).savefig(buffer, format="svg", transparent=True, metadata={"Date": None})
+    with mpl.rc_context({**_STYLE, **_colours(PLACEHOLDERS), "svg.hashsalt": name}):
+        chart(PLACEHOLDERS).savefig(buffer, format="svg", transparent=True, metadata={"Date": None})
     markup = buffer.getvalue()
     markup = markup[markup.index("<svg") :]
     markup = re.sub(r"<metadata>.*?</metadata>", "", markup, flags=re.DOTALL)
     markup = re.sub(r' id="[A-Za-z0-9.]+_\d+"', "", markup)  # these ids would clash across charts
-    for field, mark in MARKS._asdict().items():
+    for field, mark in PLACEHOLDERS._asdict().items():
         markup = markup.replace(mark, f"var(--{field.replace('_', '-')})")
     return markup
 
 
-def png(file: Path, chart: Chart) -> None:
+def save_png(file: Path, chart: Chart) -> None:
     with mpl.rc_context({**_STYLE, **_colours(LIGHT)}):
         chart(LIGHT).savefig(file, format="png", dpi=PNG_DPI)
 
 
-def figure(columns: int = 1, rows: int = 1, height_in: float = HEIGHT_IN) -> tuple[Figure, Any]:
+def create_figure(
+    columns: int = 1, rows: int = 1, height_in: float = HEIGHT_IN
+) -> tuple[Figure, Any]:
     """Return an empty figure and its `axes[row, column]`."""
     fig = Figure(figsize=(WIDTH_IN, height_in), layout="constrained")
     return fig, fig.subplots(rows, columns, squeeze=False)
 
 
-def lined(axes: Axes, palette: Palette, which: str = "both") -> None:
+def add_grid(axes: Axes, palette: Palette, which: str = "both") -> None:
     axes.grid(True, axis=which, color=palette.grid, linewidth=0.8)  # type: ignore[arg-type]
     axes.set_axisbelow(True)
 

@@ -7,15 +7,15 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator
 
 from dynamo_bench.baseline.history import Run
-from dynamo_bench.reports.drawing import Chart, Palette, figure, lined
-from dynamo_bench.reports.page import figure_of, page, table_of
+from dynamo_bench.reports.drawing import Chart, Palette, add_grid, create_figure
+from dynamo_bench.reports.page import render_figure, render_page, render_table
 
 COLUMNS = 2
 ROW_IN = 1.75
 
 
-def history(runs: Sequence[Run]) -> str:
-    chart: Chart = partial(ratios, runs)
+def render_history(runs: Sequence[Run]) -> str:
+    chart: Chart = partial(plot_ratios, runs)
     caption = (
         "The cluster's result divided by the baseline's, measured alternately on one machine. "
         "Dashed: required, dotted: goal. Higher is better for throughput, lower for latency."
@@ -31,15 +31,17 @@ def history(runs: Sequence[Run]) -> str:
         ]
         for number, run in reversed(list(enumerate(runs, 1)))
     ]
-    fig = figure_of("history", "Ratios to the baseline", caption, chart)
-    return page("Performance history", [fig, table_of(headers, rows, text_columns=(0, 1, 2, 3))])
+    fig = render_figure("history", "Ratios to the baseline", caption, chart)
+    return render_page(
+        "Performance history", [fig, render_table(headers, rows, text_columns=(0, 1, 2, 3))]
+    )
 
 
-def ratios(runs: Sequence[Run], palette: Palette) -> Figure:
+def plot_ratios(runs: Sequence[Run], palette: Palette) -> Figure:
     """Draw one panel per target of the latest run."""
     targets = runs[-1]["rows"]
     lines = -(-len(targets) // COLUMNS)
-    fig, grid = figure(COLUMNS, lines, ROW_IN * lines)
+    fig, grid = create_figure(COLUMNS, lines, ROW_IN * lines)
     for axes, target in zip(grid.flat, targets, strict=False):
         series = [(number, _ratio(run, target["name"])) for number, run in enumerate(runs, 1)]
         points = [(number, ratio) for number, ratio in series if ratio is not None]
@@ -50,7 +52,7 @@ def ratios(runs: Sequence[Run], palette: Palette) -> Figure:
         axes.set_ylim(0, 1.15 * max(target["at_least"], target["aim"], *(y for _, y in points)))
         axes.set_xlim(0.5, len(runs) + 0.5)
         axes.xaxis.set_major_locator(MaxNLocator(integer=True, nbins=8))
-        lined(axes, palette, "y")
+        add_grid(axes, palette, "y")
     for axes in grid.flat[len(targets) :]:
         axes.set_visible(False)
     for axes in grid[-1]:

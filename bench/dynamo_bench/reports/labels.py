@@ -30,7 +30,7 @@ class Box(NamedTuple):
     right: float
     high: float
 
-    def meets(self, other: "Box") -> bool:
+    def overlaps(self, other: "Box") -> bool:
         return (
             self.left < other.right
             and other.left < self.right
@@ -47,7 +47,7 @@ class Box(NamedTuple):
         )
 
 
-def placed(
+def place_labels(
     points: Sequence[Point], texts: Sequence[str], bounds: Box, taken: Sequence[Box] = ()
 ) -> list[Box | None]:
     """Return a box per label, or None where none fits. Earlier labels have priority."""
@@ -62,7 +62,7 @@ def placed(
         free = [
             box
             for box in candidates
-            if box.is_in(bounds) and not any(box.meets(other) for other in taken)
+            if box.is_in(bounds) and not any(box.overlaps(other) for other in taken)
         ]
         box = free[0] if free else None
         if box:
@@ -77,12 +77,14 @@ def _beside(x: float, y: float, width: float, far: float, side: tuple[int, int])
     middle_x = x + across * (gap + width / 2)
     middle_y = y + up * (gap + LINE_PX / 2)
     return Box(
-        middle_x - width / 2, middle_y - LINE_PX / 2,
-        middle_x + width / 2, middle_y + LINE_PX / 2,
+        middle_x - width / 2,
+        middle_y - LINE_PX / 2,
+        middle_x + width / 2,
+        middle_y + LINE_PX / 2,
     )
 
 
-def label(
+def draw_labels(
     axes: Axes,
     points: Sequence[Point],
     texts: Sequence[str],
@@ -98,7 +100,11 @@ def label(
     window = axes.get_window_extent()
     bounds = Box(*(each * scale for each in (window.x0, window.y0, window.x1, window.y1)))
     for point, pixel, text, box in zip(
-        points, pixels, texts, placed(pixels, texts, bounds, steps_of(line)), strict=True
+        points,
+        pixels,
+        texts,
+        place_labels(pixels, texts, bounds, step_line_boxes(line)),
+        strict=True,
     ):
         if box is None:
             continue
@@ -115,7 +121,7 @@ def label(
         ).set_in_layout(False)
 
 
-def steps_of(line: Sequence[Point]) -> list[Box]:
+def step_line_boxes(line: Sequence[Point]) -> list[Box]:
     """Return the boxes covered by a line that steps right, then down."""
     boxes = []
     for (x, y), (next_x, next_y) in pairwise(line):

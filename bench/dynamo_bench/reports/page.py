@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable, Sequence
 from html import escape
 
-from dynamo_bench.reports.drawing import DARK, LIGHT, Chart, svg
+from dynamo_bench.reports.drawing import DARK, LIGHT, Chart, render_svg
 
 _STYLE = """
 :root { color-scheme: light dark; LIGHT }
@@ -33,7 +33,7 @@ summary { cursor: pointer; }
 """
 
 
-def page(title: str, parts: Iterable[str]) -> str:
+def render_page(title: str, parts: Iterable[str]) -> str:
     style = _STYLE.replace("LIGHT", LIGHT.as_css()).replace("DARK", DARK.as_css())
     head = (
         '<!doctype html>\n<html lang="en">\n<meta charset="utf-8">\n'
@@ -43,13 +43,15 @@ def page(title: str, parts: Iterable[str]) -> str:
     return "\n".join([f"{head}<h1>{escape(title)}</h1>", *parts, "</html>\n"])
 
 
-def figure_of(name: str, title: str, caption: str, chart: Chart) -> str:
-    image = svg(name, chart).replace("<svg ", f'<svg role="img" aria-label="{escape(title)}" ', 1)
+def render_figure(name: str, title: str, caption: str, chart: Chart) -> str:
+    image = render_svg(name, chart).replace(
+        "<svg ", f'<svg role="img" aria-label="{escape(title)}" ', 1
+    )
     html = f"<figcaption><strong>{escape(title)}</strong><br>{escape(caption)}</figcaption>"
     return f"<figure>{html}{image}</figure>"
 
 
-def table_of(
+def render_table(
     headers: Sequence[str],
     rows: Iterable[Sequence[str]],
     caption: str = "",
@@ -67,17 +69,17 @@ def table_of(
     return f'<div class="scroll"><table>{html}{body}</table></div>'
 
 
-def paragraph(text: str, *, muted: bool = False) -> str:
+def render_paragraph(text: str, *, muted: bool = False) -> str:
     """Escape the text and turn backticks into <code>."""
     html = re.sub(r"`(.+?)`", r"<code>\1</code>", escape(text))
     return f"<p{' class=muted' if muted else ''}>{html}</p>"
 
 
-def heading(text: str, level: int = 2) -> str:
+def render_heading(text: str, level: int = 2) -> str:
     return f"<h{level}>{escape(text)}</h{level}>"
 
 
-def items(texts: Iterable[tuple[str, str]]) -> str:
+def render_list(texts: Iterable[tuple[str, str]]) -> str:
     """Each item is a bold lead and its text."""
     lines = (f"<li><strong>{escape(head)}</strong> {escape(text)}</li>" for head, text in texts)
     return f"<ul>{''.join(lines)}</ul>"

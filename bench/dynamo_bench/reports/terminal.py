@@ -7,16 +7,16 @@ from rich.table import Column, Table
 from rich.text import Text
 
 from dynamo.terminal.console import SafeConsole
-from dynamo_bench.baseline.compare import Row
-from dynamo_bench.harness.measure import Figures
-from dynamo_bench.retail.replay import Comparison
+from dynamo_bench.baseline.compare import TargetResult
+from dynamo_bench.harness.measure import LatencyStats
+from dynamo_bench.retail.replay import CartComparison
 from dynamo_bench.suites.scale import Check
 
 PIPE_COLUMNS = 100
 """Output width when not writing to a terminal."""
 
 
-def console(*, stderr: bool = False) -> Console:
+def create_console(*, stderr: bool = False) -> Console:
     out = SafeConsole(stderr=stderr)
     if not out.is_terminal:
         out.width = PIPE_COLUMNS
@@ -29,24 +29,24 @@ def show_facts(out: Console, facts: Mapping[str, object]) -> None:
     )
 
 
-def show_figures(out: Console, named: Mapping[str, Figures]) -> None:
-    table = Table("case", *numbers("ops/s", "p50 ms", "p99 ms", "p99.9 ms"), "errors")
+def show_stats(out: Console, named: Mapping[str, LatencyStats]) -> None:
+    table = Table("case", *numeric_columns("ops/s", "p50 ms", "p99 ms", "p99.9 ms"), "errors")
     for name, stats in named.items():
         errors = ", ".join(f"{kind}: {count}" for kind, count in stats.errors.items()) or "none"
-        figures = (
+        columns = (
             f"{stats.ops_per_s:,.0f}",
             str(stats.p50_ms),
             str(stats.p99_ms),
             str(stats.p999_ms),
         )
-        table.add_row(name, *figures, errors)
+        table.add_row(name, *columns, errors)
     out.print(table)
 
 
-def show_rows(out: Console, rows: Sequence[Row]) -> None:
+def show_rows(out: Console, rows: Sequence[TargetResult]) -> None:
     table = Table(
         "target",
-        *numbers("baseline", "cluster", "ratio", "limit", "goal"),
+        *numeric_columns("baseline", "cluster", "ratio", "limit", "goal"),
         "reads",
         caption="medians of the rounds; the ratio is the median of the rounds' ratios",
     )
@@ -57,7 +57,7 @@ def show_rows(out: Console, rows: Sequence[Row]) -> None:
         digits = 0 if target.unit == "/s" else 2
         table.add_row(
             target.name,
-            f"{row.yardstick:,.{digits}f} {target.unit}",
+            f"{row.baseline:,.{digits}f} {target.unit}",
             f"{row.cluster:,.{digits}f} {target.unit}",
             Text(f"{row.ratio:.2f}", style),
             f"{sign} {target.at_least}",
@@ -68,14 +68,14 @@ def show_rows(out: Console, rows: Sequence[Row]) -> None:
 
 
 def show_checks(out: Console, checks: Sequence[Check]) -> None:
-    table = Table("check", *numbers("measured", "limit"))
+    table = Table("check", *numeric_columns("measured", "limit"))
     for check in checks:
         style = "green" if check.holds else "bold red"
         table.add_row(check.name, Text(f"{check.figure:,.2f} {check.unit}", style), check.bound)
     out.print(table)
 
 
-def show_comparison(out: Console, comparison: Comparison) -> None:
+def show_comparison(out: Console, comparison: CartComparison) -> None:
     style = "green" if comparison.exact else "bold red"
     faults = f"{comparison.missing} missing, {comparison.twice} twice, {comparison.foreign} foreign"
     out.print(
@@ -86,5 +86,5 @@ def show_comparison(out: Console, comparison: Comparison) -> None:
     )
 
 
-def numbers(*headers: str) -> list[Column]:
+def numeric_columns(*headers: str) -> list[Column]:
     return [Column(header, justify="right") for header in headers]

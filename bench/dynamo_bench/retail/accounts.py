@@ -52,7 +52,7 @@ class Order(NamedTuple):
         return dict(basket)
 
 
-class Books:
+class OrderTotals:
     """Aggregates orders. Memory grows with invoices and customers, not with lines."""
 
     def __init__(self, orders: Iterable[Order] = ()) -> None:
@@ -83,18 +83,19 @@ class Books:
         if customer != NOBODY and not order.is_cancelled:
             self.carts[customer] = basket
         for line in order.lines:
-            self.odd.update(oddities(order, line))
+            self.odd.update(find_anomalies(order, line))
 
-    def differences(self, stored: "Books") -> Iterator[str]:
+    def differences(self, stored: "OrderTotals") -> Iterator[str]:
         """Describe each total that differs between the file (self) and the store."""
         for name in ("invoices", "totals", "sold", "carts", "odd"):
             expected, actual = getattr(self, name), getattr(stored, name)
             for key in sorted(expected.keys() | actual.keys()):
-                if expected.get(key) != actual.get(key):
-                    yield f"{name}, {key}: {expected.get(key)} in the file, {actual.get(key)} in the store"
+                in_file, in_store = expected.get(key), actual.get(key)
+                if in_file != in_store:
+                    yield f"{name}, {key}: {in_file} in the file, {in_store} in the store"
 
 
-def oddities(order: Order, line: Line) -> Iterator[str]:
+def find_anomalies(order: Order, line: Line) -> Iterator[str]:
     """Yield the line's anomalies. The strings are keys in JSON output."""
     price = Decimal(line.price)
     if order.customer == NOBODY:
@@ -119,7 +120,9 @@ def orders(rows: Iterable[Row]) -> Iterator[Order]:
         try:
             parsed = [_parse_line(row) for row in lines]
         except (ValueError, InvalidOperation) as error:
-            raise BadRetailFile(f"invoice {invoice} has a bad quantity or price: {error}") from error
+            raise BadRetailFile(
+                f"invoice {invoice} has a bad quantity or price: {error}"
+            ) from error
         yield Order(customer.removesuffix(".0") or NOBODY, time, invoice, country, parsed)
 
 

@@ -13,8 +13,8 @@ from rich.console import Console
 from rich.text import Text
 
 from dynamo_bench.harness.progress import progress_bar
-from dynamo_bench.reports.terminal import console
-from dynamo_bench.retail.accounts import NOBODY, Books, Order, orders
+from dynamo_bench.reports.terminal import create_console
+from dynamo_bench.retail.accounts import NOBODY, Order, OrderTotals, orders
 from dynamo_bench.retail.dataset import read_rows
 from dynamo_bench.retail.tables import RetailTables
 from dynamo_client import connect
@@ -26,7 +26,7 @@ SHOWN_MAX = 10
 
 
 class RetailResult(NamedTuple):
-    file: Books
+    file: OrderTotals
     differences: list[str]
     month: list[Order]
     seconds: dict[str, float]
@@ -44,34 +44,34 @@ def retail(
     verify_only: Annotated[
         bool, typer.Option("--verify-only", help="Verify an earlier load without writing.")
     ] = False,
-    as_json: Annotated[
-        bool, typer.Option("--json", help="Print the result as JSON.")
-    ] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
 ) -> None:
     """Load invoices as orders, stock and carts, and verify all totals.
 
     The load is idempotent: run it again to resume after an interruption.
     """
-    books = Books(orders(read_rows(file, lines)))  # validates the file before any write
+    totals = OrderTotals(orders(read_rows(file, lines)))  # validates the file before any write
 
     async def run() -> RetailResult:
         seconds: dict[str, float] = {}
         async with connect(seeds, timeout_ms=TIMEOUT_MS) as database:
             tables = RetailTables(database)
             if not verify_only:
-                with _step("orders and stock", books.lines, seconds) as report:
+                with _step("orders and stock", totals.lines, seconds) as report:
                     await tables.load(orders(read_rows(file, lines)), report)
-                with _step("carts", len(books.carts), seconds) as report:
-                    await tables.fill_carts(books, report)
+                with _step("carts", len(totals.carts), seconds) as report:
+                    await tables.fill_carts(totals, report)
             with _step("reading all back", 1, seconds):
-                differences = list(books.differences(await tables.books()))
-            return RetailResult(books, differences, await tables.of_month(customer, month), seconds)
+                differences = list(totals.differences(await tables.read_totals()))
+            return RetailResult(
+                totals, differences, await tables.query_month(customer, month), seconds
+            )
 
     result = uvloop.run(run())
     if as_json:
         typer.echo(json.dumps(_as_json(result)))
     else:
-        _show(console(), result)
+        _show(create_console(), result)
     raise typer.Exit(1 if result.differences else 0)
 
 
@@ -109,16 +109,16 @@ def _show(out: Console, result: RetailResult) -> None:
 
 
 def _as_json(result: RetailResult) -> dict[str, Any]:
-    books = result.file
+    totals = result.file
     return {
-        "lines": books.lines,
-        "invoices": len(books.invoices),
-        "cancelled_invoices": sum(number.startswith("C") for number in books.invoices),
-        "customers": len(books.totals.keys() - {NOBODY}),
-        "stock_codes": len(books.sold),
-        "carts": len(books.carts),
-        "total": str(sum(books.totals.values())),
-        "odd_lines": dict(books.odd),
+        "lines": totals.lines,
+        "invoices": len(totals.invoices),
+        "cancelled_invoices": sum(number.startswith("C") for number in totals.invoices),
+        "customers": len(totals.totals.keys() - {NOBODY}),
+        "stock_codes": len(totals.sold),
+        "carts": len(totals.carts),
+        "total": str(sum(totals.totals.values())),
+        "odd_lines": dict(totals.odd),
         "differences": result.differences[:SHOWN_MAX],
         "exact": not result.differences,
         "seconds": result.seconds,

@@ -27,8 +27,14 @@ Row = tuple[str, ...]
 """The fields of one invoice line in the sample's notation, in the header's order."""
 
 HEADER: Row = (
-    "InvoiceNo", "StockCode", "Description", "Quantity",
-    "InvoiceDate", "UnitPrice", "CustomerID", "Country",
+    "InvoiceNo",
+    "StockCode",
+    "Description",
+    "Quantity",
+    "InvoiceDate",
+    "UnitPrice",
+    "CustomerID",
+    "Country",
 )
 SAMPLE = Path(__file__).parents[1] / "data" / "online_retail_20000.csv.gz"
 
@@ -142,7 +148,7 @@ def write_rows(path: Path, rows: Iterable[Row]) -> None:
         lines.writerows(rows)
 
 
-def invoices(rows: Iterable[Row]) -> list[Invoice]:
+def group_invoices(rows: Iterable[Row]) -> list[Invoice]:
     """Group rows by invoice, in file order. An invoice's rows need not be adjacent."""
     grouped: dict[str, list[Row]] = {}
     for row in rows:

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from dynamo_bench.harness.concurrency import for_each
-from dynamo_bench.harness.measure import Figures, Progress, figures
+from dynamo_bench.harness.measure import LatencyStats, Progress, compute_stats
 from dynamo_bench.harness.ports import Database, Table
 from dynamo_bench.retail.dataset import Invoice
 from dynamo_client import OutcomeUnknown, Unavailable
@@ -29,15 +29,15 @@ RETRY_TIMEOUT_S = 120.0
 PAUSE_S = 0.05
 
 
-class AlreadyThere(Exception):
+class TableNotEmpty(Exception):
     """A cart exists before its first line: the table holds an earlier replay."""
 
 
-class GaveUp(Exception):
+class ReplayTimeout(Exception):
     """The cluster stayed unavailable, or an outcome stayed unknown, past the retry timeout."""
 
 
-class Comparison(NamedTuple):
+class CartComparison(NamedTuple):
     carts: int
     lines: int
     missing: int
@@ -61,18 +61,20 @@ class Replayer:
         table: Table,
         *,
         in_flight: int = 64,
-        patience_s: float = RETRY_TIMEOUT_S,
+        retry_timeout_s: float = RETRY_TIMEOUT_S,
         pause_s: float = PAUSE_S,
     ) -> None:
         self._database = database
         self._table = table
         self._in_flight = in_flight
-        self._retry_timeout_s = patience_s
+        self._retry_timeout_s = retry_timeout_s
         self._pause_s = pause_s
         self._latencies = array("d")
         self._errors: Counter[str] = Counter()
 
-    async def write(self, invoices: Sequence[Invoice], progress: Progress | None = None) -> Figures:
+    async def write(
+        self, invoices: Sequence[Invoice], progress: Progress | None = None
+    ) -> LatencyStats:
         """Write all lines. Raises TableNotEmpty or ReplayTimeout."""
         total = sum(len(invoice.rows) for invoice in invoices)
         began = time.perf_counter()
@@ -83,13 +85,13 @@ class Replayer:
                 progress(len(self._latencies) / total)
 
         await for_each(invoices, write_one, in_flight=self._in_flight)
-        return figures(self._latencies, time.perf_counter() - began, self._errors)
+        return compute_stats(self._latencies, time.perf_counter() - began, self._errors)
 
     async def compare(
         self, invoices: Sequence[Invoice], progress: Progress | None = None
-    ) -> Comparison:
+    ) -> CartComparison:
         """Read all carts and compare them with the invoices."""
-        findings = [Comparison(0, 0, 0, 0, 0, 0)]
+        findings = [CartComparison(0, 0, 0, 0, 0, 0)]
 
         async def compare_one(invoice: Invoice) -> None:
             item = await self._retry(lambda: self._table.get(invoice.number))
@@ -98,12 +100,14 @@ class Replayer:
                 progress(len(findings) / len(invoices))
 
         await for_each(invoices, compare_one, in_flight=self._in_flight)
-        return Comparison(*map(sum, zip(*findings, strict=True)))
+        return CartComparison(*map(sum, zip(*findings, strict=True)))
 
     async def _write_invoice(self, invoice: Invoice) -> None:
         item = await self._retry(lambda: self._table.get(invoice.number))
         if item.found:
-            raise AlreadyThere(f"cart {invoice.number} already exists; use an empty table or --verify-only")
+            raise TableNotEmpty(
+                f"cart {invoice.number} already exists; use an empty table or --verify-only"
+            )
         for line in cart_lines(invoice):
             started = time.perf_counter()
             await self._add(invoice.number, line)
@@ -113,7 +117,7 @@ class Replayer:
         """Append one line exactly once."""
 
         def append(values: Sequence[list[Line]]) -> list[Line]:
-            return [*merged(values), line]
+            return [*merge_siblings(values), line]
 
         async def attempt() -> None:
             try:
@@ -144,7 +148,9 @@ class Replayer:
             except Unavailable as error:
                 self._errors[error.kind] += 1
                 if time.monotonic() > deadline:
-                    raise GaveUp(f"no success within {self._retry_timeout_s} s: {error}") from error
+                    raise ReplayTimeout(
+                        f"no success within {self._retry_timeout_s} s: {error}"
+                    ) from error
             await asyncio.sleep(self._pause_s)
 
 
@@ -153,7 +159,7 @@ def cart_lines(invoice: Invoice) -> Iterator[Line]:
         yield (number, *row)
 
 
-def merged(values: Iterable[Iterable[Sequence[Any]]]) -> list[Line]:
+def merge_siblings(values: Iterable[Iterable[Sequence[Any]]]) -> list[Line]:
     """Merge siblings by multiset union.
 
     Lines that siblings share are not doubled, but a real duplicate stays visible.
@@ -167,10 +173,10 @@ def merged(values: Iterable[Iterable[Sequence[Any]]]) -> list[Line]:
     return sorted(union.elements(), key=lambda line: int(line[0]))
 
 
-def compare_cart(invoice: Invoice, values: Sequence[Iterable[Sequence[Any]]]) -> Comparison:
+def compare_cart(invoice: Invoice, values: Sequence[Iterable[Sequence[Any]]]) -> CartComparison:
     expected = Counter(cart_lines(invoice))
-    actual = Counter(merged(values))
-    return Comparison(
+    actual = Counter(merge_siblings(values))
+    return CartComparison(
         carts=1,
         lines=expected.total(),
         missing=(expected - actual).total(),

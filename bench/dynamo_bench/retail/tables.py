@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 
 from dynamo_bench.harness.concurrency import for_each
-from dynamo_bench.retail.accounts import Books, Line, Order
+from dynamo_bench.retail.accounts import Line, Order, OrderTotals
 from dynamo_client import Database, DynamoError, Entry
 
 LINES = 50_000
@@ -48,7 +48,7 @@ class RetailTables:
             await for_each(moves.items(), self._sell, in_flight=IN_FLIGHT)
             report(done)
 
-    async def fill_carts(self, books: Books, report: Report = lambda _: None) -> None:
+    async def fill_carts(self, totals: OrderTotals, report: Report = lambda _: None) -> None:
         """Set each customer's cart to their latest order."""
         done = 0
 
@@ -58,25 +58,25 @@ class RetailTables:
             done += 1
             report(done)
 
-        await for_each(books.carts.items(), fill, in_flight=IN_FLIGHT)
+        await for_each(totals.carts.items(), fill, in_flight=IN_FLIGHT)
 
-    async def of_month(self, customer: str, month: str) -> list[Order]:
+    async def query_month(self, customer: str, month: str) -> list[Order]:
         """Return a customer's orders of a month (YYYY-MM), oldest first."""
         return [_decode_order(entry) async for entry in self.orders.query(customer, prefix=month)]
 
-    async def books(self) -> Books:
+    async def read_totals(self) -> OrderTotals:
         """Compute the totals by reading all three tables."""
-        books = Books()
+        totals = OrderTotals()
         async for entry in self.orders.scan():
-            books.add(_decode_order(entry))
+            totals.add(_decode_order(entry))
 
         async def read_stock(code: str) -> None:
             sold, _ = (await self.stock.get(code)).get((0, 0))
-            books.sold[code] = sold
+            totals.sold[code] = sold
 
-        await for_each(list(books.sold), read_stock, in_flight=IN_FLIGHT)
-        books.carts = {cart.key.decode(): cart.value async for cart in self.carts.scan()}
-        return books
+        await for_each(list(totals.sold), read_stock, in_flight=IN_FLIGHT)
+        totals.carts = {cart.key.decode(): cart.value async for cart in self.carts.scan()}
+        return totals
 
     async def _put(self, orders: list[Order]) -> None:
         written = await self.orders.batch_put(

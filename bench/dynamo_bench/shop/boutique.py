@@ -31,14 +31,14 @@ CARD = demo.CreditCardInfo(
 ADDRESS = demo.Address(street_address="1 Road", city="Paris", country="France", zip_code=75001)
 
 
-class Visits(NamedTuple):
+class VisitTotals(NamedTuple):
     orders: int
     """Distinct order ids."""
     calls: int
     errors: Counter[str]
 
 
-async def visits(channel: grpc.aio.Channel, purchases: int, at_once: int) -> Visits:
+async def visits(channel: grpc.aio.Channel, purchases: int, at_once: int) -> VisitTotals:
     """Make `purchases` purchases with `at_once` concurrent visitors."""
     waiting, orders, errors = iter(range(purchases)), set[str](), Counter[str]()
 
@@ -55,7 +55,7 @@ async def visits(channel: grpc.aio.Channel, purchases: int, at_once: int) -> Vis
         return calls + visitor.calls
 
     calls = await asyncio.gather(*(run_visitor() for _ in range(at_once)))
-    return Visits(len(orders), sum(calls), errors)
+    return VisitTotals(len(orders), sum(calls), errors)
 
 
 class _BadResponse(Exception):
@@ -75,12 +75,12 @@ class _Visitor:
         self._chosen: Counter[str] = Counter()
         self.calls = 0
 
-    async def buy(self, chance: Random) -> str:
+    async def buy(self, rng: Random) -> str:
         """Visit all pages and return the order id."""
-        self._currency = chance.choice(CURRENCIES)
+        self._currency = rng.choice(CURRENCIES)
         products = await self._home()
-        for product in chance.choices(products, k=chance.choice((1, 1, 1, 2))):
-            await self._product(product.id, chance.randint(1, 5))
+        for product in rng.choices(products, k=rng.choice((1, 1, 1, 2))):
+            await self._product(product.id, rng.randint(1, 5))
         return await self._order(await self._cart())
 
     async def _home(self) -> Any:

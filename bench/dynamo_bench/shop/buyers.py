@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import grpc.aio
 
-from dynamo_bench.shop.calls import GaveUp, Patience
+from dynamo_bench.shop.calls import Patience, RetryTimeout
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_protos.shop import (
     cart_pb2,
@@ -22,9 +22,9 @@ from dynamo_protos.shop import (
     vault_pb2,
 )
 
-PRODUCT, LEFT_LYING = "6E92ZMYYFZ", "L9ECAV7KIM"
+PRODUCT, ABANDONED_PRODUCT = "6E92ZMYYFZ", "L9ECAV7KIM"
 """Both are in a new shop's catalog."""
-GOOD, DECLINED = "4242424242424242", "4000000000000002"
+VALID_CARD, DECLINED_CARD = "4242424242424242", "4000000000000002"
 DECLINED_EVERY = 5
 RETRY_PAUSE_S = 1.0
 """Mean pause before another purchase attempt."""
@@ -42,66 +42,66 @@ class Purchase(NamedTuple):
 
 
 class Buyers:
-    def __init__(self, shops: Sequence[Stubs], vault: Any, patience: Patience, seed: int) -> None:
+    def __init__(self, shops: Sequence[Stubs], vault: Any, retrier: Patience, seed: int) -> None:
         """`shops` are equivalent endpoints; each call picks one at random."""
-        self._shops, self._vault, self._patience = shops, vault, patience
-        self._chance = Random(seed)
+        self._shops, self._vault, self._retrier = shops, vault, retrier
+        self._rng = Random(seed)
         self.is_closing = False
         """Set to stop new purchase attempts."""
         self.purchases: list[Purchase] = []
         self.unanswered = 0
         """Purchases without a final response by the deadline."""
-        self.refusals: list[str] = []
+        self.unexpected_errors: list[str] = []
         """Unexpected errors."""
 
     async def buy(self, number: int) -> None:
         name = f"buyer-{number}"
         try:
             await self._fill_cart(name)
-            card = DECLINED if number % DECLINED_EVERY == 0 else GOOD
+            card = DECLINED_CARD if number % DECLINED_EVERY == 0 else VALID_CARD
             for attempt in count():
                 reason = await self._purchase(name, f"{name}-{attempt}", card)
                 if not reason or self.is_closing or not await self._any_left():
                     return
                 if reason not in DECLINES:
-                    self.refusals.append(reason)
-                card = GOOD
-                await asyncio.sleep(self._chance.uniform(0, 2 * RETRY_PAUSE_S))
+                    self.unexpected_errors.append(reason)
+                card = VALID_CARD
+                await asyncio.sleep(self._rng.uniform(0, 2 * RETRY_PAUSE_S))
                 if self.is_closing:
                     return
-        except GaveUp:
+        except RetryTimeout:
             self.unanswered += 1
         except grpc.aio.AioRpcError as error:
-            self.refusals.append(f"{error.code().name}: {error.details()}")
+            self.unexpected_errors.append(f"{error.code().name}: {error.details()}")
 
-    async def leave_lying(self, number: int) -> None:
+    async def abandon_reservation(self, number: int) -> None:
         request = inventory_pb2.ReserveRequest(
             reservation_id=f"forgotten-{number}",
-            lines=[common_pb2.Line(product_id=LEFT_LYING, quantity=1)],
+            lines=[common_pb2.Line(product_id=ABANDONED_PRODUCT, quantity=1)],
             ttl_ms=HOLD_MS,
         )
         try:
-            await self._patience.call(self._shop().inventory.Reserve, request)
-        except GaveUp:
+            await self._retrier.call(self._shop().inventory.Reserve, request)
+        except RetryTimeout:
             self.unanswered += 1
         except grpc.aio.AioRpcError as error:
             # FAILED_PRECONDITION is expected if the reservation expired before a retry.
             if error.code() is not grpc.StatusCode.FAILED_PRECONDITION:
-                self.refusals.append(f"{error.code().name}: {error.details()}")
+                self.unexpected_errors.append(f"{error.code().name}: {error.details()}")
 
     async def _fill_cart(self, name: str) -> None:
         request = cart_pb2.AddItemRequest(
             cart_id=name, product_id=PRODUCT, quantity=1, request_id="first"
         )
-        for _ in range(self._chance.randint(1, 2)):  # sometimes duplicate the request
-            await self._patience.call(self._shop().carts.AddItem, request)
+        for _ in range(self._rng.randint(1, 2)):  # sometimes duplicate the request
+            await self._retrier.call(self._shop().carts.AddItem, request)
 
     async def _purchase(self, name: str, key: str, card: str) -> str:
         """Return the failure reason, or an empty string on success."""
         tokenize = vault_pb2.TokenizeRequest(
             number=card, security_code="123", expiration_year=2099, expiration_month=12
         )
-        token = (await self._patience.call(self._vault.Tokenize, tokenize)).card_token
+        token = (await self._retrier.call(self._vault.Tokenize, tokenize)).card_token
         request = checkout_pb2.PlaceOrderRequest(
             idempotency_key=key,
             user_id=name,
@@ -111,7 +111,7 @@ class Buyers:
             card_token=token,
         )
         while True:
-            checkout = await self._patience.call(self._shop().checkout.PlaceOrder, request)
+            checkout = await self._retrier.call(self._shop().checkout.PlaceOrder, request)
             if checkout.state != checkout_pb2.CHECKOUT_STATE_PENDING:
                 self.purchases.append(Purchase(request, checkout))
                 return str(checkout.reason)
@@ -119,8 +119,8 @@ class Buyers:
     async def _any_left(self) -> bool:
         """Return whether any stock is on hand, reserved or not."""
         request = inventory_pb2.GetAvailabilityRequest(product_ids=[PRODUCT])
-        response = await self._patience.call(self._shop().inventory.GetAvailability, request)
+        response = await self._retrier.call(self._shop().inventory.GetAvailability, request)
         return bool(response.stocks[0].on_hand)
 
     def _shop(self) -> Stubs:
-        return self._chance.choice(self._shops)
+        return self._rng.choice(self._shops)

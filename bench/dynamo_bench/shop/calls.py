@@ -23,21 +23,21 @@ RETRYABLE = (
 OPTIONS = [("grpc.enable_retries", 0), ("grpc.max_reconnect_backoff_ms", 1000)]
 
 
-class GaveUp(CannotMeasure):
+class RetryTimeout(CannotMeasure):
     """No attempt succeeded before the deadline."""
 
 
 class Patience:
     """Retries calls until a shared deadline and counts transient failures."""
 
-    def __init__(self, chance: Random, pause_s: float = PAUSE_S) -> None:
-        self._chance, self._pause_s = chance, pause_s
+    def __init__(self, rng: Random, pause_s: float = PAUSE_S) -> None:
+        self._rng, self._pause_s = rng, pause_s
         self.until = float("inf")
         """Deadline on the monotonic clock."""
         self.failures: Counter[str] = Counter()
 
     @property
-    def is_short(self) -> bool:
+    def is_near_deadline(self) -> bool:
         return time.monotonic() > self.until - 2 * CALL_S
 
     async def call(self, method: Any, request: Any) -> Any:
@@ -49,8 +49,8 @@ class Patience:
                 if error.code() not in RETRYABLE:
                     raise
                 self.failures[error.code().name] += 1
-            await asyncio.sleep(self._chance.uniform(0, 2 * self._pause_s))
-        raise GaveUp("the shop did not recover before the deadline")
+            await asyncio.sleep(self._rng.uniform(0, 2 * self._pause_s))
+        raise RetryTimeout("the shop did not recover before the deadline")
 
 
 def channel(address: str) -> grpc.aio.Channel:

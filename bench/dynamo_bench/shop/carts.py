@@ -12,7 +12,7 @@ from typing import Any, Literal
 import grpc
 import grpc.aio
 
-from dynamo_bench.harness.measure import Figures, Operate, Progress, closed_loop
+from dynamo_bench.harness.measure import LatencyStats, Operate, Progress, closed_loop
 from dynamo_protos.shop import cart_pb2, cart_pb2_grpc
 
 CartWorkload = Literal["add", "get", "hot"]
@@ -31,7 +31,7 @@ class CallFailed(Exception):
 
 
 @asynccontextmanager
-async def cart_load_over(address: str) -> "AsyncIterator[CartLoad]":
+async def open_cart_load(address: str) -> "AsyncIterator[CartLoad]":
     async with grpc.aio.insecure_channel(address) as channel:
         yield CartLoad(cart_pb2_grpc.CartServiceStub(channel))
 
@@ -48,7 +48,7 @@ class CartLoad:
         concurrency: int,
         seconds: float,
         progress: Progress | None = None,
-    ) -> Figures:
+    ) -> LatencyStats:
         """Run a closed loop. Raises CallFailed if the carts for `get` cannot be filled."""
         names = [f"w{number}" for number in range(concurrency)]
         if workload == "add":

@@ -13,7 +13,7 @@ from dynamo_bench.chaos.checks.verdicts import Verdict
 from dynamo_bench.shop.buyers import Buyers
 from dynamo_bench.shop.calls import Patience, channel
 from dynamo_bench.shop.checks import Inspector
-from dynamo_bench.shop.kill_schedule import APART, Kill, drawn, kill_all
+from dynamo_bench.shop.kill_schedule import SEPARATE_SERVICES, Kill, draw_kills, kill_all
 from dynamo_bench.shop.process import OpenShop
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_bench.shop.verdicts import verdicts
@@ -34,11 +34,11 @@ class Plan(NamedTuple):
     seed: int
     closing_s: float = 15.0
     """How long after the last kill customers may still start purchases."""
-    patience_s: float = 60.0
+    retry_timeout_s: float = 60.0
     """Further time for everything to finish; some saga steps back off for 30 s."""
 
 
-class Outcome(NamedTuple):
+class ShopChaosResult(NamedTuple):
     kills: list[Kill]
     failures: Counter[str]
     """Retried calls by gRPC status."""
@@ -50,57 +50,61 @@ class Outcome(NamedTuple):
         return all(verdict.holds for verdict in self.verdicts)
 
 
-async def run(plan: Plan, directory: Path | None, tell: Log) -> Outcome:
+async def run(plan: Plan, directory: Path | None, log: Log) -> ShopChaosResult:
     """Start a shop and run the plan. Raises CannotMeasure."""
-    tell("starting the shop")
-    apart = [word for name in APART for word in ("--apart", name)]
+    log("starting the shop")
+    apart = [word for name in SEPARATE_SERVICES for word in ("--apart", name)]
     async with OpenShop("--stock", str(plan.units), *apart, directory=directory) as shop:
-        return await bought_out(plan, shop, tell)
+        return await bought_out(plan, shop, log)
 
 
-async def bought_out(plan: Plan, shop: OpenShop, tell: Log) -> Outcome:
+async def bought_out(plan: Plan, shop: OpenShop, log: Log) -> ShopChaosResult:
     """Run the plan on a shop with `plan.units` in stock and a second checkout process."""
     async with AsyncExitStack() as stack:
         one, other, vault, provider = [
             await stack.enter_async_context(channel(address))
             for address in (
-                shop.facts["shop"], shop.facts["apart"]["checkout"],
-                shop.facts["vault"], shop.facts["provider"],
+                shop.facts["shop"],
+                shop.facts["apart"]["checkout"],
+                shop.facts["vault"],
+                shop.facts["provider"],
             )
         ]
-        patience, services, second_checkout = Patience(Random(plan.seed)), Stubs(one), Stubs(one)
+        retrier, services, second_checkout = Patience(Random(plan.seed)), Stubs(one), Stubs(one)
         second_checkout.checkout = Stubs(other).checkout
         cards = vault_pb2_grpc.VaultServiceStub(vault)
-        buyers = Buyers([services, second_checkout], cards, patience, plan.seed)
-        tell(f"{plan.clients} customers for {plan.units} of one product")
-        kills = await _sell(plan, shop, buyers, patience, tell)
-        tell("auditing orders, stock, payments and mail")
+        buyers = Buyers([services, second_checkout], cards, retrier, plan.seed)
+        log(f"{plan.clients} customers for {plan.units} of one product")
+        kills = await _sell(plan, shop, buyers, retrier, log)
+        log("auditing orders, stock, payments and mail")
         ledger = provider_pb2_grpc.ProviderServiceStub(provider)
-        inspector = Inspector(services, ledger, Path(shop.facts["mails"]), patience)
+        inspector = Inspector(services, ledger, Path(shop.facts["mails"]), retrier)
         seen = await inspector.seen(buyers, [f"buyer-{n}" for n in range(plan.clients)])
         results = verdicts(plan.units, buyers, seen)
-        return Outcome(kills, patience.failures, len(buyers.purchases), results)
+        return ShopChaosResult(kills, retrier.failures, len(buyers.purchases), results)
 
 
 async def _sell(
-    plan: Plan, shop: OpenShop, buyers: Buyers, patience: Patience, tell: Log
+    plan: Plan, shop: OpenShop, buyers: Buyers, retrier: Patience, log: Log
 ) -> list[Kill]:
 
     async def start_later(number: int, act: Callable[[int], Awaitable[None]]) -> None:
-        await asyncio.sleep(chance.uniform(0, plan.seconds * 0.8))
+        await asyncio.sleep(rng.uniform(0, plan.seconds * 0.8))
         await act(number)
 
-    chance = Random(plan.seed)
+    rng = Random(plan.seed)
     async with asyncio.TaskGroup() as group:
         customers = [
             *(group.create_task(start_later(number, buyers.buy)) for number in range(plan.clients)),
             *(
-                group.create_task(start_later(number, buyers.leave_lying))
+                group.create_task(start_later(number, buyers.abandon_reservation))
                 for number in range(plan.units)
             ),
         ]
-        kills = await kill_all(shop, drawn(plan.seed, plan.seconds, plan.kills, shop.names), tell)
-        patience.until = time.monotonic() + plan.closing_s + plan.patience_s
+        kills = await kill_all(
+            shop, draw_kills(plan.seed, plan.seconds, plan.kills, shop.names), log
+        )
+        retrier.until = time.monotonic() + plan.closing_s + plan.retry_timeout_s
         await asyncio.wait(customers, timeout=plan.closing_s)
         buyers.is_closing = True
     return kills

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import grpc
 import grpc.aio
 
-from dynamo_bench.shop.buyers import LEFT_LYING, PRODUCT, Buyers, Purchase
+from dynamo_bench.shop.buyers import ABANDONED_PRODUCT, PRODUCT, Buyers, Purchase
 from dynamo_bench.shop.calls import Patience
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_protos.shop import (
@@ -21,20 +21,20 @@ from dynamo_protos.shop import (
 )
 
 FINAL = ("done", "failed", "cancelled")
-LOOK_S = 0.5
+POLL_S = 0.5
 CONCURRENCY = 32
 
 
-class Seen(NamedTuple):
+class ShopState(NamedTuple):
     orders: Sequence[order_pb2.Order]
     stock: inventory_pb2.Stock
-    is_lying_free: bool
+    abandoned_released: bool
     """Whether all abandoned reservations have been released."""
     stages: Counter[str]
     """Purchases by saga stage."""
     captured: dict[str, int]
     """Amount net of refunds, in nanos, by payment id."""
-    aside: set[str]
+    open_authorizations: set[str]
     """Payments with an authorization that was neither captured nor voided."""
     mails: dict[str, int]
     """Deliveries by order id."""
@@ -43,28 +43,28 @@ class Seen(NamedTuple):
 
 
 class Inspector:
-    def __init__(self, shop: Stubs, provider: Any, mails: Path, patience: Patience) -> None:
+    def __init__(self, shop: Stubs, provider: Any, mails: Path, retrier: Patience) -> None:
         self._shop, self._provider, self._mails = shop, provider, mails
-        self._patience, self._slots = patience, asyncio.Semaphore(CONCURRENCY)
+        self._retrier, self._slots = retrier, asyncio.Semaphore(CONCURRENCY)
 
-    async def seen(self, buyers: Buyers, names: Iterable[str]) -> Seen:
+    async def seen(self, buyers: Buyers, names: Iterable[str]) -> ShopState:
         """Wait for all sagas to finish and return the shop's state. Raises RetryTimeout."""
         purchases = buyers.purchases
         stages = Counter(await asyncio.gather(*(self._stage(each) for each in purchases)))
-        is_lying_free = await self._is_free(LEFT_LYING)
+        abandoned_released = await self._is_free(ABANDONED_PRODUCT)
         request = inventory_pb2.GetAvailabilityRequest(product_ids=[PRODUCT])
         stock = (await self._call(self._shop.inventory.GetAvailability, request)).stocks[0]
         orders = await asyncio.gather(*(self._orders(name) for name in names))
-        captured, aside = await self._ledger()
+        captured, open_authorizations = await self._ledger()
         again = await asyncio.gather(*(self._is_idempotent(each) for each in purchases))
-        return Seen(
+        return ShopState(
             [order for each in orders for order in each],
             stock,
-            is_lying_free,
+            abandoned_released,
             stages,
             captured,
-            aside,
-            mails_in(self._mails),
+            open_authorizations,
+            count_mails(self._mails),
             again.count(False),
         )
 
@@ -73,12 +73,12 @@ class Inspector:
         request = checkout_pb2.GetSagaRequest(order_id=purchase.checkout.order_id)
         while True:
             stage = str((await self._call(self._shop.checkout.GetSaga, request)).stage)
-            if stage in FINAL or self._patience.is_short:
+            if stage in FINAL or self._retrier.is_near_deadline:
                 return stage
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def _is_free(self, product_id: str) -> bool:
-        """Try to remove all stock, which fails while any reservation exists, even an expired one."""
+        """Try to remove all stock; any reservation, even an expired one, prevents that."""
         while True:
             query = inventory_pb2.GetAvailabilityRequest(product_ids=[product_id])
             stock = (await self._call(self._shop.inventory.GetAvailability, query)).stocks[0]
@@ -92,9 +92,9 @@ class Inspector:
             except grpc.aio.AioRpcError as error:
                 if error.code() is not grpc.StatusCode.FAILED_PRECONDITION:
                     raise
-            if self._patience.is_short:
+            if self._retrier.is_near_deadline:
                 return False
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def _orders(self, user_id: str) -> Sequence[order_pb2.Order]:
         request = order_pb2.ListOrdersRequest(user_id=user_id, limit=100)
@@ -108,39 +108,39 @@ class Inspector:
         return bool(again == purchase.checkout)
 
     async def _ledger(self) -> tuple[dict[str, int], set[str]]:
-        captured, aside, last = Counter[str](), Counter[str](), 0
+        captured, open_authorizations, last = Counter[str](), Counter[str](), 0
         while True:
             request = provider_pb2.ListLedgerRequest(after=last)
             entries = (await self._call(self._provider.ListLedger, request)).entries
             if not entries:
-                return dict(captured), {id for id, nanos in aside.items() if nanos}
+                return dict(captured), {id for id, nanos in open_authorizations.items() if nanos}
             for entry in entries:
                 last = entry.entry
                 if entry.result == "succeeded":
-                    _apply_entry(entry, captured, aside)
+                    _apply_entry(entry, captured, open_authorizations)
 
     async def _call(self, method: Any, request: Any) -> Any:
         async with self._slots:
-            return await self._patience.call(method, request)
+            return await self._retrier.call(method, request)
 
 
 def _apply_entry(
-    entry: provider_pb2.LedgerEntry, captured: Counter[str], aside: Counter[str]
+    entry: provider_pb2.LedgerEntry, captured: Counter[str], open_authorizations: Counter[str]
 ) -> None:
     nanos, id = _nanos(entry.amount), entry.payment_id
     match entry.kind:
         case "authorize" | "confirm":
-            aside[id] += nanos
+            open_authorizations[id] += nanos
         case "capture":
-            aside[id] -= nanos
+            open_authorizations[id] -= nanos
             captured[id] += nanos
         case "void":
-            aside[id] = 0
+            open_authorizations[id] = 0
         case "refund":
             captured[id] -= nanos
 
 
-def mails_in(directory: Path) -> dict[str, int]:
+def count_mails(directory: Path) -> dict[str, int]:
     """Count deliveries per order id, which is the prefix of each file name."""
     deliveries = {}
     for file in directory.glob("*.eml"):

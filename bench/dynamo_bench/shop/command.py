@@ -13,16 +13,14 @@ from dynamo_bench.chaos.report import MARKS
 from dynamo_bench.harness.machine import load_average, machine_facts
 from dynamo_bench.reports import terminal
 from dynamo_bench.shop import latency
-from dynamo_bench.shop.boutique import Visits, visits
+from dynamo_bench.shop.boutique import VisitTotals, visits
 from dynamo_bench.shop.calls import channel
-from dynamo_bench.shop.chaos import Outcome, Plan, run
+from dynamo_bench.shop.chaos import Plan, ShopChaosResult, run
 from dynamo_bench.shop.process import OpenShop
 
 SEED_MAX = 1 << 32
 
-Directory = Annotated[
-    Path | None, typer.Option("--dir", help="Directory for temporary data.")
-]
+Directory = Annotated[Path | None, typer.Option("--dir", help="Directory for temporary data.")]
 AsJson = Annotated[
     bool, typer.Option("--json", help="Print the result as JSON, and progress on stderr.")
 ]
@@ -33,7 +31,9 @@ def chaos_shop(
     units: Annotated[int, typer.Option(min=1, help="Stock of the contended product.")] = 20,
     kills: Annotated[int, typer.Option(min=0, help="Processes killed, one after another.")] = 30,
     seconds: Annotated[float, typer.Option(min=1, help="Period over which to kill them.")] = 60,
-    seed: Annotated[int | None, typer.Option(help="Seed of the kill schedule. [default: random]")] = None,
+    seed: Annotated[
+        int | None, typer.Option(help="Seed of the kill schedule. [default: random]")
+    ] = None,
     directory: Directory = None,
     as_json: AsJson = False,
 ) -> None:
@@ -42,7 +42,7 @@ def chaos_shop(
     Exit status: 0 all checks passed, 1 a check failed, 2 usage error.
     """
     seed = SystemRandom().randrange(SEED_MAX) if seed is None else seed
-    out = terminal.console(stderr=as_json)
+    out = terminal.create_console(stderr=as_json)
     out.print(f"seed {seed}")
     plan = Plan(clients, units, kills, seconds, seed)
     outcome = asyncio.run(run(plan, directory, lambda text: out.print(text, style="dim")))
@@ -62,7 +62,8 @@ def shoppers(
     rate: Annotated[float, typer.Option(min=1, help="Actions per second.")] = 20,
     seconds: Annotated[float, typer.Option(min=5, help="Seconds per rate, after warm-up.")] = 60,
     climb: Annotated[
-        bool, typer.Option("--climb/--no-climb", help="Find the highest rate that meets the targets.")
+        bool,
+        typer.Option("--climb/--no-climb", help="Find the highest rate that overlaps the targets."),
     ] = True,
     directory: Directory = None,
     as_json: AsJson = False,
@@ -71,23 +72,29 @@ def shoppers(
 
     Exit status: 0 latency targets met, 1 a target was missed, 2 usage error.
     """
-    out, facts = terminal.console(stderr=as_json), machine_facts()
-    plan = latency.Plan(rate, seconds, climb)
-    cells = asyncio.run(latency.measure(plan, directory, lambda text: out.print(text, style="dim")))
-    terminal.show_figures(out, cells[0].figures)
-    terminal.show_checks(out, cells[0].checks())
-    table = Table(*terminal.numbers("actions/s", "checkout p99 ms", "add p99 ms", "failed"), "holds")
-    for cell in sorted(cells):
-        p99s = [str(cell.figures[action].p99_ms) for action in ("checkout", "add")]
-        table.add_row(f"{cell.rate:.0f}", *p99s, str(cell.failed), MARKS[cell.holds])
+    out, facts = terminal.create_console(stderr=as_json), machine_facts()
+    plan = latency.LatencyPlan(rate, seconds, climb)
+    results = asyncio.run(
+        latency.measure(plan, directory, lambda text: out.print(text, style="dim"))
+    )
+    terminal.show_stats(out, results[0].stats)
+    terminal.show_checks(out, results[0].checks())
+    table = Table(
+        *terminal.numeric_columns("actions/s", "checkout p99 ms", "add p99 ms", "failed"), "holds"
+    )
+    for result in sorted(results):
+        p99s = [str(result.stats[action].p99_ms) for action in ("checkout", "add")]
+        table.add_row(f"{result.rate:.0f}", *p99s, str(result.failed), MARKS[result.holds])
     out.print(table)
-    if best := max((cell.rate for cell in cells if cell.holds), default=None):
+    if best := max((result.rate for result in results if result.holds), default=None):
         out.print(f"targets met up to {best:.0f} actions per second, {best / 10:.0f} checkouts")
     facts["load_average_after"] = load_average()
     terminal.show_facts(out, facts)
     if as_json:
-        typer.echo(json.dumps({"machine": facts, "cells": [_result_json(cell) for cell in cells]}))
-    raise typer.Exit(0 if cells[0].holds else 1)
+        typer.echo(
+            json.dumps({"machine": facts, "cells": [_result_json(result) for result in results]})
+        )
+    raise typer.Exit(0 if results[0].holds else 1)
 
 
 def boutique(
@@ -100,9 +107,9 @@ def boutique(
 
     Exit status: 0 all purchases succeeded, 1 a purchase failed, 2 usage error.
     """
-    out = terminal.console(stderr=as_json)
+    out = terminal.create_console(stderr=as_json)
 
-    async def visit() -> Visits:
+    async def visit() -> VisitTotals:
         out.print("starting the shop", style="dim")
         async with OpenShop(directory=directory) as shop, channel(shop.facts["shop"]) as services:
             out.print(f"{at_once} visitors, {purchases:,} purchases", style="dim")
@@ -117,12 +124,12 @@ def boutique(
     raise typer.Exit(0 if totals.orders == purchases else 1)
 
 
-def _result_json(cell: latency.Cell) -> dict[str, object]:
-    figures = {action: each.as_json() for action, each in cell.figures.items()}
-    return {"rate": cell.rate, "holds": cell.holds, "figures": figures}
+def _result_json(result: latency.RateResult) -> dict[str, object]:
+    stats = {action: each.as_json() for action, each in result.stats.items()}
+    return {"rate": result.rate, "holds": result.holds, "figures": stats}
 
 
-def _as_json(plan: Plan, outcome: Outcome) -> dict[str, object]:
+def _as_json(plan: Plan, outcome: ShopChaosResult) -> dict[str, object]:
     return {
         **plan._asdict(),
         "killed": [kill._asdict() for kill in outcome.kills],

@@ -12,7 +12,7 @@ from random import Random
 from typing import NamedTuple
 
 from dynamo_bench.chaos.load.arrivals import arrivals, open_loop
-from dynamo_bench.harness.measure import Figures
+from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.shop.calls import Patience, channel
 from dynamo_bench.shop.process import NODES, OpenShop
 from dynamo_bench.shop.shoppers import ACTIONS, Shoppers
@@ -31,59 +31,61 @@ DRAIN_S = 20.0
 """Time allowed for retries after the last action."""
 
 
-class Plan(NamedTuple):
+class LatencyPlan(NamedTuple):
     rate: float = 20.0
     seconds: float = 60.0
     climbs: bool = True
     halvings: int = 2
 
 
-class Cell(NamedTuple):
+class RateResult(NamedTuple):
     rate: float
-    figures: dict[str, Figures]
+    stats: dict[str, LatencyStats]
 
     def checks(self) -> list[Check]:
         return [
-            _check("checkout p99", self.figures["checkout"], CHECKOUT_P99_MS),
-            _check("cart add p99", self.figures["add"], ADD_P99_MS),
+            _check("checkout p99", self.stats["checkout"], CHECKOUT_P99_MS),
+            _check("cart add p99", self.stats["add"], ADD_P99_MS),
             Check("failed", self.failed, "", "0", not self.failed),
         ]
 
     @property
     def failed(self) -> int:
-        return sum(sum(each.errors.values()) for each in self.figures.values())
+        return sum(sum(each.errors.values()) for each in self.stats.values())
 
     @property
     def holds(self) -> bool:
         return all(check.holds for check in self.checks())
 
 
-async def measure(plan: Plan, directory: Path | None, tell: Callable[[str], None]) -> list[Cell]:
+async def measure(
+    plan: LatencyPlan, directory: Path | None, log: Callable[[str], None]
+) -> list[RateResult]:
     """Return results in measurement order, starting at `plan.rate`. Raises CannotMeasure."""
-    tell("starting the shop")
+    log("starting the shop")
     async with (
         OpenShop(directory=directory) as shop,
         channel(shop.facts["shop"]) as services,
         channel(shop.facts["vault"]) as vault,
     ):
         stubs, cards = Stubs(services), vault_pb2_grpc.VaultServiceStub(vault)
-        cells: list[Cell] = []
+        results: list[RateResult] = []
 
         async def try_rate(rate: float) -> bool:
-            tell(f"{rate:.0f} actions per second for {plan.seconds:.0f} s")
-            patience = Patience(Random(len(cells)), pause_s=0.02)
-            shoppers = Shoppers(stubs, cards, patience, rate, len(cells))
-            await _run(shop, shoppers, patience, rate, plan.seconds, NODES[len(cells) % 3])
-            cells.append(Cell(rate, shoppers.figures(plan.seconds)))
+            log(f"{rate:.0f} actions per second for {plan.seconds:.0f} s")
+            retrier = Patience(Random(len(results)), pause_s=0.02)
+            shoppers = Shoppers(stubs, cards, retrier, rate, len(results))
+            await _run(shop, shoppers, retrier, rate, plan.seconds, NODES[len(results) % 3])
+            results.append(RateResult(rate, shoppers.stats(plan.seconds)))
             await asyncio.sleep(REST_S)
-            return cells[-1].holds
+            return results[-1].holds
 
         if await try_rate(plan.rate) and plan.climbs:
-            await climb(plan, try_rate)
-        return cells
+            await search_max_rate(plan, try_rate)
+        return results
 
 
-async def climb(plan: Plan, try_rate: Callable[[float], Awaitable[bool]]) -> None:
+async def search_max_rate(plan: LatencyPlan, try_rate: Callable[[float], Awaitable[bool]]) -> None:
     good, bad = plan.rate, plan.rate * STEP
     while await try_rate(bad):
         good, bad = bad, bad * STEP
@@ -93,12 +95,12 @@ async def climb(plan: Plan, try_rate: Callable[[float], Awaitable[bool]]) -> Non
 
 
 async def _run(
-    shop: OpenShop, shoppers: Shoppers, patience: Patience, rate: float, seconds: float, node: str
+    shop: OpenShop, shoppers: Shoppers, retrier: Patience, rate: float, seconds: float, node: str
 ) -> None:
     await shoppers.load_products()
     begin_s = time.monotonic()
     shoppers.measured_from = begin_s + WARM_S
-    patience.until = begin_s + WARM_S + seconds + DRAIN_S
+    retrier.until = begin_s + WARM_S + seconds + DRAIN_S
     async with asyncio.TaskGroup() as group:
         intended = arrivals(Random(rate), rate, WARM_S + seconds)
         group.create_task(open_loop(shoppers.act, intended, begin_s, time.monotonic))
@@ -106,6 +108,6 @@ async def _run(
         shop.kill(node)
 
 
-def _check(name: str, measured: Figures, limit_ms: float) -> Check:
+def _check(name: str, measured: LatencyStats, limit_ms: float) -> Check:
     holds = measured.operations > 0 and measured.p99_ms < limit_ms
     return Check(name, measured.p99_ms, "ms", f"< {limit_ms:.0f}", holds)

@@ -13,9 +13,9 @@ from typing import Any
 
 import grpc.aio
 
-from dynamo_bench.harness.measure import Figures, figures
-from dynamo_bench.shop.buyers import GOOD
-from dynamo_bench.shop.calls import GaveUp, Patience
+from dynamo_bench.harness.measure import LatencyStats, compute_stats
+from dynamo_bench.shop.buyers import VALID_CARD
+from dynamo_bench.shop.calls import Patience, RetryTimeout
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_protos.shop import (
     cart_pb2,
@@ -26,17 +26,25 @@ from dynamo_protos.shop import (
 )
 
 ACTIONS = (
-    "home", "product", "add", "product", "add",
-    "recommendations", "add", "quote", "card", "checkout",
+    "home",
+    "product",
+    "add",
+    "product",
+    "add",
+    "recommendations",
+    "add",
+    "quote",
+    "card",
+    "checkout",
 )
 CURRENCY = "USD"
 
 
 class Shoppers:
-    def __init__(self, shop: Stubs, vault: Any, patience: Patience, rate: float, seed: int) -> None:
-        self._shop, self._vault, self._patience = shop, vault, patience
+    def __init__(self, shop: Stubs, vault: Any, retrier: Patience, rate: float, seed: int) -> None:
+        self._shop, self._vault, self._retrier = shop, vault, retrier
         self._count = max(1, round(rate))
-        self._chance, self._run = Random(seed), uuid.uuid4().hex[:12]
+        self._rng, self._run = Random(seed), uuid.uuid4().hex[:12]
         self._begun = 0
         self._shoppers: dict[int, _Shopper] = {}
         self._products: list[str] = []
@@ -47,7 +55,7 @@ class Shoppers:
 
     async def load_products(self) -> None:
         request = catalog_pb2.ListFeaturedRequest()
-        response = await self._patience.call(self._shop.catalog.ListFeatured, request)
+        response = await self._retrier.call(self._shop.catalog.ListFeatured, request)
         self._products = [product.product_id for product in response.products]
 
     async def act(self, start_s: float) -> None:
@@ -64,16 +72,16 @@ class Shoppers:
         async with shopper.turn:
             try:
                 await self._handler_for(action)(f"{self._run}-{index}-{visit}", shopper)
-            except (GaveUp, grpc.aio.AioRpcError) as error:
+            except (RetryTimeout, grpc.aio.AioRpcError) as error:
                 name = error.code().name if isinstance(error, grpc.aio.AioRpcError) else "NO_ANSWER"
                 self._errors[action][name] += is_measured
                 return
         if is_measured:
             self._latencies_s[action].append(time.monotonic() - start_s)
 
-    def figures(self, seconds: float) -> dict[str, Figures]:
+    def stats(self, seconds: float) -> dict[str, LatencyStats]:
         return {
-            action: figures(latencies_s, seconds, +self._errors[action])
+            action: compute_stats(latencies_s, seconds, +self._errors[action])
             for action, latencies_s in self._latencies_s.items()
         }
 
@@ -83,12 +91,12 @@ class Shoppers:
 
     async def _home(self, name: str, shopper: "_Shopper") -> None:
         request = catalog_pb2.ListFeaturedRequest()
-        await self._patience.call(self._shop.catalog.ListFeatured, request)
+        await self._retrier.call(self._shop.catalog.ListFeatured, request)
 
     async def _product(self, name: str, shopper: "_Shopper") -> None:
-        shopper.product_id = self._chance.choice(self._products)
+        shopper.product_id = self._rng.choice(self._products)
         request = catalog_pb2.GetProductRequest(product_id=shopper.product_id)
-        await self._patience.call(self._shop.catalog.GetProduct, request)
+        await self._retrier.call(self._shop.catalog.GetProduct, request)
 
     async def _add(self, name: str, shopper: "_Shopper") -> None:
         request = cart_pb2.AddItemRequest(
@@ -97,21 +105,21 @@ class Shoppers:
             quantity=1,
             request_id=uuid.uuid4().hex,
         )
-        await self._patience.call(self._shop.carts.AddItem, request)
+        await self._retrier.call(self._shop.carts.AddItem, request)
 
     async def _recommendations(self, name: str, shopper: "_Shopper") -> None:
         request = recommendation_pb2.ListRecommendationsRequest(product_ids=[shopper.product_id])
-        await self._patience.call(self._shop.recommendations.ListRecommendations, request)
+        await self._retrier.call(self._shop.recommendations.ListRecommendations, request)
 
     async def _quote(self, name: str, shopper: "_Shopper") -> None:
         request = checkout_pb2.CreateQuoteRequest(cart_id=name, currency_code=CURRENCY)
-        await self._patience.call(self._shop.checkout.CreateQuote, request)
+        await self._retrier.call(self._shop.checkout.CreateQuote, request)
 
     async def _card(self, name: str, shopper: "_Shopper") -> None:
         request = vault_pb2.TokenizeRequest(
-            number=GOOD, security_code="123", expiration_year=2099, expiration_month=12
+            number=VALID_CARD, security_code="123", expiration_year=2099, expiration_month=12
         )
-        shopper.card_token = (await self._patience.call(self._vault.Tokenize, request)).card_token
+        shopper.card_token = (await self._retrier.call(self._vault.Tokenize, request)).card_token
 
     async def _checkout(self, name: str, shopper: "_Shopper") -> None:
         """Poll until the order is confirmed."""
@@ -125,9 +133,9 @@ class Shoppers:
         )
         state = checkout_pb2.CHECKOUT_STATE_PENDING
         while state == checkout_pb2.CHECKOUT_STATE_PENDING:
-            state = (await self._patience.call(self._shop.checkout.PlaceOrder, request)).state
+            state = (await self._retrier.call(self._shop.checkout.PlaceOrder, request)).state
         if state != checkout_pb2.CHECKOUT_STATE_CONFIRMED:
-            raise GaveUp("the checkout was not confirmed")
+            raise RetryTimeout("the checkout was not confirmed")
 
 
 class _Shopper:

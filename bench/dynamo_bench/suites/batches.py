@@ -12,8 +12,8 @@ from statistics import median
 from typing import Any, NamedTuple
 
 from dynamo_bench.baseline.load import Load
-from dynamo_bench.baseline.targets import WORKLOADS, CellWorkload
-from dynamo_bench.harness.measure import Figures, Operate, closed_loop
+from dynamo_bench.baseline.targets import WORKLOADS, CaseWorkload
+from dynamo_bench.harness.measure import LatencyStats, Operate, closed_loop
 from dynamo_bench.harness.ports import BatchTable
 from dynamo_bench.suites.scale import Check
 
@@ -23,7 +23,7 @@ BATCH_ITEMS = 100
 RATIO_MIN = 3.0
 
 
-class Plan(NamedTuple):
+class BatchPlan(NamedTuple):
     rounds: int = 3
     seconds: float = 5.0
     settle_s: float = 1.0
@@ -31,8 +31,8 @@ class Plan(NamedTuple):
 
 
 class Round(NamedTuple):
-    singles: Figures
-    batches: Figures
+    singles: LatencyStats
+    batches: LatencyStats
     """One operation is a batch."""
 
     @property
@@ -40,7 +40,7 @@ class Round(NamedTuple):
         return self.batches.ops_per_s * BATCH_ITEMS / (self.singles.ops_per_s or 1.0)
 
 
-Rounds = Mapping[CellWorkload, Sequence[Round]]
+Rounds = Mapping[CaseWorkload, Sequence[Round]]
 
 
 class BatchLoad:
@@ -53,16 +53,16 @@ class BatchLoad:
         """Write every key once."""
         for first in range(0, len(self._names), BATCH_ITEMS):
             names = self._names[first : first + BATCH_ITEMS]
-            items = good(await self._table.batch_get(names))
+            items = require_success(await self._table.batch_get(names))
             self._contexts |= {k: item.context for k, item in zip(names, items, strict=True)}
             await self._put(names)
 
-    async def measure(self, workload: CellWorkload, seconds: float) -> Figures:
+    async def measure(self, workload: CaseWorkload, seconds: float) -> LatencyStats:
         """Run a closed loop in which workers own disjoint keys."""
         workers = [self._worker(workload, first) for first in range(BATCHES_IN_FLIGHT)]
         return await closed_loop(workers, seconds)
 
-    def _worker(self, workload: CellWorkload, first: int) -> Operate:
+    def _worker(self, workload: CaseWorkload, first: int) -> Operate:
         keys = itertools.cycle(self._names[first::BATCHES_IN_FLIGHT])
 
         async def operate() -> None:
@@ -70,17 +70,17 @@ class BatchLoad:
             if workload == "put":
                 await self._put(names)
             else:
-                good(await self._table.batch_get(names))
+                require_success(await self._table.batch_get(names))
 
         return operate
 
     async def _put(self, names: list[bytes]) -> None:
         writes = [(name, self._value, self._contexts[name]) for name in names]
-        after = good(await self._table.batch_put(writes))
+        after = require_success(await self._table.batch_put(writes))
         self._contexts.update(zip(names, after, strict=True))
 
 
-def good(results: list[Any]) -> list[Any]:
+def require_success(results: list[Any]) -> list[Any]:
     """Return the batch results, or raise the first error among them."""
     for result in results:
         if isinstance(result, Exception):
@@ -89,10 +89,10 @@ def good(results: list[Any]) -> list[Any]:
 
 
 async def measure_rounds(
-    singles: Load, batches: BatchLoad, plan: Plan, log: Callable[[str], None]
+    singles: Load, batches: BatchLoad, plan: BatchPlan, log: Callable[[str], None]
 ) -> Rounds:
     """Both loads must be filled first."""
-    rounds: dict[CellWorkload, list[Round]] = {workload: [] for workload in WORKLOADS}
+    rounds: dict[CaseWorkload, list[Round]] = {workload: [] for workload in WORKLOADS}
     for number in range(1, plan.rounds + 1):
         for workload in WORKLOADS:
             log(f"round {number}/{plan.rounds}, {workload}s")
@@ -106,7 +106,7 @@ async def measure_rounds(
     return rounds
 
 
-def checks(rounds: Rounds) -> list[Check]:
+def build_checks(rounds: Rounds) -> list[Check]:
     ratios = {
         workload: median(each.ratio for each in samples) for workload, samples in rounds.items()
     }
@@ -120,7 +120,7 @@ def checks(rounds: Rounds) -> list[Check]:
 
 def as_json(rounds: Rounds) -> dict[str, object]:
     return {
-        "checks": [check._asdict() for check in checks(rounds)],
+        "checks": [check._asdict() for check in build_checks(rounds)],
         "rounds": {
             workload: [
                 {

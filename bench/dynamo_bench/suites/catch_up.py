@@ -21,17 +21,17 @@ from typing import Any, NamedTuple
 
 from dynamo_bench.baseline.load import Load
 from dynamo_bench.chaos.load.arrivals import arrivals, open_loop
-from dynamo_bench.chaos.network.addresses import HOST, Site
-from dynamo_bench.chaos.nodes import STRICT, Nodes
+from dynamo_bench.chaos.network.addresses import HOST, NodeAddress
+from dynamo_bench.chaos.nodes import STRICT, NodeGroup
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
-from dynamo_bench.harness.measure import Figures, closed_loop, figures
+from dynamo_bench.harness.measure import LatencyStats, closed_loop, compute_stats
 from dynamo_bench.harness.ports import Table
 from dynamo_bench.suites.scale import Check
 from dynamo_client import Unavailable, connect
 
 NAMES = ("n1", "n2", "n3")
 LAGGING_NODE = "n3"
-LOOK_S = 0.25
+POLL_S = 0.25
 POLL_BACKOFF = 0.1
 """Poll interval as a fraction of elapsed time. A scrape stalls both processes for milliseconds, so
 frequent polling would dominate the measured p99."""
@@ -51,35 +51,35 @@ SHARE = 'dynamo_background_share{kind="exchange"}'
 Log = Callable[[str], None]
 
 
-class Seen(NamedTuple):
+class ShareSample(NamedTuple):
     """The lowest anti-entropy share of any node at one time."""
 
     at: float
     share: float
 
 
-class Plan(NamedTuple):
+class CatchUpPlan(NamedTuple):
     keys: int = 100_000
     base_keys: int = 5_000
     """Keys of the foreground load."""
     value_bytes: int = 512
     rate: float = 300.0
     """Foreground operations per second, half of them puts."""
-    calm_s: float = 15.0
+    quiet_s: float = 15.0
     step_after_s: float = 3.0
     step_s: float = 6.0
     return_s: float = 20.0
     """Time allowed for the throttle to recover."""
 
 
-class CaughtUp(NamedTuple):
+class CatchUpCost(NamedTuple):
     seconds: float
     """From the node's restart until it is in sync."""
     bytes_moved: float
     """All traffic to and from the recovering node."""
 
 
-class Step(NamedTuple):
+class SpikeResponse(NamedTuple):
     """The anti-entropy share of the busiest node around a load spike."""
 
     before: float
@@ -90,20 +90,20 @@ class Step(NamedTuple):
     """Time from the end of the spike until the share recovered."""
 
 
-class Found(NamedTuple):
-    alone: CaughtUp
-    calm: Figures
-    loaded: CaughtUp
-    meanwhile: Figures
-    step: Step
+class CatchUpResult(NamedTuple):
+    alone: CatchUpCost
+    before: LatencyStats
+    loaded: CatchUpCost
+    during: LatencyStats
+    step: SpikeResponse
 
 
-def checks(result: Found, plan: Plan) -> list[Check]:
+def build_checks(result: CatchUpResult, plan: CatchUpPlan) -> list[Check]:
     missed_bytes = plan.keys * plan.value_bytes
     bytes_limit = BYTES_RATIO_MAX * missed_bytes + BYTES_MORE
-    slowdown = max(result.meanwhile.p99_ms, NOISE_MS) / max(result.calm.p99_ms, NOISE_MS)
+    slowdown = max(result.during.p99_ms, NOISE_MS) / max(result.before.p99_ms, NOISE_MS)
     falls, returns = result.step.falls_s, result.step.returns_s
-    failed = sum(result.meanwhile.errors.values())
+    failed = sum(result.during.errors.values())
     return [
         Check(
             "bytes moved to what was lacked",
@@ -137,36 +137,38 @@ def checks(result: Found, plan: Plan) -> list[Check]:
     ]
 
 
-def as_json(result: Found, evaluated: Sequence[Check]) -> dict[str, object]:
+def as_json(result: CatchUpResult, evaluated: Sequence[Check]) -> dict[str, object]:
     return {
         "alone": result.alone._asdict(),
         "loaded": result.loaded._asdict(),
-        "before": result.calm.as_json(),
-        "meanwhile": result.meanwhile.as_json(),
+        "before": result.before.as_json(),
+        "meanwhile": result.during.as_json(),
         "step": result.step._asdict(),
         "checks": [check._asdict() for check in evaluated],
     }
 
 
-async def measure(directory: Path, plan: Plan, log: Log) -> Found:
+async def measure(directory: Path, plan: CatchUpPlan, log: Log) -> CatchUpResult:
     """Run all three scenarios on one cluster. Raises CannotMeasure."""
-    async with filled(directory, plan) as (nodes, table, load):
+    async with open_filled_cluster(directory, plan) as (nodes, table, load):
         log(f"{LAGGING_NODE} returns {plan.keys} keys behind, without load")
         alone = await _catch_up_idle(nodes, table, plan, "alone")
-        calm, loaded, meanwhile = await under_load(nodes, table, load, plan, log)
+        before, loaded, during = await measure_under_load(nodes, table, load, plan, log)
         log("catching up during a load spike")
         step = await _run_spike(nodes, table, load, plan)
-    return Found(alone, calm, loaded, meanwhile, step)
+    return CatchUpResult(alone, before, loaded, during, step)
 
 
 @asynccontextmanager
-async def filled(
-    directory: Path, plan: Plan, limits: Mapping[str, Any] | None = None
-) -> AsyncIterator[tuple[Nodes, Table, Load]]:
+async def open_filled_cluster(
+    directory: Path, plan: CatchUpPlan, limits: Mapping[str, Any] | None = None
+) -> AsyncIterator[tuple[NodeGroup, Table, Load]]:
     base = free_base_port(nodes=len(NAMES))
-    addresses = {name: Site(HOST, base + i, HOST, base + i, HOST) for i, name in enumerate(NAMES)}
+    addresses = {
+        name: NodeAddress(HOST, base + i, HOST, base + i, HOST) for i, name in enumerate(NAMES)
+    }
     async with (
-        Nodes(directory, addresses, {name: dict(limits or {}) for name in NAMES}) as nodes,
+        NodeGroup(directory, addresses, {name: dict(limits or {}) for name in NAMES}) as nodes,
         connect(",".join(nodes.seeds), timeout_ms=5000) as database,
     ):
         table = database.table(STRICT)
@@ -175,22 +177,24 @@ async def filled(
         yield nodes, table, load
 
 
-async def under_load(
-    nodes: Nodes, table: Table, load: Load, plan: Plan, log: Log
-) -> tuple[Figures, CaughtUp, Figures]:
+async def measure_under_load(
+    nodes: NodeGroup, table: Table, load: Load, plan: CatchUpPlan, log: Log
+) -> tuple[LatencyStats, CatchUpCost, LatencyStats]:
     """Return the client statistics before, the catch-up, and the statistics during it."""
     log(f"reference load, {plan.rate:.0f} operations per second")
-    calm = await _run_open_loop(load, plan, plan.calm_s)
+    before = await _run_open_loop(load, plan, plan.quiet_s)
     log(f"{LAGGING_NODE} returns {plan.keys} keys behind, under that load")
-    return calm, *await _catch_up_loaded(nodes, table, load, plan)
+    return before, *await _catch_up_loaded(nodes, table, load, plan)
 
 
-async def _catch_up_idle(nodes: Nodes, table: Table, plan: Plan, prefix: str) -> CaughtUp:
+async def _catch_up_idle(
+    nodes: NodeGroup, table: Table, plan: CatchUpPlan, prefix: str
+) -> CatchUpCost:
     await _leave_behind(nodes, table, plan, prefix)
     return await _wait_in_sync(nodes)
 
 
-async def _leave_behind(nodes: Nodes, table: Table, plan: Plan, prefix: str) -> None:
+async def _leave_behind(nodes: NodeGroup, table: Table, plan: CatchUpPlan, prefix: str) -> None:
     """Kill n3, write `plan.keys` keys and restart it."""
     await nodes.by_name[LAGGING_NODE].kill()
     value, numbers = b"v" * plan.value_bytes, iter(range(plan.keys))
@@ -214,24 +218,24 @@ async def _put_with_retries(table: Table, key: bytes, value: bytes) -> None:
         except Unavailable:
             if time.monotonic() > until:
                 raise
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
 
-async def _wait_in_sync(nodes: Nodes) -> CaughtUp:
+async def _wait_in_sync(nodes: NodeGroup) -> CatchUpCost:
     began = time.monotonic()
     while (elapsed_s := time.monotonic() - began) < SYNC_TIMEOUT_S:
         metrics = await nodes.by_name[LAGGING_NODE].metrics()
         age_s = metrics.get(AGE, elapsed_s)
-        if age_s < elapsed_s - LOOK_S:
+        if age_s < elapsed_s - POLL_S:
             moved = [value for name, value in metrics.items() if name.startswith(LINK_BYTES)]
-            return CaughtUp(elapsed_s - age_s, sum(moved))
-        await asyncio.sleep(max(LOOK_S, elapsed_s * POLL_BACKOFF))
+            return CatchUpCost(elapsed_s - age_s, sum(moved))
+        await asyncio.sleep(max(POLL_S, elapsed_s * POLL_BACKOFF))
     raise CannotMeasure(f"{LAGGING_NODE} did not catch up within {SYNC_TIMEOUT_S:.0f} s")
 
 
 async def _run_open_loop(
-    load: Load, plan: Plan, seconds: float, stop: asyncio.Event | None = None
-) -> Figures:
+    load: Load, plan: CatchUpPlan, seconds: float, stop: asyncio.Event | None = None
+) -> LatencyStats:
     """Run the foreground load for `seconds` or until `stop` is set."""
     operate, clock = load.worker("mixed"), time.perf_counter
     latencies, errors = array("d"), Counter[str]()
@@ -247,12 +251,12 @@ async def _run_open_loop(
     began = clock()
     pending = starts if stop is None else takewhile(lambda _: not stop.is_set(), starts)
     await open_loop(run_one, pending, began, clock)
-    return figures(latencies, clock() - began, errors)
+    return compute_stats(latencies, clock() - began, errors)
 
 
 async def _catch_up_loaded(
-    nodes: Nodes, table: Table, load: Load, plan: Plan
-) -> tuple[CaughtUp, Figures]:
+    nodes: NodeGroup, table: Table, load: Load, plan: CatchUpPlan
+) -> tuple[CatchUpCost, LatencyStats]:
     await _leave_behind(nodes, table, plan, "loaded")
     stop = asyncio.Event()
     pending = asyncio.ensure_future(_run_open_loop(load, plan, SYNC_TIMEOUT_S, stop))
@@ -264,9 +268,11 @@ async def _catch_up_loaded(
     return caught_up, pending.result()
 
 
-async def _run_spike(nodes: Nodes, table: Table, load: Load, plan: Plan) -> Step:
+async def _run_spike(
+    nodes: NodeGroup, table: Table, load: Load, plan: CatchUpPlan
+) -> SpikeResponse:
     await _leave_behind(nodes, table, plan, "stepped")
-    samples: list[Seen] = []
+    samples: list[ShareSample] = []
     async with _sample_shares(nodes, samples):
         await asyncio.sleep(plan.step_after_s)
         begins = time.monotonic()
@@ -274,10 +280,10 @@ async def _run_spike(nodes: Nodes, table: Table, load: Load, plan: Plan) -> Step
         await closed_loop(workers, plan.step_s)
         ends = time.monotonic()
         await asyncio.sleep(plan.return_s)
-    return read_step(samples, begins, ends)
+    return evaluate_spike(samples, begins, ends)
 
 
-def read_step(samples: Sequence[Seen], begins: float, ends: float) -> Step:
+def evaluate_spike(samples: Sequence[ShareSample], begins: float, ends: float) -> SpikeResponse:
     """Evaluate the samples relative to the last one before the spike."""
     before = [each.share for each in samples if each.at <= begins]
     if not before:
@@ -287,19 +293,19 @@ def read_step(samples: Sequence[Seen], begins: float, ends: float) -> Step:
     falls = next((each.at - begins for each in during if each.share <= before[-1] / 2), None)
     returns = next((each.at - ends for each in after if each.share >= before[-1]), None)
     least = min((each.share for each in during), default=before[-1])
-    return Step(before[-1], least, falls, returns)
+    return SpikeResponse(before[-1], least, falls, returns)
 
 
 @asynccontextmanager
-async def _sample_shares(nodes: Nodes, samples: list[Seen]) -> AsyncIterator[None]:
+async def _sample_shares(nodes: NodeGroup, samples: list[ShareSample]) -> AsyncIterator[None]:
 
     async def poll() -> None:
         while True:
             metrics = await asyncio.gather(*(nodes.by_name[name].metrics() for name in NAMES))
             shares = [each[SHARE] for each in metrics if SHARE in each]
             if shares:
-                samples.append(Seen(time.monotonic(), min(shares)))
-            await asyncio.sleep(LOOK_S)
+                samples.append(ShareSample(time.monotonic(), min(shares)))
+            await asyncio.sleep(POLL_S)
 
     poller = asyncio.ensure_future(poll())
     try:

@@ -17,7 +17,7 @@ import uvloop
 from dynamo_bench.baseline.load import Load
 from dynamo_bench.baseline.targets import WORKLOADS
 from dynamo_bench.harness.cluster import Cluster
-from dynamo_bench.harness.measure import Figures
+from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.suites.batches import BATCH_ITEMS, SINGLES_IN_FLIGHT, BatchLoad
 from dynamo_client import RAW, connect
 
@@ -25,25 +25,25 @@ KEYS, VALUE_BYTES = 20_000, 1024
 ROUNDS, SECONDS = 5, 2.0
 
 
-class Spent(NamedTuple):
+class CpuCost(NamedTuple):
     """CPU microseconds per item; `nodes_us` sums all nodes."""
 
     nodes_us: float
     client_us: float
 
 
-async def spent(
-    pids: Sequence[int], operate: Callable[[], Awaitable[Figures]], items: int
-) -> Spent:
+async def measure_cpu(
+    pids: Sequence[int], operate: Callable[[], Awaitable[LatencyStats]], items: int
+) -> CpuCost:
     """Run `operate`, whose operations each cover `items` items, and measure its CPU cost."""
     nodes_s, client_s = _processor_s(pids), time.process_time()
     done = (await operate()).operations * items
     nodes_s, client_s = _processor_s(pids) - nodes_s, time.process_time() - client_s
-    return Spent(nodes_s * 1e6 / done, client_s * 1e6 / done)
+    return CpuCost(nodes_s * 1e6 / done, client_s * 1e6 / done)
 
 
-async def measure(rounds: int = ROUNDS, seconds: float = SECONDS) -> dict[str, list[Spent]]:
-    results: dict[str, list[Spent]] = {}
+async def measure(rounds: int = ROUNDS, seconds: float = SECONDS) -> dict[str, list[CpuCost]]:
+    results: dict[str, list[CpuCost]] = {}
     async with Cluster() as cluster, connect(cluster.seeds) as database:
         table = database.table("cart", codec=RAW)
         single_load, batch_load = (
@@ -58,9 +58,9 @@ async def measure(rounds: int = ROUNDS, seconds: float = SECONDS) -> dict[str, l
                     single_load.measure, workload, concurrency=SINGLES_IN_FLIGHT, seconds=seconds
                 )
                 many = partial(batch_load.measure, workload, seconds)
-                singly = await spent(cluster.pids, one, 1)
+                singly = await measure_cpu(cluster.pids, one, 1)
                 results.setdefault(workload, []).append(singly)
-                batched = await spent(cluster.pids, many, BATCH_ITEMS)
+                batched = await measure_cpu(cluster.pids, many, BATCH_ITEMS)
                 results.setdefault(f"{workload} in batches of {BATCH_ITEMS}", []).append(batched)
     return results
 
@@ -72,5 +72,5 @@ def _processor_s(pids: Sequence[int]) -> float:
 
 if __name__ == "__main__":
     for workload, costs in uvloop.run(measure()).items():
-        nodes_us, client_us = (median(figures) for figures in zip(*costs, strict=True))
+        nodes_us, client_us = (median(stats) for stats in zip(*costs, strict=True))
         print(f"{workload}: {nodes_us:.1f} us in all nodes, {client_us:.1f} us in the client")

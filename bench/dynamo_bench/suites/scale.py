@@ -9,10 +9,10 @@ from collections.abc import Callable, Mapping, Sequence
 from statistics import mean, median
 from typing import NamedTuple
 
-from dynamo_bench.baseline.load import Load, Reads
-from dynamo_bench.baseline.targets import CellWorkload
+from dynamo_bench.baseline.load import Load, ReadMode
+from dynamo_bench.baseline.targets import CaseWorkload
 from dynamo_bench.harness.cluster import NODES, Cluster
-from dynamo_bench.harness.measure import Figures
+from dynamo_bench.harness.measure import LatencyStats
 
 CONCURRENCY = 64
 GETS_RATIO = (0.75, 1.25)
@@ -24,11 +24,11 @@ TURN_S = 2.0
 """Length of each alternating get measurement. Raising it admits more machine drift; lowering it
 gives ramp-up more weight."""
 
-Loads = Mapping[Reads, Load]
+Loads = Mapping[ReadMode, Load]
 Log = Callable[[str], None]
 
 
-class Plan(NamedTuple):
+class ScalePlan(NamedTuple):
     keys: int = 1_000_000
     few_keys: int = 20_000
     value_bytes: int = 1024
@@ -39,15 +39,15 @@ class Plan(NamedTuple):
     """Pause before each measurement, so that the previous checkpoint can finish."""
 
 
-class Scale(NamedTuple):
-    reads: Reads
+class ScaleResult(NamedTuple):
+    reads: ReadMode
     """The faster read mode."""
-    few_gets: Sequence[Figures]
+    few_gets: Sequence[LatencyStats]
     """Paired with `many_gets` by index."""
-    many_gets: Sequence[Figures]
-    few_puts: Sequence[Figures]
+    many_gets: Sequence[LatencyStats]
+    few_puts: Sequence[LatencyStats]
     """Measured before and after `many_puts`."""
-    many_puts: Figures
+    many_puts: LatencyStats
     memory_bytes: Mapping[str, int]
     """Peak anonymous memory of each node in the large cluster."""
     start_s: float
@@ -64,7 +64,9 @@ class Check(NamedTuple):
     holds: bool
 
 
-async def measure_scale(few: Loads, many: Loads, large: Cluster, plan: Plan, log: Log) -> Scale:
+async def measure_scale(
+    few: Loads, many: Loads, large: Cluster, plan: ScalePlan, log: Log
+) -> ScaleResult:
     """Fill both clusters and measure them in turn; `large` is the one with many keys."""
     for loads, keys in ((few, plan.few_keys), (many, plan.keys)):
         load = next(iter(loads.values()))
@@ -81,51 +83,60 @@ async def measure_scale(few: Loads, many: Loads, large: Cluster, plan: Plan, log
     log("clean stop and start")
     await large.stop()
     start_s = await large.start()
-    return Scale(reads, few_gets, many_gets, [before, after], many_puts, memory, start_s)
+    return ScaleResult(reads, few_gets, many_gets, [before, after], many_puts, memory, start_s)
 
 
-def checks(scale: Scale) -> list[Check]:
+def build_checks(scale: ScaleResult) -> list[Check]:
     gets = median(
         _ratio(many, few.ops_per_s)
         for many, few in zip(scale.many_gets, scale.few_gets, strict=True)
     )
-    puts = _ratio(scale.many_puts, mean(figures.ops_per_s for figures in scale.few_puts))
+    puts = _ratio(scale.many_puts, mean(stats.ops_per_s for stats in scale.few_puts))
     low, high = GETS_RATIO
     memory = max(scale.memory_bytes.values())
     return [
         Check("gets, many keys to few", gets, "×", f"{low} to {high}", low <= gets <= high),
         Check(
-            "sustained puts, many keys to few", puts, "×",
-            f"≥ {PUTS_RATIO_MIN}", puts >= PUTS_RATIO_MIN,
+            "sustained puts, many keys to few",
+            puts,
+            "×",
+            f"≥ {PUTS_RATIO_MIN}",
+            puts >= PUTS_RATIO_MIN,
         ),
         Check(
-            "anonymous memory of a node", memory / 1e6, "MB",
-            f"< {MEMORY_BYTES_MAX / 1e6:.0f}", memory < MEMORY_BYTES_MAX,
+            "anonymous memory of a node",
+            memory / 1e6,
+            "MB",
+            f"< {MEMORY_BYTES_MAX / 1e6:.0f}",
+            memory < MEMORY_BYTES_MAX,
         ),
         Check(
-            "start after a clean stop", scale.start_s, "s",
-            f"< {START_S_MAX:.0f}", scale.start_s < START_S_MAX,
+            "start after a clean stop",
+            scale.start_s,
+            "s",
+            f"< {START_S_MAX:.0f}",
+            scale.start_s < START_S_MAX,
         ),
     ]
 
 
-def as_json(scale: Scale) -> dict[str, object]:
+def as_json(scale: ScaleResult) -> dict[str, object]:
     return {
         "reads": scale.reads,
         "few": {"get": _as_json(scale.few_gets), "put": _as_json(scale.few_puts)},
         "many": {"get": _as_json(scale.many_gets), "put": _as_json([scale.many_puts])},
         "rss_anon_bytes": scale.memory_bytes,
         "start_s": round(scale.start_s, 3),
-        "checks": [check._asdict() for check in checks(scale)],
+        "checks": [check._asdict() for check in build_checks(scale)],
     }
 
 
-def _as_json(measured: Sequence[Figures]) -> list[dict[str, object]]:
-    return [figures.as_json() for figures in measured]
+def _as_json(measured: Sequence[LatencyStats]) -> list[dict[str, object]]:
+    return [stats.as_json() for stats in measured]
 
 
-async def _pick_read_mode(loads: Loads, plan: Plan, log: Log) -> Reads:
-    rates: dict[Reads, float] = {}
+async def _pick_read_mode(loads: Loads, plan: ScalePlan, log: Log) -> ReadMode:
+    rates: dict[ReadMode, float] = {}
     for reads, load in loads.items():
         label = f"reads by the {reads}, few keys"
         rates[reads] = (await _measure(load, "get", plan, log, label)).ops_per_s
@@ -133,8 +144,8 @@ async def _pick_read_mode(loads: Loads, plan: Plan, log: Log) -> Reads:
 
 
 async def _gets_in_turn(
-    few: Load, many: Load, plan: Plan, log: Log
-) -> tuple[list[Figures], list[Figures]]:
+    few: Load, many: Load, plan: ScalePlan, log: Log
+) -> tuple[list[LatencyStats], list[LatencyStats]]:
     """Alternate quickly without pauses: gets leave no background work behind."""
     seconds = min(plan.seconds, TURN_S)
     turns = round(plan.rounds * plan.seconds / seconds)
@@ -147,15 +158,17 @@ async def _gets_in_turn(
     return few_gets, many_gets
 
 
-async def _measure(load: Load, workload: CellWorkload, plan: Plan, log: Log, label: str) -> Figures:
+async def _measure(
+    load: Load, workload: CaseWorkload, plan: ScalePlan, log: Log, label: str
+) -> LatencyStats:
     log(f"{label}, {workload}s")
     await asyncio.sleep(plan.settle_s)
     return await load.measure(workload, concurrency=CONCURRENCY, seconds=plan.seconds)
 
 
 async def _sustained_puts(
-    cluster: Cluster, load: Load, plan: Plan
-) -> tuple[Figures, dict[str, int]]:
+    cluster: Cluster, load: Load, plan: ScalePlan
+) -> tuple[LatencyStats, dict[str, int]]:
     """Return the put statistics and each node's peak memory."""
     peak: dict[str, int] = {}
     running = asyncio.ensure_future(
@@ -171,5 +184,5 @@ def _max_by_key(one: Mapping[str, int], other: Mapping[str, int]) -> dict[str, i
     return {name: max(one.get(name, 0), other[name]) for name in other}
 
 
-def _ratio(stats: Figures, ops_per_s: float) -> float:
+def _ratio(stats: LatencyStats, ops_per_s: float) -> float:
     return stats.ops_per_s / ops_per_s if ops_per_s else float("inf")

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from dynamo_bench.baseline.load import Load
 from dynamo_bench.harness.concurrency import for_each
-from dynamo_bench.harness.measure import Figures, Operate, closed_loop
-from dynamo_bench.harness.random_coordinator import Anyone
+from dynamo_bench.harness.measure import LatencyStats, Operate, closed_loop
+from dynamo_bench.harness.random_coordinator import RandomCoordinator
 from dynamo_client import StrongTable
 
 KEYS, IN_FLIGHT, WRITERS = 2048, 64, 32
@@ -22,20 +22,20 @@ KEYS, IN_FLIGHT, WRITERS = 2048, 64, 32
 Put = Callable[[bytes, bytes], Awaitable[object]]
 
 
-class Plan(NamedTuple):
+class StrongPlan(NamedTuple):
     rounds: int = 3
     seconds: float = 10.0
     settle_s: float = 1.0
 
 
-class Cells(NamedTuple):
+class StrongResults(NamedTuple):
     """Statistics by case, one per round."""
 
-    figures: dict[str, list[Figures]]
+    stats: dict[str, list[LatencyStats]]
 
     def ratio(self, strong: str, other: str) -> float:
         """The median of the rounds' ratios."""
-        pairs = zip(self.figures[strong], self.figures[other], strict=True)
+        pairs = zip(self.stats[strong], self.stats[other], strict=True)
         return median(
             measured.ops_per_s / max(reference.ops_per_s, 1e-9) for measured, reference in pairs
         )
@@ -45,29 +45,29 @@ class Cells(NamedTuple):
             "put_ratio": round(self.ratio("strong put", "put"), 3),
             "scattered_put_ratio": round(self.ratio("scattered put", "put"), 3),
             "get_ratio": round(self.ratio("strong get", "get"), 3),
-            "updates_per_s": round(median(f.ops_per_s for f in self.figures["update"]), 1),
-            "cells": {name: [f.as_json() for f in each] for name, each in self.figures.items()},
+            "updates_per_s": round(median(f.ops_per_s for f in self.stats["update"]), 1),
+            "cells": {name: [f.as_json() for f in each] for name, each in self.stats.items()},
         }
 
 
 async def measure(
     load: Load,
     strong: StrongTable,
-    anyone: Anyone,
+    balancer: RandomCoordinator,
     value_bytes: int,
-    plan: Plan,
+    plan: StrongPlan,
     log: Callable[[str], None],
-) -> Cells:
+) -> StrongResults:
     """`load` targets the sibling table and `balancer` the strong one."""
     value = bytes(value_bytes)
     await load.fill()
     await for_each(_keys(0, 1), lambda key: strong.put(key, value), in_flight=IN_FLIGHT)
-    cells = Cells({})
+    cells = StrongResults({})
 
     async def measure_case(name: str, workers: list[Operate]) -> None:
         log(name)
         await asyncio.sleep(plan.settle_s)
-        cells.figures.setdefault(name, []).append(await closed_loop(workers, plan.seconds))
+        cells.stats.setdefault(name, []).append(await closed_loop(workers, plan.seconds))
 
     for _ in range(plan.rounds):
         await measure_case("put", [load.worker("put", at, IN_FLIGHT) for at in range(IN_FLIGHT)])
@@ -75,7 +75,7 @@ async def measure(
             "strong put", [_putter(strong.put, value, at) for at in range(IN_FLIGHT)]
         )
         await measure_case(
-            "scattered put", [_putter(anyone.put, value, at) for at in range(IN_FLIGHT)]
+            "scattered put", [_putter(balancer.put, value, at) for at in range(IN_FLIGHT)]
         )
         await measure_case("get", [load.worker("get", at, IN_FLIGHT) for at in range(IN_FLIGHT)])
         await measure_case("strong get", [_getter(strong, at) for at in range(IN_FLIGHT)])

@@ -3,9 +3,9 @@
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-from dynamo_bench.tuning.choices import Choice
-from dynamo_bench.tuning.requirements import Wants, lacks
-from dynamo_bench.tuning.traffic import Traffic
+from dynamo_bench.tuning.choices import QuorumChoice
+from dynamo_bench.tuning.requirements import Requirements, find_unmet
+from dynamo_bench.tuning.traffic import TrafficSummary
 
 MUCH_SLOWER = 1.1
 """Latencies within this factor of the fastest are treated as noise."""
@@ -14,7 +14,7 @@ FRESH = 0.001
 
 
 class Advice(NamedTuple):
-    choice: Choice
+    choice: QuorumChoice
     lacks: tuple[str, ...]
     """Unmet requirements; empty if the configuration qualifies."""
     gives_up: tuple[str, ...]
@@ -31,7 +31,9 @@ class Advice(NamedTuple):
         }
 
 
-def ranked(choices: Sequence[Choice], wants: Wants, traffic: Traffic) -> list[Advice]:
+def rank_choices(
+    choices: Sequence[QuorumChoice], requirements: Requirements, traffic: TrafficSummary
+) -> list[Advice]:
     """Sort by the number of unmet requirements, then traffic-weighted p99, then N."""
 
     def sort_key(advice: Advice) -> tuple[int, float, int]:
@@ -41,14 +43,18 @@ def ranked(choices: Sequence[Choice], wants: Wants, traffic: Traffic) -> list[Ad
 
     return sorted(
         (
-            Advice(each, tuple(lacks(each, wants, traffic)), tuple(gives_up(each, choices)))
+            Advice(
+                each,
+                tuple(find_unmet(each, requirements, traffic)),
+                tuple(describe_tradeoffs(each, choices)),
+            )
             for each in choices
         ),
         key=sort_key,
     )
 
 
-def gives_up(choice: Choice, others: Sequence[Choice]) -> Iterator[str]:
+def describe_tradeoffs(choice: QuorumChoice, others: Sequence[QuorumChoice]) -> Iterator[str]:
     n, r, w = choice.n, choice.r, choice.w
     if r + w <= n and choice.stale_after(0) > FRESH:
         fresh_ms = next((age for age, share in choice.stale if share <= FRESH), None)
@@ -71,7 +77,7 @@ def gives_up(choice: Choice, others: Sequence[Choice]) -> Iterator[str]:
         yield f"{n / fewest:.2g} times the disk of N={fewest}"
 
 
-def section(choice: Choice, table: str) -> str:
+def format_table_config(choice: QuorumChoice, table: str) -> str:
     """Return the table definition for cluster.yml."""
     quorums = f"n: {choice.n}, r: {choice.r}, w: {choice.w}"
     sloppy = "false" if choice.is_strict else "true"

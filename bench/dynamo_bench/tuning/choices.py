@@ -7,14 +7,14 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dynamo_bench.harness.result import Cell
+from dynamo_bench.harness.result import BenchResult
 from dynamo_bench.tuning.pbs.wars import Trials
 
 AGES_MS = (0.0, *np.geomspace(0.1, 100_000, 121).tolist())
 """Write ages at which the model is evaluated; values between them are interpolated."""
 
 
-class Choice(NamedTuple):
+class QuorumChoice(NamedTuple):
     n: int
     r: int
     w: int
@@ -40,27 +40,27 @@ class Choice(NamedTuple):
         return before + (after - before) * (age_ms - left) / (right - left)
 
 
-def measured(cells: Iterable[Cell]) -> list[Choice]:
+def choices_from_results(results: Iterable[BenchResult]) -> list[QuorumChoice]:
     """Summarize the results of one workload and delay matrix; latencies are without faults."""
-    cells = list(cells)
+    results = list(results)
     failed: dict[tuple[int, int, int], dict[str, float]] = {}
-    for cell in cells:
-        failed.setdefault(cell.setup[1:4], {})[cell.setup.fault] = cell.failed_share
+    for result in results:
+        failed.setdefault(result.setup[1:4], {})[result.setup.fault] = result.failed_share
     return [
-        Choice(
-            *cell.setup[1:4],
-            cell.reading.p99_ms,
-            cell.writing.p99_ms,
-            _worst_staleness(cell),
-            failed[cell.setup[1:4]],
-            not cell.setup.sloppy,
+        QuorumChoice(
+            *result.setup[1:4],
+            result.reading.p99_ms,
+            result.writing.p99_ms,
+            _worst_staleness(result),
+            failed[result.setup[1:4]],
+            not result.setup.sloppy,
         )
-        for cell in cells
-        if cell.setup.fault == "none"
+        for result in results
+        if result.setup.fault == "none"
     ]
 
 
-def expected(trials: Trials) -> list[Choice]:
+def choices_from_model(trials: Trials) -> list[QuorumChoice]:
     n = len(trials.committed)
     reads, writes = (
         np.quantile(times, 0.99, axis=1) for times in (trials.answered, trials.committed)
@@ -69,11 +69,11 @@ def expected(trials: Trials) -> list[Choice]:
     for r, w in product(range(1, n + 1), repeat=2):
         shares = trials.stale_shares(r, w, np.array(AGES_MS)).tolist()
         stale = list(zip(AGES_MS, shares, strict=True))
-        choices.append(Choice(n, r, w, float(reads[r - 1]), float(writes[w - 1]), stale, {}))
+        choices.append(QuorumChoice(n, r, w, float(reads[r - 1]), float(writes[w - 1]), stale, {}))
     return choices
 
 
-def _worst_staleness(cell: Cell) -> list[tuple[float, float]]:
+def _worst_staleness(result: BenchResult) -> list[tuple[float, float]]:
     """Take the higher of both: a small sample can miss stale reads, and the model ignores load."""
-    steps = cell.curve.steps if cell.curve else ()
+    steps = result.curve.steps if result.curve else ()
     return [(step.t_ms, max(step.observed, step.model or 0.0)) for step in steps]

@@ -10,14 +10,14 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from dynamo_bench.cli.options import COPIES, chosen
-from dynamo_bench.harness.result import load_cells
+from dynamo_bench.cli.options import REPLICA_COUNTS, parse_choices
+from dynamo_bench.harness.result import load_results
 from dynamo_bench.reports import terminal
-from dynamo_bench.tuning.pbs.command import Fit, Seeds, trials_of
+from dynamo_bench.tuning.pbs.command import Fit, Seeds, simulate_trials
 
 if TYPE_CHECKING:  # keep numpy out of --help
     from dynamo_bench.tuning.advice import Advice
-    from dynamo_bench.tuning.choices import Choice
+    from dynamo_bench.tuning.choices import QuorumChoice
 
 T = TypeVar("T")
 TRIALS = 200_000
@@ -56,23 +56,28 @@ def tune(
     stale: Stale = None,
     survive: Survive = None,
     trace: Trace = None,
-    n: Annotated[str, typer.Option("--n", metavar="N[,…]", help="Replication factors to model.")] = "3",
+    n: Annotated[
+        str, typer.Option("--n", metavar="N[,…]", help="Replication factors to model.")
+    ] = "3",
     workload: Only = None,
     delays: Only = None,
     table: Annotated[str, typer.Option(help="Table name for the cluster.yml snippet.")] = "cart",
-    as_json: Annotated[
-        bool, typer.Option("--json", help="Print the result as JSON.")
-    ] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
 ) -> None:
     """Rank N/R/W configurations against your requirements.
 
     Uses a sweep, a delay model (--fit) or a running cluster's delays (--seeds); by default,
     LinkedIn's published delays. Exit status 1: no configuration qualifies.
     """
-    from dynamo_bench.tuning.advice import ranked, section
-    from dynamo_bench.tuning.requirements import Wants, milliseconds, staleness, survival
-    from dynamo_bench.tuning.traffic import Traffic, traffic_of
-    from dynamo_bench.workloads.trace import timed
+    from dynamo_bench.tuning.advice import format_table_config, rank_choices
+    from dynamo_bench.tuning.requirements import (
+        Requirements,
+        parse_duration_ms,
+        parse_staleness,
+        parse_tolerance,
+    )
+    from dynamo_bench.tuning.traffic import TrafficSummary, summarize_traffic
+    from dynamo_bench.workloads.trace import read_trace
 
     sources = sum(each is not None for each in (sweep, fit, seeds))
     if sources > 1:
@@ -80,50 +85,56 @@ def tune(
     if not sources:
         fit = DEFAULT_FIT
         typer.echo(f"Using published delays (--fit {fit}). {SOURCE_HINT}", err=True)
-    wants = Wants(
-        _parse_option(read_p99, milliseconds, "--read-p99"),
-        _parse_option(write_p99, milliseconds, "--write-p99"),
-        _parse_option(stale, staleness, "--stale"),
-        _parse_option(survive, survival, "--survive"),
+    requirements = Requirements(
+        _parse_option(read_p99, parse_duration_ms, "--read-p99"),
+        _parse_option(write_p99, parse_duration_ms, "--write-p99"),
+        _parse_option(stale, parse_staleness, "--stale"),
+        _parse_option(survive, parse_tolerance, "--survive"),
     )
-    if wants.stale and wants.stale.after_ms is None and trace is None:
+    if requirements.stale and requirements.stale.after_ms is None and trace is None:
         raise typer.BadParameter("add an age such as @100ms, or pass --trace", param_hint="--stale")
     choices = _load_choices(sweep, workload, delays) if sweep else _predict_choices(fit, seeds, n)
-    ranking = ranked(choices, wants, traffic_of(timed(trace)) if trace else Traffic())
-    best = section(ranking[0].choice, table) if not ranking[0].lacks else None
+    ranking = rank_choices(
+        choices, requirements, summarize_traffic(read_trace(trace)) if trace else TrafficSummary()
+    )
+    best = format_table_config(ranking[0].choice, table) if not ranking[0].lacks else None
     if as_json:
         document = {"choices": [each.as_json() for each in ranking], "cluster_yml": best}
         typer.echo(json.dumps(document))
     else:
-        _show(terminal.console(), ranking, best)
+        _show(terminal.create_console(), ranking, best)
     raise typer.Exit(0 if best else 1)
 
 
 def _parse_option(text: str | None, parse: Callable[[str], T], option: str) -> T | None:
-    from dynamo_bench.tuning.requirements import BadWant
+    from dynamo_bench.tuning.requirements import BadRequirement
 
     try:
         return None if text is None else parse(text)
-    except BadWant as error:
+    except BadRequirement as error:
         raise typer.BadParameter(str(error), param_hint=option) from None
 
 
-def _load_choices(directory: Path, workload: str | None, delays: str | None) -> "list[Choice]":
-    from dynamo_bench.tuning.choices import measured
+def _load_choices(
+    directory: Path, workload: str | None, delays: str | None
+) -> "list[QuorumChoice]":
+    from dynamo_bench.tuning.choices import choices_from_results
 
-    cells = load_cells(directory)
-    if not cells:
+    results = load_results(directory)
+    if not results:
         raise typer.BadParameter(f"{directory} is empty; run `dynamo-bench sweep` first")
-    workload = _select({cell.traffic.workload for cell in cells}, workload, "--workload")
-    available = {cell.setup.delays for cell in cells}
+    workload = _select({result.traffic.workload for result in results}, workload, "--workload")
+    available = {result.setup.delays for result in results}
     if delays is None and available > {"none"}:
         delays, others = "none", " or ".join(sorted(available - {"none"}))
         typer.echo(f"Assuming no inter-zone delay; otherwise pass --delays {others}.", err=True)
     delays = _select(available, delays, "--delays")
     matching = [
-        cell for cell in cells if (cell.traffic.workload, cell.setup.delays) == (workload, delays)
+        result
+        for result in results
+        if (result.traffic.workload, result.setup.delays) == (workload, delays)
     ]
-    if not (ranking := measured(matching)):
+    if not (ranking := choices_from_results(matching)):
         raise typer.BadParameter(f"{directory} has no fault-free results; sweep with --faults none")
     return ranking
 
@@ -138,20 +149,31 @@ def _select(available: set[str], requested: str | None, option: str) -> str:
     return next(iter(available))
 
 
-def _predict_choices(fit: str | None, seeds: str | None, ns: str) -> "list[Choice]":
-    from dynamo_bench.tuning.choices import expected
+def _predict_choices(fit: str | None, seeds: str | None, ns: str) -> "list[QuorumChoice]":
+    from dynamo_bench.tuning.choices import choices_from_model
 
-    counts = chosen(ns, COPIES, "--n")
-    return [each for n in counts for each in expected(trials_of(fit, seeds, None, n, TRIALS, 1))]
+    counts = parse_choices(ns, REPLICA_COUNTS, "--n")
+    return [
+        each
+        for n in counts
+        for each in choices_from_model(simulate_trials(fit, seeds, None, n, TRIALS, 1))
+    ]
 
 
 def _show(out: Console, ranking: "Sequence[Advice]", best: str | None) -> None:
-    table = Table(*terminal.numbers("", "N", "R", "W", "read p99", "write p99 ms"), "trade-offs")
+    table = Table(
+        *terminal.numeric_columns("", "N", "R", "W", "read p99", "write p99 ms"), "trade-offs"
+    )
     for rank, (choice, lacks, gives_up) in enumerate(ranking, 1):
-        notes = "; ".join(gives_up) if not lacks else Text(f"no: {'; '.join(lacks)}", "red")
+        recorder = "; ".join(gives_up) if not lacks else Text(f"no: {'; '.join(lacks)}", "red")
         table.add_row(
-            "" if lacks else str(rank), str(choice.n), str(choice.r), str(choice.w),
-            f"{choice.read_p99_ms:,.1f}", f"{choice.write_p99_ms:,.1f}", notes,
+            "" if lacks else str(rank),
+            str(choice.n),
+            str(choice.r),
+            str(choice.w),
+            f"{choice.read_p99_ms:,.1f}",
+            f"{choice.write_p99_ms:,.1f}",
+            recorder,
         )
     out.print(table)
     out.print(best or "No configuration meets all requirements.", markup=False, soft_wrap=True)

@@ -9,8 +9,8 @@ from math import ceil
 from typing import NamedTuple
 
 from dynamo_bench.chaos.schedule import ZONES
-from dynamo_bench.tuning.choices import Choice
-from dynamo_bench.tuning.traffic import Traffic
+from dynamo_bench.tuning.choices import QuorumChoice
+from dynamo_bench.tuning.traffic import TrafficSummary
 
 MS = {"us": 0.001, "ms": 1.0, "s": 1000.0, "min": 60_000.0}
 FAULT_OF = {"node": "node-down", "zone": "zone-cut"}
@@ -18,11 +18,11 @@ FAILED_MAX = 0.001
 """A configuration tolerates a fault if at most this fraction of operations fails."""
 
 
-class BadWant(ValueError):
+class BadRequirement(ValueError):
     """A requirement cannot be parsed."""
 
 
-class Stale(NamedTuple):
+class StalenessLimit(NamedTuple):
     """At most this share of reads may miss a write."""
 
     share: float
@@ -30,22 +30,22 @@ class Stale(NamedTuple):
     """Time since the write; None applies the limit to all reads of the trace."""
 
 
-class Away(NamedTuple):
+class FaultTolerance(NamedTuple):
     nodes_or_zones: int
     unit: str
     """`node` or `zone`."""
 
 
-class Wants(NamedTuple):
+class Requirements(NamedTuple):
     """None means unconstrained."""
 
     read_p99_ms: float | None = None
     write_p99_ms: float | None = None
-    stale: Stale | None = None
-    tolerance: Away | None = None
+    stale: StalenessLimit | None = None
+    tolerance: FaultTolerance | None = None
 
 
-def milliseconds(text: str) -> float:
+def parse_duration_ms(text: str) -> float:
     """Parse `10ms` or `1.5s`."""
     match = re.fullmatch(r"([0-9.]+)(us|ms|s|min)", text)
     try:
@@ -53,47 +53,49 @@ def milliseconds(text: str) -> float:
             return float(match[1]) * MS[match[2]]
     except ValueError:
         pass
-    raise BadWant(f"{text!r} is not a duration such as 10ms or 1.5s")
+    raise BadRequirement(f"{text!r} is not a duration such as 10ms or 1.5s")
 
 
-def staleness(text: str) -> Stale:
+def parse_staleness(text: str) -> StalenessLimit:
     """Parse `0.1%@100ms` or `0.1%`."""
     share, at, after = text.partition("@")
     try:
         if share.endswith("%") and 0 <= float(share[:-1]) <= 100:
-            return Stale(float(share[:-1]) / 100, milliseconds(after) if at else None)
+            return StalenessLimit(float(share[:-1]) / 100, parse_duration_ms(after) if at else None)
     except ValueError:
         pass
-    raise BadWant(f"{text!r} is not a staleness limit such as 0.1%@100ms")
+    raise BadRequirement(f"{text!r} is not a staleness limit such as 0.1%@100ms")
 
 
-def survival(text: str) -> Away:
+def parse_tolerance(text: str) -> FaultTolerance:
     """Parse `1-node`, `2-nodes` or `1-zone`."""
     match = re.fullmatch(r"(\d+)-(node|zone)s?", text)
     if not match:
-        raise BadWant(f"{text!r} is not a failure such as 1-node, 2-nodes or 1-zone")
-    return Away(int(match[1]), match[2])
+        raise BadRequirement(f"{text!r} is not a failure such as 1-node, 2-nodes or 1-zone")
+    return FaultTolerance(int(match[1]), match[2])
 
 
-def lacks(choice: Choice, wants: Wants, traffic: Traffic) -> Iterator[str]:
+def find_unmet(
+    choice: QuorumChoice, requirements: Requirements, traffic: TrafficSummary
+) -> Iterator[str]:
     if (failed := choice.failed.get("none", 0.0)) > FAILED_MAX:
         yield f"{failed:.1%} fail"  # failures are absent from the latencies
     for what, actual_ms, limit_ms in (
-        ("read", choice.read_p99_ms, wants.read_p99_ms),
-        ("write", choice.write_p99_ms, wants.write_p99_ms),
+        ("read", choice.read_p99_ms, requirements.read_p99_ms),
+        ("write", choice.write_p99_ms, requirements.write_p99_ms),
     ):
         if limit_ms is not None and actual_ms > limit_ms:
             yield f"{what} p99 {actual_ms:.3g} ms"
-    if wants.stale:
-        limit, after_ms = wants.stale
+    if requirements.stale:
+        limit, after_ms = requirements.stale
         share = traffic.stale(choice) if after_ms is None else choice.stale_after(after_ms)
         if share > limit:
             yield f"{share:.2%} stale" + ("" if after_ms is None else f" after {after_ms:g} ms")
-    if wants.tolerance:
-        yield from _check_tolerance(choice, *wants.tolerance)
+    if requirements.tolerance:
+        yield from _check_tolerance(choice, *requirements.tolerance)
 
 
-def _check_tolerance(choice: Choice, count: int, unit: str) -> Iterator[str]:
+def _check_tolerance(choice: QuorumChoice, count: int, unit: str) -> Iterator[str]:
     """Yield the durability and availability problems of losing `count` nodes or zones.
 
     Availability comes from the sweep if measured. Otherwise, and for strict tables, which cannot

@@ -5,21 +5,21 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from dynamo_bench.harness.result import READING, WRITING
-from dynamo_bench.tuning.choices import AGES_MS, Choice
-from dynamo_bench.workloads.shopping import Timed
+from dynamo_bench.tuning.choices import AGES_MS, QuorumChoice
+from dynamo_bench.workloads.shopping import TimedAction
 
 
-class Traffic(NamedTuple):
+class TrafficSummary(NamedTuple):
     read_share: float = 0.5
     ages: tuple[tuple[float, float], ...] = ()
     """(ms since the item's last write, fraction of all reads), for items written in the trace."""
 
-    def stale(self, choice: Choice) -> float:
+    def stale(self, choice: QuorumChoice) -> float:
         """Return the expected stale fraction of all reads."""
         return sum(share * choice.stale_after(age_ms) for age_ms, share in self.ages)
 
 
-def traffic_of(operations: Iterable[Timed]) -> Traffic:
+def summarize_traffic(operations: Iterable[TimedAction]) -> TrafficSummary:
     """A `modify` counts as both a read and a write."""
     written_s: dict[bytes, float] = {}
     reads_by_age, reads, writes = [0] * len(AGES_MS), 0, 0
@@ -36,4 +36,4 @@ def traffic_of(operations: Iterable[Timed]) -> Traffic:
         for age_ms, count in zip(AGES_MS, reads_by_age, strict=True)
         if count
     ]
-    return Traffic(reads / (reads + writes or 1), tuple(ages))
+    return TrafficSummary(reads / (reads + writes or 1), tuple(ages))

@@ -46,7 +46,7 @@ class Profile(NamedTuple):
         return Action(kind, b"thread%d" % thread, size, b"%09d" % post)
 
 
-def drawn(
+def generate_actions(
     profile: Profile, process: int, processes: int, random: np.random.Generator
 ) -> Iterator[Action]:
     """Yield actions forever for one 1-based process. Processes insert disjoint items."""

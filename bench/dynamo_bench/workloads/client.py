@@ -22,15 +22,15 @@ import numpy as np
 import uvloop
 
 from dynamo_bench.chaos.load.arrivals import arrivals, open_loop
-from dynamo_bench.harness.clients import Answer, serve
+from dynamo_bench.harness.clients import Reply, serve
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.measure import closed_loop
 from dynamo_bench.harness.ports import Table
 from dynamo_bench.retail.dataset import BadRetailFile
-from dynamo_bench.workloads.actions import Action, drawn
-from dynamo_bench.workloads.load_client import Notes, Player
-from dynamo_bench.workloads.mixes import REPLAY, profile_called
-from dynamo_bench.workloads.trace import BadTrace, there_before, timed
+from dynamo_bench.workloads.actions import Action, generate_actions
+from dynamo_bench.workloads.load_client import LatencyRecorder, LoadClient
+from dynamo_bench.workloads.mixes import REPLAY, build_profile
+from dynamo_bench.workloads.trace import BadTrace, initial_items, read_trace
 from dynamo_client import RAW, DynamoError, connect
 
 CONNECT_MS = 10_000
@@ -39,7 +39,7 @@ CONNECT_MS = 10_000
 class CommandHandler:
     def __init__(self, table: Table, spec: dict[str, Any]) -> None:
         """`spec` holds the LoadPlan fields plus `process` and `processes`."""
-        self._player = Player(table, Notes(0, 0))
+        self._client = LoadClient(table, LatencyRecorder(0, 0))
         self._process, self._processes = spec["process"], spec["processes"]
         self._random = Random(f"{spec['seed']} {self._process}")
         self._file = Path(spec["file"]) if spec["file"] else None
@@ -47,28 +47,28 @@ class CommandHandler:
         """Trace actions that are due."""
         if spec["workload"] == REPLAY:
             self._items: list[Action] = list(
-                there_before(action for _, action in timed(self._file))
+                initial_items(action for _, action in read_trace(self._file))
             )
             self._actions: Iterator[Action] = iter(self._waiting.popleft, None)
             return
         profile_args = spec["keys"], spec["value_bytes"], spec["distribution"], self._file
-        profile = profile_called(spec["workload"], *profile_args)
+        profile = build_profile(spec["workload"], *profile_args)
         self._items = [profile.action("update", number) for number in range(len(profile.sizes))]
         random = np.random.default_rng(self._random.getrandbits(64))
-        self._actions = drawn(profile, self._process, self._processes, random)
+        self._actions = generate_actions(profile, self._process, self._processes, random)
 
-    async def obey(self, do: str, **arguments: Any) -> Answer:
-        reply: Answer = await getattr(self, f"_{do}")(**arguments)
+    async def handle_command(self, do: str, **arguments: Any) -> Reply:
+        reply: Reply = await getattr(self, f"_{do}")(**arguments)
         return reply
 
-    async def _fill(self, in_flight: int) -> Answer:
+    async def _fill(self, in_flight: int) -> Reply:
         share = self._items[self._process - 1 :: self._processes]
-        await for_each(share, self._player.fill, in_flight=in_flight)
+        await for_each(share, self._client.fill, in_flight=in_flight)
         return {"keys": len(self._items), "bytes": sum(item.size for item in self._items)}
 
-    async def _prefetch(self, in_flight: int) -> Answer:
+    async def _prefetch(self, in_flight: int) -> Reply:
         """Cache contexts, so that a measured write never has to read first."""
-        read, known = self._player.cache.read, self._player.cache.contexts
+        read, known = self._client.cache.read, self._client.cache.contexts
         others = [item for item in self._items if (item.key, item.sort_key) not in known]
         await for_each(others, lambda a: read(a.key, a.sort_key), in_flight=in_flight)
         return {}
@@ -81,17 +81,17 @@ class CommandHandler:
         in_flight: int | None = None,
         rate: float | None = None,
         speed_up: float | None = None,
-    ) -> Answer:
-        play, clock = self._player.play, time.monotonic
-        self._player.notes = Notes(begin + warm_up_s, seconds)
+    ) -> Reply:
+        execute, clock = self._client.execute, time.monotonic
+        self._client.recorder = LatencyRecorder(begin + warm_up_s, seconds)
         seconds += warm_up_s
 
         async def run_now() -> None:
-            await play(next(self._actions), clock())
+            await execute(next(self._actions), clock())
 
         async def run_scheduled(intended_s: float) -> None:
             with suppress(DynamoError):  # already recorded
-                await play(next(self._actions), intended_s)
+                await execute(next(self._actions), intended_s)
 
         if in_flight:
             await asyncio.sleep(begin - clock())
@@ -101,11 +101,11 @@ class CommandHandler:
         else:
             assert speed_up, "pass in_flight, rate or speed_up"
             await open_loop(run_scheduled, self._schedule_replay(speed_up, seconds), begin, clock)
-        return self._player.notes.as_json()
+        return self._client.recorder.as_json()
 
     def _schedule_replay(self, speed_up: float, seconds: float) -> Iterator[float]:
         """Yield start times for this process's share, split by key to keep each key's order."""
-        for at_s, action in timed(self._file):
+        for at_s, action in read_trace(self._file):
             if at_s / speed_up >= seconds:
                 return
             if crc32(action.key) % self._processes == self._process - 1:
@@ -117,7 +117,7 @@ async def run(spec: dict[str, Any]) -> None:
     async with connect(
         spec["seeds"], reads=spec["reads"], connect_timeout_ms=CONNECT_MS
     ) as database:
-        await serve(CommandHandler(database.table(spec["table"], RAW), spec).obey)
+        await serve(CommandHandler(database.table(spec["table"], RAW), spec).handle_command)
 
 
 if __name__ == "__main__":

@@ -10,12 +10,12 @@ import uvloop
 from rich.console import Console
 from rich.text import Text
 
-from dynamo_bench.baseline.load import Reads
-from dynamo_bench.harness.progress import progress_bar, steps
-from dynamo_bench.harness.result import Cell
+from dynamo_bench.baseline.load import ReadMode
+from dynamo_bench.harness.progress import create_step_logger, progress_bar
+from dynamo_bench.harness.result import BenchResult
 from dynamo_bench.reports import terminal
 from dynamo_bench.workloads import Distribution, Workload
-from dynamo_bench.workloads.driver import Driver, Plan, setup_of
+from dynamo_bench.workloads.driver import LoadDriver, LoadPlan, fetch_setup
 
 Seeds = Annotated[str, typer.Option(metavar="HOST:PORT[,…]", help="Nodes to connect to.")]
 Rate = Annotated[
@@ -38,7 +38,9 @@ SpeedUp = Annotated[float, typer.Option(min=0.001, help="Speed factor for replay
 DistributionOption = Annotated[
     Distribution | None, typer.Option(help="Override the workload's key distribution.")
 ]
-Save = Annotated[Path | None, typer.Option(dir_okay=False, help="Write the JSON result to this file.")]
+Save = Annotated[
+    Path | None, typer.Option(dir_okay=False, help="Write the JSON result to this file.")
+]
 Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
@@ -56,14 +58,14 @@ def run(
     distribution: DistributionOption = None,
     file: File = None,
     speed_up: SpeedUp = 3600,
-    reads: Annotated[Reads, typer.Option(help="Who coordinates reads.")] = "client",
+    reads: Annotated[ReadMode, typer.Option(help="Who coordinates reads.")] = "client",
     save: Save = None,
     as_json: Json = False,
 ) -> None:
     """Run a YCSB, shop or trace workload against a running cluster."""
     if rate is None and concurrency > keys:
         raise typer.BadParameter("must not exceed --keys", param_hint="--concurrency")
-    plan = Plan(
+    plan = LoadPlan(
         workload,
         table,
         keys,
@@ -78,35 +80,35 @@ def run(
         warm_up_s=warm_up,
         seconds=duration,
     )
-    cell = uvloop.run(_measure(seeds, plan))
+    result = uvloop.run(_measure(seeds, plan))
     if save:
-        cell.save(save)
+        result.save(save)
     if as_json:
-        typer.echo(json.dumps(cell.as_json()))
+        typer.echo(json.dumps(result.as_json()))
     else:
-        show(terminal.console(), cell)
+        show(terminal.create_console(), result)
 
 
-async def _measure(seeds: str, plan: Plan) -> Cell:
-    setup, tell = await setup_of(seeds, plan.table), steps()
+async def _measure(seeds: str, plan: LoadPlan) -> BenchResult:
+    setup, log = await fetch_setup(seeds, plan.table), create_step_logger()
     with tempfile.TemporaryDirectory(prefix="dynamo-bench-") as directory:
-        async with Driver(seeds, plan, Path(directory)) as driver:
-            tell("writing the initial items")
+        async with LoadDriver(seeds, plan, Path(directory)) as driver:
+            log("writing the initial items")
             await driver.fill()
             with progress_bar(plan.workload) as progress:
                 return await driver.measure(setup, progress)
 
 
-def show(out: Console, cell: Cell) -> None:
-    named = {name: kind.figures for name, kind in cell.kinds.items()}
-    terminal.show_figures(out, {**named, "all": cell.total} if len(named) > 1 else named)
-    if cell.sibling_share:
-        out.print(f"{cell.sibling_share:.2%} of the items read had siblings")
-    if not cell.is_steady:
+def show(out: Console, result: BenchResult) -> None:
+    named = {name: kind.stats for name, kind in result.kinds.items()}
+    terminal.show_stats(out, {**named, "all": result.total} if len(named) > 1 else named)
+    if result.sibling_share:
+        out.print(f"{result.sibling_share:.2%} of the items read had siblings")
+    if not result.is_steady:
         out.print(
             Text("not steady:", "bold red"),
-            f"the second half's median latency was {cell.drift:.2f} × the "
+            f"the second half's median latency was {result.drift:.2f} × the "
             "first half's; raise --warm-up or lower the load",
             soft_wrap=True,
         )
-    terminal.show_facts(out, cell.machine)
+    terminal.show_facts(out, result.machine)

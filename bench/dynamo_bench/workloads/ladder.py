@@ -13,7 +13,7 @@ IN_FLIGHT = (64, 256, 1024, 4096)
 RISING = 2.0
 
 
-class Rung(NamedTuple):
+class LoadStep(NamedTuple):
     """One closed loop; rate and latency cover successful operations."""
 
     in_flight: int
@@ -22,15 +22,17 @@ class Rung(NamedTuple):
     failed_share: float
 
 
-async def climbed(measure: Callable[[int], Awaitable[Rung]], *, is_far: bool) -> tuple[Rung, ...]:
-    """Measure at least two steps. `is_far` skips the lowest, which cannot saturate a WAN."""
-    rungs: list[Rung] = []
-    for in_flight in IN_FLIGHT[1:] if is_far else IN_FLIGHT:
-        rungs.append(await measure(in_flight))
-        if len(rungs) > 1 and not is_rising(rungs):
+async def search_capacity(
+    measure: Callable[[int], Awaitable[LoadStep]], *, is_wan: bool
+) -> tuple[LoadStep, ...]:
+    """Measure at least two steps. `is_wan` skips the lowest, which cannot saturate a WAN."""
+    load_steps: list[LoadStep] = []
+    for in_flight in IN_FLIGHT[1:] if is_wan else IN_FLIGHT:
+        load_steps.append(await measure(in_flight))
+        if len(load_steps) > 1 and not is_rising(load_steps):
             break
-    return tuple(rungs)
+    return tuple(load_steps)
 
 
-def is_rising(rungs: Sequence[Rung]) -> bool:
-    return len(rungs) > 1 and rungs[-1].ops_per_s > RISING * rungs[-2].ops_per_s
+def is_rising(load_steps: Sequence[LoadStep]) -> bool:
+    return len(load_steps) > 1 and load_steps[-1].ops_per_s > RISING * load_steps[-2].ops_per_s

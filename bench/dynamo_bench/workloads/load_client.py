@@ -11,8 +11,8 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from dynamo_bench.harness.contexts import Kept
-from dynamo_bench.harness.measure import histogram_of
+from dynamo_bench.harness.contexts import ContextCache
+from dynamo_bench.harness.measure import build_histogram
 from dynamo_bench.harness.ports import Item, Table
 from dynamo_bench.workloads.actions import Action
 
@@ -20,7 +20,7 @@ POOL_BYTES = 1 << 20
 """Values are slices of one random buffer, as large as the largest value."""
 
 
-class Notes:
+class LatencyRecorder:
     def __init__(self, begin_s: float, seconds: float) -> None:
         """`begin_s`: the end of the warm-up."""
         self._begin_s, self._middle_s, self._end_s = begin_s, begin_s + seconds / 2, begin_s
@@ -39,7 +39,7 @@ class Notes:
         if intended_s >= self._begin_s:
             self._errors[kind][str(getattr(error, "kind", type(error).__name__))] += 1
 
-    def saw(self, values: Sequence[object]) -> None:
+    def record_read(self, values: Sequence[object]) -> None:
         self._items_read += 1
         self._siblings += len(values) > 1
 
@@ -53,7 +53,7 @@ class Notes:
             "errors": {kind: self._errors[kind] for kind in sorted(kinds)},
             "halves": {
                 kind: [
-                    histogram_of(self._latencies[kind, half]).encode().decode()
+                    build_histogram(self._latencies[kind, half]).encode().decode()
                     for half in (False, True)
                 ]
                 for kind in sorted(kinds)
@@ -61,9 +61,9 @@ class Notes:
         }
 
 
-class Player:
-    def __init__(self, table: Table, notes: Notes) -> None:
-        self.cache, self.notes = Kept(table), notes
+class LoadClient:
+    def __init__(self, table: Table, recorder: LatencyRecorder) -> None:
+        self.cache, self.recorder = ContextCache(table), recorder
         self._table, self._pool = table, os.urandom(POOL_BYTES)
         self._handlers: Mapping[str, Any] = {
             "read": self._read,
@@ -73,26 +73,26 @@ class Player:
             "modify": self._modify,
         }
 
-    async def play(self, action: Action, intended_s: float) -> None:
+    async def execute(self, action: Action, intended_s: float) -> None:
         """Run and record the action; errors are recorded and re-raised."""
         kind = action.kind
         try:
             await self._handlers[kind](action)
         except Exception as error:
-            self.notes.failed(kind, intended_s, error)
+            self.recorder.failed(kind, intended_s, error)
             raise
-        self.notes.succeeded(kind, intended_s, time.monotonic())
+        self.recorder.succeeded(kind, intended_s, time.monotonic())
 
     async def fill(self, action: Action) -> None:
         await self.cache.fill(action.key, self._pool[: action.size], action.sort_key)
 
     async def _read(self, action: Action) -> None:
         item = await self.cache.read(action.key, action.sort_key)
-        self.notes.saw(item.values)
+        self.recorder.record_read(item.values)
 
     async def _scan(self, action: Action) -> None:
         async for item in self._table.query(action.key, start=action.sort_key, limit=action.size):
-            self.notes.saw(item.values)
+            self.recorder.record_read(item.values)
 
     async def _update(self, action: Action) -> None:
         await self.cache.put(action.key, self._pool[: action.size], action.sort_key)
@@ -105,7 +105,7 @@ class Player:
 
     async def _modify(self, action: Action) -> None:
         def change(values: Sequence[bytes]) -> bytes:
-            self.notes.saw(values)
+            self.recorder.record_read(values)
             return self._pool[: action.size]
 
         item: Item = await self._table.update(action.key, change)

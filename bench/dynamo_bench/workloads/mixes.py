@@ -19,7 +19,7 @@ from typing import Literal, NamedTuple
 from dynamo_bench.workloads import Distribution, Workload
 from dynamo_bench.workloads.actions import Order, Profile
 from dynamo_bench.workloads.shopping import SERVICES
-from dynamo_bench.workloads.trace import profile_of, timed
+from dynamo_bench.workloads.trace import derive_profile, read_trace
 
 ZIPF = 0.99
 """Item i is chosen 1 / i^ZIPF times as often as the first. Raising it: hotter keys."""
@@ -52,7 +52,7 @@ MIXES: dict[Workload, Mix] = {
 }
 
 
-def profile_called(
+def build_profile(
     name: Workload,
     keys: int,
     value_bytes: int | None = None,
@@ -65,7 +65,9 @@ def profile_called(
     """
     if name in (TRACE, *SERVICES):
         prefix = b"" if name == TRACE else f"{name} ".encode()
-        return profile_of(action for _, action in timed(file) if action.key.startswith(prefix))
+        return derive_profile(
+            action for _, action in read_trace(file) if action.key.startswith(prefix)
+        )
     mix = MIXES[name]
     chosen = distribution or mix.distribution
     order: Order = chosen if chosen in ("latest", "in turn") else "drawn"

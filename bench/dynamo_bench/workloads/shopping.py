@@ -21,11 +21,11 @@ from dynamo_bench.workloads.actions import Action
 SERVICES = ("cart", "session", "catalog")
 MINUTE_S = 60.0
 
-Timed: TypeAlias = tuple[float, Action]
+TimedAction: TypeAlias = tuple[float, Action]
 """Seconds since the start of the trace, and the action."""
 
 
-def shopping(orders: Iterable[Order]) -> Iterator[Timed]:
+def trace_orders(orders: Iterable[Order]) -> Iterator[TimedAction]:
     first: datetime | None = None
     prices: dict[str, str] = {}
     for minute, group in groupby(orders, attrgetter("time")):
@@ -36,7 +36,7 @@ def shopping(orders: Iterable[Order]) -> Iterator[Timed]:
         yield from sorted(actions, key=itemgetter(0))
 
 
-def _trace_order(order: Order, begin_s: float, prices: dict[str, str]) -> Iterator[Timed]:
+def _trace_order(order: Order, begin_s: float, prices: dict[str, str]) -> Iterator[TimedAction]:
     """Each anonymous order counts as a different customer."""
     customer = order.invoice if order.customer == NOBODY else order.customer
     cart, session = f"cart {customer}".encode(), f"session {customer}".encode()

@@ -20,7 +20,7 @@ from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.retail import dataset
 from dynamo_bench.retail.accounts import orders
 from dynamo_bench.workloads.actions import Action, Profile
-from dynamo_bench.workloads.shopping import Timed, shopping
+from dynamo_bench.workloads.shopping import TimedAction, trace_orders
 
 HEADER = ["at_s", "operation", "key", "bytes"]
 OPERATIONS = ("read", "update", "insert", "modify")
@@ -30,7 +30,7 @@ class BadTrace(CannotMeasure):
     """A trace file is invalid."""
 
 
-def timed(file: Path | None = None) -> Iterator[Timed]:
+def read_trace(file: Path | None = None) -> Iterator[TimedAction]:
     """Read a trace, by default the bundled invoices. Raises BadTrace, BadRetailFile or OSError."""
     file = file or dataset.SAMPLE
     try:
@@ -41,10 +41,10 @@ def timed(file: Path | None = None) -> Iterator[Timed]:
                 return
     except InputError as error:
         raise BadTrace(str(error)) from None
-    yield from shopping(orders(dataset.read_rows(file)))
+    yield from trace_orders(orders(dataset.read_rows(file)))
 
 
-def profile_of(actions: Iterable[Action]) -> Profile:
+def derive_profile(actions: Iterable[Action]) -> Profile:
     """Derive the operation mix, key popularity and mean sizes."""
     kinds, touched = Counter[str](), Counter[bytes]()
     sizes: defaultdict[bytes, int] = defaultdict(int)
@@ -62,7 +62,7 @@ def profile_of(actions: Iterable[Action]) -> Profile:
     )
 
 
-def there_before(actions: Iterable[Action]) -> Iterator[Action]:
+def initial_items(actions: Iterable[Action]) -> Iterator[Action]:
     """Yield the items that must exist before the trace starts."""
     visited = set[bytes]()
     for action in actions:
@@ -72,7 +72,7 @@ def there_before(actions: Iterable[Action]) -> Iterator[Action]:
                 yield action
 
 
-def _parse_operations(table: InputTable) -> Iterator[Timed]:
+def _parse_operations(table: InputTable) -> Iterator[TimedAction]:
     previous_s = 0.0
     for line, (at, operation, key, size) in table.select(HEADER):
         try:

@@ -32,8 +32,8 @@ from dynamo.siblings.record import NOTHING, Record, supersedes
 from dynamo.testing.checkers import alike
 from dynamo.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message
-from dynamo_bench.chaos.load.journal import Place
-from dynamo_bench.chaos.network.addresses import Site
+from dynamo_bench.chaos.load.journal import KeyRef
+from dynamo_bench.chaos.network.addresses import NodeAddress
 from dynamo_bench.chaos.nodes import TABLES, N
 
 REQUEST_TIMEOUT_S = 5.0
@@ -42,7 +42,7 @@ BATCH = 32
 """Concurrent requests; kept small so that the proxy in this process is not stalled."""
 
 
-class Held(NamedTuple):
+class ReplicaRead(NamedTuple):
     """One replica's response for one key, with monotonic request and response times."""
 
     record: bytes | None
@@ -57,8 +57,8 @@ class Held(NamedTuple):
 class Auditor:
     """Control connections to all nodes, as a context manager."""
 
-    def __init__(self, sites: Mapping[str, Site], refs: Sequence[Place]) -> None:
-        self._sites, self.refs = sites, refs
+    def __init__(self, addresses: Mapping[str, NodeAddress], refs: Sequence[KeyRef]) -> None:
+        self._addresses, self.refs = addresses, refs
         self._waiting: dict[int, asyncio.Future[Message]] = {}
         self._numbers = count(1)
         self._links: dict[str, Link] = {}
@@ -80,7 +80,7 @@ class Auditor:
 
     async def refresh_ring(self) -> None:
         """Adopt the newest ring of any node. Raises ConnectionError if none responds."""
-        responses = await asyncio.gather(*(self.ring_at(node) for node in self._sites))
+        responses = await asyncio.gather(*(self.ring_at(node) for node in self._addresses))
         rings = [ring for ring in responses if ring is not None]
         if not rings:
             raise ConnectionError("no node returned its ring; check that the nodes are running")
@@ -101,22 +101,22 @@ class Auditor:
         response = await self._request(node, AskStatus(ASK_STATUS, 0))
         return response[2] if response is not None and response[0] == STATUS_IS else {}
 
-    def owners(self, ref: Place) -> tuple[NodeId, ...]:
+    def owners(self, ref: KeyRef) -> tuple[NodeId, ...]:
         assert self.ring is not None, "call refresh_ring first"
         return self.ring.preference_list(self._partition(ref), N)
 
-    async def read_node(self, node: str, refs: Sequence[Place]) -> dict[Place, Held]:
+    async def read_node(self, node: str, refs: Sequence[KeyRef]) -> dict[KeyRef, ReplicaRead]:
         """Read keys from one node, omitting those that it rejects or does not answer."""
-        reads: dict[Place, Held] = {}
+        reads: dict[KeyRef, ReplicaRead] = {}
         for first in range(0, len(refs), BATCH):
             batch = refs[first : first + BATCH]
             answers = await asyncio.gather(*(self._read_replica(node, ref) for ref in batch))
             reads |= {p: read for p, read in zip(batch, answers, strict=True) if read is not None}
         return reads
 
-    async def read_all(self) -> dict[Place, dict[str, Held]]:
-        reads: dict[Place, dict[str, Held]] = {ref: {} for ref in self.refs}
-        for node in self._sites:
+    async def read_all(self) -> dict[KeyRef, dict[str, ReplicaRead]]:
+        reads: dict[KeyRef, dict[str, ReplicaRead]] = {ref: {} for ref in self.refs}
+        for node in self._addresses:
             owned = [ref for ref in self.refs if node in self.owners(ref)]
             for ref, read in (await self.read_node(node, owned)).items():
                 reads[ref][node] = read
@@ -125,7 +125,7 @@ class Auditor:
     async def count_divergent(self) -> int:
         """Count the keys whose owners disagree."""
         reads = await self.read_all()
-        return sum(not are_alike(by_node, N) for by_node in reads.values())
+        return sum(not have_converged(by_node, N) for by_node in reads.values())
 
     async def time_catch_up(self, node: str, until: float) -> float | None:
         """Return the seconds that `node` takes to learn what the other owners hold now.
@@ -134,24 +134,24 @@ class Auditor:
         """
         began = time.monotonic()
         owned = [ref for ref in self.refs if node in self.owners(ref)]
-        missing: dict[Place, list[Held]] = {ref: [] for ref in owned}
-        for other in self._sites:
+        missing: dict[KeyRef, list[ReplicaRead]] = {ref: [] for ref in owned}
+        for other in self._addresses:
             if other != node:
                 shared = [ref for ref in owned if other in self.owners(ref)]
                 for ref, read in (await self.read_node(other, shared)).items():
                     missing[ref].append(read)
         while missing and time.monotonic() < until:
             for ref, read in (await self.read_node(node, list(missing))).items():
-                if all(knows(read, other) for other in missing[ref]):
+                if all(includes(read, other) for other in missing[ref]):
                     del missing[ref]
             if missing:
                 await asyncio.sleep(WATCH_PAUSE_S)
         return None if missing else time.monotonic() - began
 
-    async def watch(self, node: str, done: asyncio.Event) -> list[tuple[Place, Held]]:
+    async def watch(self, node: str, done: asyncio.Event) -> list[tuple[KeyRef, ReplicaRead]]:
         """Read the node's keys repeatedly until `done` is set, then once more."""
         owned = [ref for ref in self.refs if node in self.owners(ref)]
-        responses: list[tuple[Place, Held]] = []
+        responses: list[tuple[KeyRef, ReplicaRead]] = []
         while True:
             last = done.is_set()
             responses += (await self.read_node(node, owned)).items()
@@ -159,13 +159,13 @@ class Auditor:
                 return responses
             await asyncio.sleep(WATCH_PAUSE_S)
 
-    async def _read_replica(self, node: str, ref: Place) -> Held | None:
+    async def _read_replica(self, node: str, ref: KeyRef) -> ReplicaRead | None:
         requested = time.monotonic()
         response = await self._request(node, ReplicaGet(REPLICA_GET, 0, self._item(ref), None))
         if response is None or response[0] == REPLICA_REFUSED:
             return None
         assert response[0] == REPLICA_RECORD, f"expected a record, got {response}"
-        return Held(response[2], requested, time.monotonic())
+        return ReplicaRead(response[2], requested, time.monotonic())
 
     async def _request(
         self, node: str, message: AskCluster | AskStatus | ReplicaGet
@@ -190,19 +190,19 @@ class Auditor:
         async with self._dialing:
             link = self._links.get(node)
             if link is None or not link.is_open:
-                site = self._sites[node]
+                site = self._addresses[node]
                 link = await self._set.dial(site.control, site.listen_port)
                 self._links[node] = link
                 if self.ring is not None:
                     link.send((CLIENT_EPOCH, self.ring.epoch))
             return link
 
-    def _partition(self, ref: Place) -> PartitionId:
+    def _partition(self, ref: KeyRef) -> PartitionId:
         assert self.ring is not None, "call refresh_ring first"
         table, key = ref
         return partition_of(token_of(_table_id(table), key), self.ring.partitions)
 
-    def _item(self, ref: Place) -> ItemKey:
+    def _item(self, ref: KeyRef) -> ItemKey:
         table, key = ref
         return item_key(self._partition(ref), _table_id(table), key, b"")
 
@@ -219,7 +219,7 @@ class Auditor:
         """Leave pending requests to time out."""
 
 
-def are_alike(read: Mapping[str, Held], owners: int) -> bool:
+def have_converged(read: Mapping[str, ReplicaRead], owners: int) -> bool:
     """Return whether all owners responded with equivalent records."""
     if len(read) < owners:
         return False
@@ -229,7 +229,7 @@ def are_alike(read: Mapping[str, Held], owners: int) -> bool:
     )
 
 
-def knows(one: Held, other: Held) -> bool:
+def includes(one: ReplicaRead, other: ReplicaRead) -> bool:
     """Return whether `one` includes everything in `other`."""
     return one.record == other.record or supersedes(one.decoded(), other.decoded())
 

@@ -8,13 +8,13 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from dynamo_bench.chaos.load.journal import Operation
-from dynamo_bench.chaos.nodes import Nodes
+from dynamo_bench.chaos.nodes import NodeGroup
 
 HINTS = "dynamo_hints_kept_total"
 REPAIRS = ("dynamo_read_repairs_total", "dynamo_keys_repaired_total")
 
 
-class Look(NamedTuple):
+class RepairCounters(NamedTuple):
     """Cumulative counters of all nodes at monotonic time `at`."""
 
     at: float
@@ -30,28 +30,32 @@ class Health(NamedTuple):
     repairs: int
 
     @property
-    def mended(self) -> int:
+    def repair_work(self) -> int:
         return self.hints + self.repairs
 
     @property
     def share(self) -> float:
         """Hints and repairs per operation."""
-        return self.mended / max(self.operations, 1)
+        return self.repair_work / max(self.operations, 1)
 
 
-async def look(nodes: Nodes) -> Look | None:
+async def sample_counters(nodes: NodeGroup) -> RepairCounters | None:
     """Scrape all nodes; return None if any does not respond."""
-    return counted(time.monotonic(), await nodes.metrics())
+    return sum_counters(time.monotonic(), await nodes.metrics())
 
 
-def counted(at: float, pages: Sequence[dict[str, float]]) -> Look | None:
+def sum_counters(at: float, pages: Sequence[dict[str, float]]) -> RepairCounters | None:
     if any(name not in page for page in pages for name in (HINTS, *REPAIRS)):
         return None
     hints = sum(page[HINTS] for page in pages)
-    return Look(at, round(hints), round(sum(page[name] for page in pages for name in REPAIRS)))
+    return RepairCounters(
+        at, round(hints), round(sum(page[name] for page in pages for name in REPAIRS))
+    )
 
 
-def health(samples: Sequence[Look | None], operations: Iterable[Operation]) -> Health | None:
+def compute_health(
+    samples: Sequence[RepairCounters | None], operations: Iterable[Operation]
+) -> Health | None:
     """Return the difference of two samples, or None if either is missing."""
     if len(samples) != 2 or samples[0] is None or samples[1] is None:
         return None

@@ -20,30 +20,30 @@ from dynamo.testing.checkers import check_final, check_read, check_record
 from dynamo.testing.history import BLIND, Context, KeyHistory, Read, Write
 from dynamo.testing.store import Violation
 from dynamo.types import OperationId
-from dynamo_bench.chaos.load.journal import Place, Step
+from dynamo_bench.chaos.load.journal import JournalEntry, KeyRef
 
 RETRY_AFTER_S = 0.1
 """A slower write may have been retried: the client waits 250 ms for a coordinator and 150 ms on a
 silent connection."""
-MOMENT_S = 0.3
+DISRUPTION_MARGIN_S = 0.3
 """A write this close to the start or end of a fault may have lost its connection."""
 
 BEGIN, END = 0, 1
 NO_OPERATION = OperationId(b"\0" * 20)
 
 
-class Said(NamedTuple):
+class RebuildRead(NamedTuple):
     """A direct read from a node that is rebuilding after disk loss."""
 
     node: str
-    ref: Place
+    ref: KeyRef
     record: bytes | None
     since: float
     """The record must include every write acknowledged before this time."""
     answered: float
 
 
-class Judgement(NamedTuple):
+class HistoryResult(NamedTuple):
     reads: int
     writes: int
     watched: int
@@ -51,7 +51,7 @@ class Judgement(NamedTuple):
     replicas: int
     """Replica records checked at the end."""
     violations: list[str]
-    denied_what_was_there: int
+    rebuild_violations: int
     """Violations by replicas that had lost their disk."""
 
     @property
@@ -59,28 +59,28 @@ class Judgement(NamedTuple):
         return not self.violations
 
 
-class Judge:
+class HistoryChecker:
     """Builds the history of each key and collects violations."""
 
-    def __init__(self, sloppy: Iterable[str], moments: Sequence[float]) -> None:
-        self._sloppy, self._moments = frozenset(sloppy), sorted(moments)
-        self._histories: dict[Place, KeyHistory] = {}
+    def __init__(self, sloppy: Iterable[str], disruptions: Sequence[float]) -> None:
+        self._sloppy, self._disruptions = frozenset(sloppy), sorted(disruptions)
+        self._histories: dict[KeyRef, KeyHistory] = {}
         self._contexts: dict[int, Context] = {}
         self._writes: dict[int, Write] = {}
         self._reads: dict[int, Read] = {}
-        self._violated: set[Place] = set()
+        self._violated: set[KeyRef] = set()
         self.violations: list[str] = []
         self.rebuild_violations = 0
 
     def check(
         self,
-        steps: Sequence[Step],
-        watched: Sequence[Said],
-        final: Mapping[Place, Mapping[str, bytes | None]],
-    ) -> Judgement:
+        steps: Sequence[JournalEntry],
+        watched: Sequence[RebuildRead],
+        final: Mapping[KeyRef, Mapping[str, bytes | None]],
+    ) -> HistoryResult:
         events: list[tuple[float, int, int, Callable[[], None]]] = []
-        for number, step in enumerate(steps):
-            for time, side, apply in self._events_of(step):
+        for number, entry in enumerate(steps):
+            for time, side, apply in self._events_of(entry):
                 events.append((time, side, number, apply))
         for number, observed in enumerate(watched, len(steps)):
             events.append((observed.since, BEGIN, number, self._watch_begins(observed, number)))
@@ -88,58 +88,58 @@ class Judge:
         for _, _, _, apply in sorted(events, key=lambda event: event[:3]):
             apply()
         self._check_end(final)
-        return Judgement(
-            reads=sum(step.kind == "read" for step in steps),
-            writes=sum(step.kind == "write" for step in steps),
+        return HistoryResult(
+            reads=sum(entry.kind == "read" for entry in steps),
+            writes=sum(entry.kind == "write" for entry in steps),
             watched=len(watched),
             replicas=sum(map(len, final.values())),
             violations=self.violations,
-            denied_what_was_there=self.rebuild_violations,
+            rebuild_violations=self.rebuild_violations,
         )
 
-    def _events_of(self, step: Step) -> list[tuple[float, int, Callable[[], None]]]:
-        if step.kind == "read":
+    def _events_of(self, entry: JournalEntry) -> list[tuple[float, int, Callable[[], None]]]:
+        if entry.kind == "read":
             return [
-                (step.began, BEGIN, lambda: self._on_read_start(step)),
-                (step.ended, END, lambda: self._on_read_end(step)),
+                (entry.began, BEGIN, lambda: self._on_read_start(entry)),
+                (entry.ended, END, lambda: self._on_read_end(entry)),
             ]
-        if step.kind == "write":
+        if entry.kind == "write":
             return [
-                (step.began, BEGIN, lambda: self._on_write_start(step)),
-                (step.ended, END, lambda: self._on_write_end(step, step.number)),
+                (entry.began, BEGIN, lambda: self._on_write_start(entry)),
+                (entry.ended, END, lambda: self._on_write_end(entry, entry.number)),
             ]
-        return [(step.ended, END, lambda: self._on_write_end(step, step.after))]
+        return [(entry.ended, END, lambda: self._on_write_end(entry, entry.after))]
 
-    def _on_read_start(self, step: Step) -> None:
-        self._reads[step.number] = self._begin_read(self._history(step), step.began)
+    def _on_read_start(self, entry: JournalEntry) -> None:
+        self._reads[entry.number] = self._begin_read(self._history(entry), entry.began)
 
-    def _on_read_end(self, step: Step) -> None:
-        history, read = self._history(step), self._reads.pop(step.number)
-        where = f"a read of {history.name} from {step.began:.3f} to {step.ended:.3f}"
+    def _on_read_end(self, entry: JournalEntry) -> None:
+        history, read = self._history(entry), self._reads.pop(entry.number)
+        where = f"a read of {history.name} from {entry.began:.3f} to {entry.ended:.3f}"
         found = self._run_check(
-            step.ref, lambda: check_read(history, read, step.payloads, 0, where)
+            entry.ref, lambda: check_read(history, read, entry.payloads, 0, where)
         )
-        self._contexts[step.number] = history.context_of_read(b"", found or 0, read, 0)
+        self._contexts[entry.number] = history.context_of_read(b"", found or 0, read, 0)
 
-    def _on_write_start(self, step: Step) -> None:
-        history = self._history(step)
-        context = self._contexts.get(step.after, BLIND)
-        payload = step.payloads[0] if step.payloads else None
-        write = history.invoke(NO_OPERATION, payload, context, step.began)
-        write.uncertain = 2 if self._may_be_retried(step) else 1
-        self._writes[step.number] = write
+    def _on_write_start(self, entry: JournalEntry) -> None:
+        history = self._history(entry)
+        context = self._contexts.get(entry.after, BLIND)
+        payload = entry.payloads[0] if entry.payloads else None
+        write = history.invoke(NO_OPERATION, payload, context, entry.began)
+        write.uncertain = 2 if self._may_be_retried(entry) else 1
+        self._writes[entry.number] = write
 
-    def _on_write_end(self, step: Step, number: int) -> None:
-        history, write = self._history(step), self._writes[number]
-        if step.status == "ok":
-            history.acknowledge(write, step.ended)
+    def _on_write_end(self, entry: JournalEntry, number: int) -> None:
+        history, write = self._history(entry), self._writes[number]
+        if entry.status == "ok":
+            history.acknowledge(write, entry.ended)
             self._contexts[number] = Context(b"", write.replaces | write.bit, 0)
-        elif step.status == "not applied":
-            history.deny(write, step.ended)
+        elif entry.status == "not applied":
+            history.deny(write, entry.ended)
         else:
-            history.doubt(write, step.ended)
+            history.doubt(write, entry.ended)
 
-    def _watch_begins(self, observed: Said, number: int) -> Callable[[], None]:
+    def _watch_begins(self, observed: RebuildRead, number: int) -> Callable[[], None]:
         def begin() -> None:
             history = self._histories.get(observed.ref)
             if history is not None:
@@ -147,7 +147,7 @@ class Judge:
 
         return begin
 
-    def _watch_ends(self, observed: Said, number: int) -> Callable[[], None]:
+    def _watch_ends(self, observed: RebuildRead, number: int) -> Callable[[], None]:
         def end() -> None:
             read = self._reads.pop(-number, None)
             if read is None or observed.ref in self._violated:
@@ -162,14 +162,14 @@ class Judge:
 
         return end
 
-    def _check_end(self, final: Mapping[Place, Mapping[str, bytes | None]]) -> None:
+    def _check_end(self, final: Mapping[KeyRef, Mapping[str, bytes | None]]) -> None:
         for ref, records in final.items():
             history = self._histories.get(ref)
             for node, data in records.items():
                 if history is not None:
                     self._check_replica(ref, history, _decoded(data), f"{node} at the end")
 
-    def _check_replica(self, ref: Place, history: KeyHistory, record: Record, where: str) -> None:
+    def _check_replica(self, ref: KeyRef, history: KeyHistory, record: Record, where: str) -> None:
         read = history.begin_read(0.0)
 
         def check() -> int:
@@ -179,7 +179,7 @@ class Judge:
 
         self._run_check(ref, check)
 
-    def _run_check(self, ref: Place, check: Callable[[], int]) -> int | None:
+    def _run_check(self, ref: KeyRef, check: Callable[[], int]) -> int | None:
         """Run a check; return None on a violation. Only the first per key is reported."""
         if ref in self._violated:
             return 0
@@ -196,22 +196,25 @@ class Judge:
             return read._replace(acknowledged=0, forbidden=0)
         return read
 
-    def _history(self, step: Step) -> KeyHistory:
-        ref = step.ref
+    def _history(self, entry: JournalEntry) -> KeyHistory:
+        ref = entry.ref
         history = self._histories.get(ref)
         if history is None:
-            history = self._histories[ref] = KeyHistory(0, "siblings", step.key)
-            history.name = f"{step.table}/{step.key.decode()}"
+            history = self._histories[ref] = KeyHistory(0, "siblings", entry.key)
+            history.name = f"{entry.table}/{entry.key.decode()}"
         return history
 
     def _table(self, history: KeyHistory) -> str:
         return history.name.partition("/")[0]
 
-    def _may_be_retried(self, step: Step) -> bool:
-        if step.ended - step.began > RETRY_AFTER_S:
+    def _may_be_retried(self, entry: JournalEntry) -> bool:
+        if entry.ended - entry.began > RETRY_AFTER_S:
             return True
-        near = bisect_left(self._moments, step.began - MOMENT_S)
-        return near < len(self._moments) and self._moments[near] <= step.ended + MOMENT_S
+        near = bisect_left(self._disruptions, entry.began - DISRUPTION_MARGIN_S)
+        return (
+            near < len(self._disruptions)
+            and self._disruptions[near] <= entry.ended + DISRUPTION_MARGIN_S
+        )
 
 
 def _decoded(record: bytes | None) -> Record:

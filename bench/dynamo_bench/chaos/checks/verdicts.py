@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from dynamo_bench.chaos.checks.health import Health
-from dynamo_bench.chaos.checks.history import Judgement
-from dynamo_bench.chaos.load.cold_items import Found
-from dynamo_bench.chaos.load.windows import WINDOW_S, Around, Fates
-from dynamo_bench.chaos.schedule import MEMBERS_KILL, NEWCOMERS, TWO
+from dynamo_bench.chaos.checks.history import HistoryResult
+from dynamo_bench.chaos.load.cold_items import ColdItemsResult
+from dynamo_bench.chaos.load.windows import WINDOW_S, FaultStats, OperationTotals
+from dynamo_bench.chaos.schedule import JOIN_COUNTS, MEMBERS_KILL, TWO
 
 P99_TIMES_MAX = 2.0
 """Allowed p99 relative to before a kill, once the node has been down for RECOVERY_S."""
@@ -29,7 +29,7 @@ class Verdict(NamedTuple):
     because: str
 
 
-class End(NamedTuple):
+class FinalState(NamedTuple):
     """The state of the cluster after all faults are healed."""
 
     unknown: int
@@ -38,27 +38,27 @@ class End(NamedTuple):
     """Keys whose owners still disagree."""
     silent: int
     """Replica reads without a response."""
-    unheard: int
+    unreadable: int
     """Keys for which no replica responded."""
-    alike_after_s: float | None
+    converged_after_s: float | None
     """Time to converge after the load ended and faults were healed; None on timeout."""
     statuses: list[int]
     """Exit statuses of the nodes."""
     hints: int | None = 0
     """Undelivered hints; None if a node did not respond."""
-    items: Found | None = None
+    items: ColdItemsResult | None = None
 
 
-def verdicts(
-    judgement: Judgement,
-    faults: Sequence[Around],
-    totals: Fates,
-    end: End,
+def build_verdicts(
+    history: HistoryResult,
+    faults: Sequence[FaultStats],
+    totals: OperationTotals,
+    end: FinalState,
     health: Health | None = None,
 ) -> list[Verdict]:
     """Return all verdicts, most important first."""
     return [
-        _check_safety(judgement, end),
+        _check_safety(history, end),
         _check_availability(totals),
         _check_outcomes(end),
         _check_convergence(end),
@@ -66,39 +66,39 @@ def verdicts(
         _check_repair_rate(health),
         *([_check_cold_items(end.items)] if end.items is not None else []),
         *(
-            [_check_rebuild(judgement)]
-            if any(f.happened.fault.kind == "wipe" for f in faults)
+            [_check_rebuild(history)]
+            if any(f.injected.fault.kind == "wipe" for f in faults)
             else []
         ),
-        *(_check_kill(each) for each in faults if each.happened.fault.kind in ("kill", "zone")),
-        *(_check_sloppy_writes(each) for each in faults if each.happened.fault.kind == TWO),
+        *(_check_kill(each) for each in faults if each.injected.fault.kind in ("kill", "zone")),
+        *(_check_sloppy_writes(each) for each in faults if each.injected.fault.kind == TWO),
         *(
             verdict(each)
             for each in faults
-            if each.happened.fault.kind in NEWCOMERS
+            if each.injected.fault.kind in JOIN_COUNTS
             for verdict in (_check_membership, _check_movement)
         ),
         _check_shutdown(end),
     ]
 
 
-def _check_safety(judgement: Judgement, end: End) -> Verdict:
+def _check_safety(history: HistoryResult, end: FinalState) -> Verdict:
     """One unresponsive replica is inconclusive; a key with no responsive replica is lost."""
     silent = f"; {end.silent:,} did not respond" if end.silent else ""
-    if end.unheard:
-        silent += f", {end.unheard:,} keys had no response at all"
-    holds = judgement.holds and not end.unheard
+    if end.unreadable:
+        silent += f", {end.unreadable:,} keys had no response at all"
+    holds = history.holds and not end.unreadable
     return Verdict(
         "nothing acknowledged is lost, nothing denied is shown, siblings are exactly the "
         "concurrent writes, strict reads are regular",
         None if end.silent and holds else holds,
-        f"{judgement.reads:,} reads, {judgement.writes:,} writes and {judgement.replicas:,} "
+        f"{history.reads:,} reads, {history.writes:,} writes and {history.replicas:,} "
         f"replica records checked{silent}; "
-        f"{len(judgement.violations):,} keys with a violation",
+        f"{len(history.violations):,} keys with a violation",
     )
 
 
-def _check_availability(totals: Fates) -> Verdict:
+def _check_availability(totals: OperationTotals) -> Verdict:
     failed = totals.unexcused.total()
     kinds = ", ".join(f"{kind}: {count:,}" for kind, count in sorted(totals.unexcused.items()))
     because = f"{failed:,} failed ({kinds})" if failed else "none failed"
@@ -109,22 +109,22 @@ def _check_availability(totals: Fates) -> Verdict:
     )
 
 
-def _check_outcomes(end: End) -> Verdict:
+def _check_outcomes(end: FinalState) -> Verdict:
     because = f"{end.unknown:,} stay unknown" if end.unknown else "all outcomes resolved"
     return Verdict("what became of a write can be asked later", not end.unknown, because)
 
 
-def _check_convergence(end: End) -> Verdict:
-    if end.alike_after_s is None:
+def _check_convergence(end: FinalState) -> Verdict:
+    if end.converged_after_s is None:
         because = f"{end.differing:,} keys still differ after a minute"
     else:
-        because = f"converged {end.alike_after_s:.1f} s after the end"
+        because = f"converged {end.converged_after_s:.1f} s after the end"
     return Verdict(
-        "all replicas become alike by themselves", end.alike_after_s is not None, because
+        "all replicas become alike by themselves", end.converged_after_s is not None, because
     )
 
 
-def _check_hints(end: End) -> Verdict:
+def _check_hints(end: FinalState) -> Verdict:
     messages = {None: "a node did not report its hints", 0: "no hints remain"}
     because = messages.get(end.hints, f"{end.hints or 0:,} remain after a minute")
     holds = None if end.hints is None else not end.hints
@@ -141,12 +141,12 @@ def _check_repair_rate(health: Health | None) -> Verdict:
         f"{health.share * 100:.2f} %, {health.hints:,} hints and {health.repairs:,} repairs in "
         f"{health.operations:,} operations before the first fault"
     )
-    if health.share > REPAIR_SHARE_MAX and health.mended < REPAIRS_SIGNIFICANT:
+    if health.share > REPAIR_SHARE_MAX and health.repair_work < REPAIRS_SIGNIFICANT:
         return Verdict(claim, None, f"{because}: too few to tell")
     return Verdict(claim, health.share <= REPAIR_SHARE_MAX, because)
 
 
-def _check_cold_items(items: Found) -> Verdict:
+def _check_cold_items(items: ColdItemsResult) -> Verdict:
     because = f"{items.right:,} of {items.written:,} were read from their owners as written"
     if items.examples:
         because += f"; {'; '.join(items.examples)}"
@@ -157,23 +157,23 @@ def _check_cold_items(items: Found) -> Verdict:
     )
 
 
-def _check_rebuild(judgement: Judgement) -> Verdict:
+def _check_rebuild(history: HistoryResult) -> Verdict:
     return Verdict(
         "a node that lost its disk never denies what was acknowledged",
-        not judgement.denied_what_was_there if judgement.watched else None,
-        f"{judgement.watched:,} reads from rebuilding nodes, {judgement.denied_what_was_there} wrong",
+        not history.rebuild_violations if history.watched else None,
+        f"{history.watched:,} reads from rebuilding nodes, {history.rebuild_violations} wrong",
     )
 
 
-def _check_kill(fault: Around) -> Verdict:
+def _check_kill(fault: FaultStats) -> Verdict:
     """Check latency only while the node is down: its restart competes for the shared CPU."""
     claim = (
-        f"{fault.happened.fault.name} under load: nothing fails within its deadline, and p99 is "
+        f"{fault.injected.fault.name} under load: nothing fails within its deadline, and p99 is "
         f"back within {P99_TIMES_MAX:g} × of before after {RECOVERY_S:g} s"
     )
     failed = sum(window.failed for window in fault.during)
-    before = fault.before.figures.p99_ms
-    begins, ends = fault.began + RECOVERY_S, fault.began + fault.happened.fault.lasts_s
+    before = fault.before.stats.p99_ms
+    begins, ends = fault.began + RECOVERY_S, fault.began + fault.injected.fault.duration_s
     later = [
         window
         for window in fault.during
@@ -181,28 +181,28 @@ def _check_kill(fault: Around) -> Verdict:
     ]
     if failed:
         return Verdict(claim, False, f"{failed} operations failed")
-    if not later or not fault.before.figures.operations:
+    if not later or not fault.before.stats.operations:
         return Verdict(claim, None, "nothing failed; the run is too short to check p99")
-    worst = max(window.figures.p99_ms for window in later)
+    worst = max(window.stats.p99_ms for window in later)
     because = f"nothing failed; p99 {before:.1f} ms before, {worst:.1f} ms while it was dead"
     return Verdict(claim, worst <= P99_TIMES_MAX * before, because)
 
 
-def _check_sloppy_writes(fault: Around) -> Verdict:
+def _check_sloppy_writes(fault: FaultStats) -> Verdict:
     """With two of three owners down, only sloppy writes must succeed; reads may fail."""
     succeeded, failed = fault.sloppy
     return Verdict(
-        f"{fault.happened.fault.name} under load: puts go on where others may stand in",
+        f"{fault.injected.fault.name} under load: puts go on where others may stand in",
         not failed if succeeded or failed else None,
         f"{succeeded:,} sloppy writes succeeded, {failed:,} failed",
     )
 
 
-def _check_membership(fault: Around) -> Verdict:
+def _check_membership(fault: FaultStats) -> Verdict:
     claim = (
-        f"{fault.happened.fault.name} under load: every change ends, and nothing fails meanwhile"
+        f"{fault.injected.fault.name} under load: every change ends, and nothing fails meanwhile"
     )
-    expected = len(fault.happened.fault.joining) + len(fault.happened.fault.leaving)
+    expected = len(fault.injected.fault.joining) + len(fault.injected.fault.leaving)
     failures = [each.change.failure for each in fault.changes if each.change.failure]
     if failures or len(fault.changes) < expected:
         done = len(fault.changes) - len(failures)
@@ -211,7 +211,7 @@ def _check_membership(fault: Around) -> Verdict:
     failed = sum(window.failed for window in fault.during)
     if failed:
         return Verdict(claim, False, f"{failed} operations failed")
-    if fault.happened.fault.kind == MEMBERS_KILL and not any(
+    if fault.injected.fault.kind == MEMBERS_KILL and not any(
         each.change.killed for each in fault.changes
     ):
         return Verdict(claim, None, "nothing failed, but the change was over before the kill")
@@ -224,14 +224,14 @@ def _check_membership(fault: Around) -> Verdict:
     return Verdict(claim, True, because)
 
 
-def _check_movement(fault: Around) -> Verdict:
+def _check_movement(fault: FaultStats) -> Verdict:
     """Compare the planned movement with the rings that the members actually hold."""
     changes = [each.change for each in fault.changes if not each.change.failure]
     wrong = [
         f"{each.what} was planned to move {each.planned} with a minimum of {each.least}, the rings "
         f"differ by {each.moved}, nodes reported transfers {dict(each.reported)}"
         for each in changes
-        if not each.is_least
+        if not each.is_minimal
     ]
     moved = sum(each.moved for each in changes)
     return Verdict(
@@ -241,7 +241,7 @@ def _check_movement(fault: Around) -> Verdict:
     )
 
 
-def _check_shutdown(end: End) -> Verdict:
+def _check_shutdown(end: FinalState) -> Verdict:
     clean = not any(end.statuses)
     because = "exit status 0" if clean else f"exit statuses {end.statuses}"
     return Verdict("all nodes stop cleanly at the end", clean, because)

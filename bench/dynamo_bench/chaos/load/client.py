@@ -14,12 +14,12 @@ from collections.abc import Callable, Mapping, Sequence
 from random import Random
 from typing import Any, Protocol
 
-from dynamo_bench.chaos.load.journal import Journal, Operation, Status, Step
+from dynamo_bench.chaos.load.journal import Journal, JournalEntry, Operation, Status
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_client import DynamoError, OutcomeUnknown
 
 WEIGHTS = {"get": 45, "put": 20, "update": 20, "delete": 10, "blind": 5}
-ONLY_WRITES = ("put", "blind")
+WRITE_ONLY_KINDS = ("put", "blind")
 OUTCOME_QUERIES_MAX = 32
 READ_ONLY_EVERY = 5
 
@@ -51,7 +51,7 @@ QueryOutcome = Callable[[str], Any]
 """The signature of `Database.outcome`."""
 
 
-class Player:
+class ChaosClient:
     def __init__(
         self,
         name: str,
@@ -66,7 +66,7 @@ class Player:
         self._writable = [key for number, key in enumerate(self.keys) if number % READ_ONLY_EVERY]
         self._value_bytes, self._values = value_bytes, 0
         self._contexts: dict[tuple[str, bytes], Context] = {}
-        self._unresolved: dict[int, Step] = {}
+        self._unresolved: dict[int, JournalEntry] = {}
         self._names, self._kinds = list(tables), list(WEIGHTS)
 
     async def operate(self, intended: float) -> None:
@@ -79,13 +79,13 @@ class Player:
 
     async def do(self, kind: str, table: str, key: bytes, intended: float) -> bool:
         """Run and journal one operation; return whether it succeeded."""
-        error = why = ""
+        error = reason = ""
         try:
             await self._dispatch(kind, table, key)
         except DynamoError as failure:
-            error, why = failure.kind, str(failure)
+            error, reason = failure.kind, str(failure)
         ended = self._journal.now()
-        self._journal.operations.append(Operation(kind, intended, ended, error, why, table, key))
+        self._journal.operations.append(Operation(kind, intended, ended, error, reason, table, key))
         return not error
 
     async def read(self, table: str, key: bytes) -> tuple[Item, int]:
@@ -94,20 +94,20 @@ class Player:
         item = await self._tables[table].get(key)
         return item, self._record_read(table, key, began, item.values)
 
-    async def settle(self, query_outcome: QueryOutcome) -> int:
+    async def resolve_outcomes(self, query_outcome: QueryOutcome) -> int:
         """Query the outcome of each unresolved write; return how many remain unknown."""
 
-        async def resolve(step: Step) -> None:
-            if await self._resolve(query_outcome, step):
-                self._unresolved.pop(step.number, None)
+        async def resolve(entry: JournalEntry) -> None:
+            if await self._resolve(query_outcome, entry):
+                self._unresolved.pop(entry.number, None)
 
         await for_each(list(self._unresolved.values()), resolve, in_flight=OUTCOME_QUERIES_MAX)
         return len(self._unresolved)
 
-    def record_write(self, step: Step) -> None:
-        self._journal.steps.append(step)
-        if step.status == "unknown":
-            self._unresolved[step.number] = step
+    def record_write(self, entry: JournalEntry) -> None:
+        self._journal.steps.append(entry)
+        if entry.status == "unknown":
+            self._unresolved[entry.number] = entry
 
     async def _dispatch(self, kind: str, table: str, key: bytes) -> None:
         if kind == "get":
@@ -115,9 +115,9 @@ class Player:
         elif kind == "update":
             await self._update(table, key)
         elif kind == "delete":
-            item, step = await self.read(table, key)
+            item, entry = await self.read(table, key)
             if item.values:
-                await self._write(table, key, None, (item.context, step))
+                await self._write(table, key, None, (item.context, entry))
         else:
             context = self._contexts.get((table, key)) if kind == "put" else None
             await self._write(table, key, self._next_value(), context)
@@ -145,9 +145,9 @@ class Player:
             nonlocal began, write
             if write is not None:
                 write.reject()
-            step = self._record_read(table, key, began, values)
+            entry = self._record_read(table, key, began, values)
             value = self._next_value()
-            write = _Write(self, table, key, value, step)
+            write = _Write(self, table, key, value, entry)
             began = self._journal.now()
             return value
 
@@ -160,32 +160,40 @@ class Player:
         assert write is not None, "an update that succeeded has written"
         self._contexts[table, key] = item.context, write.acknowledge()
 
-    async def _resolve(self, query_outcome: QueryOutcome, step: Step) -> bool:
+    async def _resolve(self, query_outcome: QueryOutcome, entry: JournalEntry) -> bool:
         """Query and journal a write's outcome; return whether it is now known."""
         began = self._journal.now()
         try:
-            answer = await query_outcome(step.operation)
+            answer = await query_outcome(entry.operation)
         except DynamoError:
             return False
         status: Status = "ok" if answer == "applied" else answer
-        outcome = step._replace(
+        outcome = entry._replace(
             number=self._journal.next(),
             kind="outcome",
             began=began,
             ended=self._journal.now(),
             status=status,
-            after=step.number,
+            after=entry.number,
         )
         self._journal.steps.append(outcome)
         return status != "unknown"
 
     def _record_read(self, table: str, key: bytes, began: float, values: Sequence[bytes]) -> int:
-        step = Step(
-            self._journal.next(), "read", table, key, began, self._journal.now(),
-            "ok", tuple(values), 0, "",
+        entry = JournalEntry(
+            self._journal.next(),
+            "read",
+            table,
+            key,
+            began,
+            self._journal.now(),
+            "ok",
+            tuple(values),
+            0,
+            "",
         )
-        self._journal.steps.append(step)
-        return step.number
+        self._journal.steps.append(entry)
+        return entry.number
 
     def _next_value(self) -> bytes:
         self._values += 1
@@ -200,12 +208,14 @@ class _Write:
     """An in-flight write, journaled when it ends."""
 
     def __init__(
-        self, player: Player, table: str, key: bytes, value: bytes | None, after: int
+        self, client: ChaosClient, table: str, key: bytes, value: bytes | None, after: int
     ) -> None:
-        self._player, self._journal = player, player.journal
+        self._client, self._journal = client, client.journal
         payloads = () if value is None else (value,)
         began, number = self._journal.now(), self._journal.next()
-        self._step = Step(number, "write", table, key, began, 0.0, "ok", payloads, after, "")
+        self._entry = JournalEntry(
+            number, "write", table, key, began, 0.0, "ok", payloads, after, ""
+        )
 
     def acknowledge(self) -> int:
         return self._end("ok")
@@ -220,6 +230,6 @@ class _Write:
             self.reject()
 
     def _end(self, status: Status, operation: str = "") -> int:
-        step = self._step._replace(ended=self._journal.now(), status=status, operation=operation)
-        self._player.record_write(step)
-        return step.number
+        entry = self._entry._replace(ended=self._journal.now(), status=status, operation=operation)
+        self._client.record_write(entry)
+        return entry.number

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from dynamo_bench.chaos.load.client import Table
-from dynamo_bench.chaos.load.journal import Place
+from dynamo_bench.chaos.load.journal import KeyRef
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_client import DynamoError
 
@@ -17,7 +17,7 @@ TRIES_MAX = 20
 EXAMPLES_MAX = 10
 
 
-class Found(NamedTuple):
+class ColdItemsResult(NamedTuple):
     written: int
     right: int
     """Items that hold exactly the value written."""
@@ -25,7 +25,7 @@ class Found(NamedTuple):
     """Descriptions of some that do not."""
 
 
-class Items:
+class ColdItems:
     """One client process's share of the cold items."""
 
     def __init__(self, tables: Mapping[str, Table], numbers: range, value_bytes: int) -> None:
@@ -36,18 +36,18 @@ class Items:
         await for_each(self._refs(), self._write_item, in_flight=IN_FLIGHT)
         return len(self._numbers)
 
-    async def read(self) -> Found:
+    async def read(self) -> ColdItemsResult:
         examples: list[str] = []
 
-        async def verify(ref: Place) -> None:
+        async def verify(ref: KeyRef) -> None:
             if problem := await self._verify_item(ref):
                 examples.append(problem)
 
         await for_each(self._refs(), verify, in_flight=IN_FLIGHT)
         count = len(self._numbers)
-        return Found(count, count - len(examples), examples[:EXAMPLES_MAX])
+        return ColdItemsResult(count, count - len(examples), examples[:EXAMPLES_MAX])
 
-    async def _write_item(self, ref: Place) -> None:
+    async def _write_item(self, ref: KeyRef) -> None:
         """Retrying after an unknown outcome may store the value twice, which is accepted."""
         table, key = ref
         for tries_left in reversed(range(TRIES_MAX)):
@@ -58,7 +58,7 @@ class Items:
                 if not tries_left:
                     raise
 
-    async def _verify_item(self, ref: Place) -> str:
+    async def _verify_item(self, ref: KeyRef) -> str:
         """Describe what is wrong with the item, or return an empty string."""
         table, key = ref
         name = f"{table}/{key.decode()}"
@@ -71,7 +71,7 @@ class Items:
         others = [value for value in item.values if value != self._value(key)]
         return f"{name} shows {others[0][:40]!r}" if others else ""
 
-    def _refs(self) -> Iterator[Place]:
+    def _refs(self) -> Iterator[KeyRef]:
         names = list(self._tables)
         for number in self._numbers:
             yield names[number % len(names)], f"i{number}".encode()
@@ -80,8 +80,8 @@ class Items:
         return b"%s." % key + b"." * (self._value_bytes - len(key) - 1)
 
 
-def together(results: Sequence[Found]) -> Found:
-    return Found(
+def merge_results(results: Sequence[ColdItemsResult]) -> ColdItemsResult:
+    return ColdItemsResult(
         sum(each.written for each in results),
         sum(each.right for each in results),
         [example for each in results for example in each.examples][:EXAMPLES_MAX],

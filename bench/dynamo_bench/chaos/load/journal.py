@@ -18,11 +18,11 @@ STEPS_PER_PROCESS = 1 << 32
 """Size of each process's range of entry numbers, which makes them globally unique."""
 
 
-Place = tuple[str, bytes]
+KeyRef = tuple[str, bytes]
 """A table and a key."""
 
 
-class Step(NamedTuple):
+class JournalEntry(NamedTuple):
     """One read, write or outcome query."""
 
     number: int
@@ -40,7 +40,7 @@ class Step(NamedTuple):
     """The operation id of a write with an unknown outcome."""
 
     @property
-    def ref(self) -> Place:
+    def ref(self) -> KeyRef:
         return self.table, self.key
 
 
@@ -52,14 +52,14 @@ class Operation(NamedTuple):
     ended: float
     error: str
     """The error kind; empty on success."""
-    why: str = ""
+    reason: str = ""
     """The error message."""
     table: str = ""
     key: bytes = b""
 
 
-class Book(NamedTuple):
-    steps: list[Step]
+class MergedJournal(NamedTuple):
+    steps: list[JournalEntry]
     operations: list[Operation]
 
 
@@ -67,7 +67,7 @@ class Journal:
     def __init__(self, process: int, clock: Callable[[], float]) -> None:
         self._clock, self._last = clock, 0.0
         self._number = process * STEPS_PER_PROCESS
-        self.steps: list[Step] = []
+        self.steps: list[JournalEntry] = []
         self.operations: list[Operation] = []
 
     def now(self) -> float:
@@ -85,10 +85,10 @@ class Journal:
             stream.write(msgpack.packb([self.steps, self.operations]))
 
 
-def load(files: Iterable[Path]) -> Book:
-    merged = Book([], [])
+def load_journals(files: Iterable[Path]) -> MergedJournal:
+    merged = MergedJournal([], [])
     for file in files:
         steps, operations = msgpack.unpackb(file.read_bytes(), use_list=False)
-        merged.steps.extend(Step(*step) for step in steps)
+        merged.steps.extend(JournalEntry(*step) for step in steps)
         merged.operations.extend(Operation(*operation) for operation in operations)
     return merged

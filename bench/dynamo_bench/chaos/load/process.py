@@ -19,10 +19,10 @@ from typing import Any, cast
 
 import uvloop
 
-from dynamo_bench.baseline.load import Reads
+from dynamo_bench.baseline.load import ReadMode
 from dynamo_bench.chaos.load.arrivals import arrivals, open_loop
-from dynamo_bench.chaos.load.client import Player, Table
-from dynamo_bench.chaos.load.cold_items import Items
+from dynamo_bench.chaos.load.client import ChaosClient, Table
+from dynamo_bench.chaos.load.cold_items import ColdItems
 from dynamo_bench.chaos.load.journal import Journal
 from dynamo_bench.harness.clients import serve
 from dynamo_bench.harness.concurrency import for_each
@@ -44,7 +44,7 @@ class CommandHandler:
         self._journal = Journal(self._process, time.monotonic)
         self._rng = Random(f"{spec['seed']} {self._process}")
         tables = {name: cast(Table, database.table(name, codec=RAW)) for name in spec["tables"]}
-        self._player = Player(
+        self._client = ChaosClient(
             f"c{self._process}", tables, self._journal, self._rng, spec["keys"], spec["value_bytes"]
         )
         strict_tables = {
@@ -52,17 +52,17 @@ class CommandHandler:
             for name in spec["tables"]
         }
         share = range(self._process - 1, spec["items"], spec["processes"])
-        self._items = Items(strict_tables, share, spec["value_bytes"])
+        self._items = ColdItems(strict_tables, share, spec["value_bytes"])
 
-    async def obey(self, do: str, **arguments: Any) -> dict[str, Any]:
+    async def handle_command(self, do: str, **arguments: Any) -> dict[str, Any]:
         answer: dict[str, Any] = await getattr(self, f"_{do}")(**arguments)
         return answer
 
     async def _fill(self) -> dict[str, Any]:
-        share = self._player.keys[self._process - 1 :: self._spec["processes"]]
+        share = self._client.keys[self._process - 1 :: self._spec["processes"]]
 
         async def write(ref: tuple[str, bytes]) -> None:
-            while not await self._player.do("blind", *ref, self._journal.now()):
+            while not await self._client.do("blind", *ref, self._journal.now()):
                 await asyncio.sleep(0.05)
 
         refs = [(table, key) for key in share for table in self._spec["tables"]]
@@ -78,16 +78,16 @@ class CommandHandler:
 
     async def _maximum(self, seconds: float, in_flight: int) -> dict[str, Any]:
         async def operate() -> None:
-            await self._player.operate(self._journal.now())
+            await self._client.operate(self._journal.now())
 
-        figures = await closed_loop([operate] * in_flight, seconds)
+        stats = await closed_loop([operate] * in_flight, seconds)
         self._journal.operations.clear()
-        return {"ops_per_s": figures.ops_per_s}
+        return {"ops_per_s": stats.ops_per_s}
 
     async def _load(self, rate: float, begin: float, seconds: float) -> dict[str, Any]:
         intended = arrivals(self._rng, rate, seconds)
         resolver = asyncio.create_task(self._resolve_periodically())
-        await open_loop(self._player.operate, intended, begin, time.monotonic)
+        await open_loop(self._client.operate, intended, begin, time.monotonic)
         resolver.cancel()
         with suppress(asyncio.CancelledError):
             await resolver
@@ -96,12 +96,12 @@ class CommandHandler:
     async def _resolve_periodically(self) -> None:
         while True:
             await asyncio.sleep(RESOLVE_INTERVAL_S)
-            await self._player.settle(self._database.outcome)
+            await self._client.resolve_outcomes(self._database.outcome)
 
     async def _resolve(self) -> dict[str, Any]:
         unknown = 0
         for _ in range(RESOLVE_ATTEMPTS):
-            unknown = await self._player.settle(self._database.outcome)
+            unknown = await self._client.resolve_outcomes(self._database.outcome)
             if not unknown:
                 break
         return {"unknown": unknown}
@@ -114,11 +114,11 @@ class CommandHandler:
 
 async def run(spec: dict[str, Any]) -> None:
     """Serve commands. Processes alternate between client- and server-coordinated reads."""
-    reads: Reads = "client" if spec["process"] % 2 else "server"
+    reads: ReadMode = "client" if spec["process"] % 2 else "server"
     async with connect(
         *spec["seeds"], reads=reads, timeout_ms=TIMEOUT_MS, connect_timeout_ms=10_000
     ) as database:
-        await serve(CommandHandler(database, spec).obey)
+        await serve(CommandHandler(database, spec).handle_command)
 
 
 if __name__ == "__main__":

@@ -5,13 +5,13 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from dynamo_bench.chaos.faults import Happened
-from dynamo_bench.chaos.load.client import ONLY_WRITES
+from dynamo_bench.chaos.faults import InjectedFault
+from dynamo_bench.chaos.load.client import WRITE_ONLY_KINDS
 from dynamo_bench.chaos.load.journal import Operation
-from dynamo_bench.chaos.members import Change
+from dynamo_bench.chaos.members import MembershipChange
 from dynamo_bench.chaos.nodes import SLOPPY
-from dynamo_bench.chaos.schedule import TAKES_ALL, Schedule
-from dynamo_bench.harness.measure import Figures, figures
+from dynamo_bench.chaos.schedule import CRASH, FaultSchedule
+from dynamo_bench.harness.measure import LatencyStats, compute_stats
 
 WINDOW_S = 5.0
 RECONNECT_S = 3.0
@@ -23,26 +23,26 @@ class Window(NamedTuple):
 
     begins: float
     ends: float
-    figures: Figures
+    stats: LatencyStats
 
     @property
     def failed(self) -> int:
-        return sum(self.figures.errors.values())
+        return sum(self.stats.errors.values())
 
 
-class Measured(NamedTuple):
+class ChangeStats(NamedTuple):
     """Statistics during one membership change."""
 
-    change: Change
+    change: MembershipChange
     window: Window
     was_under_load: bool
     """Whether the change finished before the load did."""
 
 
-class Around(NamedTuple):
+class FaultStats(NamedTuple):
     """Statistics before, during and after a fault; times count from the start of the load."""
 
-    happened: Happened
+    injected: InjectedFault
     began: float
     healed: float
     before: Window
@@ -50,12 +50,12 @@ class Around(NamedTuple):
     after: Window
     caught_up_s: float | None
     """Time the node took, once back, to catch up with the other owners."""
-    changes: Sequence[Measured] = ()
+    changes: Sequence[ChangeStats] = ()
     sloppy: tuple[int, int] = (0, 0)
     """(succeeded, failed) write-only operations on the sloppy table during the fault."""
 
 
-class Fates(NamedTuple):
+class OperationTotals(NamedTuple):
     """Successes, and failures by error kind."""
 
     succeeded: int
@@ -66,14 +66,16 @@ class Fates(NamedTuple):
     """Error messages of the unexcused failures."""
 
 
-def fates(operations: Sequence[Operation], faults: Iterable[Happened]) -> Fates:
+def count_outcomes(
+    operations: Sequence[Operation], faults: Iterable[InjectedFault]
+) -> OperationTotals:
     spans = [
-        (f.began, f.healed + RECONNECT_S, None if f.fault.kind == TAKES_ALL else f.stripped)
+        (f.began, f.healed + RECONNECT_S, None if f.fault.kind == CRASH else f.without_quorum)
         for f in faults
-        if f.fault.kind == TAKES_ALL or f.stripped
+        if f.fault.kind == CRASH or f.without_quorum
     ]
     failed = [each for each in operations if each.error]
-    totals = Fates(len(operations) - len(failed), Counter(), Counter(), Counter())
+    totals = OperationTotals(len(operations) - len(failed), Counter(), Counter(), Counter())
     for each in failed:
         if any(
             each.intended < end and begin < each.ended
@@ -83,16 +85,18 @@ def fates(operations: Sequence[Operation], faults: Iterable[Happened]) -> Fates:
             totals.excused[each.error] += 1
         else:
             totals.unexcused[each.error] += 1
-            totals.messages[each.why] += 1
+            totals.messages[each.reason] += 1
     return totals
 
 
 def is_sloppy_write(operation: Operation) -> bool:
     """Return whether fallback nodes alone can serve the operation."""
-    return operation.table == SLOPPY and operation.kind in ONLY_WRITES
+    return operation.table == SLOPPY and operation.kind in WRITE_ONLY_KINDS
 
 
-def window(operations: Iterable[Operation], origin: float, begins: float, ends: float) -> Window:
+def measure_window(
+    operations: Iterable[Operation], origin: float, begins: float, ends: float
+) -> Window:
     """`begins` and `ends` are relative to `origin`."""
     latencies, errors = [], Counter[str]()
     for operation in operations:
@@ -101,52 +105,56 @@ def window(operations: Iterable[Operation], origin: float, begins: float, ends: 
                 errors[operation.error] += 1
             else:
                 latencies.append(operation.ended - operation.intended)
-    return Window(begins, ends, figures(latencies, ends - begins, errors))
+    return Window(begins, ends, compute_stats(latencies, ends - begins, errors))
 
 
-def windows(
+def measure_windows(
     operations: Sequence[Operation], origin: float, begins: float, ends: float
 ) -> list[Window]:
     """Split an interval into windows of WINDOW_S; the last may be shorter."""
     count = max(1, math.ceil((ends - begins) / WINDOW_S))
     starts = [begins + WINDOW_S * number for number in range(count)]
-    return [window(operations, origin, start, min(start + WINDOW_S, ends)) for start in starts]
+    return [
+        measure_window(operations, origin, start, min(start + WINDOW_S, ends)) for start in starts
+    ]
 
 
-def around(
-    happened: Happened,
+def measure_fault(
+    injected: InjectedFault,
     operations: Sequence[Operation],
     origin: float,
-    schedule: Schedule,
+    schedule: FaultSchedule,
     caught_up_s: float | None,
-) -> Around:
-    began, healed = happened.began - origin, happened.healed - origin
-    calm_s, ends = schedule.calm_s, schedule.seconds
-    return Around(
-        happened,
+) -> FaultStats:
+    began, healed = injected.began - origin, injected.healed - origin
+    quiet_s, ends = schedule.quiet_s, schedule.seconds
+    return FaultStats(
+        injected,
         began,
         healed,
-        before=window(operations, origin, max(0.0, began - calm_s), began),
-        during=windows(operations, origin, began, min(healed, ends)),
-        after=window(operations, origin, min(healed, ends), min(healed + calm_s, ends)),
+        before=measure_window(operations, origin, max(0.0, began - quiet_s), began),
+        during=measure_windows(operations, origin, began, min(healed, ends)),
+        after=measure_window(operations, origin, min(healed, ends), min(healed + quiet_s, ends)),
         caught_up_s=caught_up_s,
-        changes=[_measure_change(change, operations, origin, ends) for change in happened.changes],
-        sloppy=_count_sloppy_writes(operations, happened),
+        changes=[_measure_change(change, operations, origin, ends) for change in injected.changes],
+        sloppy=_count_sloppy_writes(operations, injected),
     )
 
 
 def _measure_change(
-    change: Change, operations: Sequence[Operation], origin: float, ends: float
-) -> Measured:
+    change: MembershipChange, operations: Sequence[Operation], origin: float, ends: float
+) -> ChangeStats:
     begun, over = change.began - origin, change.ended - origin
-    return Measured(change, window(operations, origin, begun, over), over <= ends)
+    return ChangeStats(change, measure_window(operations, origin, begun, over), over <= ends)
 
 
-def _count_sloppy_writes(operations: Iterable[Operation], happened: Happened) -> tuple[int, int]:
+def _count_sloppy_writes(
+    operations: Iterable[Operation], injected: InjectedFault
+) -> tuple[int, int]:
     writes = [
         operation
         for operation in operations
-        if is_sloppy_write(operation) and happened.began <= operation.intended < happened.healed
+        if is_sloppy_write(operation) and injected.began <= operation.intended < injected.healed
     ]
     failed = sum(bool(operation.error) for operation in writes)
     return len(writes) - failed, failed

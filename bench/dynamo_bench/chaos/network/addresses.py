@@ -4,11 +4,11 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 HOST = "127.0.0.1"
-FRONT, OWN = 0, 50
+PROXY_OFFSET, LISTEN_OFFSET = 0, 50
 """Port offsets of the proxy and of the nodes behind it."""
 
 
-class Site(NamedTuple):
+class NodeAddress(NamedTuple):
     address: str
     """Advertised to clients and peers."""
     port: int
@@ -20,6 +20,6 @@ class Site(NamedTuple):
     """Prepended to the node's command line."""
 
 
-def behind_proxy(names: Sequence[str], front: int, own: int) -> dict[str, Site]:
+def assign_addresses(names: Sequence[str], front: int, own: int) -> dict[str, NodeAddress]:
     """Assign loopback ports, starting at `front` for the proxy and `own` for the nodes."""
-    return {name: Site(HOST, front + i, HOST, own + i, HOST) for i, name in enumerate(names)}
+    return {name: NodeAddress(HOST, front + i, HOST, own + i, HOST) for i, name in enumerate(names)}

@@ -13,7 +13,7 @@ WAITING_BYTES_MAX = 256 << 10
 the throughput of a delayed link."""
 
 
-class Way:
+class LinkState:
     """The faults on one direction between two endpoints, shared by all their connections."""
 
     __slots__ = ("bytes_per_s", "cut", "delay_s", "held")
@@ -33,9 +33,9 @@ class Way:
 
 
 class Flow:
-    __slots__ = ("_chunks", "_free_s", "waiting_bytes", "link")
+    __slots__ = ("_chunks", "_free_s", "link", "waiting_bytes")
 
-    def __init__(self, link: Way) -> None:
+    def __init__(self, link: LinkState) -> None:
         self.link = link
         self._chunks: deque[tuple[float, bytes]] = deque()
         self._free_s = 0.0

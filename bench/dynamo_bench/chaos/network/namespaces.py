@@ -11,8 +11,8 @@ import subprocess
 from collections.abc import Sequence
 from types import TracebackType
 
-from dynamo_bench.chaos.network.addresses import Site
-from dynamo_bench.chaos.network.conditions import CLIENTS, Weather
+from dynamo_bench.chaos.network.addresses import NodeAddress
+from dynamo_bench.chaos.network.conditions import CLIENTS, NetworkConditions
 from dynamo_bench.harness.cluster import CannotMeasure
 
 UNUSED_MAC = "02:00:00:00:00:01"
@@ -20,23 +20,23 @@ HOST_OCTET = 254
 """Last byte of the host's addresses."""
 COMMAND_S = 10.0
 
-LEFT_OUT = ("slow",)
+PROXY_ONLY_FAULTS = ("slow",)
 """Faults that need a proxy."""
 
 
-class NoNamespaces(CannotMeasure):
+class NamespaceError(CannotMeasure):
     """An `ip` command failed."""
 
 
 class Namespaces:
-    def __init__(self, weather: Weather, names: Sequence[str], port: int) -> None:
+    def __init__(self, conditions: NetworkConditions, names: Sequence[str], port: int) -> None:
         number = os.getpid() % 250
-        self._weather, self._names = weather, list(names)
+        self._conditions, self._names = conditions, list(names)
         self._bridge = f"dynchaos{number}"
         self._data, self._control = f"198.18.{number}", f"198.19.{number}"
         self._blocked: set[tuple[str, str]] = set()
-        self.sites = {
-            name: Site(
+        self.addresses = {
+            name: NodeAddress(
                 address=self._address(name),
                 port=port + i,
                 listen_address="0.0.0.0",
@@ -53,7 +53,7 @@ class Namespaces:
         except BaseException:
             self._remove()
             raise
-        self._weather.changed = self._apply_conditions
+        self._conditions.changed = self._apply_conditions
         return self
 
     async def __aexit__(
@@ -104,7 +104,7 @@ class Namespaces:
         blocked = set()
         for a in endpoints:
             for b in endpoints:
-                if a != b and (self._weather.link(a, b).held or self._weather.link(a, b).cut):
+                if a != b and (self._conditions.link(a, b).held or self._conditions.link(a, b).cut):
                     blocked.add((a, b))
         for sender in endpoints:
             lines = [
@@ -135,14 +135,14 @@ class Namespaces:
         return f"{self._bridge}-{name}"
 
 
-def are_possible() -> bool:
+def can_create_namespaces() -> bool:
     """Return whether this process may create namespaces and bridges."""
     if os.geteuid() != 0 or shutil.which("ip") is None:
         return False
     namespace, bridge = f"dyntry{os.getpid()}", f"dyntry{os.getpid() % 10_000}"
     try:
         _ip([f"netns add {namespace}", f"link add {bridge} type bridge"])
-    except NoNamespaces:
+    except NamespaceError:
         return False
     finally:
         subprocess.run(["ip", "netns", "del", namespace], capture_output=True)
@@ -156,4 +156,4 @@ def _ip(lines: Sequence[str], namespace: str | None = None) -> None:
         command, input="\n".join(lines), text=True, capture_output=True, timeout=COMMAND_S
     )
     if result.returncode:
-        raise NoNamespaces(f"ip {lines[0]}: {result.stderr.strip()}")
+        raise NamespaceError(f"ip {lines[0]}: {result.stderr.strip()}")

@@ -16,7 +16,7 @@ from typing import cast
 from dynamo.errors import ProtocolViolation
 from dynamo.wire import Hello, HelloDecoder
 from dynamo_bench.chaos.network.addresses import HOST
-from dynamo_bench.chaos.network.conditions import CLIENTS, Weather
+from dynamo_bench.chaos.network.conditions import CLIENTS, NetworkConditions
 from dynamo_bench.chaos.network.flow import Flow
 
 PortPair = tuple[int, int]
@@ -24,9 +24,9 @@ PortPair = tuple[int, int]
 
 
 class Proxy:
-    def __init__(self, weather: Weather, ports: Mapping[str, PortPair]) -> None:
-        self.weather, self._ports = weather, ports
-        self.crossings: dict[ProxiedConnection, None] = {}
+    def __init__(self, conditions: NetworkConditions, ports: Mapping[str, PortPair]) -> None:
+        self.conditions, self._ports = conditions, ports
+        self.connections: dict[ProxiedConnection, None] = {}
         self._servers: list[asyncio.Server] = []
 
     async def __aenter__(self) -> "Proxy":
@@ -34,7 +34,7 @@ class Proxy:
         for node, (front, own) in self._ports.items():
             server = await loop.create_server(self._protocol_factory(node, own), HOST, front)
             self._servers.append(server)
-        self.weather.changed = self._changed
+        self.conditions.changed = self._changed
         return self
 
     async def __aexit__(
@@ -45,7 +45,7 @@ class Proxy:
     ) -> None:
         for server in self._servers:
             server.close()
-        for connection in list(self.crossings):
+        for connection in list(self.connections):
             connection.abort()
         for server in self._servers:
             await server.wait_closed()
@@ -54,7 +54,7 @@ class Proxy:
         return lambda: ProxiedConnection(self, node, port).near
 
     def _changed(self) -> None:
-        for connection in list(self.crossings):
+        for connection in list(self.connections):
             connection.apply_conditions()
 
 
@@ -68,7 +68,7 @@ class ProxiedConnection:
         self._hello_decoder = HelloDecoder()
         self._buffered = b""
         self._dialing: asyncio.Task[None] | None = None
-        proxy.crossings[self] = None
+        proxy.connections[self] = None
 
     def on_data(self, side: "ProxySocket", data: bytes) -> None:
         """Forward data, or buffer it until the caller is identified."""
@@ -94,19 +94,19 @@ class ProxiedConnection:
             side.pump()
 
     def abort(self) -> None:
-        self._proxy.crossings.pop(self, None)
+        self._proxy.connections.pop(self, None)
         if self._dialing is not None:
             self._dialing.cancel()
         for side in (self.near, self.far):
             side.abort()
 
     def ended(self) -> None:
-        self._proxy.crossings.pop(self, None)
+        self._proxy.connections.pop(self, None)
 
     async def _dial(self, hello: Hello) -> None:
         dialer = CLIENTS if hello.role == "client" else hello.name
-        weather = self._proxy.weather
-        to, back = weather.link(dialer, self._node), weather.link(self._node, dialer)
+        conditions = self._proxy.conditions
+        to, back = conditions.link(dialer, self._node), conditions.link(self._node, dialer)
         if to.cut or back.cut:
             self.abort()
             return

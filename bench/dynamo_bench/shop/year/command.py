@@ -12,12 +12,12 @@ from rich.text import Text
 
 from dynamo.terminal import escape_controls
 from dynamo_bench.harness.progress import progress_bar
-from dynamo_bench.reports.terminal import console
+from dynamo_bench.reports.terminal import create_console
 from dynamo_bench.retail.accounts import orders
 from dynamo_bench.retail.dataset import read_rows
 from dynamo_bench.shop.process import OpenShop
 from dynamo_bench.shop.year.plan import Plan
-from dynamo_bench.shop.year.replay import Outcome, Year
+from dynamo_bench.shop.year.replay import Year, YearResult
 from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
 
 CARD = "4242 4242 4242 4242"
@@ -27,18 +27,16 @@ SHOWN_MAX = 10
 
 def shop_year(
     file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="Retail CSV or XLSX.")],
-    address: Annotated[str, typer.Option(metavar="HOST:PORT", help="Shop address.")] = "127.0.0.1:7900",
+    address: Annotated[
+        str, typer.Option(metavar="HOST:PORT", help="Shop address.")
+    ] = "127.0.0.1:7900",
     vault: Annotated[
         str, typer.Option(metavar="HOST:PORT", help="Card vault address.")
     ] = "127.0.0.1:7901",
     lines: Annotated[int | None, typer.Option(min=1, help="Read at most this many lines.")] = None,
     at_once: Annotated[int, typer.Option(min=1, max=256, help="Customers at a time.")] = 32,
-    own: Annotated[
-        bool, typer.Option("--own", help="Start a temporary shop for the run.")
-    ] = False,
-    as_json: Annotated[
-        bool, typer.Option("--json", help="Print the result as JSON.")
-    ] = False,
+    own: Annotated[bool, typer.Option("--own", help="Start a temporary shop for the run.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
 ) -> None:
     """Replay real purchases and returns through the shop and verify the totals."""
     plan = Plan(orders(read_rows(file, lines)))
@@ -55,12 +53,12 @@ def shop_year(
     raise typer.Exit(1 if outcome.differences else 0)
 
 
-async def _run_in_temporary_shop(plan: Plan, at_once: int) -> Outcome:
+async def _run_in_temporary_shop(plan: Plan, at_once: int) -> YearResult:
     async with OpenShop() as shop:
         return await _run(plan, shop.facts["shop"], shop.facts["vault"], at_once)
 
 
-async def _run(plan: Plan, address: str, vault: str, at_once: int) -> Outcome:
+async def _run(plan: Plan, address: str, vault: str, at_once: int) -> YearResult:
     async with grpc.aio.insecure_channel(vault) as channel:
         stub: Any = vault_pb2_grpc.VaultServiceStub(channel)
         card = vault_pb2.TokenizeRequest(
@@ -74,7 +72,7 @@ async def _run(plan: Plan, address: str, vault: str, at_once: int) -> Outcome:
             return await Year(channel, token).replay(plan, at_once, report)
 
 
-def as_facts(plan: Plan, outcome: Outcome) -> dict[str, Any]:
+def as_facts(plan: Plan, outcome: YearResult) -> dict[str, Any]:
     times = sorted(outcome.checkout_ms)
     p99 = times[min(len(times) - 1, len(times) * 99 // 100)] if times else 0.0
     return {
@@ -92,8 +90,8 @@ def as_facts(plan: Plan, outcome: Outcome) -> dict[str, Any]:
     }
 
 
-def _show(facts: dict[str, Any], outcome: Outcome) -> None:
-    out = console()
+def _show(facts: dict[str, Any], outcome: YearResult) -> None:
+    out = create_console()
     out.print(
         f"{facts['lines']:,} lines: {facts['purchases']:,} purchases and {facts['returns']:,} "
         f"returns of {facts['customers']:,} customers, {facts['products']:,} products"

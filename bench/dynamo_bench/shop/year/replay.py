@@ -42,7 +42,7 @@ class StepFailed(Exception):
     """The shop rejected or did not complete a step."""
 
 
-class Outcome(NamedTuple):
+class YearResult(NamedTuple):
     purchases: int
     returns: int
     seconds: float
@@ -67,7 +67,7 @@ class Year:
 
     async def replay(
         self, plan: Plan, at_once: int, report: Callable[[int], None] = lambda done: None
-    ) -> Outcome:
+    ) -> YearResult:
         """Replay `at_once` customers at a time, then verify. Raises AioRpcError."""
         waiting: dict[str, list[Purchase | Return]] = {}
         for step in plan.steps:
@@ -86,7 +86,9 @@ class Year:
         await self._for_each(busiest, serve, at_once)
         seconds = time.perf_counter() - began
         await self._verify_totals(plan, waiting, at_once)
-        return Outcome(done[Purchase], done[Return], seconds, self._checkout_ms, self._mismatches)
+        return YearResult(
+            done[Purchase], done[Return], seconds, self._checkout_ms, self._mismatches
+        )
 
     async def _for_each(
         self, customers: Iterable[str], act: Callable[[str], Awaitable[None]], at_once: int

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 import uvloop
 
-from dynamo_bench.harness.progress import steps
+from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.reports import terminal
-from dynamo_bench.tuning.pbs.report import cells_table, curves_table
+from dynamo_bench.tuning.pbs.report import curves_table, predictions_table
 
 if TYPE_CHECKING:
     from dynamo_bench.tuning.pbs.wars import Trials
@@ -54,9 +54,7 @@ def predict(
         int, typer.Option(min=1000, max=10_000_000, help="Monte Carlo trials.")
     ] = 500_000,
     seed: Annotated[int, typer.Option(min=0, help="Random seed.")] = 1,
-    as_json: Annotated[
-        bool, typer.Option("--json", help="Print the result as JSON.")
-    ] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
 ) -> None:
     """Predict staleness and latency for every R and W.
 
@@ -68,20 +66,20 @@ def predict(
     if verify:
         _verify({**parameters, "mean_ms": delay_ms, "seconds": seconds or VERIFY_S}, as_json)
         return
-    simulated = trials_of(fit, seeds, seconds, **parameters)
-    from dynamo_bench.tuning.pbs.wars import cells
+    simulated = simulate_trials(fit, seeds, seconds, **parameters)
+    from dynamo_bench.tuning.pbs.wars import predict_quorums
 
-    results = cells(simulated, k)
+    results = predict_quorums(simulated, k)
     if as_json:
         parameters |= {"fit": fit, "seeds": seeds, "k": k}
         typer.echo(
             json.dumps({"cells": [prediction.as_json() for prediction in results], **parameters})
         )
     else:
-        terminal.console().print(cells_table(results, k))
+        terminal.create_console().print(predictions_table(results, k))
 
 
-def trials_of(
+def simulate_trials(
     fit: str | None, seeds: str | None, seconds: float | None, n: int, trials: int, seed: int
 ) -> "Trials":
     """Simulate `fit` if given, otherwise the cluster at `seeds`."""
@@ -95,11 +93,11 @@ def trials_of(
 def _simulate_fit(fit: str, n: int, trials: int, seed: int) -> "Trials":
     import numpy as np
 
-    from dynamo_bench.tuning.pbs.fits import BadFit, fit_called
-    from dynamo_bench.tuning.pbs.wars import wars
+    from dynamo_bench.tuning.pbs.fits import BadFit, load_fit
+    from dynamo_bench.tuning.pbs.wars import simulate_wars
 
     try:
-        return wars(fit_called(fit), n, trials, np.random.default_rng(seed))
+        return simulate_wars(load_fit(fit), n, trials, np.random.default_rng(seed))
     except BadFit as error:
         raise typer.BadParameter(str(error), param_hint="--fit") from None
 
@@ -115,13 +113,13 @@ def _simulate_cluster(seeds: str, seconds: float, n: int, trials: int, seed: int
 
 
 def _verify(parameters: dict[str, Any], as_json: bool) -> None:
-    from dynamo_bench.tuning.pbs.verify import RMSE_MAX, Plan, verify
+    from dynamo_bench.tuning.pbs.verify import RMSE_MAX, VerifyPlan, verify
 
     if parameters["n"] < 2:
         raise typer.BadParameter("--verify needs at least 2 replicas", param_hint="--n")
-    results = uvloop.run(verify(Plan(**parameters), steps()))
+    results = uvloop.run(verify(VerifyPlan(**parameters), create_step_logger()))
     if as_json:
         typer.echo(json.dumps({"curves": [curve.as_json() for curve in results], **parameters}))
     else:
-        terminal.console().print(curves_table(results, RMSE_MAX))
+        terminal.create_console().print(curves_table(results, RMSE_MAX))
     raise typer.Exit(0 if all(curve.rmse < RMSE_MAX for curve in results) else 1)

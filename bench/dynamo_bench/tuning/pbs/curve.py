@@ -5,7 +5,7 @@ from math import sqrt
 from typing import Any, NamedTuple
 
 
-class Step(NamedTuple):
+class CurvePoint(NamedTuple):
     """The stale fraction of reads that started about `t_ms` after the acknowledgement."""
 
     t_ms: float
@@ -14,11 +14,11 @@ class Step(NamedTuple):
     """None if there is no prediction, as when a node is down."""
 
 
-class Curve(NamedTuple):
+class StalenessCurve(NamedTuple):
     r: int
     w: int
     reads: int
-    steps: Sequence[Step]
+    steps: Sequence[CurvePoint]
     behind: Sequence[float]
     """Fraction of reads by versions behind; a read that found nothing is behind by all."""
 
@@ -34,8 +34,8 @@ class Curve(NamedTuple):
         return {**self._asdict(), "steps": steps, "behind": behind, "rmse": _round(self.rmse)}
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> "Curve":
-        steps = [Step(**step) for step in document["steps"]]
+    def from_json(cls, document: Mapping[str, Any]) -> "StalenessCurve":
+        steps = [CurvePoint(**step) for step in document["steps"]]
         return cls(document["r"], document["w"], document["reads"], steps, document["behind"])
 
 

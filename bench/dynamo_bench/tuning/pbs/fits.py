@@ -67,20 +67,22 @@ class Fit(NamedTuple):
     remote_ms: float = 0.0
 
 
-def fit_called(name: str) -> Fit:
+def load_fit(name: str) -> Fit:
     """Load a published fit by name, or a file by path. Raises BadFit."""
     file = Path(__file__).with_name(f"{name}.yml") if name in PUBLISHED else Path(name)
     try:
         value = read_yaml(file)
     except OSError as error:
         known = ", ".join(PUBLISHED)
-        raise BadFit(f"{name} is not one of {known} or a readable file: {error.strerror}") from error
+        raise BadFit(
+            f"{name} is not one of {known} or a readable file: {error.strerror}"
+        ) from error
     except InputError as error:
         raise BadFit(str(error)) from error
-    return fit_of(value)
+    return parse_fit(value)
 
 
-def fit_of(value: object) -> Fit:
+def parse_fit(value: object) -> Fit:
     if not isinstance(value, dict) or "w" not in value:
         raise BadFit("expected a map with w and optionally a, r, s and remote_ms")
     if unknown := [str(name) for name in value if name not in (*LEGS, "remote_ms")]:
@@ -111,7 +113,9 @@ def _parse_component(path: str, value: object) -> Pareto | Exponential:
             return Pareto(*[_parse_number(path, each) for each in (share, least_ms, shape)])
         case {"share": share, "exponential": rate, **rest} if not rest:
             return Exponential(_parse_number(path, share), _parse_number(path, rate))
-    raise BadFit(f"{path}: expected a share with `pareto: [least_ms, shape]` or `exponential: rate`")
+    raise BadFit(
+        f"{path}: expected a share with `pareto: [least_ms, shape]` or `exponential: rate`"
+    )
 
 
 def _parse_number(path: str, value: Any, *, zero_allowed: bool = False) -> float:

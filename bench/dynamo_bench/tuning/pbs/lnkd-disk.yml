@@ -1,4 +1,4 @@
-# The same on spinning disks: only writes take longer.
+# LinkedIn's Voldemort on spinning disks: like lnkd-ssd, with slower writes.
 w:
   - {share: 0.38, pareto: [1.05, 1.51]}
   - {share: 0.62, exponential: 0.183}

@@ -7,9 +7,9 @@ from typing import TypeAlias
 
 from dynamo.types import PartitionId
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_bench.harness.http import page, parse_samples
+from dynamo_bench.harness.http import fetch_page, parse_samples
 from dynamo_bench.tuning.pbs.fits import Buckets, Samples
-from dynamo_bench.tuning.pbs.store import Store
+from dynamo_bench.tuning.pbs.store import ClusterModel
 from dynamo_client import connect
 
 LINK_BUCKET = "dynamo_link_journey_seconds_bucket"
@@ -20,7 +20,7 @@ Histograms: TypeAlias = dict[str, dict[float, float]]
 """Cumulative counts by upper bound in seconds, per peer; the key "" holds local write latency."""
 
 
-async def store_at(seeds: str, n: int, seconds: float) -> Store:
+async def store_at(seeds: str, n: int, seconds: float) -> ClusterModel:
     """Observe the cluster for `seconds`, or use totals since node start if 0.
 
     Raises CannotMeasure or DynamoError.
@@ -33,16 +33,18 @@ async def store_at(seeds: str, n: int, seconds: float) -> Store:
     if seconds:
         await asyncio.sleep(seconds)
         later = await _scrape_all(nodes)
-        pages = {name: since(pages[name], later[name]) for name in nodes}
+        pages = {name: subtract_histograms(pages[name], later[name]) for name in nodes}
     ring = ring.at(ring.epoch, max(n, ring.n_max))
     owners = [ring.preference_list(PartitionId(at), n) for at in range(ring.partitions)]
-    return store_of(pages, owners)
+    return build_cluster_model(pages, owners)
 
 
-def store_of(pages: Mapping[str, Histograms], owners: Sequence[Sequence[str]]) -> Store:
+def build_cluster_model(
+    pages: Mapping[str, Histograms], owners: Sequence[Sequence[str]]
+) -> ClusterModel:
     """Raises CannotMeasure if any histogram has too few samples."""
     number = {name: at for at, name in enumerate(pages)}
-    return Store(
+    return ClusterModel(
         [[number[name] for name in replicas] for replicas in owners],
         [
             [
@@ -57,7 +59,7 @@ def store_of(pages: Mapping[str, Histograms], owners: Sequence[Sequence[str]]) -
     )
 
 
-def histograms(text: str) -> Histograms:
+def parse_histograms(text: str) -> Histograms:
     parsed: Histograms = defaultdict(dict)
     for sample in parse_samples(text, lambda line: LINK_BUCKET in line or '"replica_put"' in line):
         labels = sample.labels
@@ -76,13 +78,13 @@ async def _scrape_all(nodes: Mapping[str, Mapping[str, object]]) -> dict[str, Hi
 async def _scrape(name: str, status: Mapping[str, object]) -> Histograms:
     host, _, _ = str(status["address"]).rpartition(":")
     port = status.get("metrics_port")
-    text = await page(host.strip("[]"), port, "/metrics") if isinstance(port, int) else None
+    text = await fetch_page(host.strip("[]"), port, "/metrics") if isinstance(port, int) else None
     if text is None:
         raise CannotMeasure(f"{name} does not serve metrics at {host}:{port}")
-    return histograms(text)
+    return parse_histograms(text)
 
 
-def since(before: Histograms, after: Histograms) -> Histograms:
+def subtract_histograms(before: Histograms, after: Histograms) -> Histograms:
     return {
         peer: {
             bound: count - before.get(peer, {}).get(bound, 0) for bound, count in buckets.items()

@@ -37,7 +37,7 @@ from dynamo.types import ItemKey, TableId
 from dynamo.wire import Message
 from dynamo.wire.link import KIND_GOODBYE
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_bench.tuning.pbs.conn import Line
+from dynamo_bench.tuning.pbs.connection import Line
 
 DEADLINE_MS = 5000
 UNANSWERED_MAX = 2000
@@ -45,11 +45,11 @@ UNANSWERED_MAX = 2000
 FAILED_SHARE = 0.001
 """A higher failure rate invalidates the measurement."""
 
-Seen: TypeAlias = dict[tuple[int, int], list[tuple[int, float, int]]]
+Observations: TypeAlias = dict[tuple[int, int], list[tuple[int, float, int]]]
 """By (R, W), per read: age bucket, actual age in ms, and versions behind."""
 
 
-class Schedule(NamedTuple):
+class ProbeSchedule(NamedTuple):
     writes_per_s: float
     """New items per second."""
     seconds: float
@@ -86,9 +86,9 @@ class PendingRead(NamedTuple):
     """Shared by all reads of a frame; filled in when the replica response arrives."""
 
 
-class Observer:
+class StalenessObserver:
     def __init__(
-        self, table: TableId, n: int, ring: Ring, schedule: Schedule, random: Random
+        self, table: TableId, n: int, ring: Ring, schedule: ProbeSchedule, random: Random
     ) -> None:
         self._table, self._n, self._ring = table, n, ring
         self._schedule, self._random = schedule, random
@@ -98,12 +98,12 @@ class Observer:
         self._reads: dict[int, PendingRead] = {}
         self._due: list[tuple[float, int, ProbeItem]] = []
         """A heap of (due time in ms, tie breaker, item)."""
-        self._observations: Seen = defaultdict(list)
+        self._observations: Observations = defaultdict(list)
         self._failure_count = 0
         self._first_failure: Message | None = None
         """The first failure or goodbye message."""
 
-    async def observe(self, addresses: Mapping[str, tuple[str, int]]) -> Seen:
+    async def observe(self, addresses: Mapping[str, tuple[str, int]]) -> Observations:
         """Run the schedule against nodes given as name -> (host, port). Raises OSError."""
         loop = asyncio.get_running_loop()
         try:
@@ -121,8 +121,8 @@ class Observer:
         lost = self._failure_count + len(self._puts) + len(self._reads)
         answered = sum(map(len, self._observations.values()))
         if lost > answered * FAILED_SHARE:
-            why = f": {self._first_failure}" if self._first_failure else ""
-            raise CannotMeasure(f"{lost} operations failed, {answered} did not{why}")
+            reason = f": {self._first_failure}" if self._first_failure else ""
+            raise CannotMeasure(f"{lost} operations failed, {answered} did not{reason}")
 
     async def _run(self, begin_s: float) -> None:
         schedule, loop, written = self._schedule, asyncio.get_running_loop(), 0

@@ -6,17 +6,17 @@ from typing import TYPE_CHECKING
 from rich.table import Table
 from rich.text import Text
 
-from dynamo_bench.reports.terminal import numbers
+from dynamo_bench.reports.terminal import numeric_columns
 
 if TYPE_CHECKING:  # keep numpy out of --help
-    from dynamo_bench.tuning.pbs.curve import Curve
-    from dynamo_bench.tuning.pbs.wars import Cell
+    from dynamo_bench.tuning.pbs.curve import StalenessCurve
+    from dynamo_bench.tuning.pbs.wars import Prediction
 
 
-def cells_table(predictions: "Sequence[Cell]", k: int) -> Table:
+def predictions_table(predictions: "Sequence[Prediction]", k: int) -> Table:
     table = Table(
-        *numbers("R", "W", "read p50", "p99.9 ms", "write p50", "p99.9 ms"),
-        *numbers("fresh at once", "99.9 % after ms", f"of last {k}"),
+        *numeric_columns("R", "W", "read p50", "p99.9 ms", "write p50", "p99.9 ms"),
+        *numeric_columns("fresh at once", "99.9 % after ms", f"of last {k}"),
     )
     for prediction in predictions:
         table.add_row(
@@ -33,8 +33,8 @@ def cells_table(predictions: "Sequence[Cell]", k: int) -> Table:
     return table
 
 
-def curves_table(curves: "Sequence[Curve]", rmse_max: float) -> Table:
-    table = Table(*numbers("R", "W", "t ms", "stale reads", "predicted", "error"))
+def curves_table(curves: "Sequence[StalenessCurve]", rmse_max: float) -> Table:
+    table = Table(*numeric_columns("R", "W", "t ms", "stale reads", "predicted", "error"))
     for curve in curves:
         for step in curve.steps:
             shares = [f"{step.observed:.2%}"]

@@ -12,53 +12,53 @@ from typing import NamedTuple
 import numpy as np
 
 from dynamo_bench.tuning.pbs.fits import Delays
-from dynamo_bench.tuning.pbs.wars import Array, Order, Trials, drawn, tried
+from dynamo_bench.tuning.pbs.wars import Array, Order, Trials, build_trials, sample_delays
 
 MEAN_SAMPLES = 1000
 """Samples used to estimate a link's mean delay."""
 
 
-class Store(NamedTuple):
+class ClusterModel(NamedTuple):
     """Placement and delays of a cluster; nodes are indexes."""
 
     owners: Sequence[Sequence[int]]
     """The N replicas of each partition."""
-    journeys: Sequence[Sequence[Delays]]
+    link_delays: Sequence[Sequence[Delays]]
     """One-way delays, indexed [sender][receiver]."""
-    storing: Sequence[Delays]
+    storage_delays: Sequence[Delays]
     """Per node, from a write's arrival until it can be acknowledged."""
 
 
-def store_trials(store: Store, trials: int, random: np.random.Generator) -> Trials:
+def store_trials(store: ClusterModel, trials: int, random: np.random.Generator) -> Trials:
     owners = np.array(store.owners)
     replicas = owners[random.integers(len(owners), size=trials)].T
-    n, nodes = len(replicas), len(store.journeys)
-    links = [delays for to in store.journeys for delays in to]
+    n, nodes = len(replicas), len(store.link_delays)
+    links = [delays for to in store.link_delays for delays in to]
 
     def sample_legs(coordinator: Order) -> tuple[Array, Array]:
         """Sample outbound and return delays; `coordinator` indexes the owners."""
         at = np.take_along_axis(replicas, coordinator[None], axis=0)
         others = np.arange(n)[:, None] != coordinator
-        outbound = drawn_by(links, at * nodes + replicas, random) * others
-        return outbound, drawn_by(links, replicas * nodes + at, random) * others
+        outbound = sample_indexed(links, at * nodes + replicas, random) * others
+        return outbound, sample_indexed(links, replicas * nodes + at, random) * others
 
     writer, reader = random.integers(n, size=(2, trials))
     w, a = sample_legs(writer)
     r, s = sample_legs(reader)
-    mean = np.array([np.mean(drawn(delays, (MEAN_SAMPLES,), random)) for delays in links])
+    mean = np.array([np.mean(sample_delays(delays, (MEAN_SAMPLES,), random)) for delays in links])
     round_trip = (mean.reshape(nodes, nodes) + mean.reshape(nodes, nodes).T).ravel()
     at = np.take_along_axis(replicas, reader[None], axis=0)
     distance = np.where(np.arange(n)[:, None] == reader, -1.0, round_trip[at * nodes + replicas])
-    stored = w + drawn_by(store.storing, replicas, random)
-    return tried(w, stored + a, r, r + s, np.argsort(distance, axis=0, kind="stable"))
+    stored = w + sample_indexed(store.storage_delays, replicas, random)
+    return build_trials(w, stored + a, r, r + s, np.argsort(distance, axis=0, kind="stable"))
 
 
-def drawn_by(kinds: Sequence[Delays], kind: Order, random: np.random.Generator) -> Array:
+def sample_indexed(kinds: Sequence[Delays], kind: Order, random: np.random.Generator) -> Array:
     """For each element of `kind`, sample the distribution that it indexes."""
     order = np.argsort(kind, axis=None, kind="stable")
     ends = np.cumsum(np.bincount(kind.ravel(), minlength=len(kinds)))
     samples = np.empty(kind.size)
     for delays, begin, end in zip(kinds, (0, *ends[:-1]), ends, strict=True):
         if begin < end:
-            samples[order[begin:end]] = drawn(delays, (end - begin,), random)
+            samples[order[begin:end]] = sample_delays(delays, (end - begin,), random)
     return samples.reshape(kind.shape)

@@ -18,12 +18,12 @@ import numpy as np
 from dynamo.config import Shaping
 from dynamo.types import TableId
 from dynamo_bench.chaos.network.shaped import shaped_cluster
-from dynamo_bench.chaos.schedule import named
-from dynamo_bench.harness.concurrency import both
-from dynamo_bench.tuning.pbs.curve import Curve, Step
+from dynamo_bench.chaos.schedule import node_names
+from dynamo_bench.harness.concurrency import run_both
+from dynamo_bench.tuning.pbs.curve import CurvePoint, StalenessCurve
 from dynamo_bench.tuning.pbs.measured import store_at
-from dynamo_bench.tuning.pbs.observer import Observer, Schedule, Seen
-from dynamo_bench.tuning.pbs.store import Store, store_trials
+from dynamo_bench.tuning.pbs.observer import Observations, ProbeSchedule, StalenessObserver
+from dynamo_bench.tuning.pbs.store import ClusterModel, store_trials
 from dynamo_bench.tuning.pbs.wars import Trials
 from dynamo_client import connect
 
@@ -44,7 +44,7 @@ TIMING = {
 }
 
 
-class Plan(NamedTuple):
+class VerifyPlan(NamedTuple):
     n: int
     """Nodes, and replicas of each item."""
     mean_ms: float
@@ -54,45 +54,45 @@ class Plan(NamedTuple):
     seed: int
 
     @property
-    def schedule(self) -> Schedule:
+    def schedule(self) -> ProbeSchedule:
         ages_ms = [SPAN * self.mean_ms * step / STEPS for step in range(STEPS + 1)]
         quorums = {w: range(1, self.n - w + 1) for w in range(1, self.n)}
-        return Schedule(WRITES_PER_S, self.seconds, ages_ms, quorums, QUORUMS_ONE_IN)
+        return ProbeSchedule(WRITES_PER_S, self.seconds, ages_ms, quorums, QUORUMS_ONE_IN)
 
 
-async def verify(plan: Plan, tell: Callable[[str], None]) -> list[Curve]:
+async def verify(plan: VerifyPlan, log: Callable[[str], None]) -> list[StalenessCurve]:
     """Start N nodes, measure, and compare. Raises CannotMeasure."""
     directory = Path(tempfile.mkdtemp(prefix="dynamo-bench-"))
     try:
         async with AsyncExitStack() as stack:
-            observations, cluster_model = await _measure(stack, directory, plan, tell)
+            observations, cluster_model = await _measure(stack, directory, plan, log)
     finally:
         await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
     model = store_trials(cluster_model, plan.trials, np.random.default_rng(plan.seed))
-    return curves(observations, model)
+    return build_curves(observations, model)
 
 
 async def _measure(
-    stack: AsyncExitStack, directory: Path, plan: Plan, tell: Callable[[str], None]
-) -> tuple[Seen, Store]:
-    tell(f"starting {plan.n} nodes")
+    stack: AsyncExitStack, directory: Path, plan: VerifyPlan, log: Callable[[str], None]
+) -> tuple[Observations, ClusterModel]:
+    log(f"starting {plan.n} nodes")
     table = {"id": 1, "n": plan.n, "r": 1, "w": 1, "conflict_rule": "siblings", "sloppy": False}
-    shapings = dict.fromkeys(named(plan.n), Shaping(scatter_ms=plan.mean_ms))
+    shapings = dict.fromkeys(node_names(plan.n), Shaping(scatter_ms=plan.mean_ms))
     shaped = await stack.enter_async_context(
         shaped_cluster(directory, shapings, {"probe": table}, "memory", TIMING)
     )
     async with connect(shaped.seeds) as database:
         ring = database.ring()
-    tell(f"writing and reading for {plan.seconds:.0f} s")
-    observer = Observer(TableId(1), plan.n, ring, plan.schedule, Random(plan.seed))
-    observations, cluster_model = await both(
+    log(f"writing and reading for {plan.seconds:.0f} s")
+    observer = StalenessObserver(TableId(1), plan.n, ring, plan.schedule, Random(plan.seed))
+    observations, cluster_model = await run_both(
         observer.observe(shaped.listeners), store_at(shaped.seeds, plan.n, plan.seconds)
     )
     observer.check()
     return observations, cluster_model
 
 
-def curves(observations: Seen, model: Trials | None) -> list[Curve]:
+def build_curves(observations: Observations, model: Trials | None) -> list[StalenessCurve]:
     """Aggregate reads by age bucket, with the model's prediction for the same ages."""
     results = []
     for (r, w), reads in sorted(observations.items()):
@@ -101,9 +101,9 @@ def curves(observations: Seen, model: Trials | None) -> list[Curve]:
         if model is not None:
             shares.append(model.stale_shares(r, w, ages))
         steps = [
-            Step(*[float(each[buckets == step].mean()) for each in shares])
+            CurvePoint(*[float(each[buckets == step].mean()) for each in shares])
             for step in np.unique(buckets)
         ]
         versions = np.bincount(behind) / len(reads)
-        results.append(Curve(r, w, len(reads), steps, versions.tolist()))
+        results.append(StalenessCurve(r, w, len(reads), steps, versions.tolist()))
     return results

@@ -1,5 +1,5 @@
-# A copy in each of N data centres, 75 ms apart. Every write and every read begins in a data centre
-# drawn for it, whose copy has the delays of LNKD-DISK; to and from the others it is farther.
+# One replica in each of N data centres, 75 ms apart. Each operation starts in a random one,
+# whose replica has the delays of lnkd-disk.
 w:
   - {share: 0.38, pareto: [1.05, 1.51]}
   - {share: 0.62, exponential: 0.183}

@@ -50,7 +50,7 @@ class Trials(NamedTuple):
         return shares
 
 
-class Cell(NamedTuple):
+class Prediction(NamedTuple):
     r: int
     w: int
     read_p50_ms: float
@@ -68,19 +68,19 @@ class Cell(NamedTuple):
         return {name: round(value, 5) for name, value in self._asdict().items()}
 
 
-def wars(fit: Fit, n: int, trials: int, random: np.random.Generator) -> Trials:
+def simulate_wars(fit: Fit, n: int, trials: int, random: np.random.Generator) -> Trials:
     """Simulate the published model: identical replicas, all of them contacted."""
     shape = (n, trials)
-    w, a, r, s = [drawn(delays, shape, random) for delays in fit[:4]]
+    w, a, r, s = [sample_delays(delays, shape, random) for delays in fit[:4]]
     if fit.remote_ms:
         for outbound, back in ((w, a), (r, s)):
             extra_ms = fit.remote_ms * (random.integers(n, size=trials) != np.arange(n)[:, None])
             outbound += extra_ms
             back += extra_ms
-    return tried(w, w + a, r, r + s, np.argsort(r + s, axis=0))
+    return build_trials(w, w + a, r, r + s, np.argsort(r + s, axis=0))
 
 
-def tried(
+def build_trials(
     arrived: Array, acknowledged: Array, read_arrived: Array, answered: Array, order: Order
 ) -> Trials:
     """Build trials from per-replica event times, relative to each operation's start.
@@ -96,17 +96,19 @@ def tried(
     )
 
 
-def cells(trials: Trials, k: int) -> list[Cell]:
+def predict_quorums(trials: Trials, k: int) -> list[Prediction]:
     n = len(trials.committed)
     reads, writes = _quantiles(trials.answered), _quantiles(trials.committed)
-    predictions: list[Cell] = []
+    predictions: list[Prediction] = []
     for r in range(1, n + 1):
         for w in range(1, n + 1):
             hidden = trials.hidden_ms(r, w)
             at_0 = float(np.mean(hidden <= 0))
             visible_ms = max(0.0, float(np.quantile(hidden, TAIL_QUANTILE)))
             within = 1 - p_all_missed(n, r, w, k)
-            predictions.append(Cell(r, w, *reads[r - 1], *writes[w - 1], at_0, visible_ms, within))
+            predictions.append(
+                Prediction(r, w, *reads[r - 1], *writes[w - 1], at_0, visible_ms, within)
+            )
     return predictions
 
 
@@ -123,7 +125,7 @@ def p_all_missed(n: int, r: int, w: int, k: int) -> float:
     return (comb(n - w, r) / comb(n, r)) ** k
 
 
-def drawn(delays: Delays, shape: tuple[int, ...], random: np.random.Generator) -> Array:
+def sample_delays(delays: Delays, shape: tuple[int, ...], random: np.random.Generator) -> Array:
     if isinstance(delays, Samples):
         return random.choice(np.array(delays.ms), shape)
     if isinstance(delays, Buckets):

@@ -9,22 +9,22 @@ import typer
 import uvloop
 
 from dynamo.config import Durability
-from dynamo_bench.cli.options import COPIES, chosen
+from dynamo_bench.cli.options import REPLICA_COUNTS, parse_choices
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_bench.harness.measure import Progress, ticking
-from dynamo_bench.harness.progress import progress_bar, steps
-from dynamo_bench.harness.result import Cell, load_cells
+from dynamo_bench.harness.measure import Progress, report_elapsed
+from dynamo_bench.harness.progress import create_step_logger, progress_bar
+from dynamo_bench.harness.result import BenchResult, load_results
 from dynamo_bench.reports import terminal
-from dynamo_bench.tuning.sweep.grid import Point, cell_s, grid
-from dynamo_bench.tuning.sweep.network_faults import DELAYS, FAULTS, BadDelays, matrix_called
-from dynamo_bench.tuning.sweep.report import cell_tables
+from dynamo_bench.tuning.sweep.grid import SweepPoint, build_grid, estimate_point_s
+from dynamo_bench.tuning.sweep.network_faults import DELAYS, FAULTS, BadDelays, load_matrix
+from dynamo_bench.tuning.sweep.report import result_tables
 from dynamo_bench.workloads import Workload
 from dynamo_bench.workloads.command import File
-from dynamo_bench.workloads.driver import Plan
+from dynamo_bench.workloads.driver import LoadPlan
 from dynamo_client import DynamoError
 
 if TYPE_CHECKING:  # keep numpy out of --help
-    from dynamo_bench.tuning.sweep.measuring import Wanted
+    from dynamo_bench.tuning.sweep.measuring import SweepOptions
 
 QUICK_S = 3.0
 FAILED_IN_A_ROW_MAX = 3
@@ -47,9 +47,7 @@ Quick = Annotated[
     bool,
     typer.Option("--quick", help=f"No faults, no delays, {QUICK_S:.0f} s per case: 2 minutes."),
 ]
-Directory = Annotated[
-    Path | None, typer.Option("--dir", help="Directory for temporary data.")
-]
+Directory = Annotated[Path | None, typer.Option("--dir", help="Directory for temporary data.")]
 
 
 def sweep(
@@ -62,7 +60,7 @@ def sweep(
     nodes: Nodes = None,
     rate: Annotated[float, typer.Option(min=1, help="Operations per second.")] = 300,
     keys: Annotated[int, typer.Option(min=64, help="Items per cluster.")] = 1000,
-    seconds: Annotated[float, typer.Option(min=0.5, help="Seconds measured per case.")] = 6,
+    seconds: Annotated[float, typer.Option(min=0.5, help="Seconds measure_point per case.")] = 6,
     minutes: Minutes = 28,
     strict: Strict = False,
     durability: Annotated[Durability, typer.Option(help="Node durability.")] = "fsync",
@@ -73,7 +71,7 @@ def sweep(
 
     Each case runs on a fresh cluster; existing results are kept. Exit status 1: cases remain.
     """
-    from dynamo_bench.tuning.sweep.measuring import Wanted
+    from dynamo_bench.tuning.sweep.measuring import SweepOptions
 
     if quick:
         faults, delays, seconds = FAULTS[0], next(iter(DELAYS)), min(seconds, QUICK_S)
@@ -83,30 +81,35 @@ def sweep(
     if nodes < copies:
         raise typer.BadParameter(f"{nodes} nodes cannot hold {copies} copies", param_hint="--nodes")
     trace_path = str(file.absolute()) if file else None
-    load = Plan("ycsb-a", keys=keys, file=trace_path, rate=rate, seconds=seconds)
-    options = Wanted(nodes, load, not strict, durability, directory)
+    load = LoadPlan("ycsb-a", keys=keys, file=trace_path, rate=rate, seconds=seconds)
+    options = SweepOptions(nodes, load, not strict, durability, directory)
     to.mkdir(parents=True, exist_ok=True)
     remaining = measure_all(points, options, to, minutes)
-    terminal.console().print(*cell_tables(load_cells(to)))
+    terminal.create_console().print(*result_tables(load_results(to)))
     if remaining:
-        terminal.console().print(f"{remaining} cases remain; run the command again to resume")
+        terminal.create_console().print(
+            f"{remaining} cases remain; run the command again to resume"
+        )
     raise typer.Exit(1 if remaining else 0)
 
 
-def measure_all(points: Sequence[Point], options: "Wanted", to: Path, minutes: float) -> int:
+def measure_all(
+    points: Sequence[SweepPoint], options: "SweepOptions", to: Path, minutes: float
+) -> int:
     """Measure the missing points; return how many failed or did not fit in the time.
 
     Raises CannotMeasure if existing results used different options.
     """
-    from dynamo_bench.tuning.sweep.measuring import measured
+    from dynamo_bench.tuning.sweep.measuring import measure_point
 
     missing = [point for point in points if not _has_result(to / f"{point.name}.json", options)]
-    tell, deadline = steps(), time.monotonic() + 60 * minutes
-    tell(f"{len(missing)} cases, {len(missing) * cell_s(options.load.seconds) / 60:.0f} minutes")
+    log, deadline = create_step_logger(), time.monotonic() + 60 * minutes
+    estimate_s = len(missing) * estimate_point_s(options.load.seconds)
+    log(f"{len(missing)} cases, {estimate_s / 60:.0f} minutes")
 
-    async def measure_one(point: Point, progress: Progress | None) -> Cell:
-        async with ticking(progress, cell_s(options.load.seconds)):
-            return await measured(point, options)
+    async def measure_one(point: SweepPoint, progress: Progress | None) -> BenchResult:
+        async with report_elapsed(progress, estimate_point_s(options.load.seconds)):
+            return await measure_point(point, options)
 
     remaining, failed = len(missing), 0
     for number, point in enumerate(missing, 1):
@@ -114,22 +117,22 @@ def measure_all(points: Sequence[Point], options: "Wanted", to: Path, minutes: f
             break
         try:
             with progress_bar(f"{point.name} ({number} of {len(missing)})") as progress:
-                cell = uvloop.run(measure_one(point, progress))
+                result = uvloop.run(measure_one(point, progress))
         except (CannotMeasure, DynamoError) as error:
             typer.echo(f"{point.name} could not be measured: {error}", err=True)
             failed += 1
             continue
-        cell.save(to / f"{point.name}.json")
-        tell(f"{point.name}: {cell.total.ops_per_s:,.0f}/s, {cell.failed_share:.1%} failed")
+        result.save(to / f"{point.name}.json")
+        log(f"{point.name}: {result.total.ops_per_s:,.0f}/s, {result.failed_share:.1%} failed")
         remaining, failed = remaining - 1, 0
     return remaining
 
 
-def _has_result(file: Path, options: "Wanted") -> bool:
+def _has_result(file: Path, options: "SweepOptions") -> bool:
     if not file.exists():
         return False
-    cell, load = Cell.load(file), options.load
-    before = (*cell.setup[4:6], cell.setup.nodes, cell.traffic.rate, cell.traffic.processes)
+    result, load = BenchResult.load(file), options.load
+    before = (*result.setup[4:6], result.setup.nodes, result.traffic.rate, result.traffic.processes)
     matches = before == (
         options.sloppy,
         options.durability,
@@ -137,21 +140,21 @@ def _has_result(file: Path, options: "Wanted") -> bool:
         load.rate,
         load.processes,
     )
-    if not matches or (cell.traffic.duration_s, cell.traffic.file) != (load.seconds, load.file):
+    if not matches or (result.traffic.duration_s, result.traffic.file) != (load.seconds, load.file):
         raise CannotMeasure(f"{file} was measured with other options; use another directory")
     return True
 
 
-def _parse_grid(n: str, workloads: str, faults: str, delays: str) -> list[Point]:
+def _parse_grid(n: str, workloads: str, faults: str, delays: str) -> list[SweepPoint]:
     try:
         for name in delays.split(","):
-            matrix_called(name)
+            load_matrix(name)
     except BadDelays as error:
         raise typer.BadParameter(str(error), param_hint="--delays") from None
     supported = [name for name in get_args(Workload) if name != "replay"]
-    return grid(
-        chosen(workloads, supported, "--workloads"),
-        chosen(n, COPIES, "--n"),
-        chosen(faults, FAULTS, "--faults"),
+    return build_grid(
+        parse_choices(workloads, supported, "--workloads"),
+        parse_choices(n, REPLICA_COUNTS, "--n"),
+        parse_choices(faults, FAULTS, "--faults"),
         delays.split(","),
     )

@@ -21,7 +21,7 @@ VERSIONS = 3
 """Writes per probed item: the most versions that a read can be seen to lag."""
 
 
-class Point(NamedTuple):
+class SweepPoint(NamedTuple):
     workload: Workload
     n: int
     r: int
@@ -32,16 +32,16 @@ class Point(NamedTuple):
 
     @property
     def name(self) -> str:
-        weather = f"{self.fault}-{Path(self.delays).stem}"
-        return f"{self.workload}-n{self.n}r{self.r}w{self.w}-{weather}"
+        conditions = f"{self.fault}-{Path(self.delays).stem}"
+        return f"{self.workload}-n{self.n}r{self.r}w{self.w}-{conditions}"
 
 
-def grid(
+def build_grid(
     workloads: Sequence[Workload], ns: Sequence[int], faults: Sequence[Fault], delays: Sequence[str]
-) -> list[Point]:
+) -> list[SweepPoint]:
     """Vary R and W fastest, so that an interrupted sweep has complete conditions."""
     return [
-        Point(workload, n, r, w, fault, matrix)
+        SweepPoint(workload, n, r, w, fault, matrix)
         for matrix in delays
         for fault in faults
         for workload in workloads
@@ -51,5 +51,5 @@ def grid(
     ]
 
 
-def cell_s(seconds: float) -> float:
+def estimate_point_s(seconds: float) -> float:
     return START_S + WARM_UP_S + seconds + CAPACITY_S

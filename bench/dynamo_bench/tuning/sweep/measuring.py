@@ -11,19 +11,24 @@ import numpy as np
 
 from dynamo.config import Durability
 from dynamo.types import TableId
-from dynamo_bench.chaos.network.shaped import Shaped, shaped_cluster
-from dynamo_bench.chaos.schedule import named
+from dynamo_bench.chaos.network.shaped import ShapedCluster, shaped_cluster
+from dynamo_bench.chaos.schedule import node_names
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_bench.harness.concurrency import both
-from dynamo_bench.harness.result import Cell, Setup
+from dynamo_bench.harness.concurrency import run_both
+from dynamo_bench.harness.result import BenchResult, ClusterSetup
 from dynamo_bench.tuning.pbs.measured import store_at
-from dynamo_bench.tuning.pbs.observer import Observer, Schedule, Seen
-from dynamo_bench.tuning.pbs.store import Store, store_trials
-from dynamo_bench.tuning.pbs.verify import curves
-from dynamo_bench.tuning.sweep.grid import RUNG_S, RUNG_WARM_UP_S, VERSIONS, WARM_UP_S, Point
-from dynamo_bench.tuning.sweep.network_faults import hurt_by, matrix_called, shapings, strike
-from dynamo_bench.workloads.driver import Driver, Plan
-from dynamo_bench.workloads.ladder import climbed
+from dynamo_bench.tuning.pbs.observer import Observations, ProbeSchedule, StalenessObserver
+from dynamo_bench.tuning.pbs.store import ClusterModel, store_trials
+from dynamo_bench.tuning.pbs.verify import build_curves
+from dynamo_bench.tuning.sweep.grid import RUNG_S, RUNG_WARM_UP_S, VERSIONS, WARM_UP_S, SweepPoint
+from dynamo_bench.tuning.sweep.network_faults import (
+    build_shapings,
+    inject_fault,
+    load_matrix,
+    unreachable_nodes,
+)
+from dynamo_bench.workloads.driver import LoadDriver, LoadPlan
+from dynamo_bench.workloads.ladder import search_capacity
 from dynamo_client import connect
 
 TABLE = "load"
@@ -40,40 +45,43 @@ FAR_MS = 5.0
 """Larger delays select the `wan` timing preset."""
 
 
-class Wanted(NamedTuple):
+class SweepOptions(NamedTuple):
     """Settings shared by all points."""
 
     nodes: int
-    load: Plan
+    load: LoadPlan
     """Each point overrides the workload."""
     sloppy: bool
     durability: Durability
     directory: Path | None
 
 
-async def measured(point: Point, options: Wanted) -> Cell:
+async def measure_point(point: SweepPoint, options: SweepOptions) -> BenchResult:
     """Raises CannotMeasure, BadDelays, DynamoError, OSError."""
-    matrix = matrix_called(point.delays)
-    is_far = max(map(max, matrix)) > FAR_MS
-    timing = "wan" if is_far else "local"
+    matrix = load_matrix(point.delays)
+    is_wan = max(map(max, matrix)) > FAR_MS
+    timing = "wan" if is_wan else "local"
     load = options.load._replace(workload=point.workload, table=TABLE, warm_up_s=WARM_UP_S)
     table = {"id": 1, "n": point.n, "r": point.r, "w": point.w, "sloppy": options.sloppy}
-    nodes, cut = shapings(named(options.nodes), point.fault, matrix), point.fault == "zone-cut"
+    nodes, cut = (
+        build_shapings(node_names(options.nodes), point.fault, matrix),
+        point.fault == "zone-cut",
+    )
     with TemporaryDirectory(prefix="dynamo-bench-", dir=options.directory) as scratch:
         directory = Path(scratch)
         async with (
             shaped_cluster(
-                directory, nodes, {TABLE: table}, options.durability, timing, can_be_cut=cut
+                directory, nodes, {TABLE: table}, options.durability, timing, use_proxy=cut
             ) as shaped,
-            Driver(shaped.seeds, load, directory) as driver,
+            LoadDriver(shaped.seeds, load, directory) as driver,
         ):
             await driver.fill(FILL_IN_FLIGHT)
             async with connect(shaped.seeds) as database:
                 ring = database.ring()
             schedule = _schedule(point, load.seconds)
-            observer = Observer(TableId(1), point.n, ring, schedule, Random(load.seed))
-            await strike(shaped, point.fault)
-            setup = Setup(
+            observer = StalenessObserver(TableId(1), point.n, ring, schedule, Random(load.seed))
+            await inject_fault(shaped, point.fault)
+            setup = ClusterSetup(
                 nodes=options.nodes,
                 n=point.n,
                 r=point.r,
@@ -83,40 +91,42 @@ async def measured(point: Point, options: Wanted) -> Cell:
                 fault=point.fault,
                 delays=Path(point.delays).stem,
             )
-            cell, (observations, cluster_model) = await both(
+            result, (observations, cluster_model) = await run_both(
                 driver.measure(setup), _observe(shaped, observer, point, schedule)
             )
             # Simulate afterwards: the CPU time would distort the measured p99.
             model = cluster_model and store_trials(cluster_model, TRIALS, np.random.default_rng(1))
-            curve = next(iter(curves(observations, model)), None)
-            ladder = await climbed(partial(driver.rung, RUNG_WARM_UP_S, RUNG_S), is_far=is_far)
-            peak = max(rung.ops_per_s for rung in ladder)
-            return cell._replace(curve=curve, capacity_per_s=peak, ladder=ladder)
+            curve = next(iter(build_curves(observations, model)), None)
+            ladder = await search_capacity(
+                partial(driver.load_step, RUNG_WARM_UP_S, RUNG_S), is_wan=is_wan
+            )
+            peak = max(load_step.ops_per_s for load_step in ladder)
+            return result._replace(curve=curve, capacity_per_s=peak, ladder=ladder)
 
 
-def _schedule(point: Point, seconds: float) -> Schedule:
+def _schedule(point: SweepPoint, seconds: float) -> ProbeSchedule:
     one_in = 1 if point.r + point.w <= point.n else OVERLAP_SAMPLE_EVERY
     quorums = {point.w: (point.r,)}
-    return Schedule(PROBES_PER_S, seconds, AGES_MS, quorums, one_in, VERSIONS, TICK_S)
+    return ProbeSchedule(PROBES_PER_S, seconds, AGES_MS, quorums, one_in, VERSIONS, TICK_S)
 
 
 async def _observe(
-    shaped: Shaped, observer: Observer, point: Point, schedule: Schedule
-) -> tuple[Seen, Store | None]:
-    unreachable = hurt_by(point.fault, shaped.nodes.names)
+    shaped: ShapedCluster, observer: StalenessObserver, point: SweepPoint, schedule: ProbeSchedule
+) -> tuple[Observations, ClusterModel | None]:
+    unreachable = unreachable_nodes(point.fault, shaped.nodes.names)
     listeners = {
         name: address for name, address in shaped.listeners.items() if name not in unreachable
     }
     await asyncio.sleep(WARM_UP_S)
-    return await both(
+    return await run_both(
         observer.observe(listeners),
         _model_cluster(shaped, point, schedule.seconds, bool(unreachable)),
     )
 
 
 async def _model_cluster(
-    shaped: Shaped, point: Point, seconds: float, has_outage: bool
-) -> Store | None:
+    shaped: ShapedCluster, point: SweepPoint, seconds: float, has_outage: bool
+) -> ClusterModel | None:
     """Return None if nodes are unreachable (not modelled) or have too few samples."""
     if has_outage:
         return None

@@ -17,10 +17,10 @@ from dynamo.config import Shaping
 from dynamo.inputs.yaml_files import read_yaml
 from dynamo_bench.chaos.faults import SLOW_DELAY_S
 from dynamo_bench.chaos.network.conditions import CLIENTS
-from dynamo_bench.chaos.network.shaped import Shaped
+from dynamo_bench.chaos.network.shaped import ShapedCluster
 from dynamo_bench.chaos.schedule import ZONES, zone_of
 from dynamo_bench.harness.result import Fault
-from dynamo_bench.tuning.pbs.line import HELLO
+from dynamo_bench.tuning.pbs.connection import HELLO
 
 FAULTS: tuple[Fault, ...] = get_args(Fault)
 LOST_SHARE = 0.001
@@ -39,7 +39,7 @@ class BadDelays(ValueError):
     """A delay matrix is unreadable or invalid."""
 
 
-def matrix_called(name: str) -> Matrix:
+def load_matrix(name: str) -> Matrix:
     """Return a built-in matrix, or read one from a YAML file. Raises BadDelays."""
     if name in DELAYS:
         return DELAYS[name]
@@ -56,7 +56,7 @@ def matrix_called(name: str) -> Matrix:
     return matrix
 
 
-def hurt_by(fault: Fault, names: Sequence[str]) -> list[str]:
+def unreachable_nodes(fault: Fault, names: Sequence[str]) -> list[str]:
     if fault == "node-down":
         return [names[-1]]
     if fault == "zone-cut":
@@ -64,7 +64,7 @@ def hurt_by(fault: Fault, names: Sequence[str]) -> list[str]:
     return []
 
 
-def shapings(names: Sequence[str], fault: Fault, matrix: Matrix) -> dict[str, Shaping]:
+def build_shapings(names: Sequence[str], fault: Fault, matrix: Matrix) -> dict[str, Shaping]:
     """Return each node's shaping. The staleness observer is never delayed."""
     zones = {name: int(zone_of(name)[1:]) - 1 for name in names} | {CLIENTS: 0}
 
@@ -82,14 +82,14 @@ def shapings(names: Sequence[str], fault: Fault, matrix: Matrix) -> dict[str, Sh
     }
 
 
-async def strike(shaped: Shaped, fault: Fault) -> None:
-    weather, names = shaped.weather, shaped.nodes.names
-    victims = hurt_by(fault, names)
+async def inject_fault(shaped: ShapedCluster, fault: Fault) -> None:
+    conditions, names = shaped.conditions, shaped.nodes.names
+    victims = unreachable_nodes(fault, names)
     if fault == "node-down":
         await shaped.nodes.by_name[victims[0]].kill()
     elif fault == "zone-cut":
-        assert weather is not None, "zone-cut needs can_be_cut=True"
+        assert conditions is not None, "zone-cut needs use_proxy=True"
         others = [name for name in (*names, CLIENTS) if name not in victims]
-        for link in (link for name in victims for link in weather.between(name, others)):
+        for link in (link for name in victims for link in conditions.between(name, others)):
             link.held = True
-        weather.changed()
+        conditions.changed()

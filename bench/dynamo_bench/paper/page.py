@@ -4,8 +4,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from dynamo.inputs.json_files import read_json
-from dynamo_bench.harness.result import BadCell
-from dynamo_bench.paper.document import Found
+from dynamo_bench.harness.result import BadResultFile
+from dynamo_bench.paper.document import Experiment
 
 HEAD = """# The Dynamo paper's experiments, on this store
 
@@ -16,18 +16,18 @@ processor: compare the lines of a table with each other, not with the paper's mi
 """
 
 
-def found_in(directory: Path, names: Iterable[str]) -> list[Found]:
+def load_experiments(directory: Path, names: Iterable[str]) -> list[Experiment]:
     """Load the named experiments that exist. Raises BadResultFile or OSError."""
     experiments = []
     for name in names:
         file = directory / f"{name}.json"
         if file.exists():
             try:
-                experiments.append(Found.from_json(read_json(file)))
+                experiments.append(Experiment.from_json(read_json(file)))
             except (KeyError, TypeError, ValueError) as error:
-                raise BadCell(f"{file} is not an experiment result: {error}") from error
+                raise BadResultFile(f"{file} is not an experiment result: {error}") from error
     return experiments
 
 
-def page(experiments: Iterable[Found]) -> str:
+def render_page(experiments: Iterable[Experiment]) -> str:
     return "\n".join([HEAD, *(each.as_markdown() for each in experiments)])

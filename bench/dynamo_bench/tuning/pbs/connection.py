@@ -9,7 +9,7 @@ from dynamo.wire import FrameDecoder, FrameEncoder, Hello, HelloDecoder, Message
 HELLO = Hello("client", "dynamo-bench", b"")
 
 
-class Line(asyncio.Protocol):
+class TimestampedConnection(asyncio.Protocol):
     """Calls `received(message, sent_ms)` for each message."""
 
     def __init__(self, received: Callable[[Message, float], None]) -> None:

@@ -22,15 +22,15 @@ HOST = "127.0.0.1"
 TIMEOUT_S = 5.0
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 10.0
-LOOK_S = 0.05
+POLL_S = 0.05
 INSTALL_HINT = "pip install 'dynamo-kv[peers]'"
 
 
-class Absent(Exception):
+class StoreUnavailable(Exception):
     """A server or client library is missing; the message says how to provide it."""
 
 
-class Peer(NamedTuple):
+class StoreAdapter(NamedTuple):
     """An open store and a description of its guarantees."""
 
     name: str
@@ -49,7 +49,7 @@ class Peer(NamedTuple):
         return {"writes": self.writes, "reads": self.reads, "chosen": self.chosen}
 
 
-class Wanted(NamedTuple):
+class AdapterOptions(NamedTuple):
     directory: Path
     in_flight: int
     """Also the pool size, for clients without pipelining."""
@@ -59,17 +59,19 @@ class Wanted(NamedTuple):
     """Endpoint URL."""
 
 
-def client(module: str) -> Any:
+def import_client(module: str) -> Any:
     try:
         return import_module(module)
     except ImportError as error:
-        raise Absent(f"the client {module.partition('.')[0]} is missing: {INSTALL_HINT}") from error
+        raise StoreUnavailable(
+            f"the client {module.partition('.')[0]} is missing: {INSTALL_HINT}"
+        ) from error
 
 
-def program(name: str, package: str) -> str:
+def find_program(name: str, package: str) -> str:
     path = shutil.which(name)
     if path is None:
-        raise Absent(f"{name} is missing: apt-get install {package}")
+        raise StoreUnavailable(f"{name} is missing: apt-get install {package}")
     return path
 
 
@@ -82,7 +84,7 @@ def free_ports(count: int) -> list[int]:
             listener.close()
 
 
-async def serving(stack: AsyncExitStack, log: Path, command: Sequence[str]) -> None:
+async def start_server(stack: AsyncExitStack, log: Path, command: Sequence[str]) -> None:
     """Run a server until the stack closes."""
     with log.open("ab") as output:
         process = await asyncio.create_subprocess_exec(*command, stdout=output, stderr=output)
@@ -99,7 +101,7 @@ async def serving(stack: AsyncExitStack, log: Path, command: Sequence[str]) -> N
     stack.push_async_callback(stop)
 
 
-async def until(probe: Callable[[], Awaitable[object]], name: str) -> None:
+async def wait_ready(probe: Callable[[], Awaitable[object]], name: str) -> None:
     """Retry `probe` until it succeeds. Raises CannotMeasure on timeout."""
     loop, error = asyncio.get_running_loop(), None
     deadline = loop.time() + START_TIMEOUT_S
@@ -109,5 +111,5 @@ async def until(probe: Callable[[], Awaitable[object]], name: str) -> None:
             return
         except Exception as each:  # each client library has its own error types
             error = each
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     raise CannotMeasure(f"{name} is not ready after {START_TIMEOUT_S:.0f} s: {error!r}")
