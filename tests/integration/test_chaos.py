@@ -1,5 +1,4 @@
-"""A short chaos on real processes: faults under load, and every promise checked afterwards; and a
-cluster that loses acknowledged writes, to see that chaos finds out."""
+"""Short chaos runs on real processes, including broken clusters that the checks must catch."""
 
 import asyncio
 import json
@@ -14,33 +13,38 @@ from cluster_process import pause
 from typer.testing import CliRunner
 
 from dynamo_bench.chaos import run
-from dynamo_bench.chaos.checks.health import Look, look
-from dynamo_bench.chaos.nodes import Daemon, Nodes
+from dynamo_bench.chaos.checks.health import RepairCounters, sample_counters
+from dynamo_bench.chaos.nodes import Daemon, NodeGroup
 from dynamo_bench.cli.commands import app
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
 COMMON = ("--network", "proxy", "--keys", "60", "--rate", "250")
-PATIENCE_S = 240.0
+TIMEOUT_S = 240.0
 MISSED = 10
-"""Records that must be mended after a node was away: five times 0.1 % of the operations. Of its 60
-keys the load writes up to half anew before they are compared."""
-SPEED = "p99 is back"
-"""A claim that a busy machine may break without any fault of the cluster."""
+"""Repairs to wait for: five times the 0.1 % limit. The load overwrites up to half of the 60 keys
+before anti-entropy compares them."""
+LATENCY_CLAIM = "p99 is back"
+"""This check can fail on a busy machine even if the cluster is correct."""
 
 
 async def chaos(directory: Path, *options: str) -> tuple[int | None, dict[str, Any], str]:
-    """(exit status, the JSON, standard error) of `dynamo-bench chaos`."""
+    """Return the exit status, JSON output and stderr."""
     process = await asyncio.create_subprocess_exec(
         str(Path(sys.executable).with_name("dynamo-bench")),
-        *("chaos", "--json", "--dir", str(directory), *COMMON, *options),
+        "chaos",
+        "--json",
+        "--dir",
+        str(directory),
+        *COMMON,
+        *options,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
         env=ENVIRONMENT,
     )
     try:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             out, err = await process.communicate()
     finally:
         if process.returncode is None:
@@ -49,62 +53,63 @@ async def chaos(directory: Path, *options: str) -> tuple[int | None, dict[str, A
     return process.returncode, json.loads(out or b"{}"), err.decode()
 
 
-def broken(told: dict[str, Any]) -> list[str]:
-    """The claims that do not hold."""
-    return [verdict["claim"] for verdict in told["verdicts"] if verdict["holds"] is False]
+def failed_claims(report: dict[str, Any]) -> list[str]:
+    return [verdict["claim"] for verdict in report["verdicts"] if verdict["holds"] is False]
 
 
 @pytest.mark.long
-async def test_promises_are_kept_while_a_node_is_killed_stopped_and_cut_off(
+async def test_guarantees_hold_under_kill_pause_and_partition(
     tmp_path: Path,
 ) -> None:
     options = ("--seconds", "24", "--seed", "1", "--faults", "kill,stop,partition")
-    status, told, err = await chaos(tmp_path, *options)
-    assert told, err
-    assert told["violations"] == []
-    assert [claim for claim in broken(told) if SPEED not in claim] == [], told
-    assert status == (1 if broken(told) else 0)
-    assert len(told["faults"]) + len(told["left_out"]) == 3
-    assert len(told["faults"]) >= 2
-    assert told["checked"]["reads"] > 1000
-    assert told["checked"]["replica_records"] == 3 * 2 * 60
-    assert told["health"]["operations"] > 100
+    status, report, err = await chaos(tmp_path, *options)
+    assert report, err
+    assert report["violations"] == []
+    assert [claim for claim in failed_claims(report) if LATENCY_CLAIM not in claim] == [], report
+    assert status == (1 if failed_claims(report) else 0)
+    assert len(report["faults"]) + len(report["left_out"]) == 3
+    assert len(report["faults"]) >= 2
+    assert report["checked"]["reads"] > 1000
+    assert report["checked"]["replica_records"] == 3 * 2 * 60
+    assert report["health"]["operations"] > 100
     assert not os.listdir(tmp_path)
 
 
 @pytest.mark.long
-async def test_a_newcomer_is_killed_while_it_copies_and_the_change_ends(tmp_path: Path) -> None:
+async def test_join_completes_when_the_joining_node_is_killed(tmp_path: Path) -> None:
     options = ("--seconds", "10", "--seed", "0", "--faults", "members-kill", "--items", "2000")
-    status, told, err = await chaos(tmp_path, *options, "--rate", "80")
-    assert told, err
-    assert told["violations"] == []
-    assert (status, broken(told)) == (0, []), told
-    joined, left = told["faults"][0]["changes"]
+    status, report, err = await chaos(tmp_path, *options, "--rate", "80")
+    assert report, err
+    assert report["violations"] == []
+    assert (status, failed_claims(report)) == (0, []), report
+    joined, left = report["faults"][0]["changes"]
     assert (joined["what"], joined["killed"]) == ("join n4", "n4")
     assert (left["what"], left["killed"]) == ("leave n4", "")
-    assert told["items"] == {"written": 2000, "right": 2000, "examples": []}
+    assert report["items"] == {"written": 2000, "right": 2000, "examples": []}
 
 
 @pytest.mark.long
-def test_what_is_mended_where_all_should_be_well_is_found(
+def test_detects_repairs_before_the_first_fault(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Before the first fault a node is dead that nobody was told of, and lacks what it missed."""
-    looks: list[Look] = []
+    """Kill a node outside the schedule, so that repairs happen before the first fault."""
+    samples: list[RepairCounters] = []
 
-    async def look_around_an_absence(nodes: Nodes) -> Look:
-        first = not looks
+    async def sample_around_outage(nodes: NodeGroup) -> RepairCounters:
+        first = not samples
         if not first:
             await nodes.by_name["n3"].start()
-        async with asyncio.timeout(PATIENCE_S):
-            while (seen := await look(nodes)) is None or (seen.repairs < MISSED and not first):
+        async with asyncio.timeout(TIMEOUT_S):
+            while (counters := await sample_counters(nodes)) is None or (
+                counters.repairs < MISSED and not first
+            ):
                 await pause()
         if first:
             await nodes.by_name["n3"].kill()
-        looks.append(seen)
-        return seen
+        samples.append(counters)
+        return counters
 
-    monkeypatch.setattr(run, "look", look_around_an_absence)
+    monkeypatch.setattr(run, "sample_counters", sample_around_outage)
     monkeypatch.setenv("PYTHONPATH", ENVIRONMENT["PYTHONPATH"])
     options = ("--seconds", "8", "--seed", "1", "--faults", "stop")
     result = CliRunner().invoke(app, ["chaos", *COMMON, "--dir", str(tmp_path), *options])
@@ -114,17 +119,14 @@ def test_what_is_mended_where_all_should_be_well_is_found(
 
 
 @pytest.mark.long
-def test_a_cluster_that_denies_what_it_has_lost_is_found(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Nodes that keep their data in memory are killed at once and started as if the cluster were
-    new: each takes part in reads as one that never held anything."""
+def test_detects_lost_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """In-memory nodes crash and bootstrap again, so they serve reads without their data."""
     start = Daemon.start
 
-    async def forgetful(self: Daemon, *, bootstrap: bool = False) -> float:
+    async def start_as_new(self: Daemon, *, bootstrap: bool = False) -> float:
         return await start(self, bootstrap=True)
 
-    monkeypatch.setattr(Daemon, "start", forgetful)
+    monkeypatch.setattr(Daemon, "start", start_as_new)
     monkeypatch.setenv("PYTHONPATH", ENVIRONMENT["PYTHONPATH"])
     options = ("--seconds", "6", "--seed", "1", "--faults", "crash", "--durability", "memory")
     options += ("--items", "50")
@@ -133,4 +135,4 @@ def test_a_cluster_that_denies_what_it_has_lost_is_found(
     assert "NO  nothing acknowledged is lost" in result.output
     assert re.search(r"violation .*does not show acknowledged", result.output)
     assert "NO  every item that was written before the load is there at the end" in result.output
-    assert re.search(r"(ledger|basket)/i\d+ is not there", result.output)
+    assert re.search(r"(ledger|basket)/i\d+ is missing", result.output)

@@ -1,4 +1,4 @@
-"""What the weather forbids does not pass between network namespaces, and everything else does."""
+"""Network namespaces block exactly the links that are held or cut."""
 
 import asyncio
 import sys
@@ -6,13 +6,13 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from dynamo_bench.chaos.network.conditions import CLIENTS, Weather
-from dynamo_bench.chaos.network.namespaces import Namespaces, are_possible
+from dynamo_bench.chaos.network.conditions import CLIENTS, NetworkConditions
+from dynamo_bench.chaos.network.namespaces import Namespaces, can_create_namespaces
 
 pytestmark = [
     pytest.mark.integration,
     pytest.mark.slow,
-    pytest.mark.skipif(not are_possible(), reason="needs root and network namespaces"),
+    pytest.mark.skipif(not can_create_namespaces(), reason="needs root and network namespaces"),
 ]
 
 PORT = 7400
@@ -38,61 +38,71 @@ except TimeoutError:
 
 
 class Net:
-    """Two nodes that answer whoever reaches them."""
+    """Two TCP servers in separate namespaces."""
 
     def __init__(self) -> None:
-        self.weather = Weather(NAMES)
-        self.spaces = Namespaces(self.weather, NAMES, PORT)
+        self.conditions = NetworkConditions(NAMES)
+        self.spaces = Namespaces(self.conditions, NAMES, PORT)
 
     async def reaches(self, sender: str, receiver: str, address: str = "") -> bool:
-        """Whether a connection can be made and is answered."""
-        site = self.spaces.sites[receiver]
-        prefix = self.spaces.sites[sender].prefix if sender != CLIENTS else ()
+        site = self.spaces.addresses[receiver]
+        prefix = self.spaces.addresses[sender].prefix if sender != CLIENTS else ()
         call = await asyncio.create_subprocess_exec(
-            *(*prefix, sys.executable, "-S", "-c", CALLER),
-            *(address or site.address, str(site.listen_port), str(GIVE_UP_S)),
+            *prefix,
+            sys.executable,
+            "-S",
+            "-c",
+            CALLER,
+            address or site.address,
+            str(site.listen_port),
+            str(GIVE_UP_S),
         )
         return await call.wait() == 0
 
 
 @pytest.fixture
 async def net() -> AsyncIterator[Net]:
-    made, servers = Net(), []
-    async with made.spaces:
+    network, servers = Net(), []
+    async with network.spaces:
         try:
-            for site in made.spaces.sites.values():
+            for site in network.spaces.addresses.values():
                 server = await asyncio.create_subprocess_exec(
-                    *(*site.prefix, sys.executable, "-S", "-c", SERVER, str(site.listen_port)),
+                    *site.prefix,
+                    sys.executable,
+                    "-S",
+                    "-c",
+                    SERVER,
+                    str(site.listen_port),
                     stdout=asyncio.subprocess.PIPE,
                 )
                 servers.append(server)
                 assert server.stdout is not None
                 async with asyncio.timeout(START_S):
                     assert await server.stdout.readline() == b"up\n"
-            yield made
+            yield network
         finally:
             for server in servers:
                 server.kill()
                 await server.wait()
 
 
-async def test_a_partition_is_between_nodes_only_and_ends(net: Net) -> None:
+async def test_partition_spares_clients_and_heals(net: Net) -> None:
     assert await net.reaches("n1", "n2")
-    for way in net.weather.between("n1", ["n2"]):
-        way.held = True
-    net.weather.changed()
+    for link in net.conditions.between("n1", ["n2"]):
+        link.held = True
+    net.conditions.changed()
     assert not await net.reaches("n1", "n2")
     assert not await net.reaches("n2", "n1")
     assert await net.reaches(CLIENTS, "n1")
-    net.weather.clear()
+    net.conditions.clear()
     assert await net.reaches("n1", "n2")
     assert await net.reaches("n2", "n1")
 
 
-async def test_clients_are_cut_off_but_not_who_looks_on(net: Net) -> None:
-    net.weather.way("n2", CLIENTS).cut = True
-    net.weather.changed()
+async def test_control_address_bypasses_a_client_partition(net: Net) -> None:
+    net.conditions.link("n2", CLIENTS).cut = True
+    net.conditions.changed()
     assert not await net.reaches(CLIENTS, "n2")
-    assert await net.reaches(CLIENTS, "n2", net.spaces.sites["n2"].control)
+    assert await net.reaches(CLIENTS, "n2", net.spaces.addresses["n2"].control)
     assert await net.reaches(CLIENTS, "n1")
     assert await net.reaches("n1", "n2")

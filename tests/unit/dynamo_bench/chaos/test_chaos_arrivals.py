@@ -1,4 +1,4 @@
-"""Operations begin by the clock, and a stall is in the figures of all that it held up."""
+"""Open-loop scheduling."""
 
 from random import Random
 
@@ -7,7 +7,7 @@ import pytest
 from dynamo_bench.chaos.load.arrivals import arrivals, open_loop
 
 
-def test_arrivals_are_the_seeds_and_as_many_as_the_rate_says() -> None:
+def test_arrivals_are_reproducible_and_match_the_rate() -> None:
     once, again = (list(arrivals(Random(3), 100.0, 60.0)) for _ in range(2))
     assert once == again == sorted(once)
     assert len(once) == pytest.approx(6000, rel=0.05)
@@ -15,7 +15,7 @@ def test_arrivals_are_the_seeds_and_as_many_as_the_rate_says() -> None:
 
 
 class Clock:
-    """Time passes when somebody pauses."""
+    """A fake clock that advances only on `pause`."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -27,7 +27,7 @@ class Clock:
         self.now += seconds
 
 
-async def test_each_begins_at_its_time_after_the_beginning() -> None:
+async def test_operations_start_on_schedule() -> None:
     clock, began = Clock(), []
 
     async def operate(intended: float) -> None:
@@ -38,7 +38,7 @@ async def test_each_begins_at_its_time_after_the_beginning() -> None:
     assert clock.now == 102.5
 
 
-async def test_a_stall_of_the_client_is_counted_from_the_intended_start() -> None:
+async def test_client_stall_counts_as_latency() -> None:
     clock, latencies = Clock(), []
 
     async def operate(intended: float) -> None:

@@ -1,4 +1,4 @@
-"""The disk of one node is full when it shall be, and not because others write."""
+"""The disk-full ballast."""
 
 import shutil
 from pathlib import Path
@@ -9,8 +9,8 @@ from dynamo_bench.chaos import ballast as module
 from dynamo_bench.chaos.ballast import CUSHION_BYTES, ROOM_BYTES, Ballast
 
 
-class Disk:
-    """A disk on which others keep some bytes; the ballast's file holds none in truth."""
+class FakeDisk:
+    """A fake disk on which the ballast file is sparse."""
 
     def __init__(self, ballast: Path, free_bytes: int) -> None:
         self._ballast, self.free_bytes = ballast, free_bytes
@@ -25,25 +25,23 @@ class Disk:
 
 
 @pytest.fixture
-def disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Disk:
-    made = Disk(tmp_path / "ballast", 20 << 30)
-    monkeypatch.setattr(module.shutil, "disk_usage", made.usage)
-    monkeypatch.setattr(module.os, "posix_fallocate", made.allocate)
-    return made
+def disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeDisk:
+    fake = FakeDisk(tmp_path / "ballast", 20 << 30)
+    monkeypatch.setattr(module.shutil, "disk_usage", fake.usage)
+    monkeypatch.setattr(module.os, "posix_fallocate", fake.allocate)
+    return fake
 
 
-def free_bytes(disk: Disk, tmp_path: Path) -> int:
+def free_bytes(disk: FakeDisk, tmp_path: Path) -> int:
     return int(module.shutil.disk_usage(tmp_path).free)
 
 
-def test_free_room_is_above_the_reserve_or_below_whatever_others_do(
-    disk: Disk, tmp_path: Path
-) -> None:
+def test_ballast_offsets_other_disk_use(disk: FakeDisk, tmp_path: Path) -> None:
     ballast = Ballast(tmp_path)
     assert ballast.is_possible
     for others_bytes in (0, CUSHION_BYTES // 2, CUSHION_BYTES, -CUSHION_BYTES):
         disk.free_bytes = (20 << 30) - others_bytes
-        ballast.give_back()
+        ballast.release()
         ballast._adjust()
         assert free_bytes(disk, tmp_path) == ballast.reserve_bytes + ROOM_BYTES
         ballast.take()
@@ -51,6 +49,6 @@ def test_free_room_is_above_the_reserve_or_below_whatever_others_do(
         assert free_bytes(disk, tmp_path) == ballast.reserve_bytes - ROOM_BYTES
 
 
-def test_a_small_disk_is_left_alone(disk: Disk, tmp_path: Path) -> None:
+def test_fault_is_disabled_on_a_small_disk(disk: FakeDisk, tmp_path: Path) -> None:
     disk.free_bytes = module.FREE_BYTES_MIN - 1
     assert not Ballast(tmp_path).is_possible

@@ -1,138 +1,177 @@
-"""Each verdict can be yes, and can be no."""
+"""Each verdict can pass and fail."""
 
 from collections import Counter
 
 import pytest
 
 from dynamo_bench.chaos.checks.health import Health
-from dynamo_bench.chaos.checks.history import Judgement
-from dynamo_bench.chaos.checks.verdicts import End, Verdict, verdicts
-from dynamo_bench.chaos.faults import Happened
-from dynamo_bench.chaos.load.cold_items import Found
-from dynamo_bench.chaos.load.windows import Around, Fates, Measured, Window
-from dynamo_bench.chaos.members import Change
+from dynamo_bench.chaos.checks.history import HistoryResult
+from dynamo_bench.chaos.checks.verdicts import FinalState, Verdict, build_verdicts
+from dynamo_bench.chaos.faults import InjectedFault
+from dynamo_bench.chaos.load.cold_items import ColdItemsResult
+from dynamo_bench.chaos.load.windows import ChangeStats, FaultStats, OperationTotals, Window
+from dynamo_bench.chaos.members import MembershipChange
 from dynamo_bench.chaos.schedule import Fault
-from dynamo_bench.harness.measure import Figures
+from dynamo_bench.harness.measure import LatencyStats
 
-GOOD = Judgement(100, 50, 20, 60, [], 0)
-WELL = End(0, 0, 0, 0, 3.0, [0, 0, 0])
-CALM = Health(10_000, 4, 6)
-NONE_FAILED = Fates(9, Counter(), Counter(), Counter())
+GOOD = HistoryResult(100, 50, 20, 60, [], 0)
+CLEAN_END = FinalState(0, 0, 0, 0, 3.0, [0, 0, 0])
+LOW_REPAIR = Health(10_000, 4, 6)
+NONE_FAILED = OperationTotals(9, Counter(), Counter(), Counter())
 
 
-def measured(begins: float, p99_ms: float, failed: int = 0, seconds: float = 5.0) -> Window:
+def window(begins: float, p99_ms: float, failed: int = 0, seconds: float = 5.0) -> Window:
     errors = {"overloaded": failed} if failed else {}
-    return Window(begins, begins + seconds, Figures(100, seconds, 1.0, p99_ms, p99_ms, errors))
+    return Window(begins, begins + seconds, LatencyStats(100, seconds, 1.0, p99_ms, p99_ms, errors))
 
 
-def killed(during: list[Window], kind: str = "kill") -> Around:
-    happened = Happened(Fault(kind, "n2", 10, 12, 0), 10, 22)
-    return Around(happened, 10, 22, measured(5, 8.0), during, measured(22, 8.0), 1.0)
+def killed(during: list[Window], kind: str = "kill") -> FaultStats:
+    injected = InjectedFault(Fault(kind, "n2", 10, 12, 0), 10, 22)
+    return FaultStats(injected, 10, 22, window(5, 8.0), during, window(22, 8.0), 1.0)
 
 
-def one(claim: str, found: list[Verdict]) -> Verdict:
-    (verdict,) = [each for each in found if claim in each.claim]
+def find_verdict(claim: str, verdicts: list[Verdict]) -> Verdict:
+    (verdict,) = [each for each in verdicts if claim in each.claim]
     return verdict
 
 
-FINE = killed([measured(10, 300.0), measured(15, 15.0)])
+FINE = killed([window(10, 300.0), window(15, 15.0)])
 
 
-def test_all_is_well() -> None:
-    found = verdicts(GOOD, [FINE, killed([], "wipe")], NONE_FAILED, WELL, CALM)
-    assert [verdict.holds for verdict in found] == [True] * 9
+def test_healthy_run_passes() -> None:
+    verdicts = build_verdicts(GOOD, [FINE, killed([], "wipe")], NONE_FAILED, CLEAN_END, LOW_REPAIR)
+    assert [verdict.holds for verdict in verdicts] == [True] * 9
 
 
 @pytest.mark.parametrize(
-    ("claim", "judgement", "fault", "end"),
+    ("claim", "check_result", "fault", "end"),
     [
-        ("nothing acknowledged", GOOD._replace(violations=["k1 is lost"]), FINE, WELL),
-        ("can be asked", GOOD, FINE, WELL._replace(unknown=1)),
-        ("become alike", GOOD, FINE, WELL._replace(alike_after_s=None, differing=3)),
-        ("hints are handed over", GOOD, FINE, WELL._replace(hints=2)),
-        ("every item", GOOD, FINE, WELL._replace(items=Found(50, 49, ["ledger/i7 is not there"]))),
-        ("lost its disk", GOOD._replace(denied_what_was_there=1), killed([], "wipe"), WELL),
-        ("kill n2 under load", GOOD, killed([measured(10, 9.0, failed=1)]), WELL),
-        ("kill n2 under load", GOOD, killed([measured(10, 9.0), measured(15, 17.0)]), WELL),
-        ("stop cleanly", GOOD, FINE, WELL._replace(statuses=[0, -9, 0])),
+        ("nothing acknowledged", GOOD._replace(violations=["k1 is lost"]), FINE, CLEAN_END),
+        ("can be asked", GOOD, FINE, CLEAN_END._replace(unknown=1)),
+        ("become alike", GOOD, FINE, CLEAN_END._replace(converged_after_s=None, differing=3)),
+        ("hints are handed over", GOOD, FINE, CLEAN_END._replace(hints=2)),
+        (
+            "every item",
+            GOOD,
+            FINE,
+            CLEAN_END._replace(items=ColdItemsResult(50, 49, ["ledger/i7 is missing"])),
+        ),
+        ("lost its disk", GOOD._replace(rebuild_violations=1), killed([], "wipe"), CLEAN_END),
+        ("kill n2 under load", GOOD, killed([window(10, 9.0, failed=1)]), CLEAN_END),
+        ("kill n2 under load", GOOD, killed([window(10, 9.0), window(15, 17.0)]), CLEAN_END),
+        ("stop cleanly", GOOD, FINE, CLEAN_END._replace(statuses=[0, -9, 0])),
     ],
 )
-def test_what_is_broken_is_a_no(claim: str, judgement: Judgement, fault: Around, end: End) -> None:
-    assert one(claim, verdicts(judgement, [fault], NONE_FAILED, end)).holds is False
+def test_each_check_can_fail(
+    claim: str, check_result: HistoryResult, fault: FaultStats, end: FinalState
+) -> None:
+    assert (
+        find_verdict(claim, build_verdicts(check_result, [fault], NONE_FAILED, end)).holds is False
+    )
 
 
-def test_the_first_seconds_of_a_death_may_be_slow() -> None:
-    assert one("kill n2", verdicts(GOOD, [FINE], NONE_FAILED, WELL)).holds is True
+def test_latency_may_spike_right_after_a_kill() -> None:
+    assert (
+        find_verdict("kill n2", build_verdicts(GOOD, [FINE], NONE_FAILED, CLEAN_END)).holds is True
+    )
 
 
-def test_a_run_too_short_to_tell_says_so() -> None:
-    short = killed([measured(10, 300.0, seconds=4.0)])
-    assert one("kill n2", verdicts(GOOD, [short], NONE_FAILED, WELL)).holds is None
+def test_short_run_is_inconclusive() -> None:
+    short = killed([window(10, 300.0, seconds=4.0)])
+    assert (
+        find_verdict("kill n2", build_verdicts(GOOD, [short], NONE_FAILED, CLEAN_END)).holds is None
+    )
     unwatched = GOOD._replace(watched=0)
     assert (
-        one("lost its disk", verdicts(unwatched, [killed([], "wipe")], NONE_FAILED, WELL)).holds
+        find_verdict(
+            "lost its disk", build_verdicts(unwatched, [killed([], "wipe")], NONE_FAILED, CLEAN_END)
+        ).holds
         is None
     )
 
 
-def test_an_operation_that_failed_is_a_no_unless_all_nodes_were_dead() -> None:
-    def available(fates: Fates) -> Verdict:
-        return one("no operation fails", verdicts(GOOD, [], fates, WELL))
+def test_only_unexcused_failures_break_availability() -> None:
+    def available(totals: OperationTotals) -> Verdict:
+        return find_verdict("no operation fails", build_verdicts(GOOD, [], totals, CLEAN_END))
 
     assert (
-        available(Fates(9, Counter(), Counter({"quorum not reached": 7}), Counter())).holds is True
+        available(
+            OperationTotals(9, Counter(), Counter({"quorum not reached": 7}), Counter())
+        ).holds
+        is True
     )
-    refused = available(Fates(9, Counter({"overloaded": 48}), Counter(), Counter()))
+    refused = available(OperationTotals(9, Counter({"overloaded": 48}), Counter(), Counter()))
     assert (refused.holds, refused.because) == (False, "48 failed (overloaded: 48)")
 
 
-def test_replicas_that_say_nothing_at_the_end_have_not_shown_that_nothing_is_lost() -> None:
-    silent = WELL._replace(silent=3, alike_after_s=None)
-    assert one("nothing acknowledged", verdicts(GOOD, [], NONE_FAILED, silent)).holds is None
-    unheard = silent._replace(unheard=1)
-    assert one("nothing acknowledged", verdicts(GOOD, [], NONE_FAILED, unheard)).holds is False
+def test_unresponsive_replicas_never_pass_the_safety_check() -> None:
+    silent = CLEAN_END._replace(silent=3, converged_after_s=None)
+    assert (
+        find_verdict("nothing acknowledged", build_verdicts(GOOD, [], NONE_FAILED, silent)).holds
+        is None
+    )
+    unreadable = silent._replace(unreadable=1)
+    assert (
+        find_verdict(
+            "nothing acknowledged", build_verdicts(GOOD, [], NONE_FAILED, unreadable)
+        ).holds
+        is False
+    )
     lost = GOOD._replace(violations=["k1 is lost"])
-    assert one("nothing acknowledged", verdicts(lost, [], NONE_FAILED, silent)).holds is False
+    assert (
+        find_verdict("nothing acknowledged", build_verdicts(lost, [], NONE_FAILED, silent)).holds
+        is False
+    )
 
 
-def test_the_seconds_in_which_it_starts_again_are_not_those_of_its_death() -> None:
-    starting = [measured(10, 300.0), measured(15, 9.0), measured(20, 90.0)]
-    assert one("kill n2", verdicts(GOOD, [killed(starting)], NONE_FAILED, WELL)).holds is True
+def test_restart_window_is_excluded_from_p99() -> None:
+    starting = [window(10, 300.0), window(15, 9.0), window(20, 90.0)]
+    assert (
+        find_verdict(
+            "kill n2", build_verdicts(GOOD, [killed(starting)], NONE_FAILED, CLEAN_END)
+        ).holds
+        is True
+    )
 
 
-def test_a_node_that_does_not_say_what_it_keeps_has_not_shown_that_it_keeps_nothing() -> None:
-    silent = WELL._replace(hints=None)
-    assert one("hints are handed over", verdicts(GOOD, [], NONE_FAILED, silent)).holds is None
+def test_missing_hint_count_is_inconclusive() -> None:
+    silent = CLEAN_END._replace(hints=None)
+    assert (
+        find_verdict("hints are handed over", build_verdicts(GOOD, [], NONE_FAILED, silent)).holds
+        is None
+    )
 
 
-def test_items_that_nobody_touched_are_all_there_or_the_missing_are_named() -> None:
-    def untouched(items: Found) -> Verdict:
-        return one("every item", verdicts(GOOD, [], NONE_FAILED, WELL._replace(items=items)))
+def test_missing_cold_items_are_named() -> None:
+    def check_cold(items: ColdItemsResult) -> Verdict:
+        return find_verdict(
+            "every item", build_verdicts(GOOD, [], NONE_FAILED, CLEAN_END._replace(items=items))
+        )
 
-    assert untouched(Found(50_000, 50_000, [])).holds is True
-    missing = untouched(Found(50_000, 49_999, ["ledger/i7 is not there"]))
+    assert check_cold(ColdItemsResult(50_000, 50_000, [])).holds is True
+    missing = check_cold(ColdItemsResult(50_000, 49_999, ["ledger/i7 is missing"]))
     assert missing.holds is False
     assert "49,999 of 50,000" in missing.because
-    assert "ledger/i7 is not there" in missing.because
+    assert "ledger/i7 is missing" in missing.because
 
 
-def test_two_dead_nodes_are_no_reason_for_a_sloppy_put_to_fail() -> None:
-    def goes_on(succeeded: int, failed: int) -> Verdict:
-        happened = Happened(Fault("two", "n2", 10, 12, 0, "n4"), 10, 22)
-        fault = killed([measured(10, 9.0)])._replace(happened=happened, sloppy=(succeeded, failed))
-        return one("kill n2 and n4", verdicts(GOOD, [fault], NONE_FAILED, WELL))
+def test_sloppy_puts_must_survive_two_kills() -> None:
+    def check_sloppy(succeeded: int, failed: int) -> Verdict:
+        injected = InjectedFault(Fault("two", "n2", 10, 12, 0, "n4"), 10, 22)
+        fault = killed([window(10, 9.0)])._replace(injected=injected, sloppy=(succeeded, failed))
+        return find_verdict("kill n2 and n4", build_verdicts(GOOD, [fault], NONE_FAILED, CLEAN_END))
 
-    assert goes_on(100, 0).holds is True
-    assert goes_on(100, 1).holds is False
-    assert goes_on(0, 0).holds is None
+    assert check_sloppy(100, 0).holds is True
+    assert check_sloppy(100, 1).holds is False
+    assert check_sloppy(0, 0).holds is None
 
 
-def test_what_is_mended_in_health_is_work_for_nothing() -> None:
+def test_repair_rate_is_limited_before_the_first_fault() -> None:
     def healthy(health: Health | None) -> Verdict:
-        return one("in health", verdicts(GOOD, [], NONE_FAILED, WELL, health))
+        return find_verdict("in health", build_verdicts(GOOD, [], NONE_FAILED, CLEAN_END, health))
 
-    assert healthy(CALM).holds is True
-    worse = healthy(CALM._replace(repairs=7))
+    assert healthy(LOW_REPAIR).holds is True
+    worse = healthy(LOW_REPAIR._replace(repairs=7))
     assert (worse.holds, worse.because) == (
         False,
         "0.11 %, 4 hints and 7 repairs in 10,000 operations before the first fault",
@@ -143,32 +182,32 @@ def test_what_is_mended_in_health_is_work_for_nothing() -> None:
     assert healthy(None).holds is None
 
 
-JOINED = Change("join n4", 10.0, 14.0, 128, {"n4": 128}, {"n4": 128}, 128)
-LEFT = Change("leave n1", 16.0, 19.0, 128, {"n4": 128}, {}, 128)
+JOINED = MembershipChange("join n4", 10.0, 14.0, 128, {"n4": 128}, {"n4": 128}, 128)
+LEFT = MembershipChange("leave n1", 16.0, 19.0, 128, {"n4": 128}, {}, 128)
 
 
-def walked(
-    *changes: Change, failed: int = 0, was_under_load: bool = True, kind: str = "members"
+def check_changes(
+    *changes: MembershipChange, failed: int = 0, was_under_load: bool = True, kind: str = "members"
 ) -> list[Verdict]:
-    happened = Happened(Fault(kind, "n1", 10, 20, 0, "", ("n4",), ("n1",)), 9, 20)
-    fault = killed([measured(10, 9.0, failed)])._replace(
-        happened=happened,
-        changes=[Measured(change, measured(10, 9.0), was_under_load) for change in changes],
+    injected = InjectedFault(Fault(kind, "n1", 10, 20, 0, "", ("n4",), ("n1",)), 9, 20)
+    fault = killed([window(10, 9.0, failed)])._replace(
+        injected=injected,
+        changes=[ChangeStats(change, window(10, 9.0), was_under_load) for change in changes],
     )
-    return verdicts(GOOD, [fault], NONE_FAILED, WELL)
+    return build_verdicts(GOOD, [fault], NONE_FAILED, CLEAN_END)
 
 
-def test_members_come_and_go_and_nothing_fails() -> None:
-    fine = one("every change ends", walked(JOINED, LEFT))
+def test_membership_changes_must_not_fail_operations() -> None:
+    fine = find_verdict("every change ends", check_changes(JOINED, LEFT))
     assert (fine.holds, fine.because) == (True, "2 changes in 9.0 s, nothing failed")
-    assert one("every change ends", walked(JOINED, LEFT, failed=1)).holds is False
-    idle = one("every change ends", walked(JOINED, LEFT, was_under_load=False))
+    assert find_verdict("every change ends", check_changes(JOINED, LEFT, failed=1)).holds is False
+    idle = find_verdict("every change ends", check_changes(JOINED, LEFT, was_under_load=False))
     assert idle.holds is None
 
 
-def test_a_kill_that_came_too_late_tells_nothing() -> None:
-    def killing(*changes: Change) -> Verdict:
-        return one("every change ends", walked(*changes, kind="members-kill"))
+def test_late_kill_is_inconclusive() -> None:
+    def killing(*changes: MembershipChange) -> Verdict:
+        return find_verdict("every change ends", check_changes(*changes, kind="members-kill"))
 
     assert killing(JOINED._replace(killed="n2"), LEFT).holds is True
     late = killing(JOINED, LEFT)
@@ -178,21 +217,23 @@ def test_a_kill_that_came_too_late_tells_nothing() -> None:
     )
 
 
-def test_a_change_that_does_not_end_is_a_no() -> None:
-    stuck = one("every change ends", walked(JOINED, LEFT._replace(failure="busy: not now")))
+def test_incomplete_change_fails() -> None:
+    stuck = find_verdict(
+        "every change ends", check_changes(JOINED, LEFT._replace(failure="busy: not now"))
+    )
     assert (stuck.holds, stuck.because) == (
         False,
-        "1 of 2 changes came to their end; busy: not now",
+        "1 of 2 changes completed; busy: not now",
     )
-    assert one("every change ends", walked(JOINED)).holds is False
+    assert find_verdict("every change ends", check_changes(JOINED)).holds is False
 
 
-def test_what_moves_is_the_plans_and_no_more() -> None:
-    fine = one("moves what was planned", walked(JOINED, LEFT))
-    assert (fine.holds, fine.because) == (True, "256 copies of partitions in 2 changes")
+def test_movement_must_match_the_plan() -> None:
+    fine = find_verdict("moves what was planned", check_changes(JOINED, LEFT))
+    assert (fine.holds, fine.because) == (True, "256 partition replicas in 2 changes")
     more = LEFT._replace(gained={"n4": 128, "n2": 1})
-    wrong = one("moves what was planned", walked(JOINED, more))
+    wrong = find_verdict("moves what was planned", check_changes(JOINED, more))
     assert wrong.holds is False
     assert "leave n1 was planned to move 128" in wrong.because
     assert "differ by 129" in wrong.because
-    assert one("moves what was planned", walked()).holds is None
+    assert find_verdict("moves what was planned", check_changes()).holds is None

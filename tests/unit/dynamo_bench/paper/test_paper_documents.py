@@ -1,4 +1,4 @@
-"""What experiments found is kept, read back, and put together as one page."""
+"""Saving, loading and rendering experiment results."""
 
 from pathlib import Path
 
@@ -6,8 +6,8 @@ import pytest
 
 from dynamo_bench.cli import main
 from dynamo_bench.paper import partitioning
-from dynamo_bench.paper.book import found_in, page
-from dynamo_bench.paper.document import Column, Found, Table
+from dynamo_bench.paper.document import Column, Experiment, Table
+from dynamo_bench.paper.page import load_experiments, render_page
 
 MACHINE = {
     "date": "2026-01-02T03:04:05+00:00",
@@ -21,10 +21,12 @@ TABLE = Table(
     [Column("way"), Column("99th, ms", ".1f"), Column("failed", ".1%")],
     [["a", 1234.56, 0.5], ["b", None, 0.0]],
 )
-FOUND = Found("one", "One", "Section 1", "It was so.", "Done so.", [TABLE], MACHINE, {"a": [1]})
+EXPERIMENT = Experiment(
+    "one", "One", "Section 1", "It was so.", "Done so.", [TABLE], MACHINE, {"a": [1]}
+)
 
 
-def test_a_table_for_people() -> None:
+def test_table_as_markdown() -> None:
     assert TABLE.as_markdown().splitlines() == [
         "Latency",
         "",
@@ -35,19 +37,19 @@ def test_a_table_for_people() -> None:
     ]
 
 
-def test_it_is_read_back_and_stands_on_the_page(tmp_path: Path) -> None:
-    FOUND.save(tmp_path)
-    (read,) = found_in(tmp_path, ["none", "one"])
-    assert read == FOUND
-    written = page([read])
+def test_saved_experiment_loads_and_renders(tmp_path: Path) -> None:
+    EXPERIMENT.save(tmp_path)
+    (read,) = load_experiments(tmp_path, ["none", "one"])
+    assert read == EXPERIMENT
+    written = render_page([read])
     assert (tmp_path / "one.md").read_text() in written
     assert "2026-01-02, 2 cores (a processor)" in written
 
 
-def test_a_file_that_is_no_experiment_is_named(tmp_path: Path) -> None:
+def test_bad_experiment_file_is_identified(tmp_path: Path) -> None:
     (tmp_path / "one.json").write_text('{"format": 1}')
-    with pytest.raises(ValueError, match=r"one\.json is no experiment"):
-        found_in(tmp_path, ["one"])
+    with pytest.raises(ValueError, match=r"one\.json is not an experiment"):
+        load_experiments(tmp_path, ["one"])
 
 
 def test_the_command_writes_both_files_and_the_page(

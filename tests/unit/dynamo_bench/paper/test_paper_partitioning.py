@@ -1,20 +1,18 @@
-"""The paper's strategies place as it says, and load is reckoned as it falls."""
+"""The partitioning strategies and their load metrics."""
 
 import numpy as np
 import pytest
 
 from dynamo_bench.paper import partitioning
-from dynamo_bench.paper.strategies import Layout, Strategy, layout
+from dynamo_bench.paper.strategies import Layout, Strategy, build_layout
 
 SIZES: list[tuple[Strategy, int]] = [("1", 8), ("2", 8), ("3", 60), ("planned", 64)]
 
 
 @pytest.mark.parametrize(("strategy", "size"), SIZES)
-def test_each_partition_has_distinct_owners_and_each_item_n_of_them(
-    strategy: Strategy, size: int
-) -> None:
+def test_partitions_have_n_distinct_owners(strategy: Strategy, size: int) -> None:
     random = np.random.default_rng(1)
-    ring = layout(strategy, 6, 3, size, random)
+    ring = build_layout(strategy, 6, 3, size, random)
     assert len(ring.ends) == len(ring.owners)
     assert all(len(set(owners)) == 3 for owners in ring.owners.tolist())
     assert (np.diff(ring.ends) > 0).all()
@@ -23,19 +21,19 @@ def test_each_partition_has_distinct_owners_and_each_item_n_of_them(
     assert load.sum() == 1500
 
 
-def test_strategy_3_deals_equally_many_partitions() -> None:
-    ring = layout("3", 6, 1, 60, np.random.default_rng(1))
+def test_strategy_3_assigns_equal_partition_counts() -> None:
+    ring = build_layout("3", 6, 1, 60, np.random.default_rng(1))
     assert np.bincount(ring.owners[:, 0]).tolist() == [10] * 6
 
 
-def test_what_lies_behind_the_last_token_belongs_to_the_first() -> None:
+def test_ring_wraps_after_the_last_token() -> None:
     ring = Layout(np.array([0.2, 0.6]), np.array([[0], [1]]), 0)
     assert ring.load(np.array([0.1, 0.3, 0.9]), np.array([1.0, 2.0, 4.0])).tolist() == [5, 2]
 
 
-def test_strategy_2_goes_on_from_the_end_of_a_partition(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_strategy_2_picks_owners_from_the_partition_end(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dynamo_bench.paper.strategies.PARTITIONS_OF_2", 4)
-    tokens, equal = (layout(s, 3, 1, 2, np.random.default_rng(5)) for s in ("1", "2"))
+    tokens, equal = (build_layout(s, 3, 1, 2, np.random.default_rng(5)) for s in ("1", "2"))
     for end, (owner,) in zip(equal.ends, equal.owners.tolist(), strict=True):
         after = [o for t, (o,) in zip(tokens.ends, tokens.owners.tolist(), strict=True) if t >= end]
         assert owner == (after or [tokens.owners[0][0]])[0]
@@ -43,7 +41,7 @@ def test_strategy_2_goes_on_from_the_end_of_a_partition(monkeypatch: pytest.Monk
 
 def test_efficiency_and_balance() -> None:
     assert partitioning.efficiency(np.array([1.0, 1.0, 2.0])) == pytest.approx(2 / 3)
-    assert partitioning.off(np.array([1.0, 1.0, 1.0, 1.2, 0.8])) == pytest.approx(0.4)
+    assert partitioning.imbalance_ratio(np.array([1.0, 1.0, 1.0, 1.2, 0.8])) == pytest.approx(0.4)
 
 
 def test_planned_owners_are_the_most_even(monkeypatch: pytest.MonkeyPatch) -> None:

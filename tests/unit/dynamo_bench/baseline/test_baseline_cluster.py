@@ -1,0 +1,23 @@
+"""The baseline cluster serves puts and gets and cleans up."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from dynamo_bench.baseline.cluster import BaselineCluster
+from dynamo_bench.baseline.wire import GET
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+async def test_half_a_second_of_puts_and_gets(tmp_path: Path) -> None:
+    async with BaselineCluster(keys=100, value_bytes=10, directory=tmp_path) as baseline:
+        await baseline.fill()
+        puts = await baseline.measure("put", concurrency=8, seconds=0.25)
+        gets = await baseline.measure("get", concurrency=8, seconds=0.25)
+        read = [await baseline._request(node, GET, b"k7", None) for node in range(3)]
+    assert puts.operations
+    assert gets.operations
+    assert read == [baseline._value] * 3
+    assert os.listdir(tmp_path) == []

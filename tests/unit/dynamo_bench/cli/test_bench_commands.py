@@ -1,0 +1,85 @@
+"""Smoke tests of the commands against real clusters; no assertions on speed."""
+
+import asyncio
+import json
+import os
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from dynamo_bench.harness.cluster import Cluster
+from dynamo_bench.harness.result import BenchResult
+from dynamo_bench.retail.dataset import SAMPLE
+
+pytestmark = [pytest.mark.slow, pytest.mark.integration]
+
+LINES = 300
+
+
+@pytest.fixture
+async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+    async with Cluster(tmp_path) as started:
+        yield started
+
+
+async def bench(*arguments: str) -> tuple[int | None, Any, str]:
+    """(exit status, the JSON, standard error) of `dynamo-bench ARGUMENTS --json`."""
+    process = await asyncio.create_subprocess_exec(
+        str(Path(sys.executable).with_name("dynamo-bench")),
+        *arguments,
+        "--json",
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.PIPE,
+    )
+    out, err = await process.communicate()
+    return process.returncode, json.loads(out or b"null"), err.decode()
+
+
+@pytest.mark.long
+async def test_run_prints_and_saves_json(cluster: Cluster, tmp_path: Path) -> None:
+    always = ["--seeds", cluster.seeds, "--duration", "0.2", "--warm-up", "0", "--keys", "100"]
+    trace, saved = tmp_path / "trace.csv", tmp_path / "cell.json"
+    trace.write_text("at_s,operation,key,bytes\n0,read,k,9\n0,update,k,9\n0,insert,new,9\n")
+    for options, kinds in (
+        (["--concurrency", "8", "--reads", "server"], {"read", "update"}),
+        (["--workload", "ycsb-e", "--rate", "300", "--processes", "2"], {"scan", "insert"}),
+        (["--workload", "replay", "--file", str(trace)], {"read", "update", "insert"}),
+    ):
+        status, measured, err = await bench("run", *always, *options, "--save", str(saved))
+        assert status == 0, err
+        assert measured["ops_per_s"] > 0
+        assert measured["errors"] == {}
+        assert {"p50_ms", "p99_ms", "p999_ms"} <= set(measured)
+        assert set(measured["kinds"]) == kinds
+        assert BenchResult.from_json(json.loads(saved.read_text())).as_json() == measured
+
+
+async def test_replay_is_exact_and_cannot_be_repeated(cluster: Cluster) -> None:
+    arguments = ["replay", str(SAMPLE), "--seeds", cluster.seeds, "--lines", str(LINES)]
+    status, replayed, err = await bench(*arguments)
+    assert status == 0, err
+    assert (replayed["lines"], replayed["missing"], replayed["twice"]) == (LINES, 0, 0)
+    assert replayed["lines_per_s"] > 0
+    assert (await bench(*arguments))[0] == 1
+    assert (await bench(*arguments, "--verify-only"))[1]["exact"]
+
+
+async def test_verify_only_reports_missing_lines(cluster: Cluster) -> None:
+    arguments = ["replay", str(SAMPLE), "--seeds", cluster.seeds, "--lines", str(LINES)]
+    status, compared, _ = await bench(*arguments, "--verify-only")
+    assert (status, compared["missing"]) == (1, LINES)
+
+
+@pytest.mark.long
+async def test_compare_measures_both_sides_and_leaves_nothing_behind(tmp_path: Path) -> None:
+    options = ["--rounds", "1", "--seconds", "0.1", "--settle", "0", "--keys", "300"]
+    status, compared, err = await bench("compare", *options, "--dir", str(tmp_path))
+    assert status == 0, err
+    assert len(compared["rows"]) == 8
+    assert all(row["ratio"] > 0 for row in compared["rows"])
+    assert compared["errors"] == {}
+    assert "durable puts, 64 in flight" in err
+    assert os.listdir(tmp_path) == []
