@@ -159,7 +159,7 @@ def replay(
 def compare(
     rounds: Annotated[int, typer.Option(min=1, help="Rounds per measurement.")] = 3,
     seconds: Annotated[float, typer.Option(min=0.1, help="Seconds per measurement.")] = 10,
-    resolve_outcomes: Annotated[
+    settle: Annotated[
         float, typer.Option(min=0, help="Seconds to pause between measurements.")
     ] = 1,
     keys: Annotated[
@@ -184,7 +184,7 @@ def compare(
         plan = scale.ScalePlan(keys=keys, value_bytes=value_bytes, rounds=rounds, seconds=seconds)
         result = _compare_sizes(plan, directory, console)
     else:
-        compare_plan = compare_suite.ComparePlan(rounds, seconds, resolve_outcomes)
+        compare_plan = compare_suite.ComparePlan(rounds, seconds, settle)
         result = _compare_with_baseline(compare_plan, keys, value_bytes, directory, console)
     facts["load_average_after"] = load_average()
     terminal.show_facts(console, facts)

@@ -1,8 +1,7 @@
 """A benchmark result and its JSON file format.
 
-The fields of `traffic` and `setup` and the totals are flattened into the top level: `jq '.workload,
-.n, .r, .w, .ops_per_s, .p99_ms' cells/*.json`. Latencies are measured from each operation's
-scheduled start.
+The fields of `traffic` and `setup` and the totals are flattened into the top level of the file.
+Latencies are measured from each operation's scheduled start.
 """
 
 import json

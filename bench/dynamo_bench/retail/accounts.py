@@ -55,7 +55,7 @@ class Order(NamedTuple):
 class OrderTotals:
     """Aggregates orders. Memory grows with invoices and customers, not with lines."""
 
-    def __init__(self, orders: Iterable[Order] = ()) -> None:
+    def __init__(self, initial: Iterable[Order] = ()) -> None:
         self.invoices: dict[str, int] = {}
         """Lines by invoice."""
         self.totals: dict[str, Decimal] = {}
@@ -66,7 +66,7 @@ class OrderTotals:
         """Each customer's latest order, as quantities by stock code."""
         self.odd: Counter[str] = Counter()
         """Lines by anomaly; a line may have several."""
-        for order in orders:
+        for order in initial:
             self.add(order)
 
     @property

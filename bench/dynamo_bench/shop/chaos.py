@@ -34,7 +34,7 @@ class Plan(NamedTuple):
     seed: int
     closing_s: float = 15.0
     """How long after the last kill customers may still start purchases."""
-    retry_timeout_s: float = 60.0
+    patience_s: float = 60.0
     """Further time for everything to finish; some saga steps back off for 30 s."""
 
 
@@ -104,7 +104,7 @@ async def _sell(
         kills = await kill_all(
             shop, draw_kills(plan.seed, plan.seconds, plan.kills, shop.names), log
         )
-        retrier.until = time.monotonic() + plan.closing_s + plan.retry_timeout_s
+        retrier.until = time.monotonic() + plan.closing_s + plan.patience_s
         await asyncio.wait(customers, timeout=plan.closing_s)
         buyers.is_closing = True
     return kills

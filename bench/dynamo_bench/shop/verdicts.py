@@ -63,8 +63,8 @@ def _check_completion(buyers: Buyers, state: ShopState) -> Verdict:
     )
     if buyers.unanswered:
         detail += f"; {buyers.unanswered} customers had no answer"
-    if buyers.unexpected_errors:
-        detail += f"; {len(buyers.unexpected_errors)} unexpected errors, such as {buyers.unexpected_errors[0]!r}"
+    if errors := buyers.unexpected_errors:
+        detail += f"; {len(errors)} unexpected errors, such as {errors[0]!r}"
     return Verdict("every purchase has ended", holds, detail)
 
 

@@ -62,12 +62,12 @@ async def measure(
     value = bytes(value_bytes)
     await load.fill()
     await for_each(_keys(0, 1), lambda key: strong.put(key, value), in_flight=IN_FLIGHT)
-    cells = StrongResults({})
+    results = StrongResults({})
 
     async def measure_case(name: str, workers: list[Operate]) -> None:
         log(name)
         await asyncio.sleep(plan.settle_s)
-        cells.stats.setdefault(name, []).append(await closed_loop(workers, plan.seconds))
+        results.stats.setdefault(name, []).append(await closed_loop(workers, plan.seconds))
 
     for _ in range(plan.rounds):
         await measure_case("put", [load.worker("put", at, IN_FLIGHT) for at in range(IN_FLIGHT)])
@@ -80,7 +80,7 @@ async def measure(
         await measure_case("get", [load.worker("get", at, IN_FLIGHT) for at in range(IN_FLIGHT)])
         await measure_case("strong get", [_getter(strong, at) for at in range(IN_FLIGHT)])
         await measure_case("update", list(repeat(_counter(strong), WRITERS)))
-    return cells
+    return results
 
 
 def _keys(first: int, step: int) -> list[bytes]:

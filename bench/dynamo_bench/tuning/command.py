@@ -165,7 +165,7 @@ def _show(out: Console, ranking: "Sequence[Advice]", best: str | None) -> None:
         *terminal.numeric_columns("", "N", "R", "W", "read p99", "write p99 ms"), "trade-offs"
     )
     for rank, (choice, lacks, gives_up) in enumerate(ranking, 1):
-        recorder = "; ".join(gives_up) if not lacks else Text(f"no: {'; '.join(lacks)}", "red")
+        notes = "; ".join(gives_up) if not lacks else Text(f"no: {'; '.join(lacks)}", "red")
         table.add_row(
             "" if lacks else str(rank),
             str(choice.n),
@@ -173,7 +173,7 @@ def _show(out: Console, ranking: "Sequence[Advice]", best: str | None) -> None:
             str(choice.w),
             f"{choice.read_p99_ms:,.1f}",
             f"{choice.write_p99_ms:,.1f}",
-            recorder,
+            notes,
         )
     out.print(table)
     out.print(best or "No configuration meets all requirements.", markup=False, soft_wrap=True)

@@ -37,7 +37,7 @@ from dynamo.types import ItemKey, TableId
 from dynamo.wire import Message
 from dynamo.wire.link import KIND_GOODBYE
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_bench.tuning.pbs.connection import Line
+from dynamo_bench.tuning.pbs.connection import TimestampedConnection
 
 DEADLINE_MS = 5000
 UNANSWERED_MAX = 2000
@@ -71,7 +71,7 @@ class ProbeItem(NamedTuple):
     item: ItemKey
     key: bytes
     w: int
-    owners: Sequence[Line]
+    owners: Sequence[TimestampedConnection]
     version: int = 1
     acknowledged_ms: float = 0.0
     step: int = 0
@@ -93,7 +93,7 @@ class StalenessObserver:
         self._table, self._n, self._ring = table, n, ring
         self._schedule, self._random = schedule, random
         self._clock, self._numbers = HybridClock(0), count(1)
-        self._connections: dict[str, Line] = {}
+        self._connections: dict[str, TimestampedConnection] = {}
         self._puts: dict[int, ProbeItem] = {}
         self._reads: dict[int, PendingRead] = {}
         self._due: list[tuple[float, int, ProbeItem]] = []
@@ -108,7 +108,7 @@ class StalenessObserver:
         loop = asyncio.get_running_loop()
         try:
             for name, (host, port) in addresses.items():
-                conn = self._connections[name] = Line(self._received)
+                conn = self._connections[name] = TimestampedConnection(self._received)
                 await loop.create_connection(lambda conn=conn: conn, host, port)  # type: ignore[misc]
             await self._run(loop.time())
         finally:

@@ -7,10 +7,10 @@ from random import Random
 from typing import NamedTuple
 
 import pytest
-from dynamo_bench.chaos.load.create_client import READ_ONLY_EVERY, ChaosClient
 
 from dynamo.errors import Code, Failure, QuorumNotReached
 from dynamo_bench.chaos.checks.history import HistoryChecker
+from dynamo_bench.chaos.load.client import READ_ONLY_EVERY, ChaosClient
 from dynamo_bench.chaos.load.journal import Journal, Operation, load_journals
 from dynamo_client import DynamoError, OutcomeUnknown
 

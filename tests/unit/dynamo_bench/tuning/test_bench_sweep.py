@@ -5,10 +5,10 @@ from typing import cast
 
 import pytest
 from bench_samples import RESULT, run_bench
-from dynamo_bench.chaos.network.inject import ShapedCluster
 from rich.console import Console
 
 from dynamo_bench.chaos.network.conditions import CLIENTS, NetworkConditions
+from dynamo_bench.chaos.network.shaped import ShapedCluster
 from dynamo_bench.chaos.nodes import NodeGroup
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.result import BenchResult, Fault, load_results
