@@ -8,20 +8,20 @@ nodes merge it by maximum and need no consensus. It is logged before anything in
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from dynamo.background import Durable, Handler, Part
+from dynamo.component import Component, Handler, OnDurable
 from dynamo.errors import IncompatiblePeer, InvalidRequest
-from dynamo.messages import Disconnect, Effect, Send
-from dynamo.messages_members import PROTOCOL_STATE, ProtocolState
+from dynamo.messages.kv import Disconnect, Effect, Send
+from dynamo.messages.membership import PROTOCOL_STATE, ProtocolState
+from dynamo.model.types import Instant, NodeId
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MAX, PROTOCOL_MIN, ProtocolVersions
-from dynamo.types import Instant, NodeId
 
 ACTIVE_PROTOCOL = "active protocol"
 BOOTSTRAP_PROTOCOL = "bootstrap protocol"
 """Metadata names. A store without them is at PROTOCOL_MIN."""
 
 
-class UpgradeManager(Part):
+class UpgradeManager(Component):
     """One node's view of the protocol versions, kept across ring epochs."""
 
     def __init__(
@@ -58,7 +58,7 @@ class UpgradeManager(Part):
                 "every member must be running the new release"
             )
         effects = self._activate(PROTOCOL_MAX)
-        self._store.put_meta(ACTIVE_PROTOCOL, b"%d" % PROTOCOL_MAX, Durable(lambda _: [reply]))
+        self._store.put_meta(ACTIVE_PROTOCOL, b"%d" % PROTOCOL_MAX, OnDurable(lambda _: [reply]))
         return effects
 
     def handlers(self) -> dict[type[Any], Handler]:

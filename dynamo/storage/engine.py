@@ -19,9 +19,15 @@ from typing import Any, Final
 from zlib_ng.zlib_ng import crc32
 
 from dynamo.errors import CorruptData
+from dynamo.model.types import ItemKey
 from dynamo.ports import COPIED, DAMAGED_KEYS_MAX, DISK_FULL, MEMORY_FULL, Changed, Written
-from dynamo.storage.changed_keys import ChangedKeys, unpacked
-from dynamo.storage.checkpoint import (
+from dynamo.storage.checksum import opened, unopened
+from dynamo.storage.files import DiskFull, Files
+from dynamo.storage.memory.changed_keys import ChangedKeys, unpacked
+from dynamo.storage.memory.layers import PinnedLayers, newest
+from dynamo.storage.memory.memtable import Memtable
+from dynamo.storage.port import EngineFigures, EngineOptions, RunningCheckpoint, WriteGroup
+from dynamo.storage.table.checkpoint import (
     Checkpoint,
     Position,
     Slice,
@@ -29,17 +35,11 @@ from dynamo.storage.checkpoint import (
     read_state,
     write_position,
 )
-from dynamo.storage.compaction import Compactor
-from dynamo.storage.files import DiskFull, Files
-from dynamo.storage.layers import PinnedLayers, newest
-from dynamo.storage.log import Log
-from dynamo.storage.port import EngineFigures, EngineOptions, RunningCheckpoint, WriteGroup
-from dynamo.storage.recent_writes import RecentWrites
-from dynamo.storage.recovery import Recovery, Replay
-from dynamo.storage.sealing import opened, unopened
-from dynamo.storage.segment import Writes, encode_writes
-from dynamo.storage.tables import CheckpointTable
-from dynamo.types import ItemKey
+from dynamo.storage.table.compaction import Compactor
+from dynamo.storage.table.port import CheckpointTable
+from dynamo.storage.wal.log import Log
+from dynamo.storage.wal.recovery import Recovery, Replay
+from dynamo.storage.wal.segment import Writes, encode_writes
 
 SEGMENTS_MAX: Final = 6
 """A checkpoint is due when more segments hold groups; each unclean start begins a new one."""
@@ -103,8 +103,8 @@ class LogEngine:
             spares_max=1 + options.log_bytes_max // options.segment_bytes,
             sync_each=options.durability == "fsync",
         )
-        self._active = RecentWrites()
-        self._frozen = RecentWrites()
+        self._active = Memtable()
+        self._frozen = Memtable()
         self._newest = self._active.entries
         self._waiting: Writes = {}
         self._silent: set[bytes | str] = set()
@@ -326,7 +326,7 @@ class LogEngine:
     def checkpointed(self, checkpoint: RunningCheckpoint) -> None:
         """All slices have run: let go of the frozen writes."""
         assert checkpoint is self._running, "one checkpoint runs at a time"
-        self._frozen = RecentWrites()
+        self._frozen = Memtable()
         self._table.refresh()
         self._running = self._frozen_number = None
         self._covered_log_bytes = self._frozen_log_bytes
@@ -339,7 +339,7 @@ class LogEngine:
         self._frozen = self._frozen.copied()  # somebody may have pinned it
         for key, record in self._active.entries.items():
             self._frozen.put(key, record)
-        self._active, self._frozen = self._frozen, RecentWrites()
+        self._active, self._frozen = self._frozen, Memtable()
         self._newest = self._active.entries
         self._running = self._frozen_number = None
         self._disk_low = True
@@ -438,7 +438,7 @@ class LogEngine:
         nothing that is written later is in them."""
         if self._waiting:
             self._seal()
-        self._frozen, self._active = self._active, RecentWrites()
+        self._frozen, self._active = self._active, Memtable()
         self._newest = self._active.entries
         self._frozen_number = self._number + len(self._full)
         self._frozen_log_bytes = self._log.appended_bytes

@@ -16,7 +16,7 @@ import pytest_asyncio
 from kernel_door import KernelDoor
 
 from dynamo.config import builtin
-from dynamo_node.grpc_edge import start_grpc
+from dynamo_node.api.grpc.server import start_grpc
 
 HERE = Path(__file__).parent / "grpc_js"
 PROTOS = Path(__file__).parents[2] / "protos"
@@ -78,7 +78,11 @@ async def test_a_client_in_javascript(program: Path, address: str) -> None:
 
 async def _run(program: Path, address: str) -> Any:
     process = await asyncio.create_subprocess_exec(
-        *("node", str(program), address, str(PROTOS), str(GOOGLE_PROTOS)),
+        "node",
+        str(program),
+        address,
+        str(PROTOS),
+        str(GOOGLE_PROTOS),
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
     )

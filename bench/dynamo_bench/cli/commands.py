@@ -9,9 +9,9 @@ from typing import Annotated, Any
 
 import typer
 import uvloop
-from dynamo.terminal.help import group_commands
 from rich.console import Console
 
+from dynamo.terminal.help import group_commands
 from dynamo_bench.baseline import compare as compare_suite
 from dynamo_bench.baseline.cluster import BaselineCluster
 from dynamo_bench.baseline.history import append_run

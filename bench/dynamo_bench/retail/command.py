@@ -36,7 +36,10 @@ class RetailResult(NamedTuple):
 def retail(
     file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="Retail CSV or XLSX.")],
     seeds: Annotated[
-        str, typer.Option(metavar="HOST:PORT[,…]", help="Nodes with the tables of docs/retail.yml.")
+        str,
+        typer.Option(
+            metavar="HOST:PORT[,…]", help="Nodes with the tables of docs/guide/retail.yml."
+        ),
     ] = "127.0.0.1:7400",
     lines: Annotated[int | None, typer.Option(min=1, help="Read at most this many lines.")] = None,
     customer: Annotated[str, typer.Option(help="Customer whose orders to show.")] = "13047",

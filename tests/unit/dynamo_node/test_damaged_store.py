@@ -8,21 +8,21 @@ import pytest
 
 from dynamo.config import ClusterConfig, builtin
 from dynamo.errors import CorruptData
-from dynamo.membership.epochs import STATE
-from dynamo.messages import PUT, Put, PutDone
-from dynamo.messages_strong import STRONG_PUT, StrongDone, StrongPut
-from dynamo.paxos.acceptors import FENCE
-from dynamo.siblings.record import operation_id
-from dynamo.storage.checkpoint import _state_name
+from dynamo.membership.reconfiguration.epochs import STATE
+from dynamo.messages.kv import PUT, Put, PutResponse
+from dynamo.messages.strong import STRONG_PUT, StrongPut, StrongResponse
+from dynamo.model.types import TableId
+from dynamo.records.record import operation_id
 from dynamo.storage.engine import LogEngine
 from dynamo.storage.files import OsFiles
-from dynamo.storage.lmdb_table import LmdbTable
 from dynamo.storage.port import EngineOptions
-from dynamo.storage.tables import Items
-from dynamo.types import TableId
-from dynamo_node.assembly import running_node
-from dynamo_node.engines import CONDEMNED, opened_engine
-from dynamo_node.node import Node
+from dynamo.storage.table.checkpoint import _state_name
+from dynamo.storage.table.lmdb_table import LmdbTable
+from dynamo.storage.table.port import Items
+from dynamo.strong.acceptor_store import FENCE
+from dynamo_node.runtime.assembly import running_node
+from dynamo_node.runtime.engines import CONDEMNED, opened_engine
+from dynamo_node.runtime.node import Node
 
 SMALL = EngineOptions(
     memory_bytes_max=60_000, segment_bytes=1 << 16, log_bytes_max=1 << 18, disk_reserve_bytes=0
@@ -54,7 +54,7 @@ async def put(node: Node, number: int) -> None:
     operation = operation_id(1 << 16, 1, number)
     key = b"key %d" % number
     message = Put(PUT, 0, 0, 0, TableId(1), key, b"", None, bytes(4000), operation, 0)
-    assert isinstance(await node.call(message, 5000), PutDone)
+    assert isinstance(await node.call(message, 5000), PutResponse)
 
 
 @pytest.mark.slow
@@ -106,7 +106,7 @@ async def test_a_state_of_its_own_that_is_damaged_makes_it_a_lost_disk(
         before = node.hello(None).incarnation
         operation = operation_id(1 << 16, 1, 1)
         change = StrongPut(STRONG_PUT, 0, 0, 0, TableId(8), b"k", b"", -1, b"v", operation)
-        assert isinstance(await node.call(change, 5000), StrongDone)
+        assert isinstance(await node.call(change, 5000), StrongResponse)
     table = LmdbTable(f"{root}/table")
     table.write([], {_state_name(name): b"damaged"})
     table.close()

@@ -12,14 +12,14 @@ from grpc_status import rpc_status
 
 from dynamo.config import ClusterConfig, TableConfig, builtin
 from dynamo.errors import Code, Failure
-from dynamo.keys import item_key
-from dynamo.messages import failed
-from dynamo.messages_query import QUERY_DONE, Query, QueryDone
+from dynamo.messages.kv import failed
+from dynamo.messages.query import QUERY_RESPONSE, Query, QueryResponse
+from dynamo.model.keys import item_key
+from dynamo.model.types import ItemKey, Stamp
 from dynamo.ring.hashing import partition_of, token_of
-from dynamo.types import ItemKey, Stamp
-from dynamo_node.door import Answer, Request
-from dynamo_node.grpc_edge import GrpcOptions, start_grpc
-from dynamo_node.grpc_pages import Pages, query_walk
+from dynamo_node.api.grpc.pages import Pages, query_walk
+from dynamo_node.api.grpc.server import GrpcOptions, start_grpc
+from dynamo_node.api.node_api import Answer, Request
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 CONFIG: ClusterConfig = builtin(3)
@@ -48,7 +48,7 @@ class Shelf:
         some = inside[: min(2, message.limit)]
         upto = some[-1] if len(inside) > len(some) else ItemKey(b"")
         items = tuple((key, (b"value",), b"seen") for key in some)
-        return QueryDone(QUERY_DONE, 0, items, upto, Stamp(0))
+        return QueryResponse(QUERY_RESPONSE, 0, items, upto, Stamp(0))
 
     def table_by_name(self, name: str) -> TableConfig | None:
         return CART if name == "cart" else None

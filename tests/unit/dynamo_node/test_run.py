@@ -12,14 +12,14 @@ from typing import Any
 import pytest
 import structlog
 
-from dynamo.brain import JoinsAnew
 from dynamo.config import ClusterConfig, ConfigError, builtin
 from dynamo.errors import StorageFailed
-from dynamo.types import NodeId
-from dynamo_node.directory import CannotStart, node_directory
-from dynamo_node.joining import topology_at
-from dynamo_node.local_cluster import LocalCluster
-from dynamo_node.run import RunOptions, resolved, run
+from dynamo.kernel.node_core import RejoinRequired
+from dynamo.model.types import NodeId
+from dynamo_node.local.cluster import LocalCluster
+from dynamo_node.runtime.directory import CannotStart, node_directory
+from dynamo_node.runtime.join import topology_at
+from dynamo_node.runtime.run import RunOptions, resolved, run
 
 ID = "ab" * 8
 
@@ -113,7 +113,7 @@ def test_the_last_message_says_why(
 def test_who_joins_again_is_started_once_more_and_founds_nothing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    daemon, starts = Daemon(JoinsAnew("n1 is a member since epoch 6")), list[bool]()
+    daemon, starts = Daemon(RejoinRequired("n1 is a member since epoch 6")), list[bool]()
 
     async def serve(config: ClusterConfig, name: str, **how: Any) -> None:
         starts.append(how["bootstrap"])

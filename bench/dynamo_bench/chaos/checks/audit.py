@@ -11,26 +11,26 @@ from itertools import count
 from types import TracebackType
 from typing import Any, NamedTuple
 
-from dynamo.keys import item_key
-from dynamo.messages import (
-    ASK_CLUSTER,
-    ASK_STATUS,
-    CLUSTER_IS,
+from dynamo.messages.kv import (
+    CLUSTER_REQUEST,
+    CLUSTER_RESPONSE,
     REPLICA_GET,
     REPLICA_RECORD,
     REPLICA_REFUSED,
-    STATUS_IS,
-    AskCluster,
-    AskStatus,
+    STATUS_REQUEST,
+    STATUS_RESPONSE,
+    ClusterRequest,
     ReplicaGet,
+    StatusRequest,
 )
-from dynamo.messages_members import CLIENT_EPOCH
+from dynamo.messages.membership import CLIENT_EPOCH
+from dynamo.model.keys import item_key
+from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.records.codec import decode_record
+from dynamo.records.record import NOTHING, Record, supersedes
 from dynamo.ring import Ring
 from dynamo.ring.hashing import partition_of, token_of
-from dynamo.siblings.codec import decode_record
-from dynamo.siblings.record import NOTHING, Record, supersedes
-from dynamo.testing.checkers import alike
-from dynamo.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.testing.checkers.guarantees import alike
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message
 from dynamo_bench.chaos.load.journal import KeyRef
 from dynamo_bench.chaos.network.addresses import NodeAddress
@@ -91,15 +91,15 @@ class Auditor:
 
     async def ring_at(self, node: str) -> Ring | None:
         """Return the node's ring, or None if it does not respond."""
-        response = await self._request(node, AskCluster(ASK_CLUSTER, 0))
-        if response is None or response[0] != CLUSTER_IS:
+        response = await self._request(node, ClusterRequest(CLUSTER_REQUEST, 0))
+        if response is None or response[0] != CLUSTER_RESPONSE:
             return None
         return Ring.from_value(response[2])
 
     async def status_at(self, node: str) -> dict[str, Any]:
         """Return the node's status, or {} if it does not respond."""
-        response = await self._request(node, AskStatus(ASK_STATUS, 0))
-        return response[2] if response is not None and response[0] == STATUS_IS else {}
+        response = await self._request(node, StatusRequest(STATUS_REQUEST, 0))
+        return response[2] if response is not None and response[0] == STATUS_RESPONSE else {}
 
     def owners(self, ref: KeyRef) -> tuple[NodeId, ...]:
         assert self.ring is not None, "call refresh_ring first"
@@ -168,7 +168,7 @@ class Auditor:
         return ReplicaRead(response[2], requested, time.monotonic())
 
     async def _request(
-        self, node: str, message: AskCluster | AskStatus | ReplicaGet
+        self, node: str, message: ClusterRequest | StatusRequest | ReplicaGet
     ) -> Message | None:
         try:
             link = await self._link(node)

@@ -20,20 +20,20 @@ from itertools import count, pairwise
 from random import Random
 from typing import NamedTuple, TypeAlias
 
-from dynamo.hlc import HybridClock
-from dynamo.keys import item_key
-from dynamo.messages import FAILED, GET, GET_DONE, PUT, PUT_DONE, Get, Put
-from dynamo.messages_batches import (
+from dynamo.messages.batch import (
     ITEMS_AT_ONCE_MAX,
     REPLICA_GETS,
     REPLICA_RECORDS,
     ReplicaGets,
 )
+from dynamo.messages.kv import FAILED, GET, GET_RESPONSE, PUT, PUT_RESPONSE, Get, Put
+from dynamo.model.hlc import HybridClock
+from dynamo.model.keys import item_key
+from dynamo.model.types import ItemKey, TableId
+from dynamo.records.codec import decode_record, payloads_of
+from dynamo.records.record import operation_id
 from dynamo.ring import Ring
 from dynamo.ring.hashing import partition_of, token_of
-from dynamo.siblings.codec import decode_record, payloads_of
-from dynamo.siblings.record import operation_id
-from dynamo.types import ItemKey, TableId
 from dynamo.wire import Message
 from dynamo.wire.link import KIND_GOODBYE
 from dynamo_bench.harness.cluster import CannotMeasure
@@ -192,7 +192,7 @@ class StalenessObserver:
 
     def _received(self, message: Message, sent_ms: float) -> None:
         kind = message[0]
-        if kind == PUT_DONE:
+        if kind == PUT_RESPONSE:
             written = self._puts.pop(message[1])
             if written.version < self._schedule.versions:
                 self._put(written._replace(version=written.version + 1), message[2])
@@ -204,7 +204,7 @@ class StalenessObserver:
             for index, (written, record) in enumerate(zip(pending.writes, message[2], strict=True)):
                 if index not in refused and 1 in self._schedule.quorums[written.w]:
                     self._record(written, 1, sent_ms, self._version(record))
-        elif kind == GET_DONE:
+        elif kind == GET_RESPONSE:
             (written,), r, (began_ms,) = self._reads.pop(message[1])
             self._record(written, r, began_ms, max(map(int, message[2]), default=0))
         elif kind in (FAILED, KIND_GOODBYE):

@@ -9,7 +9,7 @@ from records import item, record
 
 from dynamo.coordination.decisions import HANDOFF, PUTS, STRAYS, TAG_BITS
 from dynamo.errors import Code
-from dynamo.messages import (
+from dynamo.messages.kv import (
     REPLICA_PUT,
     ClientGone,
     Disconnect,
@@ -19,17 +19,17 @@ from dynamo.messages import (
     ReplicaRefused,
     ReplicaStored,
 )
-from dynamo.messages_snapshot import (
-    ASK_DIGESTS,
+from dynamo.messages.snapshot import (
     BEGIN_RESTORE,
     BEGIN_SNAPSHOT,
+    DIGESTS_REQUEST,
     END_RESTORE,
     PUT_RESTORED,
     READ_SNAPSHOT,
-    AskDigests,
     BeginRestore,
     BeginSnapshot,
-    DigestsAre,
+    DigestsRequest,
+    DigestsResponse,
     EndRestore,
     PutRestored,
     ReadSnapshot,
@@ -37,7 +37,8 @@ from dynamo.messages_snapshot import (
     SnapshotBegun,
     SnapshotPage,
 )
-from dynamo.repair.snapshots import (
+from dynamo.model.types import Actor, ItemKey, NodeId
+from dynamo.repair.backup.snapshot import (
     BEGINNING,
     IDLE_MS,
     PAGE_BYTES_MAX,
@@ -45,7 +46,6 @@ from dynamo.repair.snapshots import (
     READS_MAX,
     Snapshots,
 )
-from dynamo.types import Actor, ItemKey, NodeId
 
 END = ItemKey(b"\xff" * 6)
 READ = ReadSnapshot(READ_SNAPSHOT, 2, ItemKey(b""), END)
@@ -219,7 +219,7 @@ def test_a_full_store_asks_for_patience() -> None:
 
 def test_digests_tell_what_is_held(world: KernelWorld) -> None:
     def ask() -> dict[tuple[int, int], int]:
-        (told,) = sent(world.hear(7, AskDigests(ASK_DIGESTS, 9)), DigestsAre)
+        (told,) = sent(world.hear(7, DigestsRequest(DIGESTS_REQUEST, 9)), DigestsResponse)
         return {(partition, n): digest for partition, n, digest in told.digests if digest}
 
     while world.kernel.status()["trees_growing"]:

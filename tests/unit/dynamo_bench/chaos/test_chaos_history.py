@@ -2,9 +2,9 @@
 
 from collections.abc import Mapping, Sequence
 
-from dynamo.siblings.codec import encode_record
-from dynamo.siblings.record import NOTHING, UNSEEN, Value, Window, operation_id, written
-from dynamo.types import Actor, Stamp
+from dynamo.model.types import Actor, Stamp
+from dynamo.records.codec import encode_record
+from dynamo.records.record import NOTHING, UNSEEN, Value, operation_id, written
 from dynamo_bench.chaos.checks.history import HistoryChecker, HistoryResult, RebuildRead
 from dynamo_bench.chaos.load.journal import JournalEntry, Kind, Status
 

@@ -8,13 +8,13 @@ import numpy as np
 import pytest
 from records import record
 
-from dynamo.keys import parse_item_key
-from dynamo.messages import GET, GET_DONE, PUT, PUT_DONE
-from dynamo.messages_batches import REPLICA_GETS, REPLICA_RECORDS
+from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS
+from dynamo.messages.kv import GET, GET_RESPONSE, PUT, PUT_RESPONSE
+from dynamo.model.keys import parse_item_key
+from dynamo.model.types import NodeId, TableId
 from dynamo.ring import Ring
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
-from dynamo.types import NodeId, TableId
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.tuning.pbs.observer import Observations, ProbeSchedule, StalenessObserver
@@ -45,10 +45,10 @@ class IsolatedNode:
                 link.close("enough")
             elif kind == PUT:
                 self._values[body[3]] = body[6]
-                link.send((PUT_DONE, id, b"", 0))
+                link.send((PUT_RESPONSE, id, b"", 0))
             elif kind == GET:
                 value = self._values.get(body[3])
-                link.send((GET_DONE, id, () if value is None else (value,), b"", 0))
+                link.send((GET_RESPONSE, id, () if value is None else (value,), b"", 0))
             elif kind == REPLICA_GETS:
                 keys = [parse_item_key(item)[2] for item in body[1]]
                 values = [self._values.get(key) for key in keys]

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 from prometheus_client import generate_latest
 
-from dynamo.meters import JOURNEY_BOUNDS_MS, Histogram, Meters
-from dynamo.types import NodeId
+from dynamo.metrics import JOURNEY_BOUNDS_MS, Histogram
+from dynamo.model.types import NodeId
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.tuning.pbs.fits import Buckets, Delays, Exponential, Mixture, Samples
 from dynamo_bench.tuning.pbs.measured import (
@@ -19,7 +19,7 @@ from dynamo_bench.tuning.pbs.measured import (
 )
 from dynamo_bench.tuning.pbs.store import ClusterModel, store_trials
 from dynamo_bench.tuning.pbs.wars import Trials, sample_delays
-from dynamo_node.metrics import Sources, registry_of
+from dynamo_node.observability.metrics import Sources, registry_of
 
 MEAN_MS = 50.0
 NO_DELAY = Samples((0.0,))

@@ -1,0 +1,388 @@
+"""An in-memory replacement for the shop's `Tables`, with fault injection.
+
+All simulated processes share one store. It models strong, sibling, LWW and CRDT tables.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from enum import Enum
+from typing import Any, NamedTuple
+
+from shop_documents import MemoryDocuments
+
+from dynamo.errors import Code, Failure
+from dynamo_client import (
+    MSGPACK,
+    Conflict,
+    Entry,
+    Item,
+    OutcomeUnknown,
+    QuorumNotReached,
+    StrongEntry,
+    StrongItem,
+)
+
+Key = str | bytes
+FullKey = tuple[bytes, bytes]
+
+
+class Fault(Enum):
+    REFUSED = "not applied, reported as such"
+    LOST = "not applied, reported as unknown"
+    ACK_LOST = "applied, reported as unknown"
+    LATE = "reported as unknown, applied later"
+
+
+LAST_WINS = ("shop_alarm", "shop_featured", "shop_order_of_user")
+"""Tables of the rule `lww`."""
+
+DOCUMENTS = ("shop_cart",)
+"""Tables of the rule `crdt`."""
+
+FaultHook = Callable[[str, bool], Awaitable[Fault | None]]
+"""(table, is_write) -> the fault to inject, if any. May also delay the operation."""
+
+
+async def no_faults(table: str, writes: bool) -> None:
+    """Only yield to other tasks."""
+    await asyncio.sleep(0)
+
+
+class _Value(NamedTuple):
+    dot: int
+    data: bytes
+
+
+class MemoryStore:
+    def __init__(self, fault_hook: FaultHook = no_faults) -> None:
+        self.fault_hook = fault_hook
+        self._strong: dict[str, MemoryStrongTable] = {}
+        self._others: dict[str, MemoryTable | MemoryDocuments] = {}
+
+    def table(self, name: str) -> Any:
+        kind = MemoryDocuments if name in DOCUMENTS else MemoryTable
+        return self._others.setdefault(name, kind(self, name))
+
+    def strong(self, name: str) -> "MemoryStrongTable":
+        return self._strong.setdefault(name, MemoryStrongTable(self, name))
+
+    def overlapping_r(self, name: str) -> int:
+        return 2
+
+    async def read(self, table: str) -> None:
+        """Apply fault injection to a read."""
+        if await self.fault_hook(table, False) is not None:
+            raise QuorumNotReached(FAILURE)
+
+    async def write(self, table: str, apply: Callable[[], Any]) -> Any:
+        """Run `apply` under fault injection."""
+        fault = await self.fault_hook(table, True)
+        match fault:
+            case None:
+                return apply()
+            case Fault.REFUSED:
+                raise QuorumNotReached(FAILURE)
+            case Fault.ACK_LOST:
+                apply()
+            case Fault.LATE:
+                asyncio.get_running_loop().create_task(self._apply_late(table, apply))
+            case Fault.LOST:
+                pass
+        raise OutcomeUnknown(FAILURE, "an operation")
+
+    async def _apply_late(self, table: str, apply: Callable[[], Any]) -> None:
+        await self.fault_hook(table, False)
+        with suppress(Conflict):
+            apply()
+
+    def dump(self) -> dict[str, dict[FullKey, list[Any]]]:
+        """Return the content of every table."""
+        strong = {name: table.dump() for name, table in self._strong.items()}
+        return strong | {name: table.dump() for name, table in self._others.items()}
+
+
+FAILURE = Failure(Code.QUORUM_NOT_REACHED, needed=2, got=1, asked=3)
+
+
+class MemoryStrongTable:
+    """One value for each item, and its version."""
+
+    def __init__(self, store: MemoryStore, name: str) -> None:
+        self.name, self._store = name, store
+        self.items: dict[FullKey, tuple[bytes | None, int]] = {}
+
+    async def get(
+        self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
+    ) -> StrongItem:
+        await self._store.read(self.name)
+        return self._item(_full_key(key, sort_key))
+
+    async def put(
+        self,
+        key: Key,
+        value: Any,
+        *,
+        if_absent: bool = False,
+        if_version: int | None = None,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+    ) -> int:
+        data, expected = MSGPACK.encode(value), 0 if if_absent else if_version
+        full_key = _full_key(key, sort_key)
+        version: int = await self._store.write(
+            self.name, lambda: self._put(full_key, data, expected)
+        )
+        return version
+
+    async def delete(
+        self,
+        key: Key,
+        *,
+        if_version: int | None = None,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+    ) -> None:
+        full_key = _full_key(key, sort_key)
+        await self._store.write(self.name, lambda: self._put(full_key, None, if_version))
+
+    async def update(
+        self,
+        key: Key,
+        fn: Callable[[Any], Any],
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+    ) -> StrongItem:
+        while True:
+            item = await self.get(key, sort_key=sort_key)
+            value = fn(item.get())
+            try:
+                version = await self.put(key, value, if_version=item.version, sort_key=sort_key)
+            except Conflict:
+                continue
+            return StrongItem(value, version)
+
+    async def query(
+        self,
+        key: Key,
+        *,
+        start: Key = b"",
+        stop: Key | None = None,
+        prefix: Key = b"",
+        reverse: bool = False,
+        limit: int | None = None,
+        after: bytes | None = None,
+        timeout_ms: float | None = None,
+    ) -> AsyncIterator[StrongEntry]:
+        await self._store.read(self.name)
+        for full_key in _select_keys(self.items, _bytes(key), start, stop, prefix, reverse, limit):
+            data, version = self.items[full_key]
+            if data is not None:
+                yield StrongEntry(*full_key, [MSGPACK.decode(data)], version.to_bytes(8, "big"))
+
+    async def scan(
+        self,
+        *,
+        limit: int | None = None,
+        after: bytes | None = None,
+        timeout_ms: float | None = None,
+    ) -> AsyncIterator[StrongEntry]:
+        await self._store.read(self.name)
+        for full_key in sorted(self.items)[:limit]:
+            data, version = self.items[full_key]
+            if data is not None:
+                yield StrongEntry(*full_key, [MSGPACK.decode(data)], version.to_bytes(8, "big"))
+
+    def dump(self) -> dict[FullKey, list[Any]]:
+        return {
+            full_key: [MSGPACK.decode(data)]
+            for full_key, (data, _) in self.items.items()
+            if data is not None
+        }
+
+    def _item(self, full_key: FullKey) -> StrongItem:
+        data, version = self.items.get(full_key, (None, 0))
+        return StrongItem(None, 0) if data is None else StrongItem(MSGPACK.decode(data), version)
+
+    def _put(self, full_key: FullKey, data: bytes | None, expected: int | None) -> int:
+        item = self._item(full_key)
+        if expected not in (None, item.version):
+            raise Conflict(item)
+        version = self.items.get(full_key, (None, 0))[1] + 1
+        self.items[full_key] = data, version
+        return version
+
+
+class MemoryTable:
+    """Siblings for each item."""
+
+    def __init__(self, store: MemoryStore, name: str) -> None:
+        self.name, self._store = name, store
+        self.items: dict[FullKey, list[_Value]] = {}
+        self._dots = 0
+
+    async def get(
+        self,
+        key: Key,
+        *,
+        sort_key: Key = b"",
+        r: int | None = None,
+        timeout_ms: float | None = None,
+    ) -> Item:
+        await self._store.read(self.name)
+        return self._item(_full_key(key, sort_key))
+
+    async def put(
+        self,
+        key: Key,
+        value: Any,
+        context: bytes | None = None,
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+        ttl: Any = None,
+    ) -> bytes:
+        data, full_key = MSGPACK.encode(value), _full_key(key, sort_key)
+        written: bytes = await self._store.write(
+            self.name, lambda: self._put(full_key, data, context)
+        )
+        return written
+
+    async def delete(
+        self,
+        key: Key,
+        context: bytes | None = None,
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+    ) -> bytes:
+        full_key = _full_key(key, sort_key)
+        context = self._item(full_key).context if context is None else context
+        written: bytes = await self._store.write(
+            self.name, lambda: self._put(full_key, None, context)
+        )
+        return written
+
+    async def update(
+        self,
+        key: Key,
+        fn: Callable[[list[Any]], Any],
+        *,
+        sort_key: Key = b"",
+        r: int | None = None,
+        timeout_ms: float | None = None,
+        ttl: Any = None,
+    ) -> Item:
+        found = await self.get(key, sort_key=sort_key)
+        value = fn(found.values)
+        context = await self.put(key, value, found.context, sort_key=sort_key)
+        return Item([value], context)
+
+    async def query(
+        self,
+        key: Key,
+        *,
+        start: Key = b"",
+        stop: Key | None = None,
+        prefix: Key = b"",
+        reverse: bool = False,
+        limit: int | None = None,
+        after: bytes | None = None,
+        r: int | None = None,
+        timeout_ms: float | None = None,
+    ) -> AsyncIterator[Entry]:
+        await self._store.read(self.name)
+        for full_key in _select_keys(self.items, _bytes(key), start, stop, prefix, reverse, limit):
+            item = self._item(full_key)
+            yield Entry(*full_key, item.values, item.context)
+
+    async def batch_get(
+        self, keys: Sequence[str], *, r: int | None = None, timeout_ms: float
+    ) -> list[Item]:
+        await self._store.read(self.name)
+        return [self._item(_full_key(key, b"")) for key in keys]
+
+    def scan(
+        self,
+        *,
+        limit: int | None = None,
+        after: bytes | None = None,
+        r: int | None = None,
+        timeout_ms: float | None = None,
+    ) -> "Scan":
+        return Scan(self, limit or len(self.items), MSGPACK.decode(after) if after else [b"", b""])
+
+    def dump(self) -> dict[FullKey, list[Any]]:
+        return {full_key: self._item(full_key).values for full_key in self.items}
+
+    def _item(self, full_key: FullKey) -> Item:
+        values = self.items.get(full_key, [])
+        context = MSGPACK.encode([value.dot for value in values])
+        return Item([MSGPACK.decode(value.data) for value in values], context)
+
+    def _put(self, full_key: FullKey, data: bytes | None, context: bytes | None) -> bytes:
+        seen = MSGPACK.decode(context) if context else []
+        left = [value for value in self.items.get(full_key, []) if value.dot not in seen]
+        if self.name in LAST_WINS:
+            left.clear()
+        if data is not None:
+            self._dots += 1
+            left.append(_Value(self._dots, data))
+        self.items[full_key] = left
+        if not left:
+            del self.items[full_key]
+        return MSGPACK.encode([*seen, self._dots])
+
+
+class Scan:
+    """Iterates in key order, with a `cursor` like the client's scans."""
+
+    def __init__(self, table: MemoryTable, limit: int, after: list[bytes]) -> None:
+        self._table, self._limit, self._after = table, limit, tuple(after)
+
+    @property
+    def cursor(self) -> bytes | None:
+        left = any(full_key > self._after for full_key in self._table.items)
+        return MSGPACK.encode(list(self._after)) if left else None
+
+    def __aiter__(self) -> "Scan":
+        return self
+
+    async def __anext__(self) -> Entry:
+        left = sorted(full_key for full_key in self._table.items if full_key > self._after)
+        if not left or not self._limit:
+            raise StopAsyncIteration
+        self._after, self._limit = left[0], self._limit - 1
+        item = await self._table.get(*left[0][:1], sort_key=left[0][1])
+        return Entry(*left[0], item.values, item.context)
+
+
+def _select_keys(
+    items: Mapping[FullKey, Any],
+    key: bytes,
+    start: Key,
+    stop: Key | None,
+    prefix: Key,
+    reverse: bool,
+    limit: int | None,
+) -> list[FullKey]:
+    """Return the keys that a query matches, in order."""
+    start, prefix = _bytes(start), _bytes(prefix)
+    found = [
+        full_key
+        for full_key in sorted(items, reverse=reverse)
+        if full_key[0] == key
+        and full_key[1] >= start
+        and (stop is None or full_key[1] < _bytes(stop))
+        and full_key[1].startswith(prefix)
+    ]
+    return found[:limit]
+
+
+def _full_key(key: Key, sort_key: Key) -> FullKey:
+    return _bytes(key), _bytes(sort_key)
+
+
+def _bytes(key: Key) -> bytes:
+    return key.encode() if isinstance(key, str) else key
