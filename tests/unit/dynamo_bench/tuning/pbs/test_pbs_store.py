@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from prometheus_client import generate_latest
 
-from dynamo.metrics import JOURNEY_BOUNDS_MS, Histogram
+from dynamo.metrics import JOURNEY_BOUNDS_MS, Histogram, Metrics
 from dynamo.model.types import NodeId
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.tuning.pbs.fits import Buckets, Delays, Exponential, Mixture, Samples
@@ -85,15 +85,15 @@ def test_each_partition_has_its_own_replicas() -> None:
 
 def page(link_delays: dict[str, float], stored_ms: float, times: int = SAMPLES_MIN) -> Histograms:
     """Export and parse the metrics of a node that saw each delay `times` times."""
-    meters, histograms = (
-        Meters(),
+    metrics, histograms = (
+        Metrics(),
         {NodeId(peer): Histogram(JOURNEY_BOUNDS_MS) for peer in link_delays},
     )
     for _ in range(times):
-        meters.replica_put_ok.observe(stored_ms)
+        metrics.replica_put_ok.observe(stored_ms)
         for peer, ms in link_delays.items():
             histograms[NodeId(peer)].observe(ms)
-    text = generate_latest(registry_of(meters, Sources(journeys=lambda: histograms))).decode()
+    text = generate_latest(registry_of(metrics, Sources(journeys=lambda: histograms))).decode()
     return parse_histograms(text)
 
 
