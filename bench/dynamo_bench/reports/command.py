@@ -1,72 +1,70 @@
-"""`dynamo-bench report` and `history`: what may be said and what it means.
-
-matplotlib is imported when they run, lest every other command wait for it.
-"""
+"""The `report` and `history` commands. They import matplotlib lazily, for startup time."""
 
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from dynamo_bench.baseline.history import runs_of
+from dynamo_bench.baseline.history import read_runs
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_bench.harness.result import load_cells
-from dynamo_bench.paper.book import found_in
+from dynamo_bench.harness.result import load_results
 from dynamo_bench.paper.command import NAMES, OUT
+from dynamo_bench.paper.page import load_experiments
 
 HISTORY = Path("bench/history.jsonl")
 
 Pictures = Annotated[
-    Path | None, typer.Option("--png", file_okay=False, help="Keep each chart there as well.")
+    Path | None,
+    typer.Option("--png", file_okay=False, help="Also save PNG charts in this directory."),
 ]
 
 
 def report(
     directory: Annotated[
-        Path, typer.Argument(exists=True, file_okay=False, help="What `sweep` has measured.")
+        Path, typer.Argument(exists=True, file_okay=False, help="Output directory of `sweep`.")
     ],
-    out: Annotated[Path, typer.Option(dir_okay=False, help="The page.")] = Path("report.html"),
+    out: Annotated[Path, typer.Option(dir_okay=False, help="HTML output.")] = Path("report.html"),
     pictures: Pictures = None,
     paper: Annotated[
-        Path, typer.Option(file_okay=False, help="What `paper` has found; its tables are added.")
+        Path, typer.Option(file_okay=False, help="Output directory of `paper`, to include.")
     ] = OUT,
 ) -> None:
-    """Make one page of a sweep: what to take, and charts of all that was measured."""
-    from dynamo_bench.reports import report as reporting
-    from dynamo_bench.reports.drawing import png
+    """Render a sweep as an HTML page with recommendations and charts."""
+    from dynamo_bench.reports.drawing import save_png
+    from dynamo_bench.reports.report import group_sections, render_report
 
-    cells, experiments = load_cells(directory), found_in(paper, NAMES)
-    if not cells and not experiments:
-        raise CannotMeasure(f"{directory} holds no measurement; `dynamo-bench sweep` makes some")
-    out.write_text(reporting.report(cells, experiments), encoding="utf-8")
-    typer.echo(f"{out}: {len(cells)} measurements, {len(experiments)} experiments")
+    results, experiments = load_results(directory), load_experiments(paper, NAMES)
+    if not results and not experiments:
+        raise CannotMeasure(f"{directory} has no results; run `dynamo-bench sweep` first")
+    out.write_text(render_report(results, experiments), encoding="utf-8")
+    typer.echo(f"{out}: {len(results)} measurements, {len(experiments)} experiments")
     if pictures:
         pictures.mkdir(parents=True, exist_ok=True)
-        for section in reporting.sections_of(cells):
+        for section in group_sections(results):
             for name, chart in section.charts.items():
-                png(pictures / f"{name.replace(' ', '-')}.png", chart)
+                save_png(pictures / f"{name.replace(' ', '-')}.png", chart)
 
 
 def history(
     file: Annotated[
-        Path, typer.Argument(dir_okay=False, help="What `make bench` has appended to.")
+        Path, typer.Argument(dir_okay=False, help="The file that `make bench` appends to.")
     ] = HISTORY,
-    out: Annotated[Path, typer.Option(dir_okay=False, help="The page.")] = Path("history.html"),
+    out: Annotated[Path, typer.Option(dir_okay=False, help="HTML output.")] = Path("history.html"),
     pictures: Pictures = None,
 ) -> None:
-    """Make a page of how the ratios to the yardstick went, run by run."""
+    """Chart the recorded baseline ratios over time."""
     from functools import partial
 
-    from dynamo_bench.reports import history as past
-    from dynamo_bench.reports.drawing import png
+    from dynamo_bench.reports.drawing import save_png
+    from dynamo_bench.reports.history import plot_ratios, render_history
 
     if not file.exists():
-        raise typer.BadParameter(f"{file} does not exist; `make bench` begins it")
-    runs = runs_of(file)
+        raise typer.BadParameter(f"{file} does not exist; `make bench` creates it")
+    runs = read_runs(file)
     if not runs:
         raise CannotMeasure(f"{file} is empty; `make bench` appends to it")
-    out.write_text(past.history(runs), encoding="utf-8")
+    out.write_text(render_history(runs), encoding="utf-8")
     typer.echo(f"{out}: {len(runs)} runs")
     if pictures:
         pictures.mkdir(parents=True, exist_ok=True)
-        png(pictures / "history.png", partial(past.ratios, runs))
+        save_png(pictures / "history.png", partial(plot_ratios, runs))
