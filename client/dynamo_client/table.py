@@ -10,13 +10,13 @@ from dynamo.errors import DeadlineExceeded, DynamoError, Failure, InvalidRequest
 from dynamo.messages.query import QueryResponse
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import TableId
+from dynamo.operations.retries import late_after
 from dynamo.util.tuples import made
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client._requests.document import Document, Options
 from dynamo_client._requests.item_operations import Carried, ItemOperations
 from dynamo_client._requests.operations import REMOVED, Handle, Wanted, Within
-from dynamo_client._requests.retries import late_after
 from dynamo_client._requests.ttl import Ttl
 from dynamo_client.codecs import RAW, Codec, all_decoded
 from dynamo_client.documents import (

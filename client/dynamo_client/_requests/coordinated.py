@@ -18,10 +18,10 @@ from dynamo.messages.kv import FAILED, Failed, failure_of, parse
 from dynamo.messages.strong import STRONG_RESPONSE
 from dynamo.model.hlc import STAMP_AHEAD
 from dynamo.model.types import NodeId, PartitionId
+from dynamo.operations.retries import Attempts, RetryStep, late_after
 from dynamo.wire import Message
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router, first_linked, unreachable
-from dynamo_client._requests.retries import Attempts, RetryStep, late_after
 
 PAUSE_MS: Final = 20.0
 """Between two rounds over all owners, unless a node named its own."""

@@ -4,8 +4,8 @@ import pytest
 
 from dynamo.errors import Code, Failure
 from dynamo.model.types import NodeId
+from dynamo.operations.retries import Attempts, RetryStep
 from dynamo_client._cluster.budget import Budget
-from dynamo_client._requests.retries import Attempts, RetryStep
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
