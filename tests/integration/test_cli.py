@@ -16,7 +16,7 @@ from remembering import serves_all
 
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.tuning.pbs import measured
-from dynamo_bench.tuning.pbs.store import store_trials
+from dynamo_bench.tuning.pbs.store import simulate_cluster
 from dynamo_client import Unavailable, connect
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -165,11 +165,11 @@ async def test_a_cluster_knows_the_delays_that_predictions_need(
             # Until every node is there and has heard every other one.
             with suppress(CannotMeasure, Unavailable):
                 await asyncio.gather(*(cart.put(f"key {number}", "x") for number in range(100)))
-                store = await measured.store_at(cli.cluster.seeds, 2, 0)
+                store = await measured.observe_cluster(cli.cluster.seeds, 2, 0)
     assert {frozenset(owners) for owners in store.owners} == {
         frozenset(pair) for pair in combinations(range(3), 2)
     }
-    committed = store_trials(store, 1000, np.random.default_rng(1)).committed
+    committed = simulate_cluster(store, 1000, np.random.default_rng(1)).committed
     assert 0 < np.median(committed[0]) < np.median(committed[1]) < 10_000
 
 

@@ -10,21 +10,21 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from dynamo_bench.shop.chaos import Plan, bought_out
+from dynamo_bench.shop.chaos import ShopChaosPlan, sell_out
 from dynamo_bench.shop.process import OpenShop
 from dynamo_shop.cli.commands import app
 from dynamo_shop.domain.errors import CannotServe
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
-QUICK = Plan(clients=20, units=5, kills=2, seconds=5, seed=5)
+QUICK = ShopChaosPlan(clients=20, units=5, kills=2, seconds=5, seed=5)
 
 
 @pytest.mark.long
 async def test_local_shop_survives_kills_and_serves_every_command(tmp_path: Path) -> None:
     async with OpenShop("--stock", "5", "--apart", "checkout", directory=tmp_path) as shop:
         await _check_second_shop_fails(shop)
-        outcome = await bought_out(QUICK, shop, print)
+        outcome = await sell_out(QUICK, shop, print)
         assert outcome.holds, outcome.verdicts
         assert len(outcome.kills) == 2
         await _check_demo(shop)

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from dynamo_bench.retail import tables as retail_tables
-from dynamo_bench.retail.accounts import OrderTotals, orders
+from dynamo_bench.retail.accounts import OrderTotals, parse_orders
 from dynamo_bench.retail.dataset import SAMPLE, read_rows
 from dynamo_bench.retail.tables import RetailTables
 from dynamo_client import connect
@@ -20,14 +20,14 @@ CONFIG = Path(__file__).parents[2] / "docs/guide/retail.yml"
 async def test_resumed_and_repeated_loads_match_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retail_tables, "LINES", 700)
     some, more = (list(read_rows(SAMPLE, lines)) for lines in (1500, 3000))
-    totals = OrderTotals(orders(more))
+    totals = OrderTotals(parse_orders(more))
     async with LocalCluster(config=load(CONFIG)) as cluster, connect(cluster.seeds) as db:
         tables = RetailTables(db)
-        await tables.load(orders(some))  # interrupted in the middle of an invoice
-        await tables.fill_carts(OrderTotals(orders(some)))
+        await tables.load(parse_orders(some))  # interrupted in the middle of an invoice
+        await tables.fill_carts(OrderTotals(parse_orders(some)))
         assert list(totals.differences(await tables.read_totals()))
         for _ in range(2):
-            await tables.load(orders(more))
+            await tables.load(parse_orders(more))
             await tables.fill_carts(totals)
             assert not list(totals.differences(await tables.read_totals()))
 

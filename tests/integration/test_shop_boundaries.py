@@ -18,11 +18,11 @@ from shop_canary import CANARY, forms
 from shop_scenario import purchase
 
 from dynamo_bench.shop.buyers import PRODUCT, Buyers, Purchase
-from dynamo_bench.shop.calls import Patience, channel
+from dynamo_bench.shop.calls import Retrier, channel
 from dynamo_bench.shop.checks import Inspector
 from dynamo_bench.shop.process import OpenShop
 from dynamo_bench.shop.stubs import Stubs
-from dynamo_bench.shop.verdicts import verdicts
+from dynamo_bench.shop.verdicts import build_verdicts
 from dynamo_protos.shop import cart_pb2, checkout_pb2, provider_pb2_grpc, vault_pb2, vault_pb2_grpc
 from dynamo_shop.checkout.purchase import order_id_of
 from dynamo_shop.checkout.saga import BUYING, FINISHING
@@ -33,7 +33,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long]
 SAVES = len(BUYING) + len(FINISHING) + 1
 BOUNDARIES = [(side, save + 1) for save in range(SAVES) for side in ("before", "after")]
 UNITS = len(BOUNDARIES) + 1
-PATIENCE = Patience(Random(1))
+PATIENCE = Retrier(Random(1))
 
 
 async def test_saga_survives_a_kill_around_every_save(tmp_path: Path) -> None:
@@ -60,7 +60,7 @@ async def test_saga_survives_a_kill_around_every_save(tmp_path: Path) -> None:
         ledger = provider_pb2_grpc.ProviderServiceStub(provider)
         inspector = Inspector(stubs, ledger, Path(shop.facts["mails"]), PATIENCE)
         seen = await inspector.seen(buyers, [request.user_id for request in requests])
-        assert [each for each in verdicts(UNITS, buyers, seen) if not each.holds] == []
+        assert [each for each in build_verdicts(UNITS, buyers, seen) if not each.holds] == []
         assert seen.stages == {"done": UNITS}
         assert max(seen.mails.values()) > 1, "a kill between send and save causes a resend"
         await asyncio.to_thread(_check_no_card_leak, shop, tmp_path, token)

@@ -69,7 +69,9 @@ class Shelf:
         assert isinstance(answer, QueryResponse), answer
         return answer
 
-    def read(self, at: str, walk: RangeScan, limit: int = 100) -> list[tuple[bytes, tuple[bytes, ...]]]:
+    def read(
+        self, at: str, walk: RangeScan, limit: int = 100
+    ) -> list[tuple[bytes, tuple[bytes, ...]]]:
         """Read all remaining pages as (sort key, siblings)."""
         found: list[tuple[bytes, tuple[bytes, ...]]] = []
         left: RangeScan | None = walk

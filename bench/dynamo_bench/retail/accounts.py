@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from dynamo_bench.retail.dataset import BadRetailFile, Row
 
-NOBODY = "nobody"
+ANONYMOUS = "nobody"
 """The customer id of anonymous orders."""
 
 
@@ -80,7 +80,7 @@ class OrderTotals:
         self.totals[customer] = self.totals.get(customer, Decimal()) + order.total
         for code, pieces in basket.items():
             self.sold[code] = self.sold.get(code, 0) + pieces
-        if customer != NOBODY and not order.is_cancelled:
+        if customer != ANONYMOUS and not order.is_cancelled:
             self.carts[customer] = basket
         for line in order.lines:
             self.odd.update(find_anomalies(order, line))
@@ -98,7 +98,7 @@ class OrderTotals:
 def find_anomalies(order: Order, line: Line) -> Iterator[str]:
     """Yield the line's anomalies. The strings are keys in JSON output."""
     price = Decimal(line.price)
-    if order.customer == NOBODY:
+    if order.customer == ANONYMOUS:
         yield "without a customer"
     if order.is_cancelled:
         yield "cancelled"
@@ -114,7 +114,7 @@ def find_anomalies(order: Order, line: Line) -> Iterator[str]:
         yield "without a description"
 
 
-def orders(rows: Iterable[Row]) -> Iterator[Order]:
+def parse_orders(rows: Iterable[Row]) -> Iterator[Order]:
     """Group consecutive rows into orders. Raises BadRetailFile."""
     for (invoice, time, customer, country), lines in groupby(rows, itemgetter(0, 4, 6, 7)):
         try:
@@ -123,7 +123,7 @@ def orders(rows: Iterable[Row]) -> Iterator[Order]:
             raise BadRetailFile(
                 f"invoice {invoice} has a bad quantity or price: {error}"
             ) from error
-        yield Order(customer.removesuffix(".0") or NOBODY, time, invoice, country, parsed)
+        yield Order(customer.removesuffix(".0") or ANONYMOUS, time, invoice, country, parsed)
 
 
 def _parse_line(row: Row) -> Line:

@@ -14,7 +14,7 @@ from rich.text import Text
 
 from dynamo_bench.harness.progress import progress_bar
 from dynamo_bench.reports.terminal import create_console
-from dynamo_bench.retail.accounts import NOBODY, Order, OrderTotals, orders
+from dynamo_bench.retail.accounts import ANONYMOUS, Order, OrderTotals, parse_orders
 from dynamo_bench.retail.dataset import read_rows
 from dynamo_bench.retail.tables import RetailTables
 from dynamo_client import connect
@@ -42,7 +42,7 @@ def retail(
         ),
     ] = "127.0.0.1:7400",
     lines: Annotated[int | None, typer.Option(min=1, help="Read at most this many lines.")] = None,
-    customer: Annotated[str, typer.Option(help="Customer whose orders to show.")] = "13047",
+    customer: Annotated[str, typer.Option(help="Customer whose parse_orders to show.")] = "13047",
     month: Annotated[str, typer.Option(metavar="YYYY-MM", help="Month to show.")] = "2010-12",
     verify_only: Annotated[
         bool, typer.Option("--verify-only", help="Verify an earlier load without writing.")
@@ -53,7 +53,9 @@ def retail(
 
     The load is idempotent: run it again to resume after an interruption.
     """
-    totals = OrderTotals(orders(read_rows(file, lines)))  # validates the file before any write
+    totals = OrderTotals(
+        parse_orders(read_rows(file, lines))
+    )  # validates the file before any write
 
     async def run() -> RetailResult:
         seconds: dict[str, float] = {}
@@ -61,7 +63,7 @@ def retail(
             tables = RetailTables(database)
             if not verify_only:
                 with _step("orders and stock", totals.lines, seconds) as report:
-                    await tables.load(orders(read_rows(file, lines)), report)
+                    await tables.load(parse_orders(read_rows(file, lines)), report)
                 with _step("carts", len(totals.carts), seconds) as report:
                     await tables.fill_carts(totals, report)
             with _step("reading all back", 1, seconds):
@@ -117,7 +119,7 @@ def _as_json(result: RetailResult) -> dict[str, Any]:
         "lines": totals.lines,
         "invoices": len(totals.invoices),
         "cancelled_invoices": sum(number.startswith("C") for number in totals.invoices),
-        "customers": len(totals.totals.keys() - {NOBODY}),
+        "customers": len(totals.totals.keys() - {ANONYMOUS}),
         "stock_codes": len(totals.sold),
         "carts": len(totals.carts),
         "total": str(sum(totals.totals.values())),

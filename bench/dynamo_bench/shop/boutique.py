@@ -38,7 +38,7 @@ class VisitTotals(NamedTuple):
     errors: Counter[str]
 
 
-async def visits(channel: grpc.aio.Channel, purchases: int, at_once: int) -> VisitTotals:
+async def run_visits(channel: grpc.aio.Channel, purchases: int, at_once: int) -> VisitTotals:
     """Make `purchases` purchases with `at_once` concurrent visitors."""
     waiting, orders, errors = iter(range(purchases)), set[str](), Counter[str]()
 

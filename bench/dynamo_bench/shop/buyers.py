@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import grpc.aio
 
-from dynamo_bench.shop.calls import Patience, RetryTimeout
+from dynamo_bench.shop.calls import Retrier, RetryTimeout
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_protos.shop import (
     cart_pb2,
@@ -42,7 +42,7 @@ class Purchase(NamedTuple):
 
 
 class Buyers:
-    def __init__(self, shops: Sequence[Stubs], vault: Any, retrier: Patience, seed: int) -> None:
+    def __init__(self, shops: Sequence[Stubs], vault: Any, retrier: Retrier, seed: int) -> None:
         """`shops` are equivalent endpoints; each call picks one at random."""
         self._shops, self._vault, self._retrier = shops, vault, retrier
         self._rng = Random(seed)

@@ -27,7 +27,7 @@ class RetryTimeout(CannotMeasure):
     """No attempt succeeded before the deadline."""
 
 
-class Patience:
+class Retrier:
     """Retries calls until a shared deadline and counts transient failures."""
 
     def __init__(self, rng: Random, pause_s: float = PAUSE_S) -> None:

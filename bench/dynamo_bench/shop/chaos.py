@@ -11,18 +11,18 @@ from typing import NamedTuple
 
 from dynamo_bench.chaos.checks.verdicts import Verdict
 from dynamo_bench.shop.buyers import Buyers
-from dynamo_bench.shop.calls import Patience, channel
+from dynamo_bench.shop.calls import Retrier, channel
 from dynamo_bench.shop.checks import Inspector
 from dynamo_bench.shop.kill_schedule import SEPARATE_SERVICES, Kill, draw_kills, kill_all
 from dynamo_bench.shop.process import OpenShop
 from dynamo_bench.shop.stubs import Stubs
-from dynamo_bench.shop.verdicts import verdicts
+from dynamo_bench.shop.verdicts import build_verdicts
 from dynamo_protos.shop import provider_pb2_grpc, vault_pb2_grpc
 
 Log = Callable[[str], None]
 
 
-class Plan(NamedTuple):
+class ShopChaosPlan(NamedTuple):
     """Parameters of a run. Field names are keys in JSON output."""
 
     clients: int
@@ -50,15 +50,15 @@ class ShopChaosResult(NamedTuple):
         return all(verdict.holds for verdict in self.verdicts)
 
 
-async def run(plan: Plan, directory: Path | None, log: Log) -> ShopChaosResult:
+async def run(plan: ShopChaosPlan, directory: Path | None, log: Log) -> ShopChaosResult:
     """Start a shop and run the plan. Raises CannotMeasure."""
     log("starting the shop")
     apart = [word for name in SEPARATE_SERVICES for word in ("--apart", name)]
     async with OpenShop("--stock", str(plan.units), *apart, directory=directory) as shop:
-        return await bought_out(plan, shop, log)
+        return await sell_out(plan, shop, log)
 
 
-async def bought_out(plan: Plan, shop: OpenShop, log: Log) -> ShopChaosResult:
+async def sell_out(plan: ShopChaosPlan, shop: OpenShop, log: Log) -> ShopChaosResult:
     """Run the plan on a shop with `plan.units` in stock and a second checkout process."""
     async with AsyncExitStack() as stack:
         one, other, vault, provider = [
@@ -70,7 +70,7 @@ async def bought_out(plan: Plan, shop: OpenShop, log: Log) -> ShopChaosResult:
                 shop.facts["provider"],
             )
         ]
-        retrier, services, second_checkout = Patience(Random(plan.seed)), Stubs(one), Stubs(one)
+        retrier, services, second_checkout = Retrier(Random(plan.seed)), Stubs(one), Stubs(one)
         second_checkout.checkout = Stubs(other).checkout
         cards = vault_pb2_grpc.VaultServiceStub(vault)
         buyers = Buyers([services, second_checkout], cards, retrier, plan.seed)
@@ -80,12 +80,12 @@ async def bought_out(plan: Plan, shop: OpenShop, log: Log) -> ShopChaosResult:
         ledger = provider_pb2_grpc.ProviderServiceStub(provider)
         inspector = Inspector(services, ledger, Path(shop.facts["mails"]), retrier)
         seen = await inspector.seen(buyers, [f"buyer-{n}" for n in range(plan.clients)])
-        results = verdicts(plan.units, buyers, seen)
+        results = build_verdicts(plan.units, buyers, seen)
         return ShopChaosResult(kills, retrier.failures, len(buyers.purchases), results)
 
 
 async def _sell(
-    plan: Plan, shop: OpenShop, buyers: Buyers, retrier: Patience, log: Log
+    plan: ShopChaosPlan, shop: OpenShop, buyers: Buyers, retrier: Retrier, log: Log
 ) -> list[Kill]:
 
     async def start_later(number: int, act: Callable[[int], Awaitable[None]]) -> None:

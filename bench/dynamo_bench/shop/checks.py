@@ -11,7 +11,7 @@ import grpc
 import grpc.aio
 
 from dynamo_bench.shop.buyers import ABANDONED_PRODUCT, PRODUCT, Buyers, Purchase
-from dynamo_bench.shop.calls import Patience
+from dynamo_bench.shop.calls import Retrier
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_protos.shop import (
     checkout_pb2,
@@ -43,7 +43,7 @@ class ShopState(NamedTuple):
 
 
 class Inspector:
-    def __init__(self, shop: Stubs, provider: Any, mails: Path, retrier: Patience) -> None:
+    def __init__(self, shop: Stubs, provider: Any, mails: Path, retrier: Retrier) -> None:
         self._shop, self._provider, self._mails = shop, provider, mails
         self._retrier, self._slots = retrier, asyncio.Semaphore(CONCURRENCY)
 

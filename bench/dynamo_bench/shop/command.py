@@ -13,9 +13,9 @@ from dynamo_bench.chaos.report import MARKS
 from dynamo_bench.harness.machine import load_average, machine_facts
 from dynamo_bench.reports import terminal
 from dynamo_bench.shop import latency
-from dynamo_bench.shop.boutique import VisitTotals, visits
+from dynamo_bench.shop.boutique import VisitTotals, run_visits
 from dynamo_bench.shop.calls import channel
-from dynamo_bench.shop.chaos import Plan, ShopChaosResult, run
+from dynamo_bench.shop.chaos import ShopChaosPlan, ShopChaosResult, run
 from dynamo_bench.shop.process import OpenShop
 
 SEED_MAX = 1 << 32
@@ -44,7 +44,7 @@ def chaos_shop(
     seed = SystemRandom().randrange(SEED_MAX) if seed is None else seed
     out = terminal.create_console(stderr=as_json)
     out.print(f"seed {seed}")
-    plan = Plan(clients, units, kills, seconds, seed)
+    plan = ShopChaosPlan(clients, units, kills, seconds, seed)
     outcome = asyncio.run(run(plan, directory, lambda text: out.print(text, style="dim")))
     failures = sum(outcome.failures.values())
     out.print(
@@ -113,7 +113,7 @@ def boutique(
         out.print("starting the shop", style="dim")
         async with OpenShop(directory=directory) as shop, channel(shop.facts["shop"]) as services:
             out.print(f"{at_once} visitors, {purchases:,} purchases", style="dim")
-            return await visits(services, purchases, at_once)
+            return await run_visits(services, purchases, at_once)
 
     totals = asyncio.run(visit())
     for error, count in totals.errors.most_common():
@@ -129,7 +129,7 @@ def _result_json(result: latency.RateResult) -> dict[str, object]:
     return {"rate": result.rate, "holds": result.holds, "figures": stats}
 
 
-def _as_json(plan: Plan, outcome: ShopChaosResult) -> dict[str, object]:
+def _as_json(plan: ShopChaosPlan, outcome: ShopChaosResult) -> dict[str, object]:
     return {
         **plan._asdict(),
         "killed": [kill._asdict() for kill in outcome.kills],

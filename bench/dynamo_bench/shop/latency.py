@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from dynamo_bench.chaos.load.arrivals import arrivals, open_loop
 from dynamo_bench.harness.measure import LatencyStats
-from dynamo_bench.shop.calls import Patience, channel
+from dynamo_bench.shop.calls import Retrier, channel
 from dynamo_bench.shop.process import NODES, OpenShop
 from dynamo_bench.shop.shoppers import ACTIONS, Shoppers
 from dynamo_bench.shop.stubs import Stubs
@@ -73,7 +73,7 @@ async def measure(
 
         async def try_rate(rate: float) -> bool:
             log(f"{rate:.0f} actions per second for {plan.seconds:.0f} s")
-            retrier = Patience(Random(len(results)), pause_s=0.02)
+            retrier = Retrier(Random(len(results)), pause_s=0.02)
             shoppers = Shoppers(stubs, cards, retrier, rate, len(results))
             await _run(shop, shoppers, retrier, rate, plan.seconds, NODES[len(results) % 3])
             results.append(RateResult(rate, shoppers.stats(plan.seconds)))
@@ -95,7 +95,7 @@ async def search_max_rate(plan: LatencyPlan, try_rate: Callable[[float], Awaitab
 
 
 async def _run(
-    shop: OpenShop, shoppers: Shoppers, retrier: Patience, rate: float, seconds: float, node: str
+    shop: OpenShop, shoppers: Shoppers, retrier: Retrier, rate: float, seconds: float, node: str
 ) -> None:
     await shoppers.load_products()
     begin_s = time.monotonic()

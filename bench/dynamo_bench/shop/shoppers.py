@@ -15,7 +15,7 @@ import grpc.aio
 
 from dynamo_bench.harness.measure import LatencyStats, compute_stats
 from dynamo_bench.shop.buyers import VALID_CARD
-from dynamo_bench.shop.calls import Patience, RetryTimeout
+from dynamo_bench.shop.calls import Retrier, RetryTimeout
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_protos.shop import (
     cart_pb2,
@@ -41,7 +41,7 @@ CURRENCY = "USD"
 
 
 class Shoppers:
-    def __init__(self, shop: Stubs, vault: Any, retrier: Patience, rate: float, seed: int) -> None:
+    def __init__(self, shop: Stubs, vault: Any, retrier: Retrier, rate: float, seed: int) -> None:
         self._shop, self._vault, self._retrier = shop, vault, retrier
         self._count = max(1, round(rate))
         self._rng, self._run = Random(seed), uuid.uuid4().hex[:12]

@@ -11,7 +11,7 @@ from dynamo_protos.shop import checkout_pb2, common_pb2
 NANOS = 10**9
 
 
-def verdicts(units: int, buyers: Buyers, state: ShopState) -> list[Verdict]:
+def build_verdicts(units: int, buyers: Buyers, state: ShopState) -> list[Verdict]:
     return [
         _check_stock(units, state),
         _check_reservations(state),

@@ -15,7 +15,7 @@ from typing import TypeAlias
 
 import msgpack
 
-from dynamo_bench.retail.accounts import NOBODY, Order
+from dynamo_bench.retail.accounts import ANONYMOUS, Order
 from dynamo_bench.workloads.actions import Action
 
 SERVICES = ("cart", "session", "catalog")
@@ -38,7 +38,7 @@ def trace_orders(orders: Iterable[Order]) -> Iterator[TimedAction]:
 
 def _trace_order(order: Order, begin_s: float, prices: dict[str, str]) -> Iterator[TimedAction]:
     """Each anonymous order counts as a different customer."""
-    customer = order.invoice if order.customer == NOBODY else order.customer
+    customer = order.invoice if order.customer == ANONYMOUS else order.customer
     cart, session = f"cart {customer}".encode(), f"session {customer}".encode()
     cart_bytes = session_bytes = 0
     for at, line in enumerate(order.lines):

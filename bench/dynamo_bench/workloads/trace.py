@@ -18,7 +18,7 @@ from dynamo.inputs.source import open_source
 from dynamo.inputs.tables import InputTable, read_table
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.retail import dataset
-from dynamo_bench.retail.accounts import orders
+from dynamo_bench.retail.accounts import parse_orders
 from dynamo_bench.workloads.actions import Action, Profile
 from dynamo_bench.workloads.shopping import TimedAction, trace_orders
 
@@ -41,7 +41,7 @@ def read_trace(file: Path | None = None) -> Iterator[TimedAction]:
                 return
     except InputError as error:
         raise BadTrace(str(error)) from None
-    yield from trace_orders(orders(dataset.read_rows(file)))
+    yield from trace_orders(parse_orders(dataset.read_rows(file)))
 
 
 def derive_profile(actions: Iterable[Action]) -> Profile:

@@ -14,7 +14,7 @@ from dynamo_client import connect
 from dynamo_shop.cli.options import Address, PeerOptions, Seeds, derive_peer_addresses, parse_peers
 from dynamo_shop.demo.output import as_json, show
 from dynamo_shop.demo.story import DemoScript
-from dynamo_shop.local.plan import USUAL_DIRECTORY
+from dynamo_shop.local.plan import DEFAULT_DIRECTORY
 from dynamo_shop.order.servicer import ORDERS
 from dynamo_shop.recommendation.servicer import RELATED
 from dynamo_shop.runtime.peers import Peers
@@ -27,7 +27,7 @@ def demo(
     peer: PeerOptions = None,
     data: Annotated[
         Path, typer.Option(help="Data directory of `dynamo-shop up`, to show the email.")
-    ] = USUAL_DIRECTORY,
+    ] = DEFAULT_DIRECTORY,
     json_output: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
 ) -> None:
     """Make sample purchases and show each service's records."""

@@ -6,7 +6,14 @@ from typing import Annotated
 import typer
 
 from dynamo_shop.cli.options import Listen, Port, ReadyFile
-from dynamo_shop.local.plan import APART_MAX, PORT_MAX, PORT_MIN, USUAL_DIRECTORY, USUAL_PORT, Plan
+from dynamo_shop.local.plan import (
+    APART_MAX,
+    DEFAULT_DIRECTORY,
+    DEFAULT_PORT,
+    PORT_MAX,
+    PORT_MIN,
+    ShopLayout,
+)
 from dynamo_shop.local.run import UpOptions
 from dynamo_shop.local.run import up as run_shop
 from dynamo_shop.runtime.process import run_server
@@ -20,8 +27,8 @@ def up(
     port: Annotated[
         int,
         typer.Option(min=PORT_MIN, max=PORT_MAX, help="Service port; other ports derive from it."),
-    ] = USUAL_PORT,
-    data: Annotated[Path, typer.Option(help="Data directory.")] = USUAL_DIRECTORY,
+    ] = DEFAULT_PORT,
+    data: Annotated[Path, typer.Option(help="Data directory.")] = DEFAULT_DIRECTORY,
     stock: Annotated[
         int | None,
         typer.Option(
@@ -57,7 +64,7 @@ def up(
         )
     if len(names) > APART_MAX:
         raise typer.BadParameter(f"--apart accepts at most {APART_MAX} services, got {len(names)}")
-    plan = Plan(port, data.absolute(), names)
+    plan = ShopLayout(port, data.absolute(), names)
     raise typer.Exit(run_shop(UpOptions(plan, stock, ready_file, verbose)))
 
 

@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 from dynamo_shop.services import SERVICES
 
-HOST, USUAL_PORT = "127.0.0.1", 7900
-USUAL_DIRECTORY = Path("shop-data")
+HOST, DEFAULT_PORT = "127.0.0.1", 7900
+DEFAULT_DIRECTORY = Path("shop-data")
 NODES = 3
 APART_MAX = 6
 """Services with a process of their own."""
@@ -36,7 +36,7 @@ class Program(NamedTuple):
     """Exists, and holds the pid, while the process is serving."""
 
 
-class Plan(NamedTuple):
+class ShopLayout(NamedTuple):
     """Derives every address and path from a base port and a data directory."""
 
     port: int

@@ -12,7 +12,7 @@ from pathlib import Path
 from rich.text import Text
 
 from dynamo.terminal.console import SafeConsole
-from dynamo_shop.local.plan import USUAL_DIRECTORY, USUAL_PORT, Plan
+from dynamo_shop.local.plan import DEFAULT_DIRECTORY, DEFAULT_PORT, ShopLayout
 
 _QUIET = ("debug", "info")
 
@@ -20,7 +20,7 @@ _QUIET = ("debug", "info")
 class Teller:
     """Speaks to whoever started the shop."""
 
-    def __init__(self, plan: Plan, verbose: bool) -> None:
+    def __init__(self, plan: ShopLayout, verbose: bool) -> None:
         self._plan = plan
         self._out = SafeConsole(soft_wrap=True)
         self._err = SafeConsole(stderr=True, soft_wrap=True)
@@ -45,8 +45,8 @@ class Teller:
     def greet(self) -> None:
         """Where everything is, and what to try next."""
         plan, command = self._plan, _command("dynamo-shop")
-        where = "" if plan.port == USUAL_PORT else f" --address {plan.shop}"
-        if plan.directory != USUAL_DIRECTORY.absolute():
+        where = "" if plan.port == DEFAULT_PORT else f" --address {plan.shop}"
+        if plan.directory != DEFAULT_DIRECTORY.absolute():
             where += f" --data {_shown(plan.directory)}"
         first, *others = plan.nodes
         lines = [(plan.shop, "the shop: all services, over gRPC")]
@@ -59,7 +59,7 @@ class Teller:
         for address, what in lines:
             self._out.print(Text.assemble((f"  {address:<17}", "cyan"), what))
         self._out.print(Text.assemble("try  ", (f"{command} demo{where}", "bold")))
-        seeds = "" if plan.port == USUAL_PORT else f" --seeds {first}"
+        seeds = "" if plan.port == DEFAULT_PORT else f" --seeds {first}"
         status = f"{_command('dynamo')}{seeds} status"
         self._out.print(Text.assemble("     ", (status, "bold")))
         self._out.print("Ctrl-C stops it.")

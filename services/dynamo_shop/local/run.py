@@ -14,12 +14,12 @@ from typing import NamedTuple
 
 from dynamo_shop.domain.errors import CannotServe
 from dynamo_shop.local.keeper import Keeper
-from dynamo_shop.local.plan import HOST, Plan
+from dynamo_shop.local.plan import HOST, ShopLayout
 from dynamo_shop.local.reporter import Teller
-from dynamo_shop.local.seed_data import fill
+from dynamo_shop.local.seed_data import seed_products
 from dynamo_shop.runtime.durable import create_directory
 from dynamo_shop.runtime.peers import Peers
-from dynamo_shop.runtime.process import write_whole
+from dynamo_shop.runtime.process import write_atomically
 
 SAME_SIGNAL_S = 0.3
 """Signals this close are one: of a Ctrl-C, `timeout` and other wrappers pass a second copy on."""
@@ -28,7 +28,7 @@ SAME_SIGNAL_S = 0.3
 class UpOptions(NamedTuple):
     """What the command line said."""
 
-    plan: Plan
+    plan: ShopLayout
     stock: int | None = None
     ready_file: Path | None = None
     verbose: bool = False
@@ -62,9 +62,9 @@ async def _run(options: UpOptions) -> int:
 
     async def opened() -> None:
         async with Peers(plan.shop) as peers:
-            await fill(peers, options.stock)
+            await seed_products(peers, options.stock)
         if options.ready_file is not None:
-            write_whole(options.ready_file, json.dumps(_facts(plan), indent=2) + "\n")
+            write_atomically(options.ready_file, json.dumps(_facts(plan), indent=2) + "\n")
         teller.greet()
 
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -76,7 +76,7 @@ async def _run(options: UpOptions) -> int:
             options.ready_file.unlink(missing_ok=True)
 
 
-def _facts(plan: Plan) -> dict[str, object]:
+def _facts(plan: ShopLayout) -> dict[str, object]:
     """The ready file's object."""
     return {
         "pid": os.getpid(),

@@ -25,7 +25,7 @@ DEFAULT_STOCK = 1_000_000
 TIMEOUT_MS = 60_000
 
 
-async def fill(peers: Peers, stock: int | None) -> None:
+async def seed_products(peers: Peers, stock: int | None) -> None:
     """Add missing sample products; `stock`, if given, sets the units of every one."""
     seeder = _Seeder(peers, Deadline(TIMEOUT_MS))
     await asyncio.gather(*(seeder.seed(product, stock) for product in load_sample_products()))

@@ -35,14 +35,14 @@ def ready_file(file: Path | None, host: str, port: int) -> Iterator[None]:
     if file is None:
         yield
         return
-    write_whole(file, json.dumps({"pid": os.getpid(), "host": host, "port": port}))
+    write_atomically(file, json.dumps({"pid": os.getpid(), "host": host, "port": port}))
     try:
         yield
     finally:
         file.unlink(missing_ok=True)
 
 
-def write_whole(file: Path, text: str) -> None:
+def write_atomically(file: Path, text: str) -> None:
     """Replace the file so that readers never see partial content."""
     temporary = file.with_name(f"{file.name}.{os.getpid()}")
     temporary.write_text(text, encoding="utf-8")

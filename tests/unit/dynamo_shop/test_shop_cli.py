@@ -14,7 +14,7 @@ from dynamo_client import InvalidRequest
 from dynamo_shop.cli import main, payment
 from dynamo_shop.cli.options import derive_peer_addresses
 from dynamo_shop.domain.errors import CannotServe
-from dynamo_shop.local.plan import Plan
+from dynamo_shop.local.plan import ShopLayout
 from dynamo_shop.payment.replay import ReplayReport
 from dynamo_shop.store.tables import TableSpec, open_tables
 
@@ -77,7 +77,7 @@ def test_invalid_address_is_reported(
 
 
 def test_derived_peer_addresses_match_up(tmp_path: Path) -> None:
-    plan = Plan(8900, tmp_path)
+    plan = ShopLayout(8900, tmp_path)
     assert derive_peer_addresses(plan.shop) == {"vault": plan.vault, "provider": plan.provider}
 
 

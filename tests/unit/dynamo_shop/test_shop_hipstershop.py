@@ -13,7 +13,7 @@ import pytest
 import pytest_asyncio
 from shop_server import Shop, whole_shop
 
-from dynamo_bench.shop.boutique import visits
+from dynamo_bench.shop.boutique import run_visits
 from dynamo_protos import hipstershop_pb2 as demo
 from dynamo_protos import hipstershop_pb2_grpc as demo_grpc
 from dynamo_protos.shop import catalog_pb2, common_pb2, inventory_pb2, inventory_pb2_grpc
@@ -211,5 +211,5 @@ async def test_invalid_cards_and_missing_stock_are_rejected(frontend: Frontend) 
 @pytest.mark.slow
 async def test_repeated_shopper_visits_succeed(frontend: Frontend) -> None:
     """`dynamo-bench boutique` does it a thousand times, with real processes."""
-    found = await visits(frontend.shop.channel, PURCHASES, 2)
+    found = await run_visits(frontend.shop.channel, PURCHASES, 2)
     assert (found.orders, found.errors) == (PURCHASES, {})

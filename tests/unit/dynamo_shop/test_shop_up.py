@@ -10,9 +10,9 @@ from shop_simulation import SimulatedShop
 from virtual_loop import run_virtually
 
 from dynamo_protos.shop import catalog_pb2, inventory_pb2
-from dynamo_shop.local.plan import APART_MAX, PORT_MAX, PORT_MIN, Plan, Program
+from dynamo_shop.local.plan import APART_MAX, PORT_MAX, PORT_MIN, Program, ShopLayout
 from dynamo_shop.local.reporter import warning
-from dynamo_shop.local.seed_data import DEFAULT_STOCK, fill, load_sample_products
+from dynamo_shop.local.seed_data import DEFAULT_STOCK, load_sample_products, seed_products
 
 APART = ("cart", "inventory", "payment", "checkout", "order", "email")
 
@@ -26,14 +26,14 @@ def peers_of(program: Program) -> dict[str, str]:
 @pytest.mark.parametrize("port", [PORT_MIN, 7900, PORT_MAX])
 def test_ports_are_unique_and_in_range(port: int) -> None:
     assert len(APART) == APART_MAX
-    ports = list(Plan(port, Path("/shop"), APART).ports())
+    ports = list(ShopLayout(port, Path("/shop"), APART).ports())
     assert max(Counter(ports).values()) == 1
     assert min(ports) >= 1024
     assert max(ports) <= 65_535
 
 
 def test_default_ports_match_the_other_commands() -> None:
-    plan = Plan(7900, Path("/shop"))
+    plan = ShopLayout(7900, Path("/shop"))
     assert (plan.nodes[0], plan.vault, plan.provider) == (
         "127.0.0.1:7400",
         "127.0.0.1:7901",
@@ -42,7 +42,7 @@ def test_default_ports_match_the_other_commands() -> None:
 
 
 def test_peers_are_routed_to_separate_processes() -> None:
-    plan = Plan(7900, Path("/shop"), ("inventory", "checkout"))
+    plan = ShopLayout(7900, Path("/shop"), ("inventory", "checkout"))
     programs = {program.name: program for stage in plan.stages() for program in stage}
     stock, checkout = plan.apart_at("inventory"), plan.apart_at("checkout")
     assert peers_of(programs["shop"])["inventory"] == stock
@@ -78,15 +78,15 @@ class ShopClient:
 def test_seeding_is_idempotent() -> None:
     async def scenario() -> None:
         client = ShopClient(faults=0)
-        await fill(client.peers, None)
+        await seed_products(client.peers, None)
         ids = await client.featured()
         assert sorted(ids) == sorted(product.product_id for product in load_sample_products())
         assert await client.stocks() == {DEFAULT_STOCK}
         await client.remove(ids[0])
-        await fill(client.peers, None)
+        await seed_products(client.peers, None)
         assert await client.featured() == ids[1:], "a removed product stays removed"
         assert await client.stocks() == {DEFAULT_STOCK}, "stock is not added twice"
-        await fill(client.peers, 20)
+        await seed_products(client.peers, 20)
         assert await client.stocks() == {20}
 
     run_virtually(scenario())
@@ -95,7 +95,7 @@ def test_seeding_is_idempotent() -> None:
 def test_seeding_tolerates_lost_responses() -> None:
     async def scenario() -> None:
         client = ShopClient(faults=0.1)
-        await fill(client.peers, 20)
+        await seed_products(client.peers, 20)
         client.peers._shop.faults = 0
         assert await client.stocks() == {20}
         assert len(await client.featured()) == 9

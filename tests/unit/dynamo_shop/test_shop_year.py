@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from shop_server import whole_shop
 
-from dynamo_bench.retail.accounts import NOBODY, Line, Order, orders
+from dynamo_bench.retail.accounts import ANONYMOUS, Line, Order, parse_orders
 from dynamo_bench.retail.dataset import read_rows
-from dynamo_bench.shop.year.plan import PIECES_MAX, PRODUCTS_MAX, Plan, Purchase, Return
-from dynamo_bench.shop.year.replay import Year
+from dynamo_bench.shop.year.plan import PIECES_MAX, PRODUCTS_MAX, Purchase, Return, YearPlan
+from dynamo_bench.shop.year.replay import YearReplayer
 from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
 
 
@@ -21,9 +21,9 @@ def order(*lines: tuple[str, int, str], invoice: str = "1", customer: str = "ann
 
 
 def test_irregular_lines_are_skipped_and_counted() -> None:
-    plan = Plan(
+    plan = YearPlan(
         [
-            order(("A", 1, "2.55"), customer=NOBODY),
+            order(("A", 1, "2.55"), customer=ANONYMOUS),
             order(
                 ("A", 1, "0.0"), ("B", 1, "0.001"), ("C", -1, "1.0"), ("D", PIECES_MAX + 1, "1.0")
             ),
@@ -35,18 +35,18 @@ def test_irregular_lines_are_skipped_and_counted() -> None:
 
 
 def test_products_are_keyed_by_code_and_price() -> None:
-    plan = Plan([order(("A b", 1, "2.55"), ("A b", 2, "2.55"), ("A b", 1, "3.0"))])
+    plan = YearPlan([order(("A b", 1, "2.55"), ("A b", 2, "2.55"), ("A b", 1, "3.0"))])
     (purchase,) = plan.steps
     assert isinstance(purchase, Purchase)
     assert purchase.pieces == {"A_b@2.55": 3, "A_b@3.0": 1}
     assert plan.spent == {"ann": Decimal("10.65")}
-    many = Plan([order(*((f"p{number}", 1, "1.0") for number in range(PRODUCTS_MAX + 1)))])
+    many = YearPlan([order(*((f"p{number}", 1, "1.0") for number in range(PRODUCTS_MAX + 1)))])
     assert len(many.steps) == 2
 
 
 def test_returns_refund_the_newest_purchases() -> None:
     bought = [order(("A", 3, "2.0"), invoice=invoice) for invoice in ("1", "2")]
-    plan = Plan([*bought, order(("A", -4, "2.0"), invoice="C3")])
+    plan = YearPlan([*bought, order(("A", -4, "2.0"), invoice="C3")])
     backs = [step for step in plan.steps if isinstance(step, Return)]
     assert [(back.purchase[0], back.pieces["A@2.0"]) for back in backs] == [("2", 3), ("1", 1)]
     assert (plan.spent["ann"], plan.sold["A@2.0"]) == (Decimal(4), 2)
@@ -56,16 +56,16 @@ def test_cancelled_invoice_is_one_refund() -> None:
     """The data set has a cancellation of 101 lines, more refunds than a payment allows."""
     codes = [f"p{number}" for number in range(101)]
     cancelled = order(*((code, -1, "1.0") for code in codes), invoice="C2")
-    purchase, back = Plan([order(*((code, 1, "1.0") for code in codes)), cancelled]).steps
+    purchase, back = YearPlan([order(*((code, 1, "1.0") for code in codes)), cancelled]).steps
     assert back.pieces == purchase.pieces
 
 
 @pytest.mark.slow
 async def test_the_shop_agrees_with_the_file(tmp_path: Path) -> None:
     with as_file(files("dynamo_bench").joinpath("data/online_retail_20000.csv.gz")) as path:
-        year = [each for each in orders(read_rows(path)) if len(each.lines) < 20]
-    returning = {step.customer for step in Plan(year).steps if isinstance(step, Return)}
-    plan = Plan(each for each in year if each.customer in sorted(returning)[:8])
+        year = [each for each in parse_orders(read_rows(path)) if len(each.lines) < 20]
+    returning = {step.customer for step in YearPlan(year).steps if isinstance(step, Return)}
+    plan = YearPlan(each for each in year if each.customer in sorted(returning)[:8])
     assert {type(step) for step in plan.steps} == {Purchase, Return}
     async with whole_shop(tmp_path / "ledger") as shop:
         vault: Any = vault_pb2_grpc.VaultServiceStub(shop.channel)  # type: ignore[no-untyped-call]
@@ -76,6 +76,6 @@ async def test_the_shop_agrees_with_the_file(tmp_path: Path) -> None:
             expiration_month=1,
         )
         token = (await vault.Tokenize(card)).card_token
-        outcome = await Year(shop.channel, token).replay(plan, 4)
+        outcome = await YearReplayer(shop.channel, token).replay(plan, 4)
     assert outcome.differences == []
     assert (outcome.purchases, outcome.returns) == (len(outcome.checkout_ms), outcome.returns)

@@ -13,11 +13,11 @@ from rich.text import Text
 from dynamo.terminal import escape_controls
 from dynamo_bench.harness.progress import progress_bar
 from dynamo_bench.reports.terminal import create_console
-from dynamo_bench.retail.accounts import orders
+from dynamo_bench.retail.accounts import parse_orders
 from dynamo_bench.retail.dataset import read_rows
 from dynamo_bench.shop.process import OpenShop
-from dynamo_bench.shop.year.plan import Plan
-from dynamo_bench.shop.year.replay import Year, YearResult
+from dynamo_bench.shop.year.plan import YearPlan
+from dynamo_bench.shop.year.replay import YearReplayer, YearResult
 from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
 
 CARD = "4242 4242 4242 4242"
@@ -39,7 +39,7 @@ def shop_year(
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
 ) -> None:
     """Replay real purchases and returns through the shop and verify the totals."""
-    plan = Plan(orders(read_rows(file, lines)))
+    plan = YearPlan(parse_orders(read_rows(file, lines)))
     outcome = uvloop.run(
         _run_in_temporary_shop(plan, at_once) if own else _run(plan, address, vault, at_once)
     )
@@ -53,12 +53,12 @@ def shop_year(
     raise typer.Exit(1 if outcome.differences else 0)
 
 
-async def _run_in_temporary_shop(plan: Plan, at_once: int) -> YearResult:
+async def _run_in_temporary_shop(plan: YearPlan, at_once: int) -> YearResult:
     async with OpenShop() as shop:
         return await _run(plan, shop.facts["shop"], shop.facts["vault"], at_once)
 
 
-async def _run(plan: Plan, address: str, vault: str, at_once: int) -> YearResult:
+async def _run(plan: YearPlan, address: str, vault: str, at_once: int) -> YearResult:
     async with grpc.aio.insecure_channel(vault) as channel:
         stub: Any = vault_pb2_grpc.VaultServiceStub(channel)
         card = vault_pb2.TokenizeRequest(
@@ -69,10 +69,10 @@ async def _run(plan: Plan, address: str, vault: str, at_once: int) -> YearResult
         with progress_bar("purchases") as progress:
             total = len(plan.steps)
             report = (lambda done: progress(done / total)) if progress else (lambda done: None)
-            return await Year(channel, token).replay(plan, at_once, report)
+            return await YearReplayer(channel, token).replay(plan, at_once, report)
 
 
-def as_facts(plan: Plan, outcome: YearResult) -> dict[str, Any]:
+def as_facts(plan: YearPlan, outcome: YearResult) -> dict[str, Any]:
     times = sorted(outcome.checkout_ms)
     p99 = times[min(len(times) - 1, len(times) * 99 // 100)] if times else 0.0
     return {

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from decimal import Decimal
 from typing import NamedTuple
 
-from dynamo_bench.retail.accounts import NOBODY, Line, Order
+from dynamo_bench.retail.accounts import ANONYMOUS, Line, Order
 
 PIECES_MAX = 10_000
 """Maximum quantity of a product in a cart."""
@@ -36,7 +36,7 @@ class Return(NamedTuple):
     pieces: dict[str, int]
 
 
-class Plan:
+class YearPlan:
     def __init__(self, orders: Iterable[Order]) -> None:
         self.left_out: Counter[str] = Counter()
         """Skipped lines by reason. The reasons are keys in JSON output."""
@@ -113,7 +113,7 @@ def price_of(product: str) -> Decimal:
 def _skip_reason(order: Order, line: Line) -> str:
     """Return why the line cannot be replayed, or an empty string."""
     price = Decimal(line.price)
-    if order.customer == NOBODY:
+    if order.customer == ANONYMOUS:
         return "without a customer"
     if price <= 0:
         return "without a price"

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import grpc
 import grpc.aio
 
-from dynamo_bench.shop.year.plan import Plan, Purchase, Return, price_of
+from dynamo_bench.shop.year.plan import Purchase, Return, YearPlan, price_of
 from dynamo_protos.shop import (
     cart_pb2,
     cart_pb2_grpc,
@@ -50,7 +50,7 @@ class YearResult(NamedTuple):
     differences: list[str]
 
 
-class Year:
+class YearReplayer:
     def __init__(self, channel: grpc.aio.Channel, card_token: str) -> None:
         self._card_token = card_token
         self._carts: Any = cart_pb2_grpc.CartServiceStub(channel)
@@ -66,7 +66,7 @@ class Year:
         self._mismatches: list[str] = []
 
     async def replay(
-        self, plan: Plan, at_once: int, report: Callable[[int], None] = lambda done: None
+        self, plan: YearPlan, at_once: int, report: Callable[[int], None] = lambda done: None
     ) -> YearResult:
         """Replay `at_once` customers at a time, then verify. Raises AioRpcError."""
         waiting: dict[str, list[Purchase | Return]] = {}
@@ -179,7 +179,7 @@ class Year:
             await _call_with_retries(self._stock.Receive, received)
 
     async def _verify_totals(
-        self, plan: Plan, steps: dict[str, list[Purchase | Return]], at_once: int
+        self, plan: YearPlan, steps: dict[str, list[Purchase | Return]], at_once: int
     ) -> None:
 
         async def compare(customer: str) -> None:

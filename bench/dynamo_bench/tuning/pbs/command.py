@@ -105,11 +105,11 @@ def _simulate_fit(fit: str, n: int, trials: int, seed: int) -> "Trials":
 def _simulate_cluster(seeds: str, seconds: float, n: int, trials: int, seed: int) -> "Trials":
     import numpy as np
 
-    from dynamo_bench.tuning.pbs.measured import store_at
-    from dynamo_bench.tuning.pbs.store import store_trials
+    from dynamo_bench.tuning.pbs.measured import observe_cluster
+    from dynamo_bench.tuning.pbs.store import simulate_cluster
 
-    store = uvloop.run(store_at(seeds, n, seconds))
-    return store_trials(store, trials, np.random.default_rng(seed))
+    store = uvloop.run(observe_cluster(seeds, n, seconds))
+    return simulate_cluster(store, trials, np.random.default_rng(seed))
 
 
 def _verify(parameters: dict[str, Any], as_json: bool) -> None:

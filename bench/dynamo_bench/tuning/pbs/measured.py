@@ -20,7 +20,7 @@ Histograms: TypeAlias = dict[str, dict[float, float]]
 """Cumulative counts by upper bound in seconds, per peer; the key "" holds local write latency."""
 
 
-async def store_at(seeds: str, n: int, seconds: float) -> ClusterModel:
+async def observe_cluster(seeds: str, n: int, seconds: float) -> ClusterModel:
     """Observe the cluster for `seconds`, or use totals since node start if 0.
 
     Raises CannotMeasure or DynamoError.

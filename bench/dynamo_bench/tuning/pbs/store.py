@@ -29,7 +29,7 @@ class ClusterModel(NamedTuple):
     """Per node, from a write's arrival until it can be acknowledged."""
 
 
-def store_trials(store: ClusterModel, trials: int, random: np.random.Generator) -> Trials:
+def simulate_cluster(store: ClusterModel, trials: int, random: np.random.Generator) -> Trials:
     owners = np.array(store.owners)
     replicas = owners[random.integers(len(owners), size=trials)].T
     n, nodes = len(replicas), len(store.link_delays)

@@ -21,9 +21,9 @@ from dynamo_bench.chaos.network.shaped import shaped_cluster
 from dynamo_bench.chaos.schedule import node_names
 from dynamo_bench.harness.concurrency import run_both
 from dynamo_bench.tuning.pbs.curve import CurvePoint, StalenessCurve
-from dynamo_bench.tuning.pbs.measured import store_at
+from dynamo_bench.tuning.pbs.measured import observe_cluster
 from dynamo_bench.tuning.pbs.observer import Observations, ProbeSchedule, StalenessObserver
-from dynamo_bench.tuning.pbs.store import ClusterModel, store_trials
+from dynamo_bench.tuning.pbs.store import ClusterModel, simulate_cluster
 from dynamo_bench.tuning.pbs.wars import Trials
 from dynamo_client import connect
 
@@ -68,7 +68,7 @@ async def verify(plan: VerifyPlan, log: Callable[[str], None]) -> list[Staleness
             observations, cluster_model = await _measure(stack, directory, plan, log)
     finally:
         await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
-    model = store_trials(cluster_model, plan.trials, np.random.default_rng(plan.seed))
+    model = simulate_cluster(cluster_model, plan.trials, np.random.default_rng(plan.seed))
     return build_curves(observations, model)
 
 
@@ -86,7 +86,7 @@ async def _measure(
     log(f"writing and reading for {plan.seconds:.0f} s")
     observer = StalenessObserver(TableId(1), plan.n, ring, plan.schedule, Random(plan.seed))
     observations, cluster_model = await run_both(
-        observer.observe(shaped.listeners), store_at(shaped.seeds, plan.n, plan.seconds)
+        observer.observe(shaped.listeners), observe_cluster(shaped.seeds, plan.n, plan.seconds)
     )
     observer.check()
     return observations, cluster_model

@@ -16,9 +16,9 @@ from dynamo_bench.chaos.schedule import node_names
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.concurrency import run_both
 from dynamo_bench.harness.result import BenchResult, ClusterSetup
-from dynamo_bench.tuning.pbs.measured import store_at
+from dynamo_bench.tuning.pbs.measured import observe_cluster
 from dynamo_bench.tuning.pbs.observer import Observations, ProbeSchedule, StalenessObserver
-from dynamo_bench.tuning.pbs.store import ClusterModel, store_trials
+from dynamo_bench.tuning.pbs.store import ClusterModel, simulate_cluster
 from dynamo_bench.tuning.pbs.verify import build_curves
 from dynamo_bench.tuning.sweep.grid import RUNG_S, RUNG_WARM_UP_S, VERSIONS, WARM_UP_S, SweepPoint
 from dynamo_bench.tuning.sweep.network_faults import (
@@ -95,7 +95,9 @@ async def measure_point(point: SweepPoint, options: SweepOptions) -> BenchResult
                 driver.measure(setup), _observe(shaped, observer, point, schedule)
             )
             # Simulate afterwards: the CPU time would distort the measured p99.
-            model = cluster_model and store_trials(cluster_model, TRIALS, np.random.default_rng(1))
+            model = cluster_model and simulate_cluster(
+                cluster_model, TRIALS, np.random.default_rng(1)
+            )
             curve = next(iter(build_curves(observations, model)), None)
             ladder = await search_capacity(
                 partial(driver.load_step, RUNG_WARM_UP_S, RUNG_S), is_wan=is_wan
@@ -131,6 +133,6 @@ async def _model_cluster(
     if has_outage:
         return None
     try:
-        return await store_at(shaped.seeds, point.n, seconds)
+        return await observe_cluster(shaped.seeds, point.n, seconds)
     except CannotMeasure:
         return None

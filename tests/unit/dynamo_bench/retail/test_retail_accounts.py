@@ -4,7 +4,7 @@ from decimal import Decimal
 
 import pytest
 
-from dynamo_bench.retail.accounts import NOBODY, OrderTotals, orders
+from dynamo_bench.retail.accounts import ANONYMOUS, OrderTotals, parse_orders
 from dynamo_bench.retail.dataset import SAMPLE, BadRetailFile, Row, read_rows
 
 
@@ -22,7 +22,7 @@ def row(
 
 
 def test_totals_are_exact() -> None:
-    totals = OrderTotals(orders([row(), row(code="cup", pieces="1"), row("C2", pieces="-1")]))
+    totals = OrderTotals(parse_orders([row(), row(code="cup", pieces="1"), row("C2", pieces="-1")]))
     assert totals.totals == {"7": Decimal("0.2")}
     assert totals.sold == {"mug": 1, "cup": 1}
     assert totals.carts == {"7": {"mug": 2, "cup": 1}}
@@ -43,7 +43,7 @@ def test_totals_are_exact() -> None:
     ],
 )
 def test_anomalous_lines_are_kept_and_counted(line: Row, odd: list[str]) -> None:
-    totals = OrderTotals(orders([line]))
+    totals = OrderTotals(parse_orders([line]))
     assert totals.lines == 1
     assert list(totals.odd) == odd
 
@@ -51,19 +51,19 @@ def test_anomalous_lines_are_kept_and_counted(line: Row, odd: list[str]) -> None
 def test_an_invoice_that_is_interrupted_keeps_all_its_lines() -> None:
     later = "2011-01-01 10:01:00"
     rows = [row(), row("2", time=later), row(time=later)]
-    assert [(order.invoice, order.time[-5:]) for order in orders(rows)] == [
+    assert [(order.invoice, order.time[-5:]) for order in parse_orders(rows)] == [
         ("1", "00:00"),
         ("2", "01:00"),
         ("1", "01:00"),
     ]
-    assert OrderTotals(orders(rows)).invoices == {"1": 2, "2": 1}
+    assert OrderTotals(parse_orders(rows)).invoices == {"1": 2, "2": 1}
 
 
 def test_differences_name_the_key() -> None:
     rows = list(read_rows(SAMPLE, 500))
-    totals = OrderTotals(orders(rows))
-    assert not list(totals.differences(OrderTotals(orders(rows))))
-    lost = list(totals.differences(OrderTotals(orders(rows[:-1]))))
+    totals = OrderTotals(parse_orders(rows))
+    assert not list(totals.differences(OrderTotals(parse_orders(rows))))
+    lost = list(totals.differences(OrderTotals(parse_orders(rows[:-1]))))
     assert any(each.startswith(f"invoices, {rows[-1][0]}: ") for each in lost)
     assert any(each.startswith(f"sold, {rows[-1][1]}: ") for each in lost)
 
@@ -71,8 +71,8 @@ def test_differences_name_the_key() -> None:
 @pytest.mark.parametrize("line", [row(pieces="two"), row(price=""), row(price="NaN")])
 def test_invalid_quantity_or_price_is_rejected(line: Row) -> None:
     with pytest.raises(BadRetailFile, match="invoice 1 "):
-        list(orders([line]))
+        list(parse_orders([line]))
 
 
 def test_lines_without_a_customer_have_a_key() -> None:
-    assert [order.customer for order in orders([row(customer="")])] == [NOBODY]
+    assert [order.customer for order in parse_orders([row(customer="")])] == [ANONYMOUS]

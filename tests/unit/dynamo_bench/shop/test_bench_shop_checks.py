@@ -10,7 +10,7 @@ from dynamo_bench.shop import latency
 from dynamo_bench.shop.buyers import PRODUCT, Buyers, Purchase
 from dynamo_bench.shop.checks import ShopState
 from dynamo_bench.shop.kill_schedule import draw_kills
-from dynamo_bench.shop.verdicts import verdicts
+from dynamo_bench.shop.verdicts import build_verdicts
 from dynamo_protos.shop import checkout_pb2, common_pb2, inventory_pb2, order_pb2
 
 UNITS, PRICE = 3, 17_980_000_000
@@ -50,7 +50,7 @@ CONSISTENT = ShopState(
 
 
 def failed_checks(state: ShopState, by: Buyers | None = None) -> list[int]:
-    results = verdicts(UNITS, by or buyers(), state)
+    results = build_verdicts(UNITS, by or buyers(), state)
     return [number for number, verdict in enumerate(results) if not verdict.holds]
 
 

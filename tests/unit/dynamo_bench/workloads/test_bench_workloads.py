@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from dynamo_bench.harness.result import READING, WRITING
-from dynamo_bench.retail.accounts import orders
+from dynamo_bench.retail.accounts import parse_orders
 from dynamo_bench.retail.dataset import SAMPLE, read_rows
 from dynamo_bench.workloads import Workload
 from dynamo_bench.workloads.actions import Action, Profile, generate_actions
@@ -78,7 +78,7 @@ def test_sequential_processes_use_disjoint_items() -> None:
 
 
 def test_trace_follows_the_invoices() -> None:
-    some = list(orders(read_rows(SAMPLE, 2000)))
+    some = list(parse_orders(read_rows(SAMPLE, 2000)))
     lines = sum(len(order.lines) for order in some)
     done = list(trace_orders(some))
     assert [at_s for at_s, _ in done] == sorted(at_s for at_s, _ in done)

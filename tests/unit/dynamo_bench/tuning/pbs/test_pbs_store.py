@@ -17,7 +17,7 @@ from dynamo_bench.tuning.pbs.measured import (
     parse_histograms,
     subtract_histograms,
 )
-from dynamo_bench.tuning.pbs.store import ClusterModel, store_trials
+from dynamo_bench.tuning.pbs.store import ClusterModel, simulate_cluster
 from dynamo_bench.tuning.pbs.wars import Trials, sample_delays
 from dynamo_node.observability.metrics import Sources, registry_of
 
@@ -32,7 +32,7 @@ def uniform_cluster(n: int, far: Delays = FAR, storage_delays: Delays = NO_DELAY
 
 
 def trials(store: ClusterModel) -> Trials:
-    return store_trials(store, 30_000, np.random.default_rng(1))
+    return simulate_cluster(store, 30_000, np.random.default_rng(1))
 
 
 @pytest.mark.parametrize(
