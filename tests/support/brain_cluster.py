@@ -1,26 +1,19 @@
-"""Whole nodes whose ring changes, joined by hand: no threads, no sockets, time when the test says.
+"""An in-memory cluster for membership and schema changes.
 
-    client ─ Put, Get, AdminRequest ─▶ brain n1 ─▶ wires ─▶ brain n2, n3, later n4
-
-Whatever is sent is delivered by `settle`, in order, except to nodes that are held; whatever is
-written is durable by then. Links are there between members as each side sees them.
+Links open and close according to each node's own view of the members, as in production. `settle`
+persists everything and delivers everything except to held nodes.
 """
 
-from collections import deque
 from dataclasses import replace
-from itertools import combinations, count
+from itertools import combinations
 from typing import Any
 
-from dynamo.config import ClusterConfig, NodeConfig, builtin
+from dynamo.config import builtin
 from dynamo.coordination.identity import Identity
 from dynamo.errors import Code
 from dynamo.kernel.node_core import (
-    NodeCore,
     RejoinRequired,
-    build_initial_topology,
-    load_membership,
 )
-from dynamo.membership.reconfiguration.epochs import STATE
 from dynamo.membership.topology import Topology
 from dynamo.membership.upgrade import BOOTSTRAP_PROTOCOL
 from dynamo.messages.kv import (
@@ -29,45 +22,28 @@ from dynamo.messages.kv import (
     GET_RESPONSE,
     PUT,
     PUT_RESPONSE,
-    Broadcast,
     Event,
     Get,
-    PeerDown,
-    PeerUp,
-    Persisted,
     Put,
-    Received,
-    Send,
-    Source,
     Tick,
 )
 from dynamo.messages.membership import ADMIN_REQUEST, ADMIN_RESPONSE, AdminRequest, AdminResponse
-from dynamo.metrics import Metrics
-from dynamo.model.keys import item_key
-from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
+from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.records.record import operation_id
 from dynamo.repair.recovery.rebuild import MISSING, decode_partitions, encode_partitions
-from dynamo.ring.hashing import partition_of, token_of
-from dynamo.ring.placement import plan
-from dynamo.ring.ring import Member
 from dynamo.storage.memory.engine import MemoryEngine
+from dynamo.testing.cluster.in_memory import CART, WALL_MS, Envelope, InMemoryCluster, address_of
+from dynamo.testing.cluster.in_memory import CLIENT as CLIENT
 
-WALL_MS = 1_700_000_000_000
-CART = TableId(1)
-CLIENT = 7
 PARTITIONS = 16
 N1, N2, N3, N4, N5 = (NodeId(f"n{number}") for number in range(1, 6))
 KEYS = [b"key-%d" % number for number in range(40)]
+place_of = address_of
 
 
-def place_of(name: NodeId) -> tuple[str, int]:
-    """Where a node is said to listen."""
-    return "127.0.0.1", 7399 + int(name[1:])
-
-
-class BrainCluster:
-    """n1 n2 n3 as founders; others when they are `added`."""
+class BrainCluster(InMemoryCluster):
+    """Running founders n1, n2, ... on memory engines; `add` starts further nodes."""
 
     def __init__(
         self,
@@ -77,150 +53,95 @@ class BrainCluster:
         old_release: tuple[NodeId, ...] = (),
         **timing: int,
     ) -> None:
+        defaults = builtin(founding)
+        config = replace(
+            defaults,
+            partitions=partitions,
+            tables=tuple(replace(table, sloppy=sloppy) for table in defaults.tables),
+            timing=replace(defaults.timing, **timing),
+        )
+        super().__init__(config, validate=True)
         self.old_release = set(old_release)
         """Nodes whose links negotiate the first release's protocol."""
         self.partitions = partitions
-        usual = builtin(founding)
-        self.config = replace(
-            usual,
-            partitions=partitions,
-            tables=tuple(replace(table, sloppy=sloppy) for table in usual.tables),
-            timing=replace(usual.timing, **timing),
-        )
-        members = [Member(node.name, node.name, "", 1.0) for node in self.config.nodes]
-        ring = plan(members, partitions, 3).ring
-        self.first = build_initial_topology(ring, self.config)
-        self.cores: dict[NodeId, NodeCore] = {}
-        self.stores: dict[NodeId, MemoryEngine] = {}
-        self.starts: dict[NodeId, int] = {}
-        self._lives: dict[NodeId, str] = {}
-        self.links: set[tuple[NodeId, NodeId]] = set()
-        self._apart: frozenset[NodeId] = frozenset()
-        self.held: dict[NodeId, list[Any]] = {}
-        """Nodes to which nothing is delivered now, and what waits for them."""
-        self.answers: dict[int, Any] = {}
-        self.now_ms = 1000.0
-        self._wires: deque[tuple[NodeId, Source, Any]] = deque()
-        self._ids = count(1)
-        for node in self.config.nodes:
+        self.held: dict[NodeId, list[Envelope]] = {}
+        """Delayed messages, by receiver."""
+        self._boot_counts: dict[NodeId, int] = {}
+        self._incarnations: dict[NodeId, str] = {}
+        self._isolated: frozenset[NodeId] = frozenset()
+        for node in config.nodes:
             self.start(node.name)
         self.settle()
 
-    # nodes
+    # Nodes
 
     def add(self, name: NodeId) -> None:
-        """A new node is started; it knows what n1 knows."""
-        self.start(name, self.cores[NodeId("n1")].topology)
+        """Start a non-member with n1's topology."""
+        self.start(name, self.cores[N1].topology)
 
     def start(self, name: NodeId, first: Topology | None = None) -> None:
-        """Start a node, or start it again on what its store holds."""
+        """Start a node, on its previous store if it has one."""
         fresh = name not in self.stores
         store = self.stores.setdefault(name, MemoryEngine())
-        self.starts[name] = self.starts.get(name, 0) + 1
-        known = load_membership(
-            store.get_meta, first or self.first, founder=fresh and first is None
+        boots = self._boot_counts[name] = self._boot_counts.get(name, 0) + 1
+        self.start_node(
+            Identity(name, self._incarnations.get(name, "a"), boots, 0, self.partitions),
+            store,
+            founder=fresh and first is None,
+            first=first,
+            missing=decode_partitions(store.get_meta(MISSING) or b""),
         )
-        store.put_meta(STATE, known.state.encoded())
-        identity = Identity(name, self._lives.get(name, "a"), self.starts[name], 0, self.partitions)
-        missing = (
-            frozenset[PartitionId]() if fresh else decode_partitions(store.get_meta(MISSING) or b"")
-        )
-        config = self._config_of(name)
-        self.cores[name] = NodeCore(config, identity, store, Metrics(), known, missing)
         if name in self.old_release:
             store.put_meta(BOOTSTRAP_PROTOCOL, b"")
 
     def lose_disk(self, name: NodeId, first: Topology | None = None) -> None:
-        """A member's disk is gone; another life begins on an empty one, which takes the ring to be
-        the `first` one that its cluster.yml says."""
+        """Restart a node as a new incarnation on an empty store, configured with `first`."""
         self.stop(name)
         self.stores[name] = MemoryEngine()
-        self._lives[name] = chr(ord(self._lives.get(name, "a")) + 1)
+        self._incarnations[name] = chr(ord(self._incarnations.get(name, "a")) + 1)
         lost = (first or self.first).ring.primaries_of(name, 3)
         self.stores[name].put_meta(MISSING, encode_partitions(tuple(lost)))
         self.start(name, first)
 
     def stop(self, name: NodeId) -> None:
-        """The node is gone; its store stays."""
-        del self.cores[name]
-        for one, other in sorted(self.links):
-            if name in (one, other):
-                self.links.discard((one, other))
-        for other, core in self.cores.items():
-            if name in core.kernel.scope.peers.up:
-                self.feed(other, PeerDown(name, "stopped"))
+        self.stop_node(name, "stopped")
 
-    def _config_of(self, name: NodeId) -> ClusterConfig:
-        if any(node.name == name for node in self.config.nodes):
-            return self.config
-        newcomer = NodeConfig(name, place_of(name)[1])
-        return replace(self.config, nodes=(*self.config.nodes, newcomer))
-
-    # time and delivery
+    # Time and delivery
 
     def feed(self, name: NodeId, event: Event) -> None:
-        """Something happens at a node."""
-        core = self.cores[name]
         try:
-            effects = core.handle(event, Instant(self.now_ms, WALL_MS + int(self.now_ms)))
+            super().feed(name, event)
         except RejoinRequired:
             self.lose_disk(name, self.cores[N1].topology)
-            return
-        core.kernel.validate()
-        core.kernel.validate_background()
-        for effect in effects:
-            if isinstance(effect, Send):
-                self._send(name, effect.to, effect.message)
-            else:
-                assert isinstance(effect, Broadcast), f"{name}: {effect}"
-                for to in effect.to:
-                    self._send(name, to, effect.message)
 
-    def _send(self, sender: NodeId, to: Source, message: Any) -> None:
-        if isinstance(to, int):
-            self.answers[message.id] = message
-        elif (min(sender, to), max(sender, to)) in self.links:
-            fields = (int(field) if isinstance(field, Code) else field for field in message)
-            self._wires.append((to, sender, tuple(fields)))
+    def receive(self, envelope: Envelope) -> bool:
+        if envelope.to in self.held:
+            self.held[NodeId(str(envelope.to))].append(envelope)
+            return False
+        return super().receive(envelope)
 
     def settle(self) -> None:
-        """Links, disks and wires until nothing moves."""
-        while self._link() or self._sync() or self._wires:
+        while self._open_links() or self.persist() or self.wires:
             self.deliver()
 
-    def deliver(self) -> None:
-        """What is on the wires, and nothing else: no disk has finished anything."""
-        while self._wires:
-            to, sender, message = self._wires.popleft()
-            if to in self.held:
-                self.held[to].append((to, sender, message))
-            elif to in self.cores:
-                self.feed(to, Received(sender, (message,)))
-
     def hold(self, name: NodeId) -> None:
-        """Deliver nothing there for now."""
+        """Delay all peer messages to a node until `release`."""
         self.held[name] = []
 
     def release(self, name: NodeId) -> None:
-        """Deliver what has waited."""
-        self._wires.extend(self.held.pop(name))
+        self.wires.extend(self.held.pop(name))
         self.settle()
 
     def part(self, *names: NodeId) -> None:
-        """The network is broken in two: these nodes, and all others. No names: it is whole."""
-        self._apart = frozenset(names)
+        """Partition the network between `names` and the rest. No names heals it."""
+        self._isolated = frozenset(names)
         for one, other in sorted(self.links):
-            if self._are_parted(one, other):
-                self.links.discard((one, other))
-                self.feed(one, PeerDown(other, "parted"))
-                self.feed(other, PeerDown(one, "parted"))
+            if self._are_partitioned(one, other):
+                self.unlink(one, other, "partitioned")
         self.settle()
 
-    def _are_parted(self, one: NodeId, other: NodeId) -> bool:
-        return (one in self._apart) != (other in self._apart)
-
     def pass_ms(self, ms: float, step_ms: float = 50.0) -> None:
-        """Time passes for all."""
+        """Advance time, ticking every node at each step."""
         until_ms = self.now_ms + ms
         while self.now_ms < until_ms:
             self.now_ms = min(self.now_ms + step_ms, until_ms)
@@ -228,110 +149,87 @@ class BrainCluster:
                 self.feed(name, Tick())
             self.settle()
 
-    def _link(self) -> bool:
-        """Open the links that one side wants and both allow."""
+    def _are_partitioned(self, one: NodeId, other: NodeId) -> bool:
+        return (one in self._isolated) != (other in self._isolated)
+
+    def _open_links(self) -> bool:
+        """Open each link that one end would dial and both ends admit."""
         opened = False
         for one, other in combinations(sorted(self.cores), 2):
-            if (one, other) in self.links or self._are_parted(one, other):
+            if (one, other) in self.links or self._are_partitioned(one, other):
                 continue
-            sides = [(self.cores[one], other), (self.cores[other], one)]
-            if any(there in here.topology.members for here, there in sides) and all(
-                here.admits(there, self.cores[there].topology.epoch) for here, there in sides
+            ends = [(self.cores[one], other), (self.cores[other], one)]
+            if any(peer in core.topology.members for core, peer in ends) and all(
+                core.admits(peer, self.cores[peer].topology.epoch) for core, peer in ends
             ):
-                self.links.add((one, other))
                 protocol = PROTOCOL_MIN if self.old_release & {one, other} else PROTOCOL_MAX
-                self.feed(one, PeerUp(other, protocol))
-                self.feed(other, PeerUp(one, protocol))
+                self.link(one, other, protocol)
                 opened = True
         return opened
 
-    def _sync(self) -> bool:
-        synced = False
-        for name in list(self.cores):
-            store = self.stores[name]
-            while (group := store.take_group()) is not None:
-                self.feed(name, Persisted(store.synced(group)))
-                synced = True
-        return synced
-
-    # clients
-
-    def ask(self, node: NodeId, message: Any) -> Any:
-        """A client's request, settled; its answer, if there is one yet."""
-        self.feed(node, Received(CLIENT, (tuple(message),)))
-        self.settle()
-        return self.answers.get(message.id)
-
-    def next_id(self) -> int:
-        """An id that no request has had."""
-        return next(self._ids)
+    # Client requests
 
     def put_message(self, key: bytes, value: bytes, context: bytes | None = None) -> Put:
-        """A client's write under an operation id of its own."""
-        number = self.next_id()
-        operation = operation_id((WALL_MS + int(self.now_ms)) << 16, 1, number)
-        return Put(PUT, number, 0, 0, CART, key, b"", context, value, operation, 0)
+        """Build a put with a new operation id."""
+        id = self.next_id()
+        operation = operation_id((WALL_MS + int(self.now_ms)) << 16, 1, id)
+        return Put(PUT, id, 0, 0, CART, key, b"", context, value, operation, 0)
+
+    def get_message(self, key: bytes) -> Get:
+        return Get(GET, self.next_id(), 0, 0, CART, key, b"", 0)
 
     def put(self, node: NodeId, key: bytes, value: bytes) -> Any:
-        """A write by a coordinator, under its own ring."""
         return self.ask(node, self.put_message(key, value))
 
     def get(self, node: NodeId, key: bytes) -> Any:
-        """A read by a coordinator, under its own ring."""
         return self.ask(node, self.get_message(key))
 
-    def get_message(self, key: bytes) -> Get:
-        """A client's read."""
-        return Get(GET, next(self._ids), 0, 0, CART, key, b"", 0)
-
     def written(self, node: NodeId, key: bytes, value: bytes) -> None:
-        """A write that must succeed."""
-        assert self.put(node, key, value).kind == PUT_RESPONSE
+        """Run a put that must succeed."""
+        response = self.put(node, key, value)
+        assert response.kind == PUT_RESPONSE, response
 
     def read(self, node: NodeId, key: bytes) -> tuple[bytes, ...]:
-        """A read that must succeed."""
-        answer = self.get(node, key)
-        assert answer.kind == GET_RESPONSE, answer
-        payloads: tuple[bytes, ...] = answer.payloads
+        """Run a get that must succeed and return the siblings."""
+        response = self.get(node, key)
+        assert response.kind == GET_RESPONSE, response
+        payloads: tuple[bytes, ...] = response.payloads
         return payloads
 
     def order(
         self, node: NodeId, action: str, *fields: Any, epoch: int = 0
     ) -> AdminResponse | None:
-        """A client orders a change of members; the answer, if it is decided already."""
+        """Send an admin command; return the response, or None if it is undecided."""
         epoch = epoch or self.cores[node].topology.epoch
-        id = next(self._ids)
-        message = AdminRequest(ADMIN_REQUEST, id, action, epoch, fields)
-        answer = self.ask(node, message)
-        assert answer is None or answer.kind == ADMIN_RESPONSE
-        return answer
+        response = self.ask(
+            node, AdminRequest(ADMIN_REQUEST, self.next_id(), action, epoch, fields)
+        )
+        assert response is None or response.kind == ADMIN_RESPONSE
+        return response
 
-    def join(self, by: NodeId, newcomer: NodeId) -> AdminResponse | None:
-        """Have a node join that was added."""
-        return self.order(by, "join", newcomer, "", "", 1.0, *place_of(newcomer))
+    def join(self, via: NodeId, joining: NodeId) -> AdminResponse | None:
+        """Request that a node started with `add` become a member."""
+        return self.order(via, "join", joining, "", "", 1.0, *address_of(joining))
 
     def epochs(self) -> dict[NodeId, int]:
-        """Which epoch each node serves."""
+        """Return the ring epoch that each running node serves."""
         return {name: core.kernel.scope.ring.epoch for name, core in self.cores.items()}
 
-    def key_of(self, key: bytes) -> tuple[PartitionId, ItemKey]:
-        """Where an item lives."""
-        partition = partition_of(token_of(CART, key), self.partitions)
-        return partition, item_key(partition, CART, key, b"")
+    key_of = InMemoryCluster.place
 
 
-def is_ring_error(answer: Any, unknown: bool) -> bool:
-    """Whether the answer says that another ring is in force."""
+def is_ring_error(response: Any, unknown: bool) -> bool:
+    """Return whether this is a WRONG_RING failure with the given unknown-outcome flag."""
     return bool(
-        answer is not None
-        and answer.kind == FAILED
-        and answer.code == Code.WRONG_RING
-        and answer.unknown == unknown
+        response is not None
+        and response.kind == FAILED
+        and response.code == Code.WRONG_RING
+        and response.unknown == unknown
     )
 
 
 def written_cluster() -> BrainCluster:
-    """Three nodes that hold the keys, and a fourth that is started."""
+    """Return three members that store KEYS, with n4 started but not joined."""
     cluster = BrainCluster()
     for key in KEYS:
         cluster.written(N1, key, b"old")
@@ -340,9 +238,9 @@ def written_cluster() -> BrainCluster:
 
 
 def joining_cluster() -> BrainCluster:
-    """The same in the joint epoch: decided, nothing copied yet."""
+    """Return that cluster in the joint epoch of n4's join, before any data is copied."""
     cluster = written_cluster()
-    answer = cluster.join(N2, N4)
-    assert answer is not None
-    assert answer.verdict == "won"
+    response = cluster.join(N2, N4)
+    assert response is not None
+    assert response.verdict == "won"
     return cluster

@@ -1,8 +1,7 @@
-"""One kernel by itself: its store in memory, its peers and clients played by the test."""
+"""A single in-memory node. The test plays its peers and clients and inspects its effects."""
 
 from collections.abc import Iterable
 from dataclasses import replace
-from functools import cache
 from itertools import count
 from typing import Any
 
@@ -25,28 +24,24 @@ from dynamo.messages.kv import (
     Source,
     Tick,
 )
+from dynamo.messages.membership import EpochMessage, ProtocolState
 from dynamo.metrics import Metrics
-from dynamo.model.keys import item_key
-from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
+from dynamo.model.types import NodeId, TableId
 from dynamo.records.record import operation_id
-from dynamo.ring.hashing import partition_of, token_of
-from dynamo.ring.placement import plan
-from dynamo.ring.ring import Member, Ring
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.storage.port import EngineOptions
-
-WALL_MS = 1_700_000_000_000
-CART, SESSION, CATALOG = TableId(1), TableId(2), TableId(3)
+from dynamo.testing.cluster.in_memory import CART, WALL_MS, InMemoryCluster
+from dynamo.testing.cluster.in_memory import SESSION as SESSION
 
 
 def with_limits(config: ClusterConfig, **limits: int) -> ClusterConfig:
-    """The configuration with other `NodeLimits` on every node."""
+    """Override `NodeLimits` fields on every node."""
     nodes = tuple(replace(node, limits=replace(node.limits, **limits)) for node in config.nodes)
     return replace(config, nodes=nodes)
 
 
 class KernelWorld:
-    """Node n1 of a small cluster. Effects are kept; nothing is delivered by itself."""
+    """Node n1 of a small cluster. Effects are returned, never delivered."""
 
     def __init__(
         self,
@@ -58,45 +53,54 @@ class KernelWorld:
         epoch: int = 1,
     ) -> None:
         self.config = config or builtin(nodes)
-        self.ring = _ring(tuple(node.name for node in self.config.nodes), self.config.partitions)
+        self._cluster = InMemoryCluster(self.config, validate=True)
+        self.ring, self.place = self._cluster.ring, self._cluster.place
         self.me = NodeId("n1")
         options = EngineOptions(durability="memory", memory_bytes_max=memory_bytes_max)
         self.store = MemoryEngine(options)
         self.identity = Identity(self.me, "a", epoch, 0, self.ring.partitions)
         self.metrics = Metrics()
-        mine = frozenset(self.ring.primaries_of(self.me, 3)) if rebuilding else frozenset()
-        self.kernel = Kernel(self.config, self.ring, self.identity, self.store, self.metrics, mine)
-        self.now_ms = 1000.0
-        self._ids = count(1)
+        missing = frozenset(self.ring.primaries_of(self.me, 3) if rebuilding else ())
+        self._cluster.start_node(self.identity, self.store, missing=missing, metrics=self.metrics)
+        self.now_ms = self._cluster.now_ms
+        self.persist()
+
+    @property
+    def kernel(self) -> Kernel:
+        return self._cluster.cores[self.me].kernel
 
     @property
     def peers(self) -> list[NodeId]:
-        """The other members."""
         return [node.name for node in self.config.nodes if node.name != self.me]
+
+    def link(self, peer: NodeId) -> list[Effect]:
+        """Open a link to a peer that announces the same epoch and protocol as n1."""
+        effects = self.feed(PeerUp(peer))
+        greetings = sent(effects, EpochMessage, peer) + sent(effects, ProtocolState, peer)
+        return effects + self.hear(peer, *greetings)
 
     def link_all(self) -> None:
         for peer in self.peers:
-            self.feed(PeerUp(peer))
+            self.link(peer)
+        self.persist()
 
     def feed(self, event: Event) -> list[Effect]:
-        effects = self.kernel.handle(event, Instant(self.now_ms, WALL_MS + int(self.now_ms)))
-        self.kernel.validate()
-        self.kernel.validate_background()
-        return effects
+        self._cluster.now_ms = self.now_ms
+        return self._cluster.handle(self.me, event)
 
     def hear(self, source: Source, *messages: Any) -> list[Effect]:
-        """A frame of messages (or of arrays that are none) arrives."""
+        """Deliver one frame. The messages may be malformed."""
         return self.feed(Received(source, tuple(tuple(message) for message in messages)))
 
     def persist(self) -> list[Effect]:
-        """What waits becomes durable."""
+        """Make all pending writes durable."""
         effects: list[Effect] = []
         while (group := self.store.take_group()) is not None:
             effects += self.feed(Persisted(self.store.synced(group)))
         return effects
 
     def pass_ms(self, ms: float) -> list[Effect]:
-        """Time passes, with a tick at its end."""
+        """Advance time, then tick once."""
         self.now_ms += ms
         return self.feed(Tick())
 
@@ -111,21 +115,17 @@ class KernelWorld:
         deadline_ms: int = 0,
         id: int | None = None,
     ) -> Put:
-        """A client's message; each is a new operation."""
-        number = next(self._ids)
+        """Build a put with a new operation id."""
+        number = self._cluster.next_id()
         operation = operation_id((WALL_MS + int(self.now_ms)) << 16, 1, number)
         sort_key, id = b"", number if id is None else id
         return Put(PUT, id, deadline_ms, 0, table, key, sort_key, context, value, operation, w)
 
     def get(self, key: bytes, *, table: TableId = CART, r: int = 0, deadline_ms: int = 0) -> Get:
-        return Get(GET, next(self._ids), deadline_ms, 0, table, key, b"", r)
-
-    def place(self, key: bytes, table: TableId = CART) -> tuple[PartitionId, ItemKey]:
-        partition = partition_of(token_of(table, key), self.ring.partitions)
-        return partition, item_key(partition, table, key, b"")
+        return Get(GET, self._cluster.next_id(), deadline_ms, 0, table, key, b"", r)
 
     def some_keys(self, *, owned: bool = True, table: TableId = CART) -> Iterable[bytes]:
-        """Keys of which n1 holds a copy, or holds none."""
+        """Yield keys that n1 owns, or does not own."""
         for number in count():
             key = b"key-%d" % number
             owners = self.ring.preference_list(self.place(key, table)[0], 3)
@@ -133,18 +133,12 @@ class KernelWorld:
                 yield key
 
 
-@cache
-def _ring(names: tuple[NodeId, ...], partitions: int) -> Ring:
-    members = tuple(Member(name, name, "", 1.0) for name in names)
-    return plan(members, partitions, 3).ring
-
-
 def sent(effects: Iterable[Effect], kind: type[Any], to: Source | None = None) -> list[Any]:
-    """Messages of one kind among the effects, each as often as it has receivers."""
-    found: list[Message] = []
+    """Return the messages of one type in `effects`, once per receiver."""
+    messages: list[Message] = []
     for effect in effects:
         if isinstance(effect, Broadcast):
-            found += [effect.message for node in effect.to if to in (None, node)]
+            messages += [effect.message for node in effect.to if to in (None, node)]
         elif isinstance(effect, Send) and to in (None, effect.to):
-            found.append(effect.message)
-    return [message for message in found if isinstance(message, kind)]
+            messages.append(effect.message)
+    return [message for message in messages if isinstance(message, kind)]

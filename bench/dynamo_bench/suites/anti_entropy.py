@@ -1,199 +1,144 @@
-"""What anti-entropy puts on the wire: whole kernels in one process, messages packed and weighed.
+"""Measure the network cost of anti-entropy on three nodes in one process.
 
-    python -m dynamo_bench.suites.anti_entropy                   a million keys; takes minutes and a gigabyte
-    python -m dynamo_bench.suites.anti_entropy --keys 100000     less
+    python -m dynamo_bench.suites.anti_entropy --keys 100000
 
-Two stories. One key differs among all: how much is said until it is found, repaired and found equal
-everywhere. A node comes back behind by many keys: how much until all are equal, beside the bytes of
-the records that it lacked. Time is simulated, in ticks; the processor time is real.
+Two cases run until all replicas agree: one key differs, and one node is behind by many keys.
+Elapsed time is simulated; CPU time is real. The default of a million keys needs minutes and 1 GB.
 """
 
 import argparse
 import time
-from collections import deque
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from dynamo.config import builtin
-from dynamo.coordination.identity import Identity
-from dynamo.kernel.kernel import Kernel
 from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST
-from dynamo.messages.kv import Broadcast, Effect, Event, PeerUp, Received, Send, Tick
-from dynamo.metrics import Metrics
+from dynamo.messages.kv import Source, Tick
 from dynamo.model.causal_history import History
-from dynamo.model.keys import item_key
-from dynamo.model.types import Actor, Instant, ItemKey, NodeId, Stamp, TableId
+from dynamo.model.types import Actor, NodeId, Stamp
 from dynamo.records.codec import encode_record
 from dynamo.records.record import Record, Value, operation_id
-from dynamo.ring.hashing import partition_of, token_of
-from dynamo.ring.placement import plan
-from dynamo.ring.ring import Member
-from dynamo.storage.memory.engine import MemoryEngine
+from dynamo.testing.cluster.in_memory import WALL_MS, InMemoryCluster
 from dynamo.wire.frames import pack_message
 
-CLIENT = 1
 TICK_MS = 5.0
-PATIENCE_MS = 3_600_000.0
+TIMEOUT_MS = 3_600_000.0
 
 
-class Exchanged(NamedTuple):
-    """One story told to its end."""
+class RepairCost(NamedTuple):
+    """The cost of bringing all replicas into agreement."""
 
     keys: int
-    """Of each node."""
     differing: int
     differing_bytes: int
-    """Keys and records that a node lacked."""
+    """The size of the keys and records that the stale node lacked."""
     wire_bytes: int
     simulated_ms: float
-    processor_s: float
-    grow_us: float
-    """Processor microseconds to take one item into a tree at the start."""
+    cpu_s: float
+    tree_build_us: float
+    """CPU time per item to build the Merkle trees at startup."""
 
     @property
     def ratio(self) -> float:
-        """What was said beside what was lacked."""
+        """Bytes sent per byte that was missing."""
         return self.wire_bytes / self.differing_bytes
 
 
-class Owners:
-    """Three kernels that hold copies of the same items."""
+class MeteredCluster(InMemoryCluster):
+    """Counts the encoded size of the messages between nodes."""
 
-    def __init__(self) -> None:
-        config = builtin()
-        members = tuple(Member(node.name, node.host, node.zone, 1.0) for node in config.nodes)
-        self._partitions = config.partitions
-        ring = plan(members, config.partitions, 3).ring
-        self.engines = {node.name: MemoryEngine() for node in config.nodes}
-        self._kernels = {
-            name: Kernel(config, ring, Identity(name, "0mwp3ecrt", 1, 0, 256), engine, Metrics())
-            for name, engine in self.engines.items()
-        }
-        self.now_ms = 1000.0
-        self.wire_bytes = 0
-        self._todo: deque[tuple[NodeId, Event]] = deque()
+    wire_bytes = 0
 
-    def item(self, number: int) -> ItemKey:
-        """The number-th key."""
-        key = b"customer-%d" % number
-        partition = partition_of(token_of(TableId(1), key), self._partitions)
-        return item_key(partition, TableId(1), key, b"")
+    def send(self, source: NodeId, to: Source, message: Any) -> None:
+        """Count a message, then queue it."""
+        if not isinstance(to, int):
+            self.wire_bytes += len(pack_message(message))
+        super().send(source, to, message)
 
-    def grow(self) -> None:
-        """Time passes until every tree is made."""
-        self._pass_until(lambda status: status["trees_growing"] == 0)
-
-    def link(self) -> None:
-        """All see each other from now on."""
-        for name in self._kernels:
-            for other in self._kernels:
-                if other != name:
-                    self._todo.append((name, PeerUp(other)))
-        self._deliver_all()
-
-    def compare(self) -> None:
-        """Ask all for a comparison, and let time pass until all are in sync."""
-        for name in self._kernels:
-            self._todo.append((name, Received(CLIENT, ((ANTI_ENTROPY_REQUEST, 1),))))
-        self._deliver_all()
-        self._pass_until(
-            lambda status: all(
-                peer["in_sync"] == peer["trees"] for peer in status["in_sync"].values()
-            )
-        )
-
-    def _pass_until(self, reached: Any) -> None:
-        until_ms = self.now_ms + PATIENCE_MS
-        while not all(reached(kernel.status()) for kernel in self._kernels.values()):
-            assert self.now_ms < until_ms, "this never ends"
+    def run_until(self, condition: Callable[[dict[str, Any]], bool]) -> None:
+        """Advance time until every node's status satisfies `condition`."""
+        until_ms = self.now_ms + TIMEOUT_MS
+        while not all(condition(core.kernel.status()) for core in self.cores.values()):
+            assert self.now_ms < until_ms, "anti-entropy did not finish"
             for _ in range(20):
-                self._tick()
-
-    def _tick(self) -> None:
-        self.now_ms += TICK_MS
-        for name, kernel in self._kernels.items():
-            due_ms = kernel.deadline()
-            if due_ms is None or due_ms <= self.now_ms:
-                self._todo.append((name, Tick()))
-        self._deliver_all()
-
-    def _deliver_all(self) -> None:
-        while self._todo:
-            name, event = self._todo.popleft()
-            now = Instant(self.now_ms, 1_700_000_000_000)
-            for effect in self._kernels[name].handle(event, now):
-                self._send(name, effect)
-            engine = self.engines[name]
-            if (group := engine.take_group()) is not None:
-                engine.synced(group)
-
-    def _send(self, name: NodeId, effect: Effect) -> None:
-        assert isinstance(effect, Send | Broadcast), f"{effect} between honest nodes"
-        for to in (effect.to,) if isinstance(effect, Send) else effect.to:
-            if not isinstance(to, int):
-                self.wire_bytes += len(pack_message(effect.message))
-                self._todo.append((to, Received(name, (tuple(effect.message),))))
+                self.now_ms += TICK_MS
+                self.fire_timers()
+                self.settle()
 
 
-def record(counter: int, number: int, value: bytes) -> bytes:
-    """The record of one writer's counter-th write of an item."""
-    actor, stamp = Actor("n1/0mwp3ecrt"), Stamp((1_700_000_000_000 + number) << 16)
-    one = Value(actor, (1 << 32) + counter, stamp, operation_id(stamp, 7, number), value)
-    return encode_record(Record(History({actor: one.counter}, {}), 0, {}, (one,)))
-
-
-def exchange(keys: int, differing: int, value_bytes: int) -> Exchanged:
-    """`keys` items everywhere, of which n3 holds `differing` ones as they were before a write; of
-    every second of these it holds nothing."""
-    owners, value = Owners(), bytes(value_bytes)
+def exchange(keys: int, differing: int, value_bytes: int) -> RepairCost:
+    """Repair `differing` of `keys` items on n3, half of them stale and half missing."""
+    cluster, value = MeteredCluster(builtin()), bytes(value_bytes)
+    cluster.start_all()
+    items = [cluster.place(b"customer-%d" % number)[1] for number in range(keys)]
     step = max(1, keys // max(1, differing))
-    behind = frozenset(range(0, step * differing, step))
+    behind = range(0, step * differing, step)
     differing_bytes = 0
-    for number in range(keys):
-        key = owners.item(number)
-        newest = record(2, number, value)
-        for name, engine in owners.engines.items():
+    for number, key in enumerate(items):
+        newest = _build_record(2, number, value)
+        for name, store in cluster.stores.items():
             if name != "n3" or number not in behind:
-                engine.put(key, newest, None)
+                store.put(key, newest, None)
             elif number // step % 2:
-                engine.put(key, record(1, number, value), None)
+                store.put(key, _build_record(1, number, value), None)
         if number in behind:
             differing_bytes += len(key) + len(newest)
-    began = time.process_time()
-    owners.grow()
-    grow_us = (time.process_time() - began) * 1e6 / keys / len(owners.engines)
-    owners.link()
-    owners.wire_bytes, from_ms, began = 0, owners.now_ms, time.process_time()
-    owners.compare()
-    processor_s = time.process_time() - began
-    _require_equal(owners, keys)
-    return Exchanged(
-        *(keys, differing, differing_bytes, owners.wire_bytes),
-        *(owners.now_ms - from_ms, processor_s, grow_us),
+    cluster.settle()
+
+    start_s = time.process_time()
+    for name in cluster.cores:
+        cluster.feed(name, Tick())
+    cluster.run_until(lambda status: status["trees_growing"] == 0)
+    tree_build_us = (time.process_time() - start_s) * 1e6 / keys / len(cluster.stores)
+    cluster.link_all()
+    cluster.settle()
+
+    cluster.wire_bytes = 0
+    start_ms, start_s = cluster.now_ms, time.process_time()
+    for name in cluster.cores:
+        cluster.hear(name, (ANTI_ENTROPY_REQUEST, 1))
+    cluster.settle()
+    cluster.run_until(_is_in_sync)
+    cpu_s = time.process_time() - start_s
+    for key in items:
+        copies = {store.get(key) for store in cluster.stores.values()}
+        assert len(copies) == 1, f"{key!r} still differs"
+        assert None not in copies, f"{key!r} was lost"
+    return RepairCost(
+        keys=keys,
+        differing=differing,
+        differing_bytes=differing_bytes,
+        wire_bytes=cluster.wire_bytes,
+        simulated_ms=cluster.now_ms - start_ms,
+        cpu_s=cpu_s,
+        tree_build_us=tree_build_us,
     )
 
 
-def _require_equal(owners: Owners, keys: int) -> None:
-    for number in range(keys):
-        key = owners.item(number)
-        held = {engine.get(key) for engine in owners.engines.values()}
-        assert len(held) == 1, f"{key!r} differs in the end"
-        assert None not in held, f"{key!r} is gone in the end"
+def _is_in_sync(status: dict[str, Any]) -> bool:
+    return all(peer["in_sync"] == peer["trees"] for peer in status["in_sync"].values())
+
+
+def _build_record(version: int, number: int, payload: bytes) -> bytes:
+    actor, stamp = Actor("n1/0mwp3ecrt"), Stamp((WALL_MS + number) << 16)
+    value = Value(actor, (1 << 32) + version, stamp, operation_id(stamp, 7, number), payload)
+    return encode_record(Record(History({actor: value.counter}, {}), 0, {}, (value,)))
 
 
 def main() -> None:
-    """Both stories, told to people."""
+    """Run both cases and print their costs."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--behind", type=int, default=0, help="default: a tenth of the keys")
     parser.add_argument("--value-bytes", type=int, default=100)
-    wanted = parser.parse_args()
-    for differing in (1, wanted.behind or wanted.keys // 10):
-        found = exchange(wanted.keys, differing, wanted.value_bytes)
+    options = parser.parse_args()
+    for differing in (1, options.behind or options.keys // 10):
+        cost = exchange(options.keys, differing, options.value_bytes)
         print(
-            f"{found.differing:,} of {found.keys:,} keys differ ({found.differing_bytes:,} bytes): "
-            f"{found.wire_bytes:,} bytes said, {found.ratio:.2f} x; "
-            f"{found.simulated_ms / 1000:.1f} s simulated, {found.processor_s:.1f} s of processor; "
-            f"trees grew at {found.grow_us:.1f} us per item"
+            f"{cost.differing:,} of {cost.keys:,} keys differ ({cost.differing_bytes:,} bytes): "
+            f"{cost.wire_bytes:,} bytes sent, {cost.ratio:.2f} x; "
+            f"{cost.simulated_ms / 1000:.1f} s simulated, {cost.cpu_s:.1f} s of CPU; "
+            f"trees built at {cost.tree_build_us:.1f} us per item"
         )
 
 

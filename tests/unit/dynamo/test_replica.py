@@ -60,7 +60,7 @@ class World:
         self.cluster.wires.clear()
         for message in messages:
             self.cluster.hear("n1", message, N2)  # type: ignore[arg-type]
-        self.cluster._persist()
+        self.cluster.persist()
         return [message for _, to, message in self.cluster.wires if to == N2]
 
     def put(self, record: Record, base: bytes = b"", id: int = 4) -> object:

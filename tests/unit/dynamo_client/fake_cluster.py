@@ -1,10 +1,9 @@
-"""A cluster in this process for tests of the client: real kernels over memory, real loopback
-sockets to the client, and a say in what each node does with what it is asked.
+"""An in-memory cluster behind real loopback sockets, with per-node fault rules for client tests.
 
-    node.rule(PUT, silent)          nothing is answered
-    node.rule(PUT, lost_answer)     it is done, but the answer never arrives
-    node.rule(PUT, hang_up)         the connection ends instead
-    node.rule(PUT, refuse(failure)) the failure is the answer
+node.rule(PUT, silent)           ignore the request
+node.rule(PUT, lost_answer)      apply it, but close the connection before responding
+node.rule(PUT, hang_up)          close the connection without applying it
+node.rule(PUT, refuse(failure))  respond with the failure
 """
 
 import asyncio
@@ -12,29 +11,19 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from functools import cache
 from itertools import count
 from typing import Any
 
-from dynamo.config import ClusterConfig, builtin
-from dynamo.coordination.identity import Identity
+from dynamo.config import builtin
 from dynamo.errors import Failure
-from dynamo.kernel.kernel import Kernel
 from dynamo.messages.kv import (
-    Broadcast,
     ClientGone,
-    PeerDown,
-    PeerUp,
-    Persisted,
+    Disconnect,
     Received,
-    Send,
-    Tick,
     failed,
 )
-from dynamo.metrics import Metrics
 from dynamo.model.types import Instant, NodeId, TableId
-from dynamo.ring import Member, Ring, partition_of, plan, token_of
-from dynamo.storage.memory.engine import MemoryEngine
+from dynamo.testing.cluster.in_memory import InMemoryCluster
 from dynamo.wire import Callbacks, Hello, Link, LinkSet
 from dynamo_client import Database
 
@@ -43,23 +32,23 @@ Rule = Callable[["FakeNode", Link, Raw], None]
 
 
 def silent(node: "FakeNode", link: Link, message: Raw) -> None:
-    """As a stopped node: nothing."""
+    """Ignore the request, like a paused node."""
 
 
 def hang_up(node: "FakeNode", link: Link, message: Raw) -> None:
-    """As a killed node: the connection ends."""
+    """Close the connection, like a killed node."""
     link.abort("killed")
 
 
 def lost_answer(node: "FakeNode", link: Link, message: Raw) -> None:
-    """Done, but the connection ends before the answer."""
-    node.deaf.add(message[1])
+    """Apply the request, but close the connection before responding."""
+    node.dropped_responses.add(message[1])
     node.feed_later(Received(node.number(link), (message,)))
     link.abort("killed")
 
 
 def refuse(failure: Failure) -> Rule:
-    """The failure is the answer."""
+    """Respond with a failure."""
 
     def answer(node: "FakeNode", link: Link, message: Raw) -> None:
         link.send(failed(message[1], failure))
@@ -68,7 +57,7 @@ def refuse(failure: Failure) -> Rule:
 
 
 def reply(*answer: Any) -> Rule:
-    """(kind, fields after the id …) is the answer."""
+    """Respond with a fixed message, given as its kind and the fields after the id."""
 
     def answering(node: "FakeNode", link: Link, message: Raw) -> None:
         link.send((answer[0], message[1], *answer[1:]))
@@ -77,44 +66,41 @@ def reply(*answer: Any) -> Rule:
 
 
 class FakeNode:
-    """One node: a kernel, a listener, the rules, and all that clients asked."""
+    """One node's listener, fault rules and log of client requests."""
 
     def __init__(self, cluster: "FakeCluster", name: NodeId) -> None:
         self.cluster, self.name = cluster, name
         self.asked: list[Raw] = []
-        self.deaf: set[int] = set()
-        """Request ids whose answers are dropped."""
+        self.dropped_responses: set[int] = set()
+        """Request ids."""
         self._rules: dict[int, list[tuple[Rule, int]]] = {}
         self._links: dict[int, Link] = {}
-        self.engine = MemoryEngine()
-        ring = cluster.ring
-        identity = Identity(name, cluster.life, 1, 0, ring.partitions)
-        self.kernel = Kernel(cluster.config, ring, identity, self.engine, Metrics())
+        self.engine = cluster.stores[name]
         callbacks = Callbacks(self._hello, self._opened, self._received, self._lost)
         self._set = LinkSet(callbacks)
         self.port = 0
         self.is_up = False
 
     def rule(self, kind: int, rule: Rule, times: int = 1 << 30) -> None:
-        """Treat the next `times` requests of this kind so; rules of a kind follow one another."""
+        """Apply `rule` to `times` requests of this kind, after earlier rules are used up."""
         self._rules.setdefault(kind, []).append((rule, times))
 
     def clear(self) -> None:
-        """Behave again."""
+        """Remove all rules."""
         self._rules.clear()
 
     def requests(self, kind: int) -> list[Raw]:
-        """What clients asked of that kind."""
+        """Return the client requests of one kind."""
         return [message for message in self.asked if message[0] == kind]
 
     async def start(self, port: int = 0) -> None:
-        """Listen."""
+        """Accept clients. A restarted node stays cut off from its peers."""
         await self._set.__aenter__()
         self.port = await self._set.listen(port=port or self.port)
         self.is_up = True
 
     async def stop(self) -> None:
-        """Die: connections end, the others notice."""
+        """Close the listener and all client and peer connections."""
         if not self.is_up:
             return
         self.is_up = False
@@ -122,58 +108,28 @@ class FakeNode:
             link.abort("killed")
         await self._set.close("killed")
         self._set = LinkSet(Callbacks(self._hello, self._opened, self._received, self._lost))
-        for other in self.cluster.nodes.values():
-            if other is not self and other.is_up:
-                other.feed(PeerDown(self.name, "killed"))
-                self.feed(PeerDown(other.name, "killed"))
+        for other in self.cluster.nodes:
+            self.cluster.unlink(self.name, other, "killed")
+        self.cluster.schedule_work()
 
     def number(self, link: Link) -> int:
-        """The client connection's number."""
-        assert isinstance(link.tag, int), "numbered when it opened"
+        """Return a client connection's number."""
+        assert isinstance(link.tag, int), "the link is not open"
         return link.tag
 
     def feed_later(self, event: Any) -> None:
-        """Hand an event to the kernel at the end of the tick."""
+        """Feed an event in the next iteration of the event loop."""
         asyncio.get_running_loop().call_soon(self.feed, event)
 
     def feed(self, event: Any) -> None:
-        """Hand an event to the kernel and perform what it wants."""
-        self._perform(self.kernel.handle(event, _now()))
-        while (group := self.engine.take_group()) is not None:
-            group.run()
-            self._perform(self.kernel.handle(Persisted(self.engine.synced(group)), _now()))
-        if self.kernel.deadline() is not None:
-            asyncio.get_running_loop().call_later(0.005, self._tick)
-
-    def _tick(self) -> None:
-        if self.is_up and self.kernel.deadline() is not None:
-            self._perform(self.kernel.handle(Tick(), _now()))
-
-    def _perform(self, effects: list[Any]) -> None:
-        for effect in effects:
-            if isinstance(effect, Send):
-                self._send(effect.to, effect.message)
-            elif isinstance(effect, Broadcast):
-                for to in effect.to:
-                    self._send(to, effect.message)
-            else:
-                self._links[effect.to].close(effect.reason)
-
-    def _send(self, to: Any, message: Any) -> None:
-        if isinstance(to, int):
-            link = self._links.get(to)
-            if link is not None and message.id not in self.deaf:
-                link.send(message)
-            return
-        other = self.cluster.nodes[to]
-        if other.is_up:
-            other.feed_later(Received(self.name, (tuple(message),)))
+        self.cluster.feed(self.name, event)
+        self.cluster.schedule_work()
 
     def _hello(self, theirs: Hello | None) -> Hello:
         return Hello("node", self.name, self.cluster.config.fingerprint(), durability="memory")
 
     def _opened(self, link: Link, hello: Hello) -> None:
-        link.tag = self.cluster.next_number()
+        link.tag = self.cluster.next_id()
         self._links[link.tag] = link
 
     def _received(self, link: Link, messages: list[Raw]) -> None:
@@ -194,23 +150,20 @@ class FakeNode:
             self.feed(ClientGone(link.tag))
 
 
-_LIVES = count(1)
-"""No two clusters are the same writers."""
+_INCARNATIONS = count(1)
+"""Gives each cluster distinct actors, as a restore requires."""
 
 
-class FakeCluster:
+class FakeCluster(InMemoryCluster):
     """Nodes n1, n2, … with the built-in tables."""
 
     def __init__(self, nodes: int, **tables: Any) -> None:
         config = builtin(nodes, id="00" * 8)
         copy = replace(config.tables[0], name="copy", id=TableId(9))
-        config = replace(config, tables=(*config.tables, copy))
-        self.config: ClusterConfig = replace(
-            config, tables=tuple(replace(table, **tables) for table in config.tables)
-        )
-        self.ring = _ring(nodes)
-        self._last_number = 0
-        self.life = str(next(_LIVES))
+        overridden = tuple(replace(table, **tables) for table in (*config.tables, copy))
+        super().__init__(replace(config, tables=overridden))
+        self.start_all(incarnation=str(next(_INCARNATIONS)))
+        self._timer: asyncio.TimerHandle | None = None
         self.nodes = {node.name: FakeNode(self, node.name) for node in config.nodes}
 
     def __getitem__(self, name: str) -> FakeNode:
@@ -218,38 +171,62 @@ class FakeCluster:
 
     @property
     def seeds(self) -> str:
-        """As `connect` takes them."""
+        """The addresses to pass to `connect`."""
         return ",".join(f"127.0.0.1:{node.port}" for node in self.nodes.values())
 
-    def next_number(self) -> int:
-        """For a client connection."""
-        self._last_number += 1
-        return self._last_number
-
     def requests(self, kind: int) -> list[Raw]:
-        """What clients asked of that kind, at all nodes."""
+        """Return the client requests of one kind, at all nodes."""
         return [message for node in self.nodes.values() for message in node.requests(kind)]
 
     async def start(self) -> None:
-        """All nodes listen, know each other, and say where they are."""
+        """Start all listeners, publish their addresses and link the nodes."""
         for node in self.nodes.values():
             await node.start()
-        told = tuple(replace(node, port=self.nodes[node.name].port) for node in self.config.nodes)
-        object.__setattr__(self.config, "nodes", told)
-        for one in self.nodes.values():
-            for other in self.nodes.values():
-                if one is not other:
-                    one.feed(PeerUp(other.name))
+        addresses = {name: ("127.0.0.1", node.port) for name, node in self.nodes.items()}
+        for core in self.cores.values():
+            core.reconfiguration.announced.update(addresses)
+        self.link_all()
+        self.settle()
 
     async def stop(self) -> None:
-        """All nodes die."""
         for node in self.nodes.values():
             await node.stop()
+
+    def schedule_work(self) -> None:
+        """Persist now, deliver one hop per loop iteration, and check the timers in 5 ms."""
+        loop = asyncio.get_running_loop()
+        self.persist()
+        if self.wires:
+            loop.call_soon(self._deliver_hop)
+        if self._timer is None:
+            self._timer = loop.call_later(0.005, self._tick)
+
+    def _deliver_hop(self) -> None:
+        if self.deliver_round():
+            self.schedule_work()
+
+    def _tick(self) -> None:
+        self._timer = None
+        if any(node.is_up for node in self.nodes.values()):
+            self.fire_timers()
+            self.schedule_work()
+
+    def now(self, name: NodeId) -> Instant:
+        return _now()
+
+    def respond(self, source: NodeId, client: int, message: Any) -> None:
+        node = self.nodes[source]
+        if client in node._links and message.id not in node.dropped_responses:
+            node._links[client].send(message)
+
+    def disconnect(self, source: NodeId, effect: Disconnect) -> None:
+        assert isinstance(effect.to, int), f"{source} disconnected a peer: {effect}"
+        self.nodes[source]._links[effect.to].close(effect.reason)
 
 
 @asynccontextmanager
 async def fake_cluster(nodes: int = 3, **tables: Any) -> AsyncIterator[FakeCluster]:
-    """A running cluster; `tables` replaces fields of every table."""
+    """Run a cluster; `tables` overrides fields of every table."""
     cluster = FakeCluster(nodes, **tables)
     await cluster.start()
     try:
@@ -259,23 +236,23 @@ async def fake_cluster(nodes: int = 3, **tables: Any) -> AsyncIterator[FakeClust
 
 
 async def linked(db: Database) -> None:
-    """Until the client is linked with all nodes."""
-    assert db._router is not None, "the database is open"
+    """Wait until the client is connected to all nodes."""
+    assert db._router is not None, "the database is closed"
     while any(peer.link is None for peer in db._router.links.peers.values()):
         await asyncio.sleep(0)
 
 
 def pass_minutes(db: Database, minutes: float) -> None:
-    """The cluster tells the client that it is so much later."""
-    assert db._router is not None, "the database is open"
+    """Advance the client's estimate of the cluster time."""
+    assert db._router is not None, "the database is closed"
     clock, now_ms, wall_ms = db._router.clock, db._router.calls.now_ms(), time.time() * 1000
     for node in db._router.links.peers:
         clock.learn(node, int(wall_ms + minutes * 60_000), now_ms, now_ms)
 
 
 async def noticed(db: Database, *nodes: FakeNode) -> None:
-    """Until the client knows that these nodes are down."""
-    assert db._router is not None, "the database is open"
+    """Wait until the client detects that these nodes are down."""
+    assert db._router is not None, "the database is closed"
     for node in nodes:
         peer = db._router.links.peers[node.name]
         while peer.link is not None or not peer.reason:
@@ -283,17 +260,9 @@ async def noticed(db: Database, *nodes: FakeNode) -> None:
 
 
 def owners_of(cluster: FakeCluster, table: int, key: bytes) -> list[FakeNode]:
-    """The key's preference list."""
-    partition = partition_of(token_of(TableId(table), key), cluster.ring.partitions)
+    """Return the key's preference list."""
+    partition, _ = cluster.place(key, TableId(table))
     return [cluster.nodes[node] for node in cluster.ring.preference_list(partition, 3)]
-
-
-@cache
-def _ring(nodes: int) -> Ring:
-    """Planning costs more than a test."""
-    names = [node.name for node in builtin(nodes).nodes]
-    members = tuple(Member(name, name, "", 1.0) for name in names)
-    return plan(members, builtin(nodes).partitions, min(3, nodes)).ring
 
 
 def _now() -> Instant:
