@@ -19,6 +19,7 @@ from dynamo.model.keys import parse_item_key
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import ItemKey, TableId
 from dynamo.operations.strong_pages import resolve_page
+from dynamo.records.restamping import required_stamp, restamp
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.batch.fan_out import check_size, fates
 from dynamo_client._requests.operations import Handle, Operations, Place, Wanted, write_error
@@ -374,8 +375,9 @@ class StrongTable:
     ) -> int:
         operations, ahead_ms, life = self._operations, 0, (ttl_ms_of(ttl),)
         operations.check(place, payload)
+        stamp_min = 0
         while True:
-            operation = operations.new_operation(ahead_ms)
+            operation = restamp(operations.new_operation(ahead_ms), stamp_min)
             body = (expected, payload, operation)
             answer = await operations.asked(
                 STRONG_PUT, place, body, deadline_ms, is_write=True, behind=life
@@ -384,7 +386,7 @@ class StrongTable:
                 break
             if answer.code is not Code.WRITE_TOO_OLD or answer.unknown or ahead_ms > AHEAD_MS_MAX:
                 raise write_error(answer, place, operation)
-            ahead_ms = 2 * ahead_ms or 1
+            ahead_ms, stamp_min = 2 * ahead_ms or 1, required_stamp(answer.message)
         if answer.verdict == CONFLICT:
             raise Conflict(self._item(answer.payload, answer.version))
         version: int = answer.version

@@ -86,7 +86,7 @@ class ResponseRouter:
         tag = id & TAG_MASK
         if tag == PUTS:
             if record is not None:
-                self._puts.note_merged(id, record)
+                self._puts.note_merged(id, record, now.wall_ms)
             return self._puts.acknowledge(node, id, now.monotonic_ms, record is None, whole)
         if tag == OUTCOMES:
             return self._outcomes.acknowledge(node, id, record, now.monotonic_ms)

@@ -28,6 +28,7 @@ from dynamo.messages.strong import BallotFields, is_ballot
 from dynamo.model.types import OperationId
 from dynamo.records.idempotency import is_keyed, write_identity
 from dynamo.records.record import RETRIED_MAX, RETRIED_MS, RetryWindow, operation_stamp
+from dynamo.records.restamping import restamp
 
 ANY_VERSION: Final = -1
 """As the expected version: whatever is there."""
@@ -116,7 +117,7 @@ class Decided(NamedTuple):
 
     verdict: Verdict
     version: int
-    """That it made; in a conflict the one that is there."""
+    """That it made; in a conflict the one that is there. FORGOTTEN: the item's newest stamp."""
     payload: bytes | None = None
     """What is there in a conflict."""
     final: bool = True
@@ -133,9 +134,14 @@ def decide(register: Register, change: Change, window: RetryWindow) -> tuple[Reg
     for known, version in fates:
         if known.endswith(identity):
             return register, _known(register, version)
+    newest = max(floor, operation_stamp(fates[-1][0])) if fates else floor
     # An idempotency key has no age: an outcome lookup cannot rule out that it was dropped.
     if operation_stamp(operation) <= floor or (expected == NEVER and floor and is_keyed(operation)):
-        return register, Decided(Verdict.FORGOTTEN, register.version)
+        return register, Decided(Verdict.FORGOTTEN, newest)
+    behind_ms = (newest - operation_stamp(operation)) >> _LOGICAL_BITS
+    if behind_ms > window.retry_window_ms and is_keyed(operation):
+        # After clocks were set back, the key would be the oldest id and be forgotten first.
+        operation = restamp(operation, newest + 1)
     if expected in (ANY_VERSION, register.version):
         version = changes + 1
         steps = () if steps is None else (*steps, there)

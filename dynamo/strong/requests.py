@@ -19,6 +19,7 @@ from dynamo.metrics import Histogram, Metrics
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.protocol import PROTOCOL_10
 from dynamo.records.idempotency import KEYS_NEED_UPGRADE, is_keyed, write_identity
+from dynamo.records.restamping import refuse_old_write
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.register import NO_OPERATION, Change, Decided, Verdict
@@ -26,8 +27,6 @@ from dynamo.strong.register import NO_OPERATION, Change, Decided, Verdict
 OPERATION_BYTES = 20
 NOBODY = -1
 """The source of a request that this node makes for the item's own sake."""
-
-_FORGOTTEN = Failure(Code.WRITE_TOO_OLD, "the operation is older than those that are remembered")
 
 
 Asked: TypeAlias = StrongPut | StrongGet | StrongTouch | StrongVersions
@@ -104,7 +103,8 @@ class Clients:
     def tell(self, request: Request, told: Decided, now_ms: float) -> list[Any]:
         """What became of it."""
         if told.verdict is Verdict.FORGOTTEN:
-            return self.fail(request, _FORGOTTEN, now_ms)
+            failure = refuse_old_write("the operation is too old to deduplicate", told.version)
+            return self.fail(request, failure, now_ms)
         verdict, version, payload, final = told
         done = StrongResponse(STRONG_RESPONSE, request.id, verdict, version, payload, final)
         return self.answer(request, done, now_ms)

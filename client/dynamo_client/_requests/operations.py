@@ -33,6 +33,7 @@ from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId, TableI
 from dynamo.records.codec import decode_record, encode_context, payloads_of
 from dynamo.records.operation_token import encode_operation
 from dynamo.records.record import Record, highest_stamp, seen_by_reader
+from dynamo.records.restamping import required_stamp, restamp
 from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import made
 from dynamo_client._cluster.router import Router
@@ -223,6 +224,7 @@ class Operations:
             if of.once and answer.unknown:
                 if await self._was_applied(place, operation, answer, deadline_ms):
                     return b""
+                tried = None
                 continue
             if of.once and is_transient_overload(answer):
                 # Nothing was applied, so the time reserved for learning the outcome is free.
@@ -234,7 +236,10 @@ class Operations:
                 raise write_error(answer, place, operation)
             # A record on which many write keeps only the newest ids; its floor is above our
             # stamp, nothing was done, and a newer stamp is a new chance.
-            ahead_ms, tried = 2 * ahead_ms or 1, None
+            ahead_ms = 2 * ahead_ms or 1
+            item = place.table.id, place.key, place.sort_key
+            operation = self._clock.operation(self._calls.now_ms(), ahead_ms, item)
+            tried = restamp(operation, required_stamp(answer.message)), False
 
     def walk(self, of: Handle, wanted: Wanted) -> RangeScan:
         """Where a query or a scan begins. Raises InvalidRequest."""

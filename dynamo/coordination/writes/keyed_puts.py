@@ -20,7 +20,7 @@ from dynamo.coordination.decisions import (
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.put import UNREACHABLE, PutCoordinator
-from dynamo.coordination.writes.record_builder import refusal
+from dynamo.coordination.writes.record_builder import is_future_stamp, refusal
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.kv import (
@@ -40,6 +40,7 @@ from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.records.codec import encode_record
 from dynamo.records.idempotency import flag_increment
 from dynamo.records.record import fate, resolve_operation
+from dynamo.records.restamping import newest_stamp, restamp
 from dynamo.util.timers import TimerWheel
 
 
@@ -174,7 +175,12 @@ class KeyedPuts(Component):
         except CorruptData as error:
             return self._fail(source, request, Failure(Code.CORRUPT_DATA, str(error)))
         operation = resolve_operation(record, request.operation)
-        if fate(record, operation) is not None:
+        is_repeat, newest = fate(record, operation) is not None, newest_stamp(record)
+        is_ahead = is_future_stamp(scope, newest, now.wall_ms)
+        if is_ahead and not is_repeat:
+            # With a current stamp the key would be the item's oldest id and be forgotten first.
+            operation = restamp(operation, newest + 1)
+        if is_repeat or is_ahead:
             # Best effort: without the merge the put adds a second dot under the same id.
             repair = ReplicaPut(REPLICA_PUT, id, lookup.key, encode_record(record), b"")
             self._replica.put(scope.me, repair, now.monotonic_ms)

@@ -20,6 +20,7 @@ from collections.abc import Callable
 from dynamo.coordination.decisions import OUTCOMES, TIMER_GRAIN_MS, Decision, RequestIds
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.writes.non_owner import is_old
 from dynamo.coordination.writes.record_builder import wrong_operation
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.kv import (
@@ -57,6 +58,7 @@ class _Inquiry:
 
     __slots__ = (
         "key",
+        "may_fence",
         "needed",
         "others",
         "owners",
@@ -85,6 +87,7 @@ class _Inquiry:
         self.started_ms = self.until_ms = 0.0
         self.verdict = ""
         self.needed = 0
+        self.may_fence = False
         self.pending: list[NodeId] = []
 
 
@@ -112,7 +115,7 @@ class OutcomeCoordinator:
         """A client asks."""
         scope = self._scope
         failure = scope.refusal(request.table, request.key, request.sort_key, 0)
-        failure = failure or wrong_operation(scope, request.operation, now.wall_ms)
+        failure = failure or wrong_operation(scope, request, now.wall_ms)
         failure = failure or scope.gate.enter(source)
         self._now_ms = now.monotonic_ms
         if failure is not None:
@@ -125,6 +128,8 @@ class OutcomeCoordinator:
         owners, others = scope.owners(partition, table), scope.stand_ins(partition, table)
         inquiry = _Inquiry(source, request, partition, key, owners, others)
         inquiry.started_ms = now.monotonic_ms
+        # Nodes without the fence recognize fenced ids by their age, which a future id lacks.
+        inquiry.may_fence = is_old(request.operation, now.wall_ms + scope.timing.skew_ms_max)
         inquiry.until_ms = now.monotonic_ms + scope.timeout_ms(request.deadline_ms)
         asked = self._ask(inquiry, (*owners, *others))
         if scope.me in owners and ready:
@@ -238,7 +243,7 @@ class OutcomeCoordinator:
         except CorruptData:
             return self._close(id, UNKNOWN)
         state = fate(record, resolve_operation(record, operation))
-        if state == VOID and read.reached:
+        if state == VOID and read.reached and inquiry.may_fence:
             return self._ship(id, inquiry, record, NOT_APPLIED, len(inquiry.owners))
         if state not in (VOID, None):
             needed = scope.needed(inquiry.partition, table, table.w)
@@ -247,6 +252,7 @@ class OutcomeCoordinator:
         removed = table.extra or may_be_forgotten(scope.nothing(inquiry.key), operation)
         if (
             removed
+            or not inquiry.may_fence
             or may_be_forgotten(record, operation)
             or not read.reached
             or scope.store.refusal()

@@ -28,7 +28,13 @@ from dynamo.coordination.peers import NOTICED_AFTER_MS, SILENT_AFTER_MS
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.fallbacks import Fallbacks
 from dynamo.coordination.writes.non_owner import HintKeeper, alone, is_old
-from dynamo.coordination.writes.record_builder import BEHIND, BuiltRecord, composed, refusal
+from dynamo.coordination.writes.record_builder import (
+    BEHIND,
+    BuiltRecord,
+    composed,
+    refusal,
+    report_future_stamp,
+)
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.factories import broadcast, put_done, replica_put, send
 from dynamo.messages.kv import (
@@ -150,11 +156,13 @@ class PutCoordinator:
             return hinted if put.pending else hinted + self._settle(id, put)
         return hinted if put.stand_ins is None else hinted + self._given_up(id, put, now_ms)
 
-    def note_merged(self, id: int, record: bytes) -> None:
+    def note_merged(self, id: int, record: bytes, wall_ms: int) -> None:
         """Inspect a replica's merged record before its acknowledgement is counted.
 
         A write that this node lacks may be a duplicate, so the increment stays unconfirmed."""
         put = self._open.get(id) or self._settling.get(id)
+        if put is not None and not put.answered:
+            report_future_stamp(self._scope, put.key, put.composed, record, wall_ms)
         if put is None or not put.composed.counted:
             return
         try:

@@ -22,10 +22,11 @@ from dynamo.coordination.writes.record_cache import CachedRecord
 from dynamo.crdt.changes import increments_counter
 from dynamo.crdt.entries import changes_of
 from dynamo.errors import Code, CorruptData, Failure, InvalidContext, InvalidRequest
-from dynamo.messages.kv import Put
+from dynamo.messages.kv import OutcomeRequest, Put
 from dynamo.messages.ttl import wrong_ttl
 from dynamo.model.causal_history import Dot
 from dynamo.model.hlc import ABSURD_MS, LOGICAL_BITS, STAMP_AHEAD, stamp_ms
+from dynamo.model.keys import table_of_key
 from dynamo.model.types import ItemKey, OperationId, PartitionId, Stamp
 from dynamo.ports import MEMORY_FULL
 from dynamo.records.codec import (
@@ -48,6 +49,7 @@ from dynamo.records.record import (
     Value,
     fate,
     forgotten,
+    highest_stamp,
     operation_stamp,
     resolve_operation,
     seen_by_reader,
@@ -56,6 +58,7 @@ from dynamo.records.record import (
     tried_again,
     written,
 )
+from dynamo.records.restamping import newest_stamp, refuse_old_write
 from dynamo.util.tuples import made
 
 COUNTER_MAX: Final = 1 << 62
@@ -105,7 +108,7 @@ def refusal(scope: CoordinatorState, request: Put, wall_ms: int) -> Failure | No
     ttl_ms = request.ttl_ms
     if ttl_ms and (wrong := wrong_ttl(ttl_ms)) is not None:
         return wrong
-    if (failure := wrong_operation(scope, request.operation, wall_ms)) is not None:
+    if (failure := wrong_operation(scope, request, wall_ms)) is not None:
         return failure
     cause = scope.store.refusal()
     if cause == MEMORY_FULL or (cause is not None and request.payload is not None):
@@ -139,16 +142,17 @@ class Usual:
 
 
 def wrong_operation(
-    scope: CoordinatorState, operation: OperationId, wall_ms: int
+    scope: CoordinatorState, request: Put | OutcomeRequest, wall_ms: int
 ) -> Failure | None:
     """Why these bytes name no operation, or None. Records remember ids, so none may be longer,
     and one from the future would make them forget all others. It is refused and not set back: all
     attempts have one stamp, whoever coordinates them (decision 005). Only garbage is blamed on
     the writer: stamps come from the clocks of nodes, and this one's may just have jumped."""
+    operation = request.operation
     if len(operation) != OPERATION_BYTES:
         return Failure(Code.INVALID_REQUEST, f"an operation id has {OPERATION_BYTES} bytes")
     made_ms, most = stamp_ms(operation_stamp(operation)), scope.timing.skew_ms_max
-    if made_ms - wall_ms <= most:
+    if made_ms - wall_ms <= most or _follows_item(scope, request):
         return None
     told = f"the operation's stamp is {made_ms - wall_ms} ms {STAMP_AHEAD}"
     ahead_of_all_ms = made_ms - scope.peers.clocks.latest_ms(wall_ms)
@@ -157,6 +161,46 @@ def wrong_operation(
     if ahead_of_all_ms <= most:
         told += ", which is behind that of others"
     return Failure(Code.NOT_SERVING, told)
+
+
+def _follows_item(scope: CoordinatorState, request: Put | OutcomeRequest) -> bool:
+    """Return whether the request's stamp is at most one tick above this owner's record.
+
+    Such an id cannot push other ids out of the retry window, however far ahead it is.
+    """
+    _, key = scope.place(request.table, request.key, request.sort_key)
+    if not scope.owns(key):
+        return False
+    try:
+        data = scope.store.get(key)
+        record = scope.nothing(key) if data is None else decode_record(data)
+    except CorruptData:
+        return False
+    return operation_stamp(request.operation) <= newest_stamp(record) + 1
+
+
+def is_future_stamp(scope: CoordinatorState, stamp: int, wall_ms: int) -> bool:
+    """Return whether the stamp is further ahead of every member's clock than skew explains."""
+    earliest_ms = stamp_ms(stamp) - scope.timing.skew_ms_max
+    return earliest_ms > wall_ms and earliest_ms > scope.peers.clocks.latest_ms(wall_ms)
+
+
+def report_future_stamp(
+    scope: CoordinatorState, key: ItemKey, built: BuiltRecord, merged: bytes, wall_ms: int
+) -> None:
+    """Raise the stamp to acknowledge if a replica's `merged` record has a future `lww` value.
+
+    This coordinator lacked that value. The stamp shows the caller that it must write again.
+    """
+    table = scope.tables.get(table_of_key(key))
+    if table is None or table.conflict_rule != "lww":
+        return
+    try:
+        stamp = highest_stamp(decode_record(merged))
+    except CorruptData:
+        return
+    if stamp > built.stamp and is_future_stamp(scope, stamp, wall_ms):
+        built.stamp = stamp
 
 
 def composed(
@@ -190,14 +234,27 @@ def composed(
     state = fate(record, operation)
     base = b"" if data is None else data[:DIGEST_BYTES]
     if state is None and not forgotten(record, operation):
+        if table.conflict_rule == "lww":
+            stored = highest_stamp(record)
+            # A restamped write may lose, but only to a write that was concurrent with it.
+            if (
+                stored >= _stamp(operation, seen.stamp)
+                and is_future_stamp(scope, stored, wall_ms)
+                and not is_future_stamp(scope, operation_stamp(operation), wall_ms)
+            ):
+                problem = "the write would lose to a value with a future timestamp"
+                return refuse_old_write(problem, newest_stamp(record))
         where = partition, key
         after = _written(scope, table, request, where, record, base, seen, wall_ms, away=away)
         is_document = table.conflict_rule == "crdt"
         if is_document and data is not None and isinstance(after, BuiltRecord):
             after.patch = patch_of(data, after.data)
         return after
-    if data is None or state is None or state == VOID:
-        return Failure(Code.WRITE_TOO_OLD, "the operation is too old to be applied once")
+    if data is None or state is None:
+        return refuse_old_write("the operation is too old to deduplicate", newest_stamp(record))
+    if state == VOID:
+        problem = "the operation was reported as not applied; use a new operation id"
+        return Failure(Code.WRITE_TOO_OLD, problem)
     if request.retried and operation not in record.retried:
         for each in _operations(table, request):
             record = tried_again(record, each, scope.window)

@@ -4,7 +4,9 @@ import fake_cluster as fake
 import pytest
 
 from dynamo.messages.kv import PUT
-from dynamo_client import Unavailable, connect
+from dynamo.model.hlc import stamp_ms
+from dynamo.records.record import operation_stamp
+from dynamo_client import connect
 
 
 @pytest.fixture
@@ -60,18 +62,24 @@ async def test_future_stamps_stay_with_their_item(fast_clocks: pytest.MonkeyPatc
         fake.pass_minutes(db, 0)
         await table.put("old", 2)
         await table.put("new", 1)
-        contexts = [request[7] for request in cluster.requests(PUT)]
-        assert [context is not None for context in contexts] == [False, False, True, False]
+        *_, restamped, other_item = [
+            stamp_ms(operation_stamp(put[9])) for put in cluster.requests(PUT)
+        ]
+        assert restamped - other_item > 3_000_000
 
 
-async def test_a_watermark_in_the_future_refuses_safely(fast_clocks: pytest.MonkeyPatch) -> None:
-    """A known limitation: below the watermark, a new operation looks like a forgotten one."""
-    async with fake.fake_cluster(1) as cluster, connect(cluster.seeds) as db:
-        table = db.table("session")
-        for value in range(80):
-            await table.put("hot", value)
-        fast_clocks.undo()
-        fake.pass_minutes(db, 0)
-        with pytest.raises(Unavailable):
-            await table.put("hot", "refused")
-        assert (await table.get("hot")).value == 79
+async def test_items_with_a_future_watermark_stay_writable(fast_clocks: pytest.MonkeyPatch) -> None:
+    async with fake.fake_cluster(3) as cluster, connect(cluster.seeds) as db:
+        session, cart, ledger = db.table("session"), db.table("cart"), db.strong("ledger")
+        counter = db.table("document").map("hot").counter("visits")
+        for value in range(160):
+            if value == 80:
+                fast_clocks.undo()
+                fake.pass_minutes(db, 0)
+            await session.batch_put([("hot", value)])
+            assert (await session.get("hot")).value == value
+            await cart.update("hot", lambda _, value=value: value)
+            await counter.add()
+            assert await ledger.put("hot", value) == value + 1
+        assert (await cart.get("hot")).values == [159]
+        assert await counter.get() == 160

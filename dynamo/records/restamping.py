@@ -1,0 +1,43 @@
+"""Writing to an item whose stamps lie in the future, as after clocks were set back (decision 005).
+
+A coordinator refuses a write that is too old for the item and names a stamp that it would accept.
+A caller that knows that no attempt was applied repeats the write under a new id with that stamp.
+
+Invariant: watermarks never fall and a packed id never changes, so deduplication is unaffected.
+"""
+
+import re
+from typing import Final
+
+from dynamo.errors import Code, Failure
+from dynamo.model.types import OperationId
+from dynamo.records.record import Record, operation_stamp
+
+_REMEDY: Final = "unless an earlier attempt was applied, use a new operation id with stamp "
+"""A protocol value: failures have no field for the stamp, so callers parse the message."""
+_REQUIRED_STAMP: Final = re.compile(_REMEDY + r"(\d{1,19})")
+
+
+def newest_stamp(record: Record) -> int:
+    """Return the highest stamp among the record's values, operation ids and watermark."""
+    stamps = [operation_stamp(operation) for operation in record.operations]
+    stamps += [max(value.stamp, operation_stamp(value.operation)) for value in record.values]
+    return max([record.floor, *stamps])
+
+
+def refuse_old_write(problem: str, newest: int) -> Failure:
+    """Return a refusal that asks for a stamp just above the item's `newest`."""
+    return Failure(Code.WRITE_TOO_OLD, f"{problem}; {_REMEDY}{newest + 1}")
+
+
+def required_stamp(message: str) -> int:
+    """Return the stamp that a failure's message asks for, or 0 if it names none."""
+    match = _REQUIRED_STAMP.search(message)
+    return 0 if match is None else int(match[1])
+
+
+def restamp(operation: OperationId, stamp: int) -> OperationId:
+    """Return the id with its stamp raised to at least `stamp`."""
+    if stamp <= operation_stamp(operation):
+        return operation
+    return OperationId(stamp.to_bytes(8, "big") + operation[8:])
