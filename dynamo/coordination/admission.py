@@ -3,7 +3,7 @@
 from typing import Final
 
 from dynamo.errors import Code, Failure
-from dynamo.messages.kv import Source
+from dynamo.messages.events import Source
 
 RETRY_AFTER_MS: Final = 50
 

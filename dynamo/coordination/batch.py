@@ -29,6 +29,7 @@ from dynamo.messages.batch import (
     ReplicaPutsStored,
     ReplicaRecords,
 )
+from dynamo.messages.events import Send, Source
 from dynamo.messages.factories import put_of
 from dynamo.messages.kv import (
     DIGEST_ONLY,
@@ -37,14 +38,12 @@ from dynamo.messages.kv import (
     Failed,
     Get,
     GetResponse,
-    Message,
     ReplicaDigest,
     ReplicaGet,
     ReplicaRecord,
-    Send,
-    Source,
     failed,
 )
+from dynamo.messages.registry import Message
 from dynamo.model.keys import table_of_key
 from dynamo.model.types import Instant, NodeId
 

@@ -7,7 +7,7 @@ from dynamo.component import Component, Handler
 from dynamo.coordination.batch import BatchCoordinator
 from dynamo.coordination.decisions import BATCHES
 from dynamo.messages.batch import BatchGet, BatchPut, ReplicaGets, ReplicaPuts, ReplicaPutsStored
-from dynamo.messages.kv import Source
+from dynamo.messages.events import Source
 from dynamo.model.types import Instant, NodeId
 
 Replicate = Callable[[Source, ReplicaPuts, float], list[Any]]

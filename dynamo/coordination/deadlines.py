@@ -14,7 +14,8 @@ from typing import Any
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BATCH_GET, BATCH_PUT
-from dynamo.messages.kv import GET, OUTCOME_REQUEST, PUT, Effect, Received, Send, failed
+from dynamo.messages.events import Effect, Received, Send
+from dynamo.messages.kv import GET, OUTCOME_REQUEST, PUT, failed
 from dynamo.messages.query import QUERY, QUERY_KEYS
 from dynamo.messages.stream import WATCH
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, STRONG_TOUCH

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from dynamo.errors import Code
-from dynamo.messages.kv import Effect
+from dynamo.messages.events import Effect
 from dynamo.model.types import ItemKey
 from dynamo.ports import BEHIND, UNKNOWN_TABLE
 

@@ -10,8 +10,8 @@ from dynamo.config import TableConfig
 from dynamo.coordination.decisions import TIMER_GRAIN_MS
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import Code, Failure
+from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.kv import (
-    Effect,
     Failed,
     Get,
     GetResponse,
@@ -19,8 +19,6 @@ from dynamo.messages.kv import (
     OutcomeResponse,
     Put,
     PutResponse,
-    Send,
-    Source,
     failed,
 )
 from dynamo.model.types import NodeId

@@ -19,7 +19,8 @@ from math import log
 from typing import Any, Final, NamedTuple
 
 from dynamo.coordination.state import CoordinatorState
-from dynamo.messages.kv import Get, Put, ReplicaGet, ReplicaPut, parse
+from dynamo.messages.kv import Get, Put, ReplicaGet, ReplicaPut
+from dynamo.messages.registry import parse
 from dynamo.model.keys import item_key_bytes_max, parse_item_key
 from dynamo.model.types import ItemKey
 

@@ -46,54 +46,42 @@ from dynamo.kernel.responses import ResponseRouter
 from dynamo.kernel.wiring import governed, hints_of, parts_of, strong_of, vouching
 from dynamo.membership.reconfiguration.manager import ReconfigurationManager
 from dynamo.membership.swim.service import SwimService
-from dynamo.messages.anti_entropy import AntiEntropyRequest
-from dynamo.messages.batch import BATCHES
+from dynamo.messages.events import (
+    Ack,
+    Broadcast,
+    ClientGone,
+    Disconnect,
+    Effect,
+    Event,
+    PeerDown,
+    PeerUp,
+    Persisted,
+    Received,
+    Send,
+    Source,
+    Tick,
+)
 from dynamo.messages.factories import send
 from dynamo.messages.kv import (
     REPLICA_REFUSED,
     STATUS_RESPONSE,
-    Ack,
-    Broadcast,
-    ClientGone,
     ClusterRequest,
-    ClusterResponse,
     CompactRequest,
-    Disconnect,
-    Effect,
-    Event,
     Failed,
-    Get,
     GetResponse,
-    Message,
-    OutcomeRequest,
     OutcomeResponse,
-    PeerDown,
-    PeerUp,
-    Persisted,
-    Put,
     PutResponse,
-    Received,
     RepairRequest,
-    ReplicaDigest,
     ReplicaGet,
     ReplicaPage,
     ReplicaPut,
     ReplicaRefused,
     ReplicaScan,
-    Send,
-    Source,
     StatusRequest,
     StatusResponse,
-    Tick,
-    parse,
 )
-from dynamo.messages.membership import MEMBERS, AdminRequest, ClientEpoch, TopologyRequest
-from dynamo.messages.query import QueryResponse
-from dynamo.messages.snapshot import SNAPSHOTS
-from dynamo.messages.stream import STREAMS
-from dynamo.messages.strong import STRONG
-from dynamo.messages.ttl import EXPIRY
-from dynamo.messages.versions import VERSIONS
+from dynamo.messages.membership import ClientEpoch
+from dynamo.messages.registry import SPECS, Message, parse
 from dynamo.metrics import Metrics
 from dynamo.model.keys import (
     is_register_key,
@@ -116,21 +104,6 @@ from dynamo.repair.state import RepairState, knowledge
 from dynamo.replica.replica import Replica
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Ring
-
-_ANSWERS: Any = (*BATCHES, *MEMBERS, *EXPIRY, *SNAPSHOTS, *STREAMS, *STRONG, *VERSIONS)
-"""Messages of parts: nobody may send those of them that no part takes."""
-_ASKED = (
-    Put,
-    Get,
-    OutcomeRequest,
-    RepairRequest,
-    ClusterRequest,
-    StatusRequest,
-    AntiEntropyRequest,
-    ReplicaGet,
-)
-CLIENT_MESSAGES = frozenset((*_ASKED, ClientEpoch, CompactRequest, AdminRequest, TopologyRequest))
-"""What a client may send; all else is for members."""
 
 
 class EpochContext(NamedTuple):
@@ -202,7 +175,7 @@ class Kernel:
         self._effects: list[Effect] = []
         self._now = Instant(0.0, 0)
         self._handlers = self._table_of_handlers()
-        asked = CLIENT_MESSAGES | self._background.serves()
+        asked = {spec.message_type for spec in SPECS.values() if spec.from_clients}
         self._client_handlers = {
             kind: handler if kind in asked else self._unasked
             for kind, handler in self._handlers.items()
@@ -413,6 +386,7 @@ class Kernel:
         """Who takes which message: (source, message, now) -> decisions."""
         links = self._scope.versions.links
         return {
+            **{spec.message_type: self._unasked for spec in SPECS.values()},
             **self._requests.handlers(),
             RepairRequest: self._ask_repair,
             ClusterRequest: self._ask_cluster,
@@ -425,10 +399,6 @@ class Kernel:
             ReplicaScan: lambda s, m, _: [self._replica.scan(s, m, links.get(s, PROTOCOL_MIN))],
             ReplicaPage: self._pages.take,
             **dict.fromkeys((PutResponse, GetResponse, OutcomeResponse, Failed), self._forwarded),
-            **dict.fromkeys(
-                (ReplicaDigest, ClusterResponse, StatusResponse, QueryResponse), self._unasked
-            ),
-            **{kind: self._unasked for _, kind, *_ in _ANSWERS},
             **self._answers.handlers(),
             ClientEpoch: lambda s, m, _: [],
             **self._background.handlers(),

@@ -35,16 +35,9 @@ from dynamo.membership.reconfiguration.manager import ReconfigurationManager
 from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
 from dynamo.membership.topology import Topology, founding
 from dynamo.membership.upgrade import UpgradeManager
-from dynamo.messages.kv import (
-    BARRED,
-    REPLICA_REFUSED,
-    ClientGone,
-    Effect,
-    Event,
-    Received,
-    ReplicaRefused,
-    Send,
-)
+from dynamo.messages.events import ClientGone, Effect, Event, Received, Send
+from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
+from dynamo.messages.registry import SPECS
 from dynamo.metrics import Metrics
 from dynamo.model.schema import founding_schema
 from dynamo.model.types import Instant, NodeId, PartitionId
@@ -180,7 +173,8 @@ class NodeCore:
         taken: list[tuple[Any, ...]] = []
         refused: list[Effect] = []
         for raw in event.messages:
-            if is_behind and raw and raw[0] in BARRED and len(raw) > 1 and type(raw[1]) is int:
+            spec = SPECS.get(raw[0]) if raw else None
+            if is_behind and spec and spec.epoch_check and len(raw) > 1 and type(raw[1]) is int:
                 refusal = ReplicaRefused(REPLICA_REFUSED, raw[1], BEHIND)
                 refused.append(Send(source, refusal))
             elif not self.reconfiguration.is_sure and (answer := declined(raw, sloppy)) is not None:

@@ -11,7 +11,8 @@ from typing import Any
 from dynamo.component import ComponentSet
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import CorruptData
-from dynamo.messages.kv import Disconnect, ReplicaPage
+from dynamo.messages.events import Disconnect
+from dynamo.messages.kv import ReplicaPage
 from dynamo.model.keys import is_register_key, item_of_register, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.repair.anti_entropy.service import AntiEntropy

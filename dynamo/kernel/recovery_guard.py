@@ -19,9 +19,9 @@ from typing import Any
 from dynamo.coordination.decisions import DURABLE_GETS, EXPIRY, OUTCOMES, PUTS, TAG_MASK
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages.batch import BatchGet, BatchPut, ReplicaGets, ReplicaPutsStored
+from dynamo.messages.events import Effect, Send
 from dynamo.messages.kv import (
     REPLICA_REFUSED,
-    Effect,
     Failed,
     Get,
     OutcomeRequest,
@@ -30,11 +30,10 @@ from dynamo.messages.kv import (
     ReplicaMerged,
     ReplicaRefused,
     ReplicaStored,
-    Send,
     failed,
-    parse,
 )
 from dynamo.messages.query import Query, ReplicaQuery
+from dynamo.messages.registry import parse
 from dynamo.messages.ttl import Touch
 from dynamo.model.types import TableId
 from dynamo.ports import UNSURE

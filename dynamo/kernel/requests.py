@@ -16,7 +16,8 @@ from dynamo.coordination.writes.keyed_puts import KeyedPuts
 from dynamo.coordination.writes.outcomes import OutcomeCoordinator
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.errors import Code, Failure
-from dynamo.messages.kv import Get, OutcomeRequest, Put, Send, Source, failed
+from dynamo.messages.events import Send, Source
+from dynamo.messages.kv import Get, OutcomeRequest, Put, failed
 from dynamo.model.types import Instant, PartitionId
 from dynamo.protocol import PROTOCOL_10
 from dynamo.records.idempotency import KEYS_NEED_UPGRADE, is_keyed

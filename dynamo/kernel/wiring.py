@@ -18,7 +18,7 @@ from dynamo.coordination.writes.touch import TouchCoordinator
 from dynamo.membership.reconfiguration.manager import ReconfigurationManager
 from dynamo.membership.swim.peer_health import Signs
 from dynamo.membership.swim.service import SwimService
-from dynamo.messages.kv import Source
+from dynamo.messages.events import Source
 from dynamo.model.keys import table_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import RecordStore

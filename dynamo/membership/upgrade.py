@@ -10,7 +10,7 @@ from typing import Any
 
 from dynamo.component import Component, Handler, OnDurable
 from dynamo.errors import IncompatiblePeer, InvalidRequest
-from dynamo.messages.kv import Disconnect, Effect, Send
+from dynamo.messages.events import Disconnect, Effect, Send
 from dynamo.messages.membership import PROTOCOL_STATE, ProtocolState
 from dynamo.model.types import Instant, NodeId
 from dynamo.ports import RecordStore

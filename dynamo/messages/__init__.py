@@ -1,0 +1,29 @@
+"""Wire messages by topic. Importing the package declares them all in `registry`."""
+
+from dynamo.messages import (
+    anti_entropy,
+    batch,
+    gossip,
+    kv,
+    membership,
+    query,
+    snapshot,
+    stream,
+    strong,
+    ttl,
+    versions,
+)
+
+__all__ = [
+    "anti_entropy",
+    "batch",
+    "gossip",
+    "kv",
+    "membership",
+    "query",
+    "snapshot",
+    "stream",
+    "strong",
+    "ttl",
+    "versions",
+]

@@ -8,16 +8,12 @@ GcSafetyRequest ──────▶ GcSafetyResponse          what is left whe
 AntiEntropyRequest ──▶ StatusResponse        a client asks for all this at once
 """
 
-from collections.abc import Callable
 from typing import Any, NamedTuple, TypeAlias
 
 from dynamo.merkle.tree import CHILDREN_BYTES, LEAVES, NODES
+from dynamo.messages.registry import declare
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
 from dynamo.model.types import Actor, ItemKey, PartitionId
-
-COMPARE_NODES, LIST_ITEMS, READ_ITEMS = range(23, 26)
-NODES_DIFFER, LIST_ITEMS_RESPONSE, ANTI_ENTROPY_REQUEST = range(47, 50)
-STABLE_VECTOR_REQUEST, STABLE_VECTOR_RESPONSE, GC_SAFETY_REQUEST, GC_SAFETY_RESPONSE = range(61, 65)
 
 NODES_AT_ONCE_MAX = 256
 """Nodes of trees in one message. Raising it: fewer messages between equal replicas, longer pauses
@@ -45,114 +41,6 @@ AskedPlace: TypeAlias = tuple[int, int, tuple[Actor, ...]]
 """Partition, N, writers of whom who asks wants to hear."""
 LeftPlace: TypeAlias = tuple[int, int, dict[Actor, int]]
 """Partition, N, writer -> counter up to which its dots are with owners, or nowhere."""
-
-
-class CompareNodes(NamedTuple):
-    """My hashes of these nodes of our trees: where do yours differ? No nodes: I am done. `floors`:
-    those of the roots in it, where there are any."""
-
-    kind: int
-    id: int
-    nodes: tuple[TreeNode, ...]
-    floors: tuple[Floor, ...] = ()
-
-
-class NodesDiffer(NamedTuple):
-    """Those of the nodes whose hash is another here. `busy`: I was comparing with somebody else
-    and did not look; ask again later."""
-
-    kind: int
-    id: int
-    busy: bool
-    nodes: tuple[Children, ...]
-    floors: tuple[Floor, ...] = ()
-
-
-class ListItems(NamedTuple):
-    """Your items below these leaves (two bytes each) of the tree of a partition and an N, with
-    after < key <= upto; one page."""
-
-    kind: int
-    id: int
-    partition: PartitionId
-    n: int
-    leaves: bytes
-    after: ItemKey
-    upto: ItemKey
-
-
-class ListItemsResponse(NamedTuple):
-    """Keys in order with the hashes of their items, complete up to and with `upto`; `taken`: what
-    was taken in here for good, so that a tombstone which is missing was removed."""
-
-    kind: int
-    id: int
-    items: tuple[tuple[ItemKey, int], ...]
-    upto: ItemKey
-    taken: dict[Actor, int]
-
-
-class ReadItems(NamedTuple):
-    """Your records of these items, in this order, as far as a page goes."""
-
-    kind: int
-    id: int
-    keys: tuple[ItemKey, ...]
-
-
-class StableVectorRequest(NamedTuple):
-    """My roots, and what I have taken in; a writer that I want to hear of with 0."""
-
-    kind: int
-    id: int
-    claims: tuple[Claim, ...]
-
-
-class StableVectorResponse(NamedTuple):
-    """What I have taken in; with your root where mine is the same."""
-
-    kind: int
-    id: int
-    claims: tuple[Claim, ...]
-
-
-class GcSafetyRequest(NamedTuple):
-    """By the ring of this epoch: what of these is left with you where no owner looks?"""
-
-    kind: int
-    id: int
-    epoch: int
-    places: tuple[AskedPlace, ...]
-
-
-class GcSafetyResponse(NamedTuple):
-    """Nothing, of these."""
-
-    kind: int
-    id: int
-    places: tuple[LeftPlace, ...]
-
-
-class AntiEntropyRequest(NamedTuple):
-    """Compare yourself with all co-owners now. The answer tells how far that got, whenever one
-    asks for the status."""
-
-    kind: int
-    id: int
-
-
-ExchangeMessage: TypeAlias = (
-    CompareNodes
-    | NodesDiffer
-    | ListItems
-    | ListItemsResponse
-    | ReadItems
-    | AntiEntropyRequest
-    | StableVectorRequest
-    | StableVectorResponse
-    | GcSafetyRequest
-    | GcSafetyResponse
-)
 
 
 def _names_node(node: object) -> bool:
@@ -249,19 +137,125 @@ def _counts(taken: dict[Any, Any]) -> bool:
     )
 
 
-EXCHANGE: tuple[
-    tuple[int, type[ExchangeMessage], tuple[type, ...], Callable[[tuple[Any, ...]], bool] | None],
-    ...,
-] = (
-    (COMPARE_NODES, CompareNodes, (int, tuple, tuple), _holds_nodes),
-    (LIST_ITEMS, ListItems, (int, int, int, bytes, bytes, bytes), _holds_leaves),
-    (READ_ITEMS, ReadItems, (int, tuple), _holds_keys),
-    (NODES_DIFFER, NodesDiffer, (int, bool, tuple, tuple), _holds_children),
-    (LIST_ITEMS_RESPONSE, ListItemsResponse, (int, tuple, bytes, dict), _holds_hashes),
-    (ANTI_ENTROPY_REQUEST, AntiEntropyRequest, (int,), None),
-    (STABLE_VECTOR_REQUEST, StableVectorRequest, (int, tuple), _holds_claims),
-    (STABLE_VECTOR_RESPONSE, StableVectorResponse, (int, tuple), _holds_claims),
-    (GC_SAFETY_REQUEST, GcSafetyRequest, (int, int, tuple), _asks_places),
-    (GC_SAFETY_RESPONSE, GcSafetyResponse, (int, tuple), _holds_places),
-)
-"""(kind, class, types of its fields after the kind, what types alone do not say)."""
+class CompareNodes(NamedTuple):
+    """My hashes of these nodes of our trees: where do yours differ? No nodes: I am done. `floors`:
+    those of the roots in it, where there are any."""
+
+    kind: int
+    id: int
+    nodes: tuple[TreeNode, ...]
+    floors: tuple[Floor, ...] = ()
+
+
+COMPARE_NODES = declare(CompareNodes, 23, check=_holds_nodes)
+
+
+class NodesDiffer(NamedTuple):
+    """Those of the nodes whose hash is another here. `busy`: I was comparing with somebody else
+    and did not look; ask again later."""
+
+    kind: int
+    id: int
+    busy: bool
+    nodes: tuple[Children, ...]
+    floors: tuple[Floor, ...] = ()
+
+
+NODES_DIFFER = declare(NodesDiffer, 47, check=_holds_children)
+
+
+class ListItems(NamedTuple):
+    """Your items below these leaves (two bytes each) of the tree of a partition and an N, with
+    after < key <= upto; one page."""
+
+    kind: int
+    id: int
+    partition: PartitionId
+    n: int
+    leaves: bytes
+    after: ItemKey
+    upto: ItemKey
+
+
+LIST_ITEMS = declare(ListItems, 24, check=_holds_leaves)
+
+
+class ListItemsResponse(NamedTuple):
+    """Keys in order with the hashes of their items, complete up to and with `upto`; `taken`: what
+    was taken in here for good, so that a tombstone which is missing was removed."""
+
+    kind: int
+    id: int
+    items: tuple[tuple[ItemKey, int], ...]
+    upto: ItemKey
+    taken: dict[Actor, int]
+
+
+LIST_ITEMS_RESPONSE = declare(ListItemsResponse, 48, check=_holds_hashes)
+
+
+class ReadItems(NamedTuple):
+    """Your records of these items, in this order, as far as a page goes."""
+
+    kind: int
+    id: int
+    keys: tuple[ItemKey, ...]
+
+
+READ_ITEMS = declare(ReadItems, 25, check=_holds_keys)
+
+
+class StableVectorRequest(NamedTuple):
+    """My roots, and what I have taken in; a writer that I want to hear of with 0."""
+
+    kind: int
+    id: int
+    claims: tuple[Claim, ...]
+
+
+STABLE_VECTOR_REQUEST = declare(StableVectorRequest, 61, check=_holds_claims)
+
+
+class StableVectorResponse(NamedTuple):
+    """What I have taken in; with your root where mine is the same."""
+
+    kind: int
+    id: int
+    claims: tuple[Claim, ...]
+
+
+STABLE_VECTOR_RESPONSE = declare(StableVectorResponse, 62, check=_holds_claims)
+
+
+class GcSafetyRequest(NamedTuple):
+    """By the ring of this epoch: what of these is left with you where no owner looks?"""
+
+    kind: int
+    id: int
+    epoch: int
+    places: tuple[AskedPlace, ...]
+
+
+GC_SAFETY_REQUEST = declare(GcSafetyRequest, 63, check=_asks_places)
+
+
+class GcSafetyResponse(NamedTuple):
+    """Nothing, of these."""
+
+    kind: int
+    id: int
+    places: tuple[LeftPlace, ...]
+
+
+GC_SAFETY_RESPONSE = declare(GcSafetyResponse, 64, check=_holds_places)
+
+
+class AntiEntropyRequest(NamedTuple):
+    """Compare yourself with all co-owners now. The answer tells how far that got, whenever one
+    asks for the status."""
+
+    kind: int
+    id: int
+
+
+ANTI_ENTROPY_REQUEST = declare(AntiEntropyRequest, 49, from_clients=True)

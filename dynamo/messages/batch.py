@@ -5,15 +5,13 @@ ReplicaGets ────────▶ ReplicaRecords    to a replica, from a c
 ReplicaPuts ────────▶ ReplicaPutsStored     from a coordinator, items with the same owners
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from dynamo.messages.registry import Recovery, declare
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
 from dynamo.model.types import ItemKey, OperationId, TableId
 from dynamo.util.tuples import has_types
-
-BATCH_PUT, BATCH_GET, BATCH_RESPONSE, REPLICA_GETS, REPLICA_RECORDS = range(80, 85)
-REPLICA_PUTS, REPLICA_PUTS_STORED = 85, 86
 
 BATCH_ITEMS_MAX: Final = 1000
 """Items of one batch. Raising it: longer waits for the first answer; callers can send several."""
@@ -31,108 +29,6 @@ Above it, answers might fit in no frame; lowering it refuses more batches of lar
 
 WriteOfBatch: TypeAlias = tuple[bytes, bytes, bytes | None, bytes | None, OperationId, bool, int]
 """Key, sort key, context, payload, operation, whether it was tried before, ttl_ms: as in a Put."""
-
-
-class BatchPut(NamedTuple):
-    """Many puts into one table; each has its own fate."""
-
-    kind: int
-    id: int
-    deadline_ms: int
-    epoch: int
-    table: TableId
-    writes: tuple[WriteOfBatch, ...]
-    w: int
-    strict: bool = False
-
-
-class BatchGet(NamedTuple):
-    """Many gets from one table."""
-
-    kind: int
-    id: int
-    deadline_ms: int
-    epoch: int
-    table: TableId
-    items: tuple[tuple[bytes, bytes], ...]
-    """Key and sort key."""
-    r: int
-    strict: bool = False
-    blocking_repair: bool = False
-
-
-class BatchResponse(NamedTuple):
-    """For each item, in order, the whole message (PutResponse, GetResponse or Failed) that a single request
-    would have been answered with."""
-
-    kind: int
-    id: int
-    answers: tuple[tuple[Any, ...], ...]
-
-
-class ReplicaGets(NamedTuple):
-    """Of the first `brief` items your record's digest, of the others the record."""
-
-    kind: int
-    id: int
-    brief: int
-    keys: tuple[ItemKey, ...]
-
-
-class ReplicaRecords(NamedTuple):
-    """In the order of the question, as far as a message goes; None where I hold nothing. `refused`:
-    where in that order are items for which I do not count."""
-
-    kind: int
-    id: int
-    found: tuple[bytes | None, ...]
-    refused: tuple[int, ...]
-
-
-def runs_of(sizes: Sequence[int]) -> list[tuple[int, int]]:
-    """(first, end) of runs of neighbours that each go into one message."""
-    runs: list[tuple[int, int]] = []
-    first = size = 0
-    for place, more in enumerate(sizes):
-        if place > first and (
-            size + more > BYTES_AT_ONCE_TARGET or place - first >= ITEMS_AT_ONCE_MAX
-        ):
-            runs.append((first, place))
-            first, size = place, 0
-        size += more
-    if first < len(sizes):
-        runs.append((first, len(sizes)))
-    return runs
-
-
-class ReplicaPuts(NamedTuple):
-    """As many ReplicaPuts: key, record and base of each."""
-
-    kind: int
-    id: int
-    items: tuple[tuple[ItemKey, bytes, bytes], ...]
-
-
-class ReplicaPutsStored(NamedTuple):
-    """All are durable here, but for those at the places `refused`; of those `merged` I knew more.
-    `whole`: as in ReplicaStored."""
-
-    kind: int
-    id: int
-    whole: bool
-    merged: tuple[int, ...]
-    refused: tuple[int, ...]
-
-
-BatchMessage: TypeAlias = (
-    BatchPut
-    | BatchGet
-    | BatchResponse
-    | ReplicaGets
-    | ReplicaRecords
-    | ReplicaPuts
-    | ReplicaPutsStored
-)
 
 _WRITE: Final = (bytes, bytes, bytes, bytes, bytes, bool, int)
 _WRITE_LESS: Final = (bytes, bytes, type(None), type(None), bytes, bool, int)
@@ -181,15 +77,124 @@ def _holds_places(raw: tuple[Any, ...]) -> bool:
     return all(type(place) is int and place >= 0 for place in (*raw[3], *raw[4]))
 
 
-BATCHES: tuple[
-    tuple[int, type[BatchMessage], tuple[type, ...], Callable[[tuple[Any, ...]], bool]], ...
-] = (
-    (BATCH_PUT, BatchPut, (int, int, int, int, tuple, int, bool), _holds_writes),
-    (BATCH_GET, BatchGet, (int, int, int, int, tuple, int, bool, bool), _holds_items),
-    (BATCH_RESPONSE, BatchResponse, (int, tuple), _holds_answers),
-    (REPLICA_GETS, ReplicaGets, (int, int, tuple), _holds_keys),
-    (REPLICA_RECORDS, ReplicaRecords, (int, tuple, tuple), _holds_found),
-    (REPLICA_PUTS, ReplicaPuts, (int, tuple), _holds_records),
-    (REPLICA_PUTS_STORED, ReplicaPutsStored, (int, bool, tuple, tuple), _holds_places),
+class BatchPut(NamedTuple):
+    """Many puts into one table; each has its own fate."""
+
+    kind: int
+    id: int
+    deadline_ms: int
+    epoch: int
+    table: TableId
+    writes: tuple[WriteOfBatch, ...]
+    w: int
+    strict: bool = False
+
+
+BATCH_PUT = declare(
+    BatchPut, 80, check=_holds_writes, from_clients=True, recovery=Recovery.SLOPPY_ONLY
 )
-"""(kind, class, types of its fields after the kind, what types alone do not say)."""
+
+
+class BatchGet(NamedTuple):
+    """Many gets from one table."""
+
+    kind: int
+    id: int
+    deadline_ms: int
+    epoch: int
+    table: TableId
+    items: tuple[tuple[bytes, bytes], ...]
+    """Key and sort key."""
+    r: int
+    strict: bool = False
+    blocking_repair: bool = False
+
+
+BATCH_GET = declare(
+    BatchGet, 81, check=_holds_items, from_clients=True, recovery=Recovery.SLOPPY_ONLY
+)
+
+
+class BatchResponse(NamedTuple):
+    """For each item, in order, the whole message (PutResponse, GetResponse or Failed) that a single request
+    would have been answered with."""
+
+    kind: int
+    id: int
+    answers: tuple[tuple[Any, ...], ...]
+
+
+BATCH_RESPONSE = declare(BatchResponse, 82, check=_holds_answers)
+
+
+class ReplicaGets(NamedTuple):
+    """Of the first `brief` items your record's digest, of the others the record."""
+
+    kind: int
+    id: int
+    brief: int
+    keys: tuple[ItemKey, ...]
+
+
+REPLICA_GETS = declare(
+    ReplicaGets,
+    83,
+    check=_holds_keys,
+    from_clients=True,
+    epoch_check=True,
+    recovery=Recovery.REFUSE,
+)
+
+
+class ReplicaRecords(NamedTuple):
+    """In the order of the question, as far as a message goes; None where I hold nothing. `refused`:
+    where in that order are items for which I do not count."""
+
+    kind: int
+    id: int
+    found: tuple[bytes | None, ...]
+    refused: tuple[int, ...]
+
+
+REPLICA_RECORDS = declare(ReplicaRecords, 84, check=_holds_found)
+
+
+def runs_of(sizes: Sequence[int]) -> list[tuple[int, int]]:
+    """(first, end) of runs of neighbours that each go into one message."""
+    runs: list[tuple[int, int]] = []
+    first = size = 0
+    for place, more in enumerate(sizes):
+        if place > first and (
+            size + more > BYTES_AT_ONCE_TARGET or place - first >= ITEMS_AT_ONCE_MAX
+        ):
+            runs.append((first, place))
+            first, size = place, 0
+        size += more
+    if first < len(sizes):
+        runs.append((first, len(sizes)))
+    return runs
+
+
+class ReplicaPuts(NamedTuple):
+    """As many ReplicaPuts: key, record and base of each."""
+
+    kind: int
+    id: int
+    items: tuple[tuple[ItemKey, bytes, bytes], ...]
+
+
+REPLICA_PUTS = declare(ReplicaPuts, 85, check=_holds_records, epoch_check=True)
+
+
+class ReplicaPutsStored(NamedTuple):
+    """All are durable here, but for those at the places `refused`; of those `merged` I knew more.
+    `whole`: as in ReplicaStored."""
+
+    kind: int
+    id: int
+    whole: bool
+    merged: tuple[int, ...]
+    refused: tuple[int, ...]
+
+
+REPLICA_PUTS_STORED = declare(ReplicaPutsStored, 86, check=_holds_places)

@@ -1,23 +1,20 @@
 """Messages and effects that a node makes by the thousand (dynamo.util.tuples)."""
 
 from dynamo.messages.batch import BatchPut, WriteOfBatch
+from dynamo.messages.events import Ack, Broadcast, Send, Source
 from dynamo.messages.kv import (
     PUT,
     PUT_RESPONSE,
     REPLICA_DIGEST,
     REPLICA_PUT,
     REPLICA_RECORD,
-    Ack,
-    Broadcast,
-    Message,
     Put,
     PutResponse,
     ReplicaDigest,
     ReplicaPut,
     ReplicaRecord,
-    Send,
-    Source,
 )
+from dynamo.messages.registry import Message
 from dynamo.model.types import ItemKey, NodeId, Stamp
 from dynamo.util.tuples import made
 

@@ -15,19 +15,11 @@ meets a shape that it does not expect. Adding a field or a kind is a new protoco
     elsewhere        those of dynamo.messages.batch and its neighbours (_detection, _expiry, …)
 """
 
-from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
-from dynamo.errors import Code, Failure, ProtocolViolation
-from dynamo.messages.anti_entropy import EXCHANGE, ExchangeMessage, Floor, are_floors
-from dynamo.messages.batch import BATCHES, REPLICA_GETS, REPLICA_PUTS, BatchMessage
-from dynamo.messages.gossip import DETECTION, DetectionMessage
-from dynamo.messages.membership import MEMBERS, MembersMessage
-from dynamo.messages.query import QUERIES, REPLICA_QUERY, QueryMessage
-from dynamo.messages.snapshot import SNAPSHOTS, SnapshotMessage
-from dynamo.messages.stream import STREAMS, StreamMessage
-from dynamo.messages.strong import STRONG, StrongMessage
-from dynamo.messages.ttl import EXPIRY, ExpiryMessage
+from dynamo.errors import Code, Failure
+from dynamo.messages.anti_entropy import Floor, are_floors
+from dynamo.messages.registry import Recovery, declare
 from dynamo.messages.validation import (
     holds_causes,
     holds_hint,
@@ -36,32 +28,15 @@ from dynamo.messages.validation import (
     holds_key,
     holds_payloads,
 )
-from dynamo.messages.versions import VERSIONS, VersionsMessage
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
 from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId, Stamp, TableId
-from dynamo.protocol import PROTOCOL_MAX
-from dynamo.util.tuples import has_types, made
-
-Source: TypeAlias = NodeId | int
-"""Where a message comes from or goes: a peer by name, a client connection by number."""
-
-PUT, GET, OUTCOME_REQUEST, REPAIR_REQUEST, CLUSTER_REQUEST, STATUS_REQUEST = range(10, 16)
-COMPACT_REQUEST = 140
-REPLICA_PUT, REPLICA_GET, REPLICA_SCAN = range(20, 23)
-PUT_RESPONSE, GET_RESPONSE, FAILED, OUTCOME_RESPONSE, CLUSTER_RESPONSE, STATUS_RESPONSE = range(
-    30, 36
-)
-REPLICA_STORED, REPLICA_MERGED, REPLICA_SAME, REPLICA_RECORD = range(40, 44)
-REPLICA_REFUSED, REPLICA_PAGE, REPLICA_DIGEST = range(44, 47)
-REPLICA_PARTIAL_PAGE = 155
-"""Kind of a ReplicaPage whose partition has corrupt records, which are omitted (protocol 10)."""
-HINT_PUT = 60
-
-BARRED = frozenset((REPLICA_PUT, REPLICA_GET, REPLICA_GETS, REPLICA_PUTS, HINT_PUT, REPLICA_QUERY))
-"""What may be asked of a node's copies only by who has heard of the newest joint epoch."""
 
 DIGEST_ONLY: Final = b""
 """As `known` in a ReplicaGet: answer with the digest alone."""
+
+
+def _check_page(raw: tuple[Any, ...]) -> bool:
+    return holds_items(raw) and are_floors(raw[5])
 
 
 class Put(NamedTuple):
@@ -86,6 +61,9 @@ class Put(NamedTuple):
     """How long the value lives; 0: as the table has it (dynamo.messages.ttl)."""
 
 
+PUT = declare(Put, 10, from_clients=True, recovery=Recovery.SLOPPY_ONLY)
+
+
 class Get(NamedTuple):
     """Read by this coordinator. `r` 0 means the table's."""
 
@@ -103,6 +81,9 @@ class Get(NamedTuple):
     """What is found is durable at W owners before it is told."""
 
 
+GET = declare(Get, 11, from_clients=True, recovery=Recovery.SLOPPY_ONLY)
+
+
 class OutcomeRequest(NamedTuple):
     """What became of an operation on this item? Settles it if every owner answers."""
 
@@ -116,11 +97,19 @@ class OutcomeRequest(NamedTuple):
     operation: OperationId
 
 
+OUTCOME_REQUEST = declare(OutcomeRequest, 12, from_clients=True, recovery=Recovery.REFUSE)
+
+
 class RepairRequest(NamedTuple):
     """A reader saw the owners differ on this item. Not answered."""
 
     kind: int
     key: ItemKey
+
+
+REPAIR_REQUEST = declare(
+    RepairRequest, 13, check=lambda raw: len(raw[1]) >= ITEM_KEY_BYTES_MIN, from_clients=True
+)
 
 
 class ClusterRequest(NamedTuple):
@@ -130,6 +119,9 @@ class ClusterRequest(NamedTuple):
     id: int
 
 
+CLUSTER_REQUEST = declare(ClusterRequest, 14, from_clients=True)
+
+
 class CompactRequest(NamedTuple):
     """Start compaction; answered by `StatusResponse`. Send only to nodes whose status has `disk`."""
 
@@ -137,11 +129,17 @@ class CompactRequest(NamedTuple):
     id: int
 
 
+COMPACT_REQUEST = declare(CompactRequest, 140, from_clients=True)
+
+
 class StatusRequest(NamedTuple):
     """How is this node?"""
 
     kind: int
     id: int
+
+
+STATUS_REQUEST = declare(StatusRequest, 15, from_clients=True)
 
 
 class ReplicaPut(NamedTuple):
@@ -155,6 +153,9 @@ class ReplicaPut(NamedTuple):
     base: bytes
 
 
+REPLICA_PUT = declare(ReplicaPut, 20, check=holds_key, epoch_check=True)
+
+
 class ReplicaGet(NamedTuple):
     """Your record. `known` is the digest of one the asker has: then say only Same if equal; or
     DIGEST_ONLY."""
@@ -165,6 +166,11 @@ class ReplicaGet(NamedTuple):
     known: bytes | None
 
 
+REPLICA_GET = declare(
+    ReplicaGet, 21, check=holds_key, from_clients=True, epoch_check=True, recovery=Recovery.REFUSE
+)
+
+
 class ReplicaScan(NamedTuple):
     """Your records of a partition after a key (empty: from the start), one page."""
 
@@ -172,6 +178,9 @@ class ReplicaScan(NamedTuple):
     id: int
     partition: PartitionId
     after: ItemKey
+
+
+REPLICA_SCAN = declare(ReplicaScan, 22, check=lambda raw: 0 <= raw[2] < 1 << 16)
 
 
 class HintPut(NamedTuple):
@@ -186,6 +195,9 @@ class HintPut(NamedTuple):
     owner: NodeId
 
 
+HINT_PUT = declare(HintPut, 60, check=holds_hint, epoch_check=True)
+
+
 class PutResponse(NamedTuple):
     """The write is durable at W replicas."""
 
@@ -193,6 +205,9 @@ class PutResponse(NamedTuple):
     id: int
     context: bytes
     stamp: Stamp
+
+
+PUT_RESPONSE = declare(PutResponse, 30)
 
 
 class GetResponse(NamedTuple):
@@ -203,6 +218,9 @@ class GetResponse(NamedTuple):
     payloads: tuple[bytes, ...]
     context: bytes
     stamp: Stamp
+
+
+GET_RESPONSE = declare(GetResponse, 31, check=holds_payloads)
 
 
 class Failed(NamedTuple):
@@ -220,12 +238,18 @@ class Failed(NamedTuple):
     retry_after_ms: int
 
 
+FAILED = declare(Failed, 32, check=holds_causes)
+
+
 class OutcomeResponse(NamedTuple):
     """`state` is one of `applied`, `not applied`, `unknown`."""
 
     kind: int
     id: int
     state: str
+
+
+OUTCOME_RESPONSE = declare(OutcomeResponse, 33)
 
 
 class ClusterResponse(NamedTuple):
@@ -242,12 +266,18 @@ class ClusterResponse(NamedTuple):
     """The ring that a change under way leads to; empty if there is none."""
 
 
+CLUSTER_RESPONSE = declare(ClusterResponse, 34)
+
+
 class StatusResponse(NamedTuple):
     """Plain words and numbers for `dynamo status`."""
 
     kind: int
     id: int
     status: dict[str, Any]
+
+
+STATUS_RESPONSE = declare(StatusResponse, 35)
 
 
 class ReplicaStored(NamedTuple):
@@ -259,6 +289,9 @@ class ReplicaStored(NamedTuple):
     whole: bool
 
 
+REPLICA_STORED = declare(ReplicaStored, 40, check=holds_ids)
+
+
 class ReplicaMerged(NamedTuple):
     """Durable here, but this replica knew more: the merged record."""
 
@@ -267,11 +300,17 @@ class ReplicaMerged(NamedTuple):
     record: bytes
 
 
+REPLICA_MERGED = declare(ReplicaMerged, 41)
+
+
 class ReplicaSame(NamedTuple):
     """My record has the digest that you know."""
 
     kind: int
     id: int
+
+
+REPLICA_SAME = declare(ReplicaSame, 42)
 
 
 class ReplicaRecord(NamedTuple):
@@ -282,6 +321,9 @@ class ReplicaRecord(NamedTuple):
     record: bytes | None
 
 
+REPLICA_RECORD = declare(ReplicaRecord, 43)
+
+
 class ReplicaDigest(NamedTuple):
     """The digest of my record, None if I hold nothing."""
 
@@ -290,12 +332,18 @@ class ReplicaDigest(NamedTuple):
     digest: bytes | None
 
 
+REPLICA_DIGEST = declare(ReplicaDigest, 46)
+
+
 class ReplicaRefused(NamedTuple):
     """I do not count for this request, and why."""
 
     kind: int
     id: int
     cause: str
+
+
+REPLICA_REFUSED = declare(ReplicaRefused, 44)
 
 
 class ReplicaPage(NamedTuple):
@@ -310,39 +358,9 @@ class ReplicaPage(NamedTuple):
     floors: tuple[Floor, ...] = ()
 
 
-Message: TypeAlias = (
-    Put
-    | Get
-    | OutcomeRequest
-    | RepairRequest
-    | ClusterRequest
-    | StatusRequest
-    | CompactRequest
-    | ReplicaPut
-    | ReplicaGet
-    | ReplicaScan
-    | HintPut
-    | PutResponse
-    | GetResponse
-    | Failed
-    | OutcomeResponse
-    | ClusterResponse
-    | StatusResponse
-    | ReplicaStored
-    | ReplicaMerged
-    | ReplicaSame
-    | ReplicaRecord
-    | ReplicaDigest
-    | ReplicaRefused
-    | ReplicaPage
-    | BatchMessage
-    | DetectionMessage
-    | ExchangeMessage
-    | ExpiryMessage
-    | MembersMessage
-    | QueryMessage
-    | (SnapshotMessage | StreamMessage | StrongMessage | VersionsMessage)
-)
+REPLICA_PAGE = declare(ReplicaPage, 45, check=_check_page)
+REPLICA_PARTIAL_PAGE = declare(ReplicaPage, 155, check=_check_page)
+"""A page whose partition has corrupt records, which are omitted (protocol 10)."""
 
 
 def failed(request: int, failure: Failure) -> Failed:
@@ -357,156 +375,3 @@ def failure_of(message: Failed) -> Failure:
     except ValueError:
         code = Code.NOT_SERVING
     return Failure(code, *message[3:])
-
-
-def parse(raw: tuple[Any, ...]) -> Message:
-    """The message in a decoded array. Raises ProtocolViolation for any other shape."""
-    try:
-        make, types, others, check = _KINDS[raw[0]]
-    except (KeyError, IndexError, TypeError) as error:
-        raise ProtocolViolation(f"no message is of kind {raw[:1]!r}") from error
-    if not has_types(raw, types, others) or (check is not None and not check(raw)):
-        raise ProtocolViolation(f"malformed {make.__name__}")
-    return made(make, raw)
-
-
-class _Kind(NamedTuple):
-    """How a message of one kind must look."""
-
-    make: type[Message]
-    types: tuple[type, ...]
-    """The exact types of its fields."""
-    others: tuple[type, ...]
-    """Of a field that may be absent None's, else the same."""
-    check: Callable[[tuple[Any, ...]], bool] | None
-    """What types alone do not say about its parts."""
-
-
-def _kind(
-    make: type[Message], *fields: Any, check: Callable[[tuple[Any, ...]], bool] | None = None
-) -> _Kind:
-    """Fields are types, or a pair of a type and None for one that may be absent."""
-    types = [field[0] if isinstance(field, tuple) else field for field in fields]
-    others = [type(None) if isinstance(field, tuple) else field for field in fields]
-    return _Kind(make, (int, *types), (int, *others), check)
-
-
-_OPTIONAL = (bytes, None)
-_PUT = int, int, int, int, bytes, bytes, _OPTIONAL, _OPTIONAL, bytes, int, bool, bool, int
-_PAGES = (*QUERIES, *SNAPSHOTS, *STREAMS, *VERSIONS)
-_ELSEWHERE: Any = (*BATCHES, *EXCHANGE, *DETECTION, *MEMBERS, *EXPIRY, *_PAGES, *STRONG)
-_KINDS: Final[dict[int, _Kind]] = {
-    PUT: _kind(Put, *_PUT),
-    GET: _kind(Get, int, int, int, int, bytes, bytes, int, bool, bool),
-    OUTCOME_REQUEST: _kind(OutcomeRequest, int, int, int, int, bytes, bytes, bytes),
-    REPAIR_REQUEST: _kind(
-        RepairRequest, bytes, check=lambda raw: len(raw[1]) >= ITEM_KEY_BYTES_MIN
-    ),
-    CLUSTER_REQUEST: _kind(ClusterRequest, int),
-    STATUS_REQUEST: _kind(StatusRequest, int),
-    COMPACT_REQUEST: _kind(CompactRequest, int),
-    REPLICA_PUT: _kind(ReplicaPut, int, bytes, bytes, bytes, check=holds_key),
-    REPLICA_GET: _kind(ReplicaGet, int, bytes, _OPTIONAL, check=holds_key),
-    REPLICA_SCAN: _kind(ReplicaScan, int, int, bytes, check=lambda raw: 0 <= raw[2] < 1 << 16),
-    HINT_PUT: _kind(HintPut, int, bytes, bytes, bytes, str, check=holds_hint),
-    PUT_RESPONSE: _kind(PutResponse, int, bytes, int),
-    GET_RESPONSE: _kind(GetResponse, int, tuple, bytes, int, check=holds_payloads),
-    FAILED: _kind(Failed, int, int, str, int, int, int, tuple, bool, int, check=holds_causes),
-    OUTCOME_RESPONSE: _kind(OutcomeResponse, int, str),
-    CLUSTER_RESPONSE: _kind(ClusterResponse, int, tuple, tuple, tuple, dict, int, tuple),
-    STATUS_RESPONSE: _kind(StatusResponse, int, dict),
-    REPLICA_STORED: _kind(ReplicaStored, tuple, bool, check=holds_ids),
-    REPLICA_MERGED: _kind(ReplicaMerged, int, bytes),
-    REPLICA_SAME: _kind(ReplicaSame, int),
-    REPLICA_RECORD: _kind(ReplicaRecord, int, _OPTIONAL),
-    REPLICA_DIGEST: _kind(ReplicaDigest, int, _OPTIONAL),
-    REPLICA_REFUSED: _kind(ReplicaRefused, int, str),
-    REPLICA_PAGE: _kind(
-        ReplicaPage,
-        int,
-        tuple,
-        bool,
-        bool,
-        tuple,
-        check=lambda raw: holds_items(raw) and are_floors(raw[5]),
-    ),
-    **{kind: _kind(make, *fields, check=check) for kind, make, fields, check in _ELSEWHERE},
-}
-_KINDS[REPLICA_PARTIAL_PAGE] = _KINDS[REPLICA_PAGE]
-
-
-class Ack(NamedTuple):
-    """A store token: whom to tell when the record is durable."""
-
-    source: Source
-    id: int
-    merged: bytes | None
-    whole: bool
-    asked_ms: float = 0.0
-
-
-class Received(NamedTuple):
-    """Event: one frame's messages, as decoded arrays."""
-
-    source: Source
-    messages: Sequence[tuple[Any, ...]]
-    age_ms: float = 0.0
-    """How long they were under way, as far as can be told."""
-
-
-class Persisted(NamedTuple):
-    """Event: the store made the writes behind these tokens durable."""
-
-    tokens: list[Any]
-
-
-class PeerUp(NamedTuple):
-    """Event: a link to a member is open."""
-
-    node: NodeId
-    protocol: int = PROTOCOL_MAX
-    """The version negotiated for the link."""
-
-
-class PeerDown(NamedTuple):
-    """Event: the link to a member is lost; what was asked of it will not be answered."""
-
-    node: NodeId
-    reason: str
-
-
-class ClientGone(NamedTuple):
-    """Event: a client connection is closed; its answers go nowhere."""
-
-    source: int
-
-
-class Tick(NamedTuple):
-    """Event: a deadline has come."""
-
-
-Event: TypeAlias = Received | Persisted | PeerUp | PeerDown | ClientGone | Tick
-
-
-class Send(NamedTuple):
-    """Effect: hand a message to a link."""
-
-    to: Source
-    message: Message
-
-
-class Broadcast(NamedTuple):
-    """Effect: hand one message to several peers; it is packed once."""
-
-    to: tuple[NodeId, ...]
-    message: Message
-
-
-class Disconnect(NamedTuple):
-    """Effect: this peer or client broke the protocol; close its link with the reason."""
-
-    to: Source
-    reason: str
-
-
-Effect: TypeAlias = Send | Broadcast | Disconnect

@@ -6,17 +6,26 @@ answers          AdminResponse, TopologyResponse
 node -> client   NewEpoch, without being asked
 """
 
-from collections.abc import Callable
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
-EPOCH_MESSAGE, EPOCH_REPORT, CLIENT_EPOCH, ADMIN_REQUEST, ADMIN_RESPONSE = range(53, 58)
-TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE = range(58, 60)
-NEW_EPOCH = 110
-PROTOCOL_STATE = 111
+from dynamo.messages.registry import declare
 
 FINALIZE_UPGRADE = "finalize upgrade"
 
 EPOCH_LIMIT = 1 << 62
+
+
+def _is_epoch(raw: tuple[Any, ...]) -> bool:
+    return bool(0 <= raw[1] < EPOCH_LIMIT)
+
+
+def _holds_reasons(raw: tuple[Any, ...]) -> bool:
+    return _is_epoch(raw) and all(
+        type(reason) is tuple
+        and tuple(map(type, reason)) == (str, bytes)
+        and len(reason[1]) % 2 == 0
+        for reason in raw[3]
+    )
 
 
 class EpochMessage(NamedTuple):
@@ -25,6 +34,9 @@ class EpochMessage(NamedTuple):
     kind: int
     step: int
     fields: tuple[Any, ...]
+
+
+EPOCH_MESSAGE = declare(EpochMessage, 53)
 
 
 class EpochReport(NamedTuple):
@@ -40,11 +52,17 @@ class EpochReport(NamedTuple):
     in_sync: bool
 
 
+EPOCH_REPORT = declare(EpochReport, 54, check=_holds_reasons)
+
+
 class ClientEpoch(NamedTuple):
     """From now on I read replicas by the ring of this epoch."""
 
     kind: int
     epoch: int
+
+
+CLIENT_EPOCH = declare(ClientEpoch, 55, check=_is_epoch, from_clients=True)
 
 
 class AdminRequest(NamedTuple):
@@ -72,6 +90,9 @@ class AdminRequest(NamedTuple):
     fields: tuple[Any, ...]
 
 
+ADMIN_REQUEST = declare(AdminRequest, 56, from_clients=True)
+
+
 class AdminResponse(NamedTuple):
     """What became of it: `won`, `lost`, `open`, `busy` or `refused`; the epoch in force and a
     sentence."""
@@ -83,11 +104,17 @@ class AdminResponse(NamedTuple):
     text: str
 
 
+ADMIN_RESPONSE = declare(AdminResponse, 57)
+
+
 class TopologyRequest(NamedTuple):
     """Which members and rings are in force?"""
 
     kind: int
     id: int
+
+
+TOPOLOGY_REQUEST = declare(TopologyRequest, 58, from_clients=True)
 
 
 class TopologyResponse(NamedTuple):
@@ -96,6 +123,9 @@ class TopologyResponse(NamedTuple):
     kind: int
     id: int
     topology: bytes
+
+
+TOPOLOGY_RESPONSE = declare(TopologyResponse, 59)
 
 
 class NewEpoch(NamedTuple):
@@ -107,6 +137,9 @@ class NewEpoch(NamedTuple):
     epoch: int
 
 
+NEW_EPOCH = declare(NewEpoch, 110)
+
+
 class ProtocolState(NamedTuple):
     """The sender's active protocol version and the one it was bootstrapped with (protocol 10)."""
 
@@ -115,44 +148,4 @@ class ProtocolState(NamedTuple):
     bootstrap: int
 
 
-MembersMessage: TypeAlias = (
-    EpochMessage
-    | EpochReport
-    | ClientEpoch
-    | AdminRequest
-    | AdminResponse
-    | TopologyRequest
-    | TopologyResponse
-    | NewEpoch
-    | ProtocolState
-)
-
-
-def _is_epoch(raw: tuple[Any, ...]) -> bool:
-    return bool(0 <= raw[1] < EPOCH_LIMIT)
-
-
-def _holds_reasons(raw: tuple[Any, ...]) -> bool:
-    return _is_epoch(raw) and all(
-        type(reason) is tuple
-        and tuple(map(type, reason)) == (str, bytes)
-        and len(reason[1]) % 2 == 0
-        for reason in raw[3]
-    )
-
-
-MEMBERS: tuple[
-    tuple[int, type[MembersMessage], tuple[type, ...], Callable[[tuple[Any, ...]], bool] | None],
-    ...,
-] = (
-    (EPOCH_MESSAGE, EpochMessage, (int, tuple), None),
-    (EPOCH_REPORT, EpochReport, (int, str, tuple, int, bool), _holds_reasons),
-    (CLIENT_EPOCH, ClientEpoch, (int,), _is_epoch),
-    (ADMIN_REQUEST, AdminRequest, (int, str, int, tuple), None),
-    (ADMIN_RESPONSE, AdminResponse, (int, str, int, str), None),
-    (TOPOLOGY_REQUEST, TopologyRequest, (int,), None),
-    (TOPOLOGY_RESPONSE, TopologyResponse, (int, bytes), None),
-    (NEW_EPOCH, NewEpoch, (int, int), None),
-    (PROTOCOL_STATE, ProtocolState, (int, int), None),
-)
-"""(kind, class, types of its fields after the kind, what types alone do not say)."""
+PROTOCOL_STATE = declare(ProtocolState, 111)

@@ -4,14 +4,18 @@ client ── Watch ─────▶ coordinator ── ChangesRequest ──�
        ◀─ WatchResponse ── one page    ◀─ ChangesResponse ───
 """
 
-from collections.abc import Callable
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
+from dynamo.messages.registry import declare
 from dynamo.messages.strong import BallotFields, is_ballot
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
 from dynamo.model.types import Actor, ItemKey, TableId
 
-WATCH, WATCH_RESPONSE, CHANGES_REQUEST, CHANGES_RESPONSE = range(100, 104)
+
+def _holds_keys(raw: tuple[Any, ...]) -> bool:
+    keys, marks = raw[2], raw[-1]
+    marked = all(map(is_ballot, marks)) and len(marks) in (0, len(keys))
+    return marked and all(type(key) is bytes and len(key) >= ITEM_KEY_BYTES_MIN for key in keys)
 
 
 class Watch(NamedTuple):
@@ -23,6 +27,9 @@ class Watch(NamedTuple):
     deadline_ms: int
     table: TableId
     cursor: bytes
+
+
+WATCH = declare(Watch, 100, from_clients=True)
 
 
 class WatchResponse(NamedTuple):
@@ -38,6 +45,9 @@ class WatchResponse(NamedTuple):
     marks: tuple[BallotFields, ...] = ()
 
 
+WATCH_RESPONSE = declare(WatchResponse, 101, check=_holds_keys)
+
+
 class ChangesRequest(NamedTuple):
     """What of a table did you make durable behind `position`, in the life of `actor`? Wait for it
     if there is nothing yet. Said again with `wait_ms` 0: answer now."""
@@ -48,6 +58,9 @@ class ChangesRequest(NamedTuple):
     actor: Actor
     position: int
     wait_ms: int
+
+
+CHANGES_REQUEST = declare(ChangesRequest, 102, check=lambda raw: raw[4] >= 0)
 
 
 class ChangesResponse(NamedTuple):
@@ -63,21 +76,4 @@ class ChangesResponse(NamedTuple):
     marks: tuple[BallotFields, ...] = ()
 
 
-StreamMessage: TypeAlias = Watch | WatchResponse | ChangesRequest | ChangesResponse
-
-
-def _holds_keys(raw: tuple[Any, ...]) -> bool:
-    keys, marks = raw[2], raw[-1]
-    marked = all(map(is_ballot, marks)) and len(marks) in (0, len(keys))
-    return marked and all(type(key) is bytes and len(key) >= ITEM_KEY_BYTES_MIN for key in keys)
-
-
-STREAMS: tuple[
-    tuple[int, type[StreamMessage], tuple[type, ...], Callable[[tuple[Any, ...]], bool] | None], ...
-] = (
-    (WATCH, Watch, (int, int, int, bytes), None),
-    (WATCH_RESPONSE, WatchResponse, (int, tuple, bytes, int, tuple), _holds_keys),
-    (CHANGES_REQUEST, ChangesRequest, (int, int, str, int, int), lambda raw: raw[4] >= 0),
-    (CHANGES_RESPONSE, ChangesResponse, (int, tuple, str, int, int, bool, tuple), _holds_keys),
-)
-"""(kind, class, types of its fields after the kind, what types alone do not say)."""
+CHANGES_RESPONSE = declare(ChangesResponse, 103, check=_holds_keys)

@@ -4,14 +4,12 @@ client -> node   Touch
 answers          TouchResponse
 """
 
-from collections.abc import Callable
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from dynamo.errors import Code, Failure
+from dynamo.messages.registry import Recovery, declare
 from dynamo.model.types import TableId
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
-
-TOUCH, TOUCH_RESPONSE = range(120, 122)
 
 FOREVER_MS = -1
 """As a time to live: none, also where the table has one."""
@@ -32,6 +30,9 @@ class Touch(NamedTuple):
     w: int
 
 
+TOUCH = declare(Touch, 120, from_clients=True, recovery=Recovery.REFUSE)
+
+
 class TouchResponse(NamedTuple):
     """W owners know it durably; or, not `found`, no value is there, or none that lives for longer
     than clocks may differ by."""
@@ -41,16 +42,7 @@ class TouchResponse(NamedTuple):
     found: bool
 
 
-ExpiryMessage: TypeAlias = Touch | TouchResponse
-
-EXPIRY: tuple[
-    tuple[int, type[ExpiryMessage], tuple[type, ...], Callable[[tuple[Any, ...]], bool] | None],
-    ...,
-] = (
-    (TOUCH, Touch, (int, int, int, int, bytes, bytes, int, int), None),
-    (TOUCH_RESPONSE, TouchResponse, (int, bool), None),
-)
-"""(kind, class, types of its fields after the kind, what types alone do not say)."""
+TOUCH_RESPONSE = declare(TouchResponse, 121)
 
 
 def wrong_ttl(ttl_ms: int) -> Failure | None:

@@ -4,81 +4,18 @@ client ── StrongVersions ─▶ coordinator ── ReplicaVersionsRequest �
        ◀── VersionsResponse ───             ◀── ReplicaVersionsResponse ──
 """
 
-from collections.abc import Callable
 from typing import Any, NamedTuple, TypeAlias
 
+from dynamo.messages.registry import declare
 from dynamo.messages.strong import BallotFields, is_ballot
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
 from dynamo.model.types import Actor, ItemKey, TableId
-
-STRONG_VERSIONS, VERSIONS_RESPONSE, REPLICA_VERSIONS_REQUEST, REPLICA_VERSIONS_RESPONSE = range(
-    104, 108
-)
 
 LinkFields: TypeAlias = tuple[
     BallotFields, int, bytes | None, tuple[bytes | None, ...] | None, BallotFields
 ]
 """Of a register that was accepted: under which ballot, how many changes it has seen, what it holds,
 what the versions before that held, and its base (dynamo.strong.register)."""
-
-
-class StrongVersions(NamedTuple):
-    """Which versions came after the one that was decided under `known`; if that is no ballot, those
-    written behind a `cursor` of the table's changes. Be sure of all up to `mark`."""
-
-    kind: int
-    id: int
-    deadline_ms: int
-    epoch: int
-    table: TableId
-    key: bytes
-    sort_key: bytes
-    cursor: bytes
-    known: BallotFields
-    mark: BallotFields
-
-
-class VersionsResponse(NamedTuple):
-    """These, by their numbers, oldest first; None is a deletion. The last was decided under `upto`;
-    `left`: there are more."""
-
-    kind: int
-    id: int
-    versions: tuple[tuple[int, bytes | None], ...]
-    upto: BallotFields
-    left: bool
-
-
-class ReplicaVersionsRequest(NamedTuple):
-    """What did you accept for this item above the ballot `known` and behind `position`, in the life
-    of `actor`? Without one: since you have begun."""
-
-    kind: int
-    id: int
-    key: ItemKey
-    epoch: int
-    actor: Actor
-    position: int
-    known: BallotFields
-
-
-class ReplicaVersionsResponse(NamedTuple):
-    """This, in its order. I have voted last for `held`, and accept nothing below `promised`."""
-
-    kind: int
-    id: int
-    held: BallotFields
-    promised: BallotFields
-    links: tuple[LinkFields, ...]
-    reaches: bool
-    """Whether these are all since the position."""
-    left: bool
-    """Whether there are more."""
-
-
-VersionsMessage: TypeAlias = (
-    StrongVersions | VersionsResponse | ReplicaVersionsRequest | ReplicaVersionsResponse
-)
 
 
 def _is_payload(payload: Any) -> bool:
@@ -101,28 +38,78 @@ def _asks(raw: tuple[Any, ...]) -> bool:
     return len(raw[2]) >= ITEM_KEY_BYTES_MIN and raw[5] >= 0 and is_ballot(raw[6])
 
 
-VERSIONS: tuple[
-    tuple[int, type[VersionsMessage], tuple[type, ...], Callable[[tuple[Any, ...]], bool] | None],
-    ...,
-] = (
-    (
-        STRONG_VERSIONS,
-        StrongVersions,
-        (*(int,) * 4, *(bytes,) * 3, tuple, tuple),
-        lambda raw: is_ballot(raw[8]) and is_ballot(raw[9]),
-    ),
-    (
-        VERSIONS_RESPONSE,
-        VersionsResponse,
-        (int, tuple, tuple, bool),
-        lambda raw: all(map(_is_version, raw[2])) and is_ballot(raw[3]),
-    ),
-    (REPLICA_VERSIONS_REQUEST, ReplicaVersionsRequest, (int, bytes, int, str, int, tuple), _asks),
-    (
-        REPLICA_VERSIONS_RESPONSE,
-        ReplicaVersionsResponse,
-        (int, tuple, tuple, tuple, bool, bool),
-        lambda raw: is_ballot(raw[2]) and is_ballot(raw[3]) and all(map(_is_link, raw[4])),
-    ),
+class StrongVersions(NamedTuple):
+    """Which versions came after the one that was decided under `known`; if that is no ballot, those
+    written behind a `cursor` of the table's changes. Be sure of all up to `mark`."""
+
+    kind: int
+    id: int
+    deadline_ms: int
+    epoch: int
+    table: TableId
+    key: bytes
+    sort_key: bytes
+    cursor: bytes
+    known: BallotFields
+    mark: BallotFields
+
+
+STRONG_VERSIONS = declare(
+    StrongVersions,
+    104,
+    check=lambda raw: is_ballot(raw[8]) and is_ballot(raw[9]),
+    from_clients=True,
 )
-"""(kind, class, types of its fields after the kind, what types alone do not say)."""
+
+
+class VersionsResponse(NamedTuple):
+    """These, by their numbers, oldest first; None is a deletion. The last was decided under `upto`;
+    `left`: there are more."""
+
+    kind: int
+    id: int
+    versions: tuple[tuple[int, bytes | None], ...]
+    upto: BallotFields
+    left: bool
+
+
+VERSIONS_RESPONSE = declare(
+    VersionsResponse, 105, check=lambda raw: all(map(_is_version, raw[2])) and is_ballot(raw[3])
+)
+
+
+class ReplicaVersionsRequest(NamedTuple):
+    """What did you accept for this item above the ballot `known` and behind `position`, in the life
+    of `actor`? Without one: since you have begun."""
+
+    kind: int
+    id: int
+    key: ItemKey
+    epoch: int
+    actor: Actor
+    position: int
+    known: BallotFields
+
+
+REPLICA_VERSIONS_REQUEST = declare(ReplicaVersionsRequest, 106, check=_asks)
+
+
+class ReplicaVersionsResponse(NamedTuple):
+    """This, in its order. I have voted last for `held`, and accept nothing below `promised`."""
+
+    kind: int
+    id: int
+    held: BallotFields
+    promised: BallotFields
+    links: tuple[LinkFields, ...]
+    reaches: bool
+    """Whether these are all since the position."""
+    left: bool
+    """Whether there are more."""
+
+
+REPLICA_VERSIONS_RESPONSE = declare(
+    ReplicaVersionsResponse,
+    107,
+    check=lambda raw: is_ballot(raw[2]) and is_ballot(raw[3]) and all(map(_is_link, raw[4])),
+)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from dynamo.component import Component, Handler
-from dynamo.messages.kv import Send, Source
+from dynamo.messages.events import Send, Source
 from dynamo.messages.stream import CHANGES_RESPONSE, ChangesRequest, ChangesResponse
 from dynamo.messages.strong import BallotFields
 from dynamo.metrics import Metrics

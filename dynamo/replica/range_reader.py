@@ -15,15 +15,8 @@ from typing import Any
 
 from dynamo.component import Component, Handler
 from dynamo.errors import CorruptData
-from dynamo.messages.kv import (
-    REPLICA_REFUSED,
-    REPLICA_SAME,
-    Effect,
-    ReplicaRefused,
-    ReplicaSame,
-    Send,
-    Source,
-)
+from dynamo.messages.events import Effect, Send, Source
+from dynamo.messages.kv import REPLICA_REFUSED, REPLICA_SAME, ReplicaRefused, ReplicaSame
 from dynamo.messages.query import (
     NO_VOTE,
     REPLICA_RANGE,

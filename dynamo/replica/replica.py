@@ -23,6 +23,7 @@ from dynamo.messages.batch import (
     ReplicaPuts,
     ReplicaPutsStored,
 )
+from dynamo.messages.events import Ack, Disconnect, Effect, Send, Source
 from dynamo.messages.factories import ack, replica_digest, replica_record
 from dynamo.messages.kv import (
     DIGEST_ONLY,
@@ -32,10 +33,6 @@ from dynamo.messages.kv import (
     REPLICA_REFUSED,
     REPLICA_SAME,
     REPLICA_STORED,
-    Ack,
-    Disconnect,
-    Effect,
-    Message,
     ReplicaGet,
     ReplicaMerged,
     ReplicaPage,
@@ -44,9 +41,8 @@ from dynamo.messages.kv import (
     ReplicaSame,
     ReplicaScan,
     ReplicaStored,
-    Send,
-    Source,
 )
+from dynamo.messages.registry import Message
 from dynamo.metrics import Metrics
 from dynamo.model.causal_history import EMPTY, History
 from dynamo.model.keys import (

@@ -32,7 +32,9 @@ import msgpack
 
 from dynamo.component import Component, Handler, OnDurable
 from dynamo.errors import CorruptData
-from dynamo.messages.kv import REPLICA_REFUSED, Message, ReplicaRefused, Send, Source
+from dynamo.messages.events import Send, Source
+from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
+from dynamo.messages.registry import Message
 from dynamo.messages.strong import (
     ACCEPTED,
     ACCEPTOR_STATE_RESPONSE,

@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any
 
 from dynamo.errors import Code, CorruptData, Failure
-from dynamo.messages.kv import Broadcast
+from dynamo.messages.events import Broadcast
 from dynamo.messages.strong import (
     ACCEPT_REQUEST,
     PREPARE_REQUEST,

@@ -5,7 +5,9 @@ from typing import Any, Protocol, TypeAlias
 
 from dynamo.config import Limits, TableConfig
 from dynamo.errors import Code, Failure
-from dynamo.messages.kv import Message, Send, Source, failed
+from dynamo.messages.events import Send, Source
+from dynamo.messages.kv import failed
+from dynamo.messages.registry import Message
 from dynamo.messages.strong import (
     STRONG_RESPONSE,
     StrongGet,

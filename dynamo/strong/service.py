@@ -15,7 +15,7 @@ from typing import Any
 
 from dynamo.component import Component, Handler
 from dynamo.errors import Code, CorruptData, Failure
-from dynamo.messages.kv import Broadcast, Source
+from dynamo.messages.events import Broadcast, Source
 from dynamo.messages.strong import (
     ACCEPTOR_STATE_REQUEST,
     Accepted,

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from dynamo.errors import Code, Failure, InvalidRequest
-from dynamo.messages.kv import Send
+from dynamo.messages.events import Send
 from dynamo.messages.versions import (
     REPLICA_VERSIONS_REQUEST,
     VERSIONS_RESPONSE,

@@ -7,7 +7,7 @@ runs in the background, and the bound is the interval of comparisons and a littl
 import pytest
 from kernel_cluster import CATALOG, SESSION, KernelCluster, done
 
-from dynamo.messages.kv import PeerDown, PeerUp
+from dynamo.messages.events import PeerDown, PeerUp
 from dynamo.model.types import NodeId
 
 KEYS = [b"key-%d" % number for number in range(40)]

@@ -12,7 +12,8 @@ from brain_cluster import CART, CLIENT, KEYS, N1, N2, N3, N4, BrainCluster
 
 from dynamo.errors import Code
 from dynamo.messages.batch import BATCH_PUT, BatchPut
-from dynamo.messages.kv import FAILED, GET_RESPONSE, PUT_RESPONSE, Received
+from dynamo.messages.events import Received
+from dynamo.messages.kv import FAILED, GET_RESPONSE, PUT_RESPONSE
 from dynamo.ports import UNSURE
 
 

@@ -9,7 +9,8 @@ import pytest
 from brain_cluster import KEYS, N1, N2, N3, N4, BrainCluster
 
 from dynamo.messages.anti_entropy import GC_SAFETY_REQUEST
-from dynamo.messages.kv import HINT_PUT, PUT_RESPONSE, HintPut, Received
+from dynamo.messages.events import Received
+from dynamo.messages.kv import HINT_PUT, PUT_RESPONSE, HintPut
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, Stamp
 from dynamo.records.codec import decode_record, encode_record
 from dynamo.records.record import NOTHING, Value

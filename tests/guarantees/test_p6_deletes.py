@@ -9,7 +9,8 @@ import pytest
 from kernel_cluster import CART, SESSION, KernelCluster, done, small
 
 from dynamo.errors import Code
-from dynamo.messages.kv import REPLICA_PUT, Failed, PeerDown, PeerUp, ReplicaPut
+from dynamo.messages.events import PeerDown, PeerUp
+from dynamo.messages.kv import REPLICA_PUT, Failed, ReplicaPut
 from dynamo.model.types import NodeId, TableId
 from dynamo.records.codec import encode_record
 from dynamo.records.record import Record

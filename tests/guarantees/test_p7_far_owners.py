@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import pytest
 from test_p7_strong import LEDGER, Ledger, told
 
-from dynamo.messages.kv import Tick
+from dynamo.messages.events import Tick
 from dynamo.messages.strong import STRONG_GET, AcceptRequest, StrongGet
 from dynamo.model.types import NodeId
 from dynamo.strong.register import ANY_VERSION, NO_VALUE, Verdict

@@ -8,7 +8,7 @@ from typing import cast
 from dynamo.config import ClusterConfig, TableConfig
 from dynamo.coordination.identity import Identity
 from dynamo.kernel.kernel import Kernel
-from dynamo.messages.kv import Event, Persisted, Received, Send
+from dynamo.messages.events import Event, Persisted, Received, Send
 from dynamo.metrics import Metrics
 from dynamo.model.types import Instant
 from dynamo.ring.placement import plan

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 from kernel_cluster import CART, SESSION, KernelCluster
 
 from dynamo.messages.batch import BATCH_GET, BATCH_PUT, BatchGet, BatchPut, BatchResponse
-from dynamo.messages.kv import GET, PUT, Failed, Get, GetResponse, Message, Put, PutResponse
+from dynamo.messages.kv import GET, PUT, Failed, Get, GetResponse, Put, PutResponse
+from dynamo.messages.registry import Message
 from dynamo.model.types import OperationId, TableId
 
 KEYS = [b"", *(b"key-%d" % number for number in range(8))]

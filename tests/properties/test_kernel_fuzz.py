@@ -15,7 +15,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from kernel_world import CART, SESSION, WALL_MS, KernelWorld, sent
 
-from dynamo.messages.kv import _KINDS, GetResponse, Message, PutResponse, Send
+from dynamo.messages.events import Send
+from dynamo.messages.kv import _KINDS, GetResponse, PutResponse
+from dynamo.messages.registry import Message
 from dynamo.model.causal_history import NO_GAPS, History
 from dynamo.model.keys import item_key
 from dynamo.model.types import Actor, NodeId, PartitionId, Stamp, TableId

@@ -23,24 +23,18 @@ from dynamo.kernel.node_core import (
 from dynamo.membership.reconfiguration.epochs import STATE
 from dynamo.membership.topology import Topology
 from dynamo.membership.upgrade import BOOTSTRAP_PROTOCOL
-from dynamo.messages.kv import (
-    FAILED,
-    GET,
-    GET_RESPONSE,
-    PUT,
-    PUT_RESPONSE,
+from dynamo.messages.events import (
     Broadcast,
     Event,
-    Get,
     PeerDown,
     PeerUp,
     Persisted,
-    Put,
     Received,
     Send,
     Source,
     Tick,
 )
+from dynamo.messages.kv import FAILED, GET, GET_RESPONSE, PUT, PUT_RESPONSE, Get, Put
 from dynamo.messages.membership import ADMIN_REQUEST, ADMIN_RESPONSE, AdminRequest, AdminResponse
 from dynamo.metrics import Metrics
 from dynamo.model.keys import item_key

@@ -13,16 +13,9 @@ from typing import Any
 from records import item, record
 
 from dynamo.config import PRESETS, TableConfig
-from dynamo.messages.kv import (
-    Broadcast,
-    Disconnect,
-    Message,
-    ReplicaPage,
-    ReplicaPut,
-    Send,
-    Source,
-    parse,
-)
+from dynamo.messages.events import Broadcast, Disconnect, Send, Source
+from dynamo.messages.kv import ReplicaPage, ReplicaPut
+from dynamo.messages.registry import Message, parse
 from dynamo.metrics import Metrics
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.records.record import RetryWindow

@@ -14,7 +14,8 @@ from typing import Any
 
 import msgpack
 
-from dynamo.messages.kv import GET, PUT, Get, Message, Put, parse
+from dynamo.messages.kv import GET, PUT, Get, Put
+from dynamo.messages.registry import Message, parse
 from dynamo.model.types import TableId
 from dynamo.records.record import operation_id
 from dynamo.wire import FrameDecoder, FrameEncoder, Hello, HelloDecoder, Refusal, encode_hello

@@ -4,7 +4,8 @@ from collections.abc import Hashable
 
 from dynamo.config import TableConfig
 from dynamo.errors import CorruptData
-from dynamo.messages.kv import HINT_PUT, REPLICA_GET, HintPut, ReplicaGet, Send
+from dynamo.messages.events import Send
+from dynamo.messages.kv import HINT_PUT, REPLICA_GET, HintPut, ReplicaGet
 from dynamo.metrics import Metrics
 from dynamo.model.causal_history import NO_GAPS, History
 from dynamo.model.keys import item_key

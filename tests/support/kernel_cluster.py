@@ -16,29 +16,31 @@ from dynamo.config import PRESETS, ClusterConfig, builtin
 from dynamo.coordination.identity import Identity
 from dynamo.errors import Code
 from dynamo.kernel.kernel import Kernel
+from dynamo.messages.events import (
+    Broadcast,
+    Event,
+    PeerDown,
+    PeerUp,
+    Persisted,
+    Received,
+    Send,
+    Source,
+    Tick,
+)
 from dynamo.messages.kv import (
     GET,
     OUTCOME_REQUEST,
     PUT,
     REPLICA_STORED,
-    Broadcast,
-    Event,
     Get,
     GetResponse,
-    Message,
     OutcomeRequest,
     OutcomeResponse,
-    PeerDown,
-    PeerUp,
-    Persisted,
     Put,
     PutResponse,
-    Received,
     ReplicaStored,
-    Send,
-    Source,
-    Tick,
 )
+from dynamo.messages.registry import Message
 from dynamo.messages.ttl import TOUCH, Touch
 from dynamo.metrics import Metrics
 from dynamo.model.keys import item_key

@@ -9,22 +9,19 @@ from typing import Any
 from dynamo.config import ClusterConfig, builtin
 from dynamo.coordination.identity import Identity
 from dynamo.kernel.kernel import Kernel
-from dynamo.messages.kv import (
-    GET,
-    PUT,
+from dynamo.messages.events import (
     Broadcast,
     Effect,
     Event,
-    Get,
-    Message,
     PeerUp,
     Persisted,
-    Put,
     Received,
     Send,
     Source,
     Tick,
 )
+from dynamo.messages.kv import GET, PUT, Get, Put
+from dynamo.messages.registry import Message
 from dynamo.metrics import Metrics
 from dynamo.model.keys import item_key
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId

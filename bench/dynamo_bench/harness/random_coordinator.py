@@ -12,7 +12,8 @@ from itertools import count
 from types import TracebackType
 from typing import Any, NamedTuple
 
-from dynamo.messages.kv import GET, PUT, Failed, Get, Put, failure_of, parse
+from dynamo.messages.kv import GET, PUT, Failed, Get, Put, failure_of
+from dynamo.messages.registry import parse
 from dynamo.messages.strong import STRONG_PUT, StrongPut
 from dynamo.model.types import OperationId, Stamp, TableId
 from dynamo.records.record import operation_id

@@ -17,7 +17,7 @@ from dynamo.config import builtin
 from dynamo.coordination.identity import Identity
 from dynamo.kernel.kernel import Kernel
 from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST
-from dynamo.messages.kv import Broadcast, Effect, Event, PeerUp, Received, Send, Tick
+from dynamo.messages.events import Broadcast, Effect, Event, PeerUp, Received, Send, Tick
 from dynamo.metrics import Metrics
 from dynamo.model.causal_history import History
 from dynamo.model.keys import item_key

@@ -15,20 +15,8 @@ from dynamo.config import builtin
 from dynamo.coordination.identity import Identity
 from dynamo.kernel.kernel import Kernel
 from dynamo.messages.batch import BATCH_PUT, BatchPut
-from dynamo.messages.kv import (
-    GET,
-    PUT,
-    Broadcast,
-    Effect,
-    Event,
-    Get,
-    PeerUp,
-    Persisted,
-    Put,
-    PutResponse,
-    Received,
-    Send,
-)
+from dynamo.messages.events import Broadcast, Effect, Event, PeerUp, Persisted, Received, Send
+from dynamo.messages.kv import GET, PUT, Get, Put, PutResponse
 from dynamo.metrics import Metrics
 from dynamo.model.types import Instant, NodeId, TableId
 from dynamo.records.record import OPERATIONS_MIN, operation_id

@@ -14,7 +14,8 @@ from typing import Any, Final
 from dynamo.coordination.overload import Backoff, is_transient_overload
 from dynamo.coordination.writes.write_window import LARGE_WRITE_BYTES
 from dynamo.errors import Code, Failure
-from dynamo.messages.kv import FAILED, Failed, failure_of, parse
+from dynamo.messages.kv import FAILED, Failed, failure_of
+from dynamo.messages.registry import parse
 from dynamo.messages.strong import STRONG_RESPONSE
 from dynamo.model.hlc import STAMP_AHEAD
 from dynamo.model.types import NodeId, PartitionId

@@ -21,8 +21,8 @@ from dynamo.messages.kv import (
     REPLICA_GET,
     REPLICA_RECORD,
     ReplicaRefused,
-    parse,
 )
+from dynamo.messages.registry import parse
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.wire import Message
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, SUSPECT_AFTER_MS, Peer

@@ -4,7 +4,8 @@ import asyncio
 from typing import Any
 
 from dynamo.errors import Code, Failure, ProtocolViolation
-from dynamo.messages.kv import Failed, ReplicaRefused, failure_of, parse
+from dynamo.messages.kv import Failed, ReplicaRefused, failure_of
+from dynamo.messages.registry import parse
 from dynamo.wire import Message
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.peer import Peer

@@ -29,17 +29,15 @@ from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.non_owner import HintKeeper
 from dynamo.errors import Code, CorruptData, Failure
+from dynamo.messages.events import Broadcast, Send, Source
 from dynamo.messages.kv import (
     GET_RESPONSE,
     REPLICA_GET,
     REPLICA_PUT,
-    Broadcast,
     Get,
     GetResponse,
     ReplicaGet,
     ReplicaPut,
-    Send,
-    Source,
     failed,
 )
 from dynamo.model.keys import partition_of_key

@@ -27,7 +27,8 @@ from dynamo.coordination.reads.pages import Answer, merged_page, shown, strong_i
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import Code, CorruptData, Failure
-from dynamo.messages.kv import REPAIR_REQUEST, Disconnect, RepairRequest, Send, Source, failed
+from dynamo.messages.events import Disconnect, Send, Source
+from dynamo.messages.kv import REPAIR_REQUEST, RepairRequest, failed
 from dynamo.messages.query import (
     NO_VOTE,
     QUERY,

@@ -18,7 +18,8 @@ from dynamo.coordination.decisions import REPAIRS, Decision, RequestIds
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import CorruptData
-from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, Broadcast, ReplicaGet, ReplicaPut
+from dynamo.messages.events import Broadcast
+from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.ports import CORRUPT

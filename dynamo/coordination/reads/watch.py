@@ -21,7 +21,8 @@ from dynamo.coordination.admission import RETRY_AFTER_MS
 from dynamo.coordination.decisions import STREAMS, TIMER_GRAIN_MS, Decision, RequestIds
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import Code, Failure, InvalidRequest
-from dynamo.messages.kv import Send, Source, failed
+from dynamo.messages.events import Send, Source
+from dynamo.messages.kv import failed
 from dynamo.messages.stream import (
     CHANGES_REQUEST,
     WATCH_RESPONSE,

@@ -29,8 +29,10 @@ from dynamo.coordination.writes.put import GAPS_MAX
 from dynamo.coordination.writes.record_builder import BuiltRecord, Usual, composed, refusal
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BYTES_AT_ONCE_TARGET, REPLICA_PUTS, ReplicaPuts
+from dynamo.messages.events import Broadcast, Source
 from dynamo.messages.factories import put_done
-from dynamo.messages.kv import Broadcast, Message, Put, Source, failed
+from dynamo.messages.kv import Put, failed
+from dynamo.messages.registry import Message
 from dynamo.model.keys import partition_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import BARRIER

@@ -23,19 +23,9 @@ from dynamo.coordination.writes.put import UNREACHABLE, PutCoordinator
 from dynamo.coordination.writes.record_builder import refusal
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, CorruptData, Failure
-from dynamo.messages.kv import (
-    REPLICA_GET,
-    REPLICA_PUT,
-    Broadcast,
-    Effect,
-    Message,
-    Put,
-    ReplicaGet,
-    ReplicaPut,
-    Send,
-    Source,
-    failed,
-)
+from dynamo.messages.events import Broadcast, Effect, Send, Source
+from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, Put, ReplicaGet, ReplicaPut, failed
+from dynamo.messages.registry import Message
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.records.codec import encode_record
 from dynamo.records.idempotency import flag_increment

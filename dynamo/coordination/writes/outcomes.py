@@ -22,17 +22,15 @@ from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.record_builder import wrong_operation
 from dynamo.errors import Code, CorruptData, Failure
+from dynamo.messages.events import Broadcast, Send, Source
 from dynamo.messages.kv import (
     OUTCOME_RESPONSE,
     REPLICA_GET,
     REPLICA_PUT,
-    Broadcast,
     OutcomeRequest,
     OutcomeResponse,
     ReplicaGet,
     ReplicaPut,
-    Send,
-    Source,
     failed,
 )
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId

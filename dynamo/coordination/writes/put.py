@@ -30,15 +30,9 @@ from dynamo.coordination.writes.fallbacks import Fallbacks
 from dynamo.coordination.writes.non_owner import HintKeeper, alone, is_old
 from dynamo.coordination.writes.record_builder import BEHIND, BuiltRecord, composed, refusal
 from dynamo.errors import Code, CorruptData, Failure
+from dynamo.messages.events import Send, Source
 from dynamo.messages.factories import broadcast, put_done, replica_put, send
-from dynamo.messages.kv import (
-    HINT_PUT,
-    HintPut,
-    Put,
-    Send,
-    Source,
-    failed,
-)
+from dynamo.messages.kv import HINT_PUT, HintPut, Put, failed
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.ports import OTHER_BASE, UNSURE

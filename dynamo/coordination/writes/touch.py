@@ -29,16 +29,8 @@ from dynamo.coordination.decisions import (
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import Code, CorruptData, Failure
-from dynamo.messages.kv import (
-    REPLICA_GET,
-    REPLICA_PUT,
-    Broadcast,
-    ReplicaGet,
-    ReplicaPut,
-    Send,
-    Source,
-    failed,
-)
+from dynamo.messages.events import Broadcast, Send, Source
+from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut, failed
 from dynamo.messages.ttl import TOUCH_RESPONSE, Touch, TouchResponse, wrong_touch
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import CORRUPT

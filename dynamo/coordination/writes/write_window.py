@@ -13,17 +13,8 @@ from typing import Any, Final, NamedTuple
 from dynamo.coordination.admission import RETRY_AFTER_MS
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE, BatchPut
-from dynamo.messages.kv import (
-    FAILED,
-    PUT,
-    PUT_RESPONSE,
-    Effect,
-    Put,
-    Received,
-    Send,
-    Source,
-    failed,
-)
+from dynamo.messages.events import Effect, Received, Send, Source
+from dynamo.messages.kv import FAILED, PUT, PUT_RESPONSE, Put, failed
 from dynamo.messages.strong import STRONG_PUT, STRONG_RESPONSE, StrongPut
 
 LARGE_WRITE_BYTES: Final = 4096

@@ -42,7 +42,7 @@ from dynamo.membership.reconfiguration.quorum_transition import QuorumTransition
 from dynamo.membership.reconfiguration.table_commands import TABLE_ORDERS, with_tables
 from dynamo.membership.topology import Topology, with_schema
 from dynamo.membership.upgrade import UpgradeManager
-from dynamo.messages.kv import Broadcast, Disconnect, Send, Source
+from dynamo.messages.events import Broadcast, Disconnect, Send, Source
 from dynamo.messages.membership import (
     ADMIN_RESPONSE,
     EPOCH_MESSAGE,

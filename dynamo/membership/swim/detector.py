@@ -33,6 +33,7 @@ from dynamo.membership.swim.member_state import (
     is_claim,
 )
 from dynamo.membership.swim.peer_health import Signs, View, Watch
+from dynamo.messages.events import Send
 from dynamo.messages.gossip import (
     PROBE,
     PROBE_FOR,
@@ -43,7 +44,6 @@ from dynamo.messages.gossip import (
     ProbeFor,
     ProbeResponse,
 )
-from dynamo.messages.kv import Send
 from dynamo.metrics import Metrics
 from dynamo.model.types import NodeId
 from dynamo.util.rng import SeededRng

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from dynamo.membership.swim.member_state import MemberState, MemberStates
+from dynamo.messages.events import Send
 from dynamo.messages.gossip import GOSSIP_PULL, GOSSIP_PUSH, GossipPull, GossipPush, Rumour
-from dynamo.messages.kv import Send
 from dynamo.model.types import NodeId
 from dynamo.util.rng import SeededRng
 

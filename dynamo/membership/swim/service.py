@@ -17,6 +17,7 @@ from dynamo.membership.swim.detector import Detector
 from dynamo.membership.swim.gossip import Gossip
 from dynamo.membership.swim.member_state import ALIVE, MemberState, MemberStates, first_incarnation
 from dynamo.membership.swim.peer_health import Signs, View
+from dynamo.messages.events import Send
 from dynamo.messages.gossip import (
     GossipPull,
     GossipPush,
@@ -25,7 +26,6 @@ from dynamo.messages.gossip import (
     ProbeFor,
     ProbeResponse,
 )
-from dynamo.messages.kv import Send
 from dynamo.metrics import Metrics
 from dynamo.model.types import Instant, NodeId
 from dynamo.util.clock_skew import ClockSkew

@@ -28,16 +28,8 @@ from dynamo.messages.anti_entropy import (
     NodesDiffer,
     ReadItems,
 )
-from dynamo.messages.kv import (
-    STATUS_RESPONSE,
-    Broadcast,
-    Disconnect,
-    Effect,
-    ReplicaPage,
-    Send,
-    Source,
-    StatusResponse,
-)
+from dynamo.messages.events import Broadcast, Disconnect, Effect, Send, Source
+from dynamo.messages.kv import STATUS_RESPONSE, ReplicaPage, StatusResponse
 from dynamo.metrics import Metrics
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.repair.anti_entropy.merkle_diff import NOBODY, Answer, MerkleDiff, Pause, Story

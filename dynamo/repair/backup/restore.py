@@ -21,7 +21,8 @@ from typing import Any
 
 from dynamo.component import Component, Handler, OnDurable
 from dynamo.errors import Code, CorruptData, Failure
-from dynamo.messages.kv import Disconnect, Effect, Send, Source, failed
+from dynamo.messages.events import Disconnect, Effect, Send, Source
+from dynamo.messages.kv import failed
 from dynamo.messages.snapshot import (
     RESTORED,
     BeginRestore,

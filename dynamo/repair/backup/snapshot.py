@@ -19,7 +19,8 @@ from typing import Any
 from dynamo.component import Component, Handler
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.merkle.tree import ROOT
-from dynamo.messages.kv import Effect, Send, Source, failed
+from dynamo.messages.events import Effect, Send, Source
+from dynamo.messages.kv import failed
 from dynamo.messages.snapshot import (
     DIGESTS_RESPONSE,
     SNAPSHOT_BEGUN,

@@ -22,7 +22,8 @@ from typing import Any
 
 from dynamo.component import Component
 from dynamo.config import TableConfig
-from dynamo.messages.kv import REPLICA_GET, Broadcast, ReplicaGet
+from dynamo.messages.events import Broadcast
+from dynamo.messages.kv import REPLICA_GET, ReplicaGet
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.ports import NO_HINT

@@ -27,7 +27,7 @@ from dynamo.messages.anti_entropy import (
     GcSafetyRequest,
     GcSafetyResponse,
 )
-from dynamo.messages.kv import Send
+from dynamo.messages.events import Send
 from dynamo.model.keys import table_bounds
 from dynamo.model.types import Actor, NodeId, PartitionId, TableId
 from dynamo.repair.anti_entropy.trees import TreeName, Trees

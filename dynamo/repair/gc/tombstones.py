@@ -31,7 +31,7 @@ from dynamo.messages.anti_entropy import (
     StableVectorRequest,
     StableVectorResponse,
 )
-from dynamo.messages.kv import Effect, Send
+from dynamo.messages.events import Effect, Send
 from dynamo.metrics import Metrics
 from dynamo.model.hlc import stamp_ms
 from dynamo.model.keys import partition_bounds

@@ -15,7 +15,8 @@ from typing import Protocol
 
 from dynamo.config import TableConfig
 from dynamo.errors import CorruptData
-from dynamo.messages.kv import REPLICA_PUT, Broadcast, Effect, ReplicaPut
+from dynamo.messages.events import Broadcast, Effect
+from dynamo.messages.kv import REPLICA_PUT, ReplicaPut
 from dynamo.metrics import Metrics
 from dynamo.model.causal_history import Dot
 from dynamo.model.hlc import LOGICAL_BITS

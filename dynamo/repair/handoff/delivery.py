@@ -17,7 +17,8 @@ from collections.abc import Set as AbstractSet
 from typing import Any
 
 from dynamo.component import Component, Handler
-from dynamo.messages.kv import REPLICA_PUT, Effect, HintPut, ReplicaPut, Send, Source
+from dynamo.messages.events import Effect, Send, Source
+from dynamo.messages.kv import REPLICA_PUT, HintPut, ReplicaPut
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.repair.handoff.hints import Hint, Hints
 

@@ -27,7 +27,8 @@ owns is not looked at: a place is one table's part of a partition, and its rows 
 from collections.abc import Callable, Iterable
 
 from dynamo.component import Component
-from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, Effect, ReplicaGet, ReplicaPut, Send
+from dynamo.messages.events import Effect, Send
+from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut
 from dynamo.metrics import Metrics
 from dynamo.model.keys import partition_of_key, table_bounds
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId

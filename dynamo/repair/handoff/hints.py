@@ -19,23 +19,19 @@ from typing import NamedTuple
 
 from dynamo.config import TableConfig
 from dynamo.errors import CorruptData
+from dynamo.messages.events import Ack, Disconnect, Effect, Send, Source
 from dynamo.messages.kv import (
     DIGEST_ONLY,
     REPLICA_DIGEST,
     REPLICA_RECORD,
     REPLICA_REFUSED,
     REPLICA_SAME,
-    Ack,
-    Disconnect,
-    Effect,
     HintPut,
     ReplicaDigest,
     ReplicaGet,
     ReplicaRecord,
     ReplicaRefused,
     ReplicaSame,
-    Send,
-    Source,
 )
 from dynamo.metrics import Metrics
 from dynamo.model.keys import partition_bounds, partition_of_key, table_of_key

@@ -20,15 +20,8 @@ from typing import Any, NamedTuple
 
 from dynamo.component import Component
 from dynamo.config import TableConfig
-from dynamo.messages.kv import (
-    REPLICA_PARTIAL_PAGE,
-    REPLICA_SCAN,
-    Effect,
-    ReplicaPage,
-    ReplicaScan,
-    Send,
-    Source,
-)
+from dynamo.messages.events import Effect, Send, Source
+from dynamo.messages.kv import REPLICA_PARTIAL_PAGE, REPLICA_SCAN, ReplicaPage, ReplicaScan
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ring.ring import Ring
 

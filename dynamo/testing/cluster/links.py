@@ -16,7 +16,7 @@ from typing import Any, Protocol
 
 from dynamo.config import ClusterConfig
 from dynamo.kernel.node_core import NodeCore
-from dynamo.messages.kv import ClientGone, Event, PeerDown, PeerUp, Source
+from dynamo.messages.events import ClientGone, Event, PeerDown, PeerUp, Source
 from dynamo.model.types import NodeId
 from dynamo.repair.recovery.boot import ROLLED_BACK, Boot
 from dynamo.repair.recovery.rollback_detection import Lives, decode_lives, encode_lives, met

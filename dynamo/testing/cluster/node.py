@@ -27,23 +27,25 @@ from dynamo.kernel.node_core import (
 from dynamo.membership.reconfiguration.epochs import STATE
 from dynamo.membership.topology import Topology
 from dynamo.messages.batch import BATCH_PUT, BatchResponse
+from dynamo.messages.events import (
+    Broadcast,
+    Disconnect,
+    Effect,
+    Event,
+    Persisted,
+    Received,
+    Send,
+    Source,
+    Tick,
+)
 from dynamo.messages.kv import (
     FAILED,
     OUTCOME_REQUEST,
     OUTCOME_RESPONSE,
     PUT,
     PUT_RESPONSE,
-    Broadcast,
-    Disconnect,
-    Effect,
-    Event,
     OutcomeRequest,
-    Persisted,
     Put,
-    Received,
-    Send,
-    Source,
-    Tick,
 )
 from dynamo.metrics import Metrics
 from dynamo.model.keys import is_register_key

@@ -17,7 +17,7 @@ from typing import Any
 from dynamo.limits import PRESETS, Timing
 from dynamo.membership.swim.peer_health import Signs
 from dynamo.membership.swim.service import SwimService
-from dynamo.messages.kv import Send
+from dynamo.messages.events import Send
 from dynamo.metrics import Metrics
 from dynamo.model.types import Instant, NodeId
 

@@ -8,7 +8,7 @@ from random import Random
 from typing import Any, ClassVar
 
 from dynamo.membership.topology import Topology
-from dynamo.messages.kv import Received
+from dynamo.messages.events import Received
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
 from dynamo.model.types import NodeId
 from dynamo.testing.cluster.cluster import Cluster

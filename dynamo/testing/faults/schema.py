@@ -12,7 +12,8 @@ from collections.abc import Sequence
 from random import Random
 
 from dynamo.config import TableConfig
-from dynamo.messages.kv import PUT, Put, Received
+from dynamo.messages.events import Received
+from dynamo.messages.kv import PUT, Put
 from dynamo.model.keys import table_of_key
 from dynamo.model.types import ItemKey
 from dynamo.records.record import operation_id

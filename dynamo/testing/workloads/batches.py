@@ -26,14 +26,13 @@ from dynamo.messages.kv import (
     REPLICA_RECORD,
     REPLICA_REFUSED,
     Get,
-    Message,
     Put,
     ReplicaDigest,
     ReplicaGet,
     ReplicaRecord,
     ReplicaRefused,
-    parse,
 )
+from dynamo.messages.registry import Message, parse
 from dynamo.model.types import NodeId
 
 LOST: Final = "lost"

@@ -11,8 +11,8 @@ gone on.
 from collections.abc import Callable
 from typing import Any
 
-from dynamo.messages.kv import Message, parse
 from dynamo.messages.membership import CLIENT_EPOCH, ClientEpoch
+from dynamo.messages.registry import Message, parse
 from dynamo.model.types import NodeId
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.network import DIALER, Connection, Messages

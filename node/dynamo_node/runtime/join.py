@@ -11,8 +11,8 @@ from dataclasses import replace
 from dynamo.config import ClusterConfig, ConfigError, NodeConfig
 from dynamo.errors import InvalidRequest, ProtocolViolation, WrongCluster
 from dynamo.membership.topology import Topology
-from dynamo.messages.kv import parse
 from dynamo.messages.membership import TOPOLOGY_REQUEST, TopologyResponse
+from dynamo.messages.registry import parse
 from dynamo.model.types import NodeId
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message, reason_of
 from dynamo_node.runtime.directory import CannotStart

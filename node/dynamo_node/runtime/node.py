@@ -23,24 +23,21 @@ from dynamo.errors import CorruptData, DynamoError, StorageFailed
 from dynamo.kernel.kernel import Kernel
 from dynamo.kernel.node_core import NodeCore, RejoinRequired
 from dynamo.messages.batch import BatchResponse, ReplicaRecords
-from dynamo.messages.kv import (
+from dynamo.messages.events import (
     Broadcast,
     ClientGone,
     Disconnect,
     Effect,
     Event,
-    GetResponse,
     PeerDown,
     PeerUp,
     Persisted,
     Received,
-    ReplicaMerged,
-    ReplicaPage,
-    ReplicaRecord,
     Send,
     Source,
     Tick,
 )
+from dynamo.messages.kv import GetResponse, ReplicaMerged, ReplicaPage, ReplicaRecord
 from dynamo.messages.membership import ADMIN_REQUEST
 from dynamo.messages.query import QueryResponse, ReplicaRange
 from dynamo.messages.snapshot import SnapshotPage

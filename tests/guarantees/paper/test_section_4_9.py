@@ -10,7 +10,8 @@ from collections import Counter
 
 from brain_cluster import KEYS, N1, N2, N4, BrainCluster, written_cluster
 
-from dynamo.messages.kv import REPLICA_SCAN, Event, Received
+from dynamo.messages.events import Event, Received
+from dynamo.messages.kv import REPLICA_SCAN
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.ring import Ring
 

@@ -11,15 +11,14 @@ from records import record
 
 from dynamo.coordination.decisions import STRAYS
 from dynamo.coordination.writes.outcomes import APPLIED, NOT_APPLIED, UNKNOWN
+from dynamo.messages.events import Event, Received
 from dynamo.messages.kv import (
     HINT_PUT,
     OUTCOME_REQUEST,
     REPLICA_GET,
     REPLICA_PUT,
-    Event,
     HintPut,
     OutcomeRequest,
-    Received,
     ReplicaPut,
 )
 from dynamo.model.types import NodeId, OperationId, PartitionId, TableId

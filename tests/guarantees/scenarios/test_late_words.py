@@ -7,13 +7,8 @@ from itertools import count
 
 from kernel_cluster import CART, CLIENT, KernelCluster, done
 
-from dynamo.messages.kv import (
-    OUTCOME_REQUEST,
-    OutcomeRequest,
-    OutcomeResponse,
-    Persisted,
-    PutResponse,
-)
+from dynamo.messages.events import Persisted
+from dynamo.messages.kv import OUTCOME_REQUEST, OutcomeRequest, OutcomeResponse, PutResponse
 from dynamo.model.types import NodeId, OperationId
 
 KEY = b"cart of alice"

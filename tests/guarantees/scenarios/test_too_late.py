@@ -12,17 +12,16 @@ from typing import Any
 from brain_cluster import CLIENT, BrainCluster
 
 from dynamo.errors import Code
+from dynamo.messages.events import Disconnect, Received
 from dynamo.messages.kv import (
     GET,
     OUTCOME_REQUEST,
     PUT,
-    Disconnect,
     Failed,
     Get,
     OutcomeRequest,
     Put,
     PutResponse,
-    Received,
 )
 from dynamo.model.types import Instant, NodeId, TableId
 

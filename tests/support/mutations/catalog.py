@@ -21,15 +21,8 @@ from dynamo.coordination.writes.outcomes import NOT_APPLIED, OutcomeCoordinator
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.kernel.kernel import Kernel
 from dynamo.kernel.requests import RequestRouter
-from dynamo.messages.kv import (
-    REPLICA_RECORD,
-    Ack,
-    ReplicaPut,
-    ReplicaRecord,
-    ReplicaRefused,
-    Send,
-    Source,
-)
+from dynamo.messages.events import Ack, Send, Source
+from dynamo.messages.kv import REPLICA_RECORD, ReplicaPut, ReplicaRecord, ReplicaRefused
 from dynamo.model.types import NodeId
 from dynamo.records import record as records
 from dynamo.records.record import CausalContext, Record, RetryWindow, Value

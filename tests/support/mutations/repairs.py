@@ -12,7 +12,7 @@ from dynamo.coordination.writes import record_builder as composing
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.errors import CorruptData
 from dynamo.kernel.kernel import Kernel
-from dynamo.messages.kv import Source
+from dynamo.messages.events import Source
 from dynamo.records import record as records
 from dynamo.records.record import CausalContext, Record, Value
 from dynamo.repair.anti_entropy.service import AntiEntropy

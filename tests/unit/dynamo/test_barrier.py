@@ -7,17 +7,14 @@ from dynamo.errors import Code
 from dynamo.membership.reconfiguration.codec import as_fields
 from dynamo.membership.reconfiguration.paxos import Decided, Holds
 from dynamo.membership.topology import cancelled, joint
+from dynamo.messages.events import PeerDown, PeerUp, Received, Send
 from dynamo.messages.kv import (
     FAILED,
     REPLICA_GET,
     REPLICA_PUT,
     REPLICA_REFUSED,
-    PeerDown,
-    PeerUp,
-    Received,
     ReplicaGet,
     ReplicaPut,
-    Send,
 )
 from dynamo.messages.membership import CLIENT_EPOCH, EPOCH_MESSAGE, ClientEpoch, EpochMessage
 from dynamo.model.types import Instant

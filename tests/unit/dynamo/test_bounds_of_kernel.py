@@ -13,6 +13,7 @@ from dynamo.config import builtin
 from dynamo.coordination.reads import read_repair as repairs
 from dynamo.coordination.writes import put as puts
 from dynamo.errors import Code
+from dynamo.messages.events import PeerUp
 from dynamo.messages.kv import (
     REPAIR_REQUEST,
     REPLICA_GET,
@@ -24,7 +25,6 @@ from dynamo.messages.kv import (
     Failed,
     Get,
     GetResponse,
-    PeerUp,
     PutResponse,
     RepairRequest,
     ReplicaGet,

@@ -19,12 +19,8 @@ from brain_cluster import (
 from dynamo.membership.reconfiguration.codec import as_fields
 from dynamo.membership.reconfiguration.paxos import Decided, Voter
 from dynamo.membership.topology import FORCED_STEP, founding, sworn_in
-from dynamo.messages.kv import (
-    FAILED,
-    REPLICA_PUT,
-    Received,
-    ReplicaPut,
-)
+from dynamo.messages.events import Received
+from dynamo.messages.kv import FAILED, REPLICA_PUT, ReplicaPut
 from dynamo.messages.membership import EPOCH_MESSAGE, ClientEpoch, EpochMessage
 from dynamo.model.types import Actor, ItemKey
 from dynamo.ring.placement import plan

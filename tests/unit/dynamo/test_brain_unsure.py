@@ -26,6 +26,7 @@ from dynamo.messages.batch import (
     ReplicaGets,
     ReplicaPutsStored,
 )
+from dynamo.messages.events import Send
 from dynamo.messages.kv import (
     GET,
     REPLICA_GET,
@@ -35,7 +36,6 @@ from dynamo.messages.kv import (
     Get,
     ReplicaRefused,
     ReplicaStored,
-    Send,
 )
 from dynamo.messages.query import QUERY, REPLICA_QUERY, Query, ReplicaQuery
 from dynamo.messages.ttl import TOUCH, Touch

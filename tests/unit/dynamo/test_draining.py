@@ -4,8 +4,8 @@ import pytest
 from kernel_cluster import KernelCluster
 
 from dynamo.membership.swim.member_state import LEFT
+from dynamo.messages.events import Send, Tick
 from dynamo.messages.gossip import GossipPush
-from dynamo.messages.kv import Send, Tick
 from dynamo.model.types import Instant, NodeId
 
 

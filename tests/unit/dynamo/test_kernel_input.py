@@ -7,6 +7,7 @@ from kernel_world import CART, SESSION, WALL_MS, KernelWorld, sent
 
 from dynamo.errors import Code, CorruptData
 from dynamo.messages import kv as messages
+from dynamo.messages.events import Disconnect, PeerUp
 from dynamo.messages.kv import (
     OUTCOME_REQUEST,
     REPAIR_REQUEST,
@@ -17,11 +18,9 @@ from dynamo.messages.kv import (
     REPLICA_SAME,
     REPLICA_SCAN,
     REPLICA_STORED,
-    Disconnect,
     Failed,
     GetResponse,
     OutcomeRequest,
-    PeerUp,
     Put,
     PutResponse,
     RepairRequest,

@@ -19,6 +19,7 @@ from dynamo.messages import stream as w
 from dynamo.messages import strong as p
 from dynamo.messages import ttl as e
 from dynamo.messages import versions as v
+from dynamo.messages.registry import SPECS, parse
 
 KEY = b"\x00\x01\x00\x00\x00\x01k\x00\x01"
 FLOORS = ((1, 3, (1 << 64) - 1),)
@@ -133,8 +134,8 @@ WRONG: list[Any] = [None, 1, -1, 1.5, True, "text", b"bytes", (), (1,), ("x",), 
 
 @pytest.mark.parametrize("sample", SAMPLES, ids=IDS)
 def test_a_message_is_parsed_as_itself(sample: Any) -> None:
-    assert m.parse(tuple(sample)) == sample
-    assert type(m.parse(tuple(sample))) is type(sample)
+    assert parse(tuple(sample)) == sample
+    assert type(parse(tuple(sample))) is type(sample)
 
 
 @pytest.mark.parametrize("sample", SAMPLES, ids=IDS)
@@ -168,7 +169,7 @@ def optional_shapes(raw: tuple[Any, ...]) -> set[tuple[type, ...]]:
 
 
 def test_every_kind_has_a_sample_and_a_parser() -> None:
-    assert {sample[0] for sample in SAMPLES} == set(m._KINDS)
+    assert {sample[0] for sample in SAMPLES} == set(SPECS)
 
 
 @pytest.mark.parametrize(
@@ -293,13 +294,13 @@ anything = st.recursive(
 
 
 @pytest.mark.slow
-@given(st.sampled_from(sorted(m._KINDS)), st.lists(anything, max_size=12))
+@given(st.sampled_from(sorted(SPECS)), st.lists(anything, max_size=12))
 def test_whatever_follows_a_kind_is_parsed_or_refused(kind: int, fields: list[Any]) -> None:
     raw = (kind, *fields)
     with suppress(ProtocolViolation):
-        assert tuple(m.parse(raw)) == raw
+        assert tuple(parse(raw)) == raw
 
 
 def refuses(raw: tuple[Any, ...]) -> None:
     with pytest.raises(ProtocolViolation):
-        m.parse(raw)
+        parse(raw)

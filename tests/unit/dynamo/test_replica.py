@@ -4,14 +4,13 @@ import pytest
 from kernel_cluster import CART, KernelCluster, done
 
 from dynamo.coordination.decisions import STRAYS, TAG_BITS
+from dynamo.messages.events import Disconnect, Received
 from dynamo.messages.kv import (
     REPLICA_GET,
     REPLICA_PUT,
     REPLICA_REFUSED,
     REPLICA_SCAN,
     REPLICA_STORED,
-    Disconnect,
-    Received,
     ReplicaGet,
     ReplicaMerged,
     ReplicaPage,

@@ -17,7 +17,8 @@ from brain_cluster import (
 
 from dynamo.config import TableConfig, builtin
 from dynamo.errors import Code
-from dynamo.messages.kv import FAILED, GET_RESPONSE, PUT_RESPONSE, Put, Received
+from dynamo.messages.events import Received
+from dynamo.messages.kv import FAILED, GET_RESPONSE, PUT_RESPONSE, Put
 from dynamo.messages.membership import CLIENT_EPOCH, NEW_EPOCH
 from dynamo.model.keys import item_key, register_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId

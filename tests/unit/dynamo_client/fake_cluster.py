@@ -20,7 +20,7 @@ from dynamo.config import ClusterConfig, builtin
 from dynamo.coordination.identity import Identity
 from dynamo.errors import Failure
 from dynamo.kernel.kernel import Kernel
-from dynamo.messages.kv import (
+from dynamo.messages.events import (
     Broadcast,
     ClientGone,
     PeerDown,
@@ -29,8 +29,8 @@ from dynamo.messages.kv import (
     Received,
     Send,
     Tick,
-    failed,
 )
+from dynamo.messages.kv import failed
 from dynamo.metrics import Metrics
 from dynamo.model.types import Instant, NodeId, TableId
 from dynamo.ring import Member, Ring, partition_of, plan, token_of

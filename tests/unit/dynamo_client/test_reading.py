@@ -15,6 +15,7 @@ from fake_cluster import (
     silent,
 )
 
+from dynamo.messages.events import Received
 from dynamo.messages.kv import (
     DIGEST_ONLY,
     GET,
@@ -22,7 +23,6 @@ from dynamo.messages.kv import (
     REPLICA_DIGEST,
     REPLICA_GET,
     REPLICA_REFUSED,
-    Received,
 )
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.wire import Link

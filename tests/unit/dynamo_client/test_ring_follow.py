@@ -7,7 +7,8 @@ import pytest
 from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, owners_of, refuse, silent
 
 from dynamo.errors import Code, Failure
-from dynamo.messages.kv import CLUSTER_REQUEST, PUT, REPLICA_GET, REPLICA_REFUSED, Received
+from dynamo.messages.events import Received
+from dynamo.messages.kv import CLUSTER_REQUEST, PUT, REPLICA_GET, REPLICA_REFUSED
 from dynamo.messages.membership import CLIENT_EPOCH
 from dynamo.ports import BEHIND
 from dynamo.ring import Ring, plan

@@ -15,7 +15,7 @@ from fake_cluster import (
     silent,
 )
 
-from dynamo.messages.kv import Received
+from dynamo.messages.events import Received
 from dynamo.messages.strong import STRONG_PUT, STRONG_RESPONSE, StrongPut
 from dynamo.strong.register import Verdict
 from dynamo.wire import Link

@@ -9,17 +9,8 @@ import pytest
 
 from dynamo.config import ClusterConfig, builtin
 from dynamo.errors import Code, StorageFailed
-from dynamo.messages.kv import (
-    GET,
-    PUT,
-    REPAIR_REQUEST,
-    Failed,
-    Get,
-    Put,
-    PutResponse,
-    Received,
-    failure_of,
-)
+from dynamo.messages.events import Received
+from dynamo.messages.kv import GET, PUT, REPAIR_REQUEST, Failed, Get, Put, PutResponse, failure_of
 from dynamo.model.keys import item_key
 from dynamo.model.types import ItemKey, TableId
 from dynamo.records.record import operation_id

@@ -34,7 +34,8 @@ from dynamo.messages.batch import (
     WriteOfBatch,
     runs_of,
 )
-from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of, parse
+from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of
+from dynamo.messages.registry import parse
 from dynamo.model.types import NodeId
 from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import has_types

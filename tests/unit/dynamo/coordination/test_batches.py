@@ -24,7 +24,8 @@ from dynamo.messages.batch import (
     ReplicaRecords,
     runs_of,
 )
-from dynamo.messages.kv import Disconnect, Effect, Failed, GetResponse, PutResponse, Received, Send
+from dynamo.messages.events import Disconnect, Effect, Received, Send
+from dynamo.messages.kv import Failed, GetResponse, PutResponse
 from dynamo.records.codec import DIGEST_BYTES
 from dynamo.records.record import operation_id
 

@@ -14,11 +14,11 @@ from dynamo.messages.batch import (
     ReplicaPuts,
     ReplicaPutsStored,
 )
+from dynamo.messages.events import PeerDown
 from dynamo.messages.kv import (
     REPLICA_STORED,
     Failed,
     HintPut,
-    PeerDown,
     PutResponse,
     ReplicaPut,
     ReplicaStored,

@@ -8,7 +8,7 @@ from shelf import SHELF, Shelf, code_of, sort_key_of
 from dynamo.coordination.reads.pages import Page, shown
 from dynamo.coordination.reads.query import PAGE_BYTES_MAX
 from dynamo.errors import Code
-from dynamo.messages.kv import Send
+from dynamo.messages.events import Send
 from dynamo.messages.query import REPLICA_QUERY, ReplicaQuery, ReplicaRange
 from dynamo.model.keys import item_key
 from dynamo.model.ranges import query_of

@@ -17,7 +17,7 @@ from brain_cluster import (
     written_cluster,
 )
 
-from dynamo.messages.kv import Send
+from dynamo.messages.events import Send
 from dynamo.messages.query import QUERY, Query, QueryResponse
 from dynamo.model.keys import parse_item_key
 from dynamo.model.ranges import RangeScan, encode_cursor, scan_of

@@ -7,7 +7,8 @@ import pytest
 from dynamo.coordination.writes.write_window import QUEUED_BYTES_MAX, WriteWindow
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BATCH_PUT
-from dynamo.messages.kv import PUT, Received, Send, failed
+from dynamo.messages.events import Received, Send
+from dynamo.messages.kv import PUT, failed
 from dynamo.messages.strong import STRONG_PUT
 
 VALUE = bytes(1 << 20)

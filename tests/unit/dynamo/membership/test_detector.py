@@ -11,6 +11,7 @@ from dynamo.membership.swim.member_state import (
     MemberStates,
 )
 from dynamo.membership.swim.peer_health import Signs
+from dynamo.messages.events import Send
 from dynamo.messages.gossip import (
     PROBE_FOR,
     PROBE_RESPONSE,
@@ -20,7 +21,6 @@ from dynamo.messages.gossip import (
     ProbeFor,
     ProbeResponse,
 )
-from dynamo.messages.kv import Send
 from dynamo.metrics import Metrics
 from dynamo.model.types import NodeId
 from dynamo.util.rng import SeededRng

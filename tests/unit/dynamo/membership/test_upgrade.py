@@ -5,7 +5,7 @@ from brain_cluster import N1, N2, N3, N4, BrainCluster
 
 from dynamo.errors import IncompatiblePeer
 from dynamo.membership.upgrade import ACTIVE_PROTOCOL
-from dynamo.messages.kv import Disconnect, PeerUp
+from dynamo.messages.events import Disconnect, PeerUp
 from dynamo.messages.membership import FINALIZE_UPGRADE
 from dynamo.model.types import Instant
 from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN

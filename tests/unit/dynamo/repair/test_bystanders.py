@@ -14,7 +14,7 @@ from dynamo.messages.anti_entropy import (
     GcSafetyRequest,
     GcSafetyResponse,
 )
-from dynamo.messages.kv import Send
+from dynamo.messages.events import Send
 from dynamo.metrics import Metrics
 from dynamo.model.types import Actor, NodeId, PartitionId
 from dynamo.records.record import RetryWindow

@@ -4,7 +4,8 @@ from hints_world import N1, N2, N3, N10, key_of, record_of
 
 from dynamo.config import TableConfig
 from dynamo.coordination.decisions import CLOSING, TAG_MASK, RequestIds
-from dynamo.messages.kv import Broadcast, ReplicaGet
+from dynamo.messages.events import Broadcast
+from dynamo.messages.kv import ReplicaGet
 from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.ports import NO_HINT
 from dynamo.records.codec import DIGEST_BYTES

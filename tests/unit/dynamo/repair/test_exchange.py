@@ -20,7 +20,8 @@ from dynamo.messages.anti_entropy import (
     NodesDiffer,
     ReadItems,
 )
-from dynamo.messages.kv import Broadcast, ReplicaPage, ReplicaPut, StatusResponse
+from dynamo.messages.events import Broadcast
+from dynamo.messages.kv import ReplicaPage, ReplicaPut, StatusResponse
 from dynamo.model.keys import partition_bounds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.repair.anti_entropy import merkle_diff as walk

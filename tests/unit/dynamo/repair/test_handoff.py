@@ -6,7 +6,8 @@ from itertools import count
 import pytest
 from hints_world import N1, N2, N3, N10, NOW, RING, HintsWorld, key_of, record_of
 
-from dynamo.messages.kv import HINT_PUT, HintPut, ReplicaPut, Send
+from dynamo.messages.events import Send
+from dynamo.messages.kv import HINT_PUT, HintPut, ReplicaPut
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.repair.handoff.delivery import (
     AGAIN_MS,

@@ -6,20 +6,18 @@ from dataclasses import replace
 import pytest
 from hints_world import N1, N2, N3, N10, RING, HintsWorld, key_of, record_of
 
+from dynamo.messages.events import Ack, Disconnect, Send
 from dynamo.messages.kv import (
     DIGEST_ONLY,
     REPLICA_GET,
     REPLICA_RECORD,
     REPLICA_REFUSED,
     REPLICA_SAME,
-    Ack,
-    Disconnect,
     ReplicaDigest,
     ReplicaGet,
     ReplicaRecord,
     ReplicaRefused,
     ReplicaSame,
-    Send,
 )
 from dynamo.model.keys import item_key, partition_bounds
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId

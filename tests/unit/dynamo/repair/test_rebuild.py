@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 
 from dynamo.config import TableConfig
-from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage, ReplicaScan, Send
+from dynamo.messages.events import Send
+from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage, ReplicaScan
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.repair.recovery.rebuild import (
     PAUSE_MS,

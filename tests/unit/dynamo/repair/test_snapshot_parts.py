@@ -9,16 +9,8 @@ from records import item, record
 
 from dynamo.coordination.decisions import HANDOFF, PUTS, STRAYS, TAG_BITS
 from dynamo.errors import Code
-from dynamo.messages.kv import (
-    REPLICA_PUT,
-    ClientGone,
-    Disconnect,
-    Failed,
-    PeerUp,
-    ReplicaPut,
-    ReplicaRefused,
-    ReplicaStored,
-)
+from dynamo.messages.events import ClientGone, Disconnect, PeerUp
+from dynamo.messages.kv import REPLICA_PUT, Failed, ReplicaPut, ReplicaRefused, ReplicaStored
 from dynamo.messages.snapshot import (
     BEGIN_RESTORE,
     BEGIN_SNAPSHOT,

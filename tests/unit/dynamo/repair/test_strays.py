@@ -8,7 +8,8 @@ from hints_world import N1, N2, N3, N10, RING, TABLE, damage, key_of, record_of
 
 from dynamo.config import TableConfig
 from dynamo.coordination.decisions import STRAYS, RequestIds
-from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut, Send
+from dynamo.messages.events import Send
+from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut
 from dynamo.metrics import Metrics
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import MEMORY_FULL

@@ -5,7 +5,8 @@ from typing import Any
 
 from dynamo.component import OnDurable
 from dynamo.config import TableConfig
-from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage, ReplicaScan, Send
+from dynamo.messages.events import Send
+from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage, ReplicaScan
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import DISK_FULL
 from dynamo.repair.handoff.transfers import COPIED, Transfers, decode_copied

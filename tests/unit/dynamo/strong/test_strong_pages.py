@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from test_votes import LEDGER, item
 
 from dynamo.coordination.reads.pages import Answer, tally_votes
-from dynamo.messages.kv import Received
+from dynamo.messages.events import Received
 from dynamo.messages.query import (
     NO_VOTE,
     QUERY_KEYS,

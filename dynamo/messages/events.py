@@ -1,0 +1,88 @@
+"""The core's inputs (events) and outputs (effects). None of these goes on the wire."""
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple, TypeAlias
+
+from dynamo.messages.registry import Message
+from dynamo.model.types import NodeId
+from dynamo.protocol import PROTOCOL_MAX
+
+Source: TypeAlias = NodeId | int
+"""A sender or recipient: a peer's name or a client connection's number."""
+
+
+class Ack(NamedTuple):
+    """Store token: the acknowledgement to send once the record is durable."""
+
+    source: Source
+    id: int
+    merged: bytes | None
+    whole: bool
+    asked_ms: float = 0.0
+
+
+class Received(NamedTuple):
+    """A frame arrived. Its messages are decoded but not yet parsed."""
+
+    source: Source
+    messages: Sequence[tuple[Any, ...]]
+    age_ms: float = 0.0
+    """Estimated time in transit."""
+
+
+class Persisted(NamedTuple):
+    """The writes with these store tokens are durable."""
+
+    tokens: list[Any]
+
+
+class PeerUp(NamedTuple):
+    """A link to a member opened."""
+
+    node: NodeId
+    protocol: int = PROTOCOL_MAX
+    """The version negotiated for the link."""
+
+
+class PeerDown(NamedTuple):
+    """The link to a member closed; requests sent over it will get no response."""
+
+    node: NodeId
+    reason: str
+
+
+class ClientGone(NamedTuple):
+    """A client connection closed; responses to it are dropped."""
+
+    source: int
+
+
+class Tick(NamedTuple):
+    """A timer deadline passed."""
+
+
+Event: TypeAlias = Received | Persisted | PeerUp | PeerDown | ClientGone | Tick
+
+
+class Send(NamedTuple):
+    """Send a message to one peer or client."""
+
+    to: Source
+    message: Message
+
+
+class Broadcast(NamedTuple):
+    """Send a message to several peers, encoding it once."""
+
+    to: tuple[NodeId, ...]
+    message: Message
+
+
+class Disconnect(NamedTuple):
+    """Close the link of a peer or client that violated the protocol."""
+
+    to: Source
+    reason: str
+
+
+Effect: TypeAlias = Send | Broadcast | Disconnect
