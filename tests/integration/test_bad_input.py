@@ -272,7 +272,7 @@ async def test_a_frame_that_is_none(port: int, data: bytes, words: str) -> None:
 @pytest.mark.parametrize(
     ("message", "words"),
     [
-        ((NO_KIND, 1), "no message is of kind"),
+        ((NO_KIND, 1), "unknown message kind"),
         ((PUT, 1), "malformed Put"),
         ((GET, 1, 0, 0, 1, "text for bytes", b"", 0), "malformed Get"),
         ((GET, 1, 0, 0, 1, b"k", b"", {"r": 1}), "malformed Get"),

@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from kernel_world import CART, SESSION, WALL_MS, KernelWorld, sent
 
 from dynamo.messages.events import Send
-from dynamo.messages.kv import _KINDS, GetResponse, PutResponse
-from dynamo.messages.registry import Message
+from dynamo.messages.kv import GetResponse, PutResponse
+from dynamo.messages.registry import SPECS, Message
 from dynamo.model.causal_history import NO_GAPS, History
 from dynamo.model.keys import item_key
 from dynamo.model.types import Actor, NodeId, PartitionId, Stamp, TableId
@@ -147,7 +147,8 @@ BY_TYPE: dict[type, st.SearchStrategy[Any]] = {
 
 def well_typed(kind: int) -> st.SearchStrategy[tuple[Any, ...]]:
     """Messages of one kind that `parse` lets through, or nearly."""
-    make, types, others, _ = _KINDS[kind]
+    spec = SPECS[kind]
+    make, types, others = spec.message_type, spec.types, spec.alternatives
     fields: list[st.SearchStrategy[Any]] = [st.just(kind)]
     for name, *allowed in list(zip(make._fields, types, others, strict=True))[1:]:
         if name in ("key", "after"):
@@ -162,8 +163,8 @@ def well_typed(kind: int) -> st.SearchStrategy[tuple[Any, ...]]:
 
 messages = st.one_of(
     st.lists(values, max_size=4).map(tuple),
-    st.tuples(st.sampled_from(sorted(_KINDS)), values, values),
-    *(well_typed(kind) for kind in sorted(_KINDS)),
+    st.tuples(st.sampled_from(sorted(SPECS)), values, values),
+    *(well_typed(kind) for kind in sorted(SPECS)),
 )
 frames = st.lists(messages, min_size=1, max_size=4)
 

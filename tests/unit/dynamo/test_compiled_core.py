@@ -6,12 +6,12 @@ import pytest
 
 from dynamo.coordination.writes import put as puts
 from dynamo.kernel import kernel
-from dynamo.messages import kv as messages
+from dynamo.messages import registry
 from dynamo.replica import replica
 from dynamo_client._requests import operations
 
 
-@pytest.mark.parametrize("module", [kernel, messages, puts, replica, operations])
+@pytest.mark.parametrize("module", [kernel, registry, puts, replica, operations])
 def test_the_core_under_test_is_the_one_that_was_asked_for(module: object) -> None:
     file = str(getattr(module, "__file__", ""))
     assert file.endswith(".so") == (os.environ.get("DYNAMO_COMPILED") == "1"), file

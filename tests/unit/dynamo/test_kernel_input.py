@@ -6,7 +6,7 @@ import pytest
 from kernel_world import CART, SESSION, WALL_MS, KernelWorld, sent
 
 from dynamo.errors import Code, CorruptData
-from dynamo.messages import kv as messages
+from dynamo.messages import registry
 from dynamo.messages.events import Disconnect, PeerUp
 from dynamo.messages.kv import (
     OUTCOME_REQUEST,
@@ -322,4 +322,4 @@ def test_records_are_told_apart_from_bytes_that_only_look_like_one() -> None:
 def test_every_kind_of_message_is_taken_by_somebody() -> None:
     """An answer that nobody asked for ended the kernel: it was in no table."""
     taken = KernelWorld().kernel._handlers.keys()
-    assert {kind.make for kind in messages._KINDS.values()} - taken == set()
+    assert {spec.message_type for spec in registry.SPECS.values()} - taken == set()
