@@ -23,17 +23,15 @@ from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.non_owner import is_old
 from dynamo.coordination.writes.record_builder import wrong_operation
 from dynamo.errors import Code, CorruptData, Failure
+from dynamo.messages.events import Broadcast, Send, Source
 from dynamo.messages.kv import (
     OUTCOME_RESPONSE,
     REPLICA_GET,
     REPLICA_PUT,
-    Broadcast,
     OutcomeRequest,
     OutcomeResponse,
     ReplicaGet,
     ReplicaPut,
-    Send,
-    Source,
     failed,
 )
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
