@@ -1,7 +1,9 @@
 """Deduplication and write outcomes hold for items whose stamps lie in the future."""
 
+from dataclasses import replace
+
 import pytest
-from kernel_cluster import CART, SESSION, KernelCluster, done
+from kernel_cluster import CART, SESSION, KernelCluster, done, small
 
 from dynamo.errors import Code
 from dynamo.model.types import OperationId, TableId
@@ -71,7 +73,8 @@ def test_a_future_id_is_never_reported_as_not_applied() -> None:
 
 
 def test_an_item_is_writable_after_its_future_tombstone_was_collected() -> None:
-    cluster = KernelCluster()
+    timing = replace(small(3).timing, exchange_interval_ms=200, tombstone_age_ms=300)
+    cluster = KernelCluster(config=replace(small(3), timing=timing))
     set_clocks(cluster, DAY_MS)
     old = cluster.operation(DAY_MS)
     context = done(cluster.put("n1", KEY, b"future", None, old))
