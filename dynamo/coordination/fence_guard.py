@@ -10,6 +10,7 @@ from collections.abc import Set as AbstractSet
 from dynamo.coordination.away import is_old
 from dynamo.coordination.scope import Scope
 from dynamo.messages import Put
+from dynamo.siblings.idempotency import is_keyed
 from dynamo.siblings.record import OPERATION_BYTES
 from dynamo.types import NodeId, PartitionId
 
@@ -32,6 +33,7 @@ def find_fence_holders(
         return ()
     skew_ms = scope.timing.skew_ms_max
     predates_start = is_old(request.operation, scope.identity.started_ms + 2 * skew_ms)
-    if predates_start or scope.denied.may_cover(key, request.operation, skew_ms):
+    age_is_unknown = is_keyed(request.operation)  # each attempt has a new stamp
+    if age_is_unknown or predates_start or scope.denied.may_cover(key, request.operation, skew_ms):
         return tuple(node for node in established if node != scope.me)
     return ()
