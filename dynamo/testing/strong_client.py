@@ -162,7 +162,7 @@ class StrongClient:
             self._hedge(change)
 
     def _hedge(self, change: _Change) -> None:
-        """Send an unmarked copy and ignore its response."""
+        """Send an unmarked copy; only a definite refusal of it is taken into account."""
         history, asked, operation = change.history, change.asked, change.operation
         if is_keyed(operation):
             stamp = self._hybrid.next(self._clock.wall_ms())
@@ -184,7 +184,13 @@ class StrongClient:
         change.uncertain += 1
         self._counts["change hedged"] += 1
         node = self._rng.choice(self._cluster.topology.members)
-        self._calls.call(node, put, lambda _: None, PATIENCE_MS)
+
+        def answered(answer: Any) -> None:
+            has_failed = answer in (LOST, UNREACHABLE) or answer.kind == FAILED
+            if has_failed and self._is_certain(answer):
+                change.uncertain -= 1
+
+        self._calls.call(node, put, answered, PATIENCE_MS)
 
     def _attempt(self, change: _Change) -> None:
         """Through any member; marked if an earlier attempt may be applied."""
