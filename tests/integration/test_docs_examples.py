@@ -111,8 +111,16 @@ def _served(directory: Path, command: str, *options: str) -> Iterator[str]:
     """The address of a process of `dynamo-shop`."""
     file = directory / command
     program = Program(
-        *(sys.executable, "-P", "-m", "dynamo_shop", command, *options),
-        *("--port", "0", "--ready-file", str(file)),
+        sys.executable,
+        "-P",
+        "-m",
+        "dynamo_shop",
+        command,
+        *options,
+        "--port",
+        "0",
+        "--ready-file",
+        str(file),
     )
     try:
         asyncio.run(until(lambda: file.exists() or program.status is not None, "the shop serves"))
@@ -142,8 +150,8 @@ def test_an_example_runs(
 def test_the_documents_have_examples() -> None:
     programs = [example.path for example in EXAMPLES if example.is_program]
     assert "README.md" in programs
-    assert programs.count("docs/client.md") >= 3
-    assert "docs/shop.md" in programs
+    assert programs.count("docs/guide/client.md") >= 3
+    assert "docs/guide/shop.md" in programs
 
 
 @pytest.mark.parametrize(

@@ -17,9 +17,9 @@ from forwarder import Forwarder
 from dynamo.config import ClusterConfig, builtin
 from dynamo_client import Database, connect
 from dynamo_node import LocalCluster
-from dynamo_node.assembly import running_node
-from dynamo_node.joining import topology_at, with_newcomer
-from dynamo_node.node import Node
+from dynamo_node.runtime.assembly import running_node
+from dynamo_node.runtime.join import topology_at, with_newcomer
+from dynamo_node.runtime.node import Node
 
 pytestmark = pytest.mark.slow
 
@@ -49,7 +49,7 @@ class Hosts:
         """Wait until every node is linked to the others and gives clients their real addresses."""
 
         def knows(one: Node, other: Node) -> bool:
-            is_right = one.brain.members().get(other.me) == other.config.addresses()[other.me]
+            is_right = one.core.members().get(other.me) == other.config.addresses()[other.me]
             return is_right and one.is_linked(other.me) and one.is_serving()
 
         pairs = list(permutations(self.nodes.values(), 2))

@@ -1,4 +1,4 @@
-"""The pages that a node serves over HTTP beside its frames: /metrics and /health."""
+"""Fetches and parses a node's /metrics and /health pages."""
 
 import asyncio
 from collections.abc import Callable
@@ -10,8 +10,8 @@ from prometheus_client.samples import Sample
 TIMEOUT_S = 2.0
 
 
-async def page(host: str, port: int, path: str) -> str | None:
-    """The body of a page; None unless it is there and all is well."""
+async def fetch_page(host: str, port: int, path: str) -> str | None:
+    """Return the response body, or None on any error or a status other than 200."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, port)

@@ -1,7 +1,4 @@
-"""How the ratios to the yardstick went, run by run.
-
-Runs of different machines stand side by side: ratios differ less than rates, but they differ.
-"""
+"""Charts baseline ratios across runs. Ratios vary between machines, though less than rates."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -10,19 +7,18 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator
 
 from dynamo_bench.baseline.history import Run
-from dynamo_bench.reports.drawing import Chart, Palette, figure, lined
-from dynamo_bench.reports.page import figure_of, page, table_of
+from dynamo_bench.reports.drawing import Chart, Palette, add_grid, create_figure
+from dynamo_bench.reports.page import render_figure, render_page, render_table
 
 COLUMNS = 2
 ROW_IN = 1.75
 
 
-def history(runs: Sequence[Run]) -> str:
-    """A page."""
-    chart: Chart = partial(ratios, runs)
+def render_history(runs: Sequence[Run]) -> str:
+    chart: Chart = partial(plot_ratios, runs)
     caption = (
-        "The line is the store's figure divided by the yardstick's, in turn on the same machine. "
-        "Dashed: what it must keep, dotted: the aim. Rates must be above, latencies below."
+        "The cluster's result divided by the baseline's, measured alternately on one machine. "
+        "Dashed: required, dotted: goal. Higher is better for throughput, lower for latency."
     )
     headers = ["run", "begun", "cores", "commit", *(row["name"] for row in runs[-1]["rows"])]
     rows = [
@@ -35,18 +31,20 @@ def history(runs: Sequence[Run]) -> str:
         ]
         for number, run in reversed(list(enumerate(runs, 1)))
     ]
-    drawn = figure_of("history", "Ratios to the yardstick", caption, chart)
-    return page("How fast, run by run", [drawn, table_of(headers, rows, words=(0, 1, 2, 3))])
+    fig = render_figure("history", "Ratios to the baseline", caption, chart)
+    return render_page(
+        "Performance history", [fig, render_table(headers, rows, text_columns=(0, 1, 2, 3))]
+    )
 
 
-def ratios(runs: Sequence[Run], palette: Palette) -> Figure:
-    """A small chart for each figure of the last run."""
+def plot_ratios(runs: Sequence[Run], palette: Palette) -> Figure:
+    """Draw one panel per target of the latest run."""
     targets = runs[-1]["rows"]
     lines = -(-len(targets) // COLUMNS)
-    drawn, grid = figure(COLUMNS, lines, ROW_IN * lines)
+    fig, grid = create_figure(COLUMNS, lines, ROW_IN * lines)
     for axes, target in zip(grid.flat, targets, strict=False):
-        seen = [(number, _ratio(run, target["name"])) for number, run in enumerate(runs, 1)]
-        points = [(number, ratio) for number, ratio in seen if ratio is not None]
+        series = [(number, _ratio(run, target["name"])) for number, run in enumerate(runs, 1)]
+        points = [(number, ratio) for number, ratio in series if ratio is not None]
         axes.plot(*zip(*points, strict=True), "o-", color=palette.series_1, markersize=4)
         axes.axhline(target["at_least"], color=palette.bad, linestyle="--", linewidth=1.2)
         axes.axhline(target["aim"], color=palette.muted, linestyle=":", linewidth=1.2)
@@ -54,14 +52,13 @@ def ratios(runs: Sequence[Run], palette: Palette) -> Figure:
         axes.set_ylim(0, 1.15 * max(target["at_least"], target["aim"], *(y for _, y in points)))
         axes.set_xlim(0.5, len(runs) + 0.5)
         axes.xaxis.set_major_locator(MaxNLocator(integer=True, nbins=8))
-        lined(axes, palette, "y")
+        add_grid(axes, palette, "y")
     for axes in grid.flat[len(targets) :]:
         axes.set_visible(False)
     for axes in grid[-1]:
         axes.set_xlabel("run")
-    return drawn
+    return fig
 
 
 def _ratio(run: Run, name: str) -> float | None:
-    """None: that run did not have it."""
     return next((float(row["ratio"]) for row in run["rows"] if row["name"] == name), None)

@@ -15,20 +15,21 @@ from fake_cluster import (
     silent,
 )
 
-from dynamo.messages import (
-    ASK_REPAIR,
+from dynamo.messages.kv import (
     DIGEST_ONLY,
     GET,
+    REPAIR_REQUEST,
     REPLICA_DIGEST,
     REPLICA_GET,
     REPLICA_REFUSED,
     Received,
 )
-from dynamo.types import ItemKey, NodeId
+from dynamo.model.types import ItemKey, NodeId
 from dynamo.wire import Link
-from dynamo_client import Database, DeadlineExceeded, QuorumNotReached, connect, hedging
-from dynamo_client.hedging import Hedging
-from dynamo_client.peer import FADE, Peer
+from dynamo_client import Database, DeadlineExceeded, QuorumNotReached, connect
+from dynamo_client._cluster import hedging
+from dynamo_client._cluster.hedging import Hedging
+from dynamo_client._cluster.peer import FADE, Peer
 
 NODE = NodeId("n1")
 
@@ -120,7 +121,7 @@ async def test_a_replica_of_another_digest_is_asked_for_its_record(
     asked = len(cluster.requests(REPLICA_GET))
     assert asked in (4, 5), "n2 again; or the other two, if n2 was asked for its record"
     assert in_flight(db) == 0
-    while not cluster.requests(ASK_REPAIR):
+    while not cluster.requests(REPAIR_REQUEST):
         await asyncio.sleep(0)
 
 

@@ -1,0 +1,115 @@
+"""The store adapter interface and its helpers.
+
+An adapter's `open_store(stack, options)` starts three local servers or connects to a running
+cluster, and registers cleanup on the stack. It raises StoreUnavailable, CannotMeasure or the client
+library's errors.
+"""
+
+import asyncio
+import shutil
+import socket
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack
+from importlib import import_module
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from dynamo_bench.harness.cluster import CannotMeasure
+
+SERVERS = 3
+"""Servers per store, and replicas per item."""
+HOST = "127.0.0.1"
+TIMEOUT_S = 5.0
+START_TIMEOUT_S = 60.0
+STOP_TIMEOUT_S = 10.0
+POLL_S = 0.05
+INSTALL_HINT = "pip install 'dynamo-kv[peers]'"
+
+
+class StoreUnavailable(Exception):
+    """A server or client library is missing; the message says how to provide it."""
+
+
+class StoreAdapter(NamedTuple):
+    """An open store and a description of its guarantees."""
+
+    name: str
+    """Includes the version."""
+    writes: str
+    """When a put is acknowledged."""
+    reads: str
+    """Which servers a get reads from."""
+    chosen: str
+    """Which settings are not the default, and why."""
+    get: Callable[[bytes], Awaitable[object]]
+    put: Callable[[bytes, bytes], Awaitable[object]]
+
+    @property
+    def settings(self) -> dict[str, str]:
+        return {"writes": self.writes, "reads": self.reads, "chosen": self.chosen}
+
+
+class AdapterOptions(NamedTuple):
+    directory: Path
+    in_flight: int
+    """Also the pool size, for clients without pipelining."""
+    cassandra: str | None = None
+    """HOST[:PORT][,…] of a running cluster."""
+    dynamodb: str | None = None
+    """Endpoint URL."""
+
+
+def import_client(module: str) -> Any:
+    try:
+        return import_module(module)
+    except ImportError as error:
+        raise StoreUnavailable(
+            f"the client {module.partition('.')[0]} is missing: {INSTALL_HINT}"
+        ) from error
+
+
+def find_program(name: str, package: str) -> str:
+    path = shutil.which(name)
+    if path is None:
+        raise StoreUnavailable(f"{name} is missing: apt-get install {package}")
+    return path
+
+
+def free_ports(count: int) -> list[int]:
+    listeners = [socket.create_server((HOST, 0)) for _ in range(count)]
+    try:
+        return [int(listener.getsockname()[1]) for listener in listeners]
+    finally:
+        for listener in listeners:
+            listener.close()
+
+
+async def start_server(stack: AsyncExitStack, log: Path, command: Sequence[str]) -> None:
+    """Run a server until the stack closes."""
+    with log.open("ab") as output:
+        process = await asyncio.create_subprocess_exec(*command, stdout=output, stderr=output)
+
+    async def stop() -> None:
+        if process.returncode is None:
+            process.terminate()
+        try:
+            await asyncio.wait_for(process.wait(), STOP_TIMEOUT_S)
+        except TimeoutError:
+            process.kill()
+            await process.wait()
+
+    stack.push_async_callback(stop)
+
+
+async def wait_ready(probe: Callable[[], Awaitable[object]], name: str) -> None:
+    """Retry `probe` until it succeeds. Raises CannotMeasure on timeout."""
+    loop, error = asyncio.get_running_loop(), None
+    deadline = loop.time() + START_TIMEOUT_S
+    while loop.time() < deadline:
+        try:
+            await asyncio.wait_for(probe(), TIMEOUT_S)
+            return
+        except Exception as each:  # each client library has its own error types
+            error = each
+        await asyncio.sleep(POLL_S)
+    raise CannotMeasure(f"{name} is not ready after {START_TIMEOUT_S:.0f} s: {error!r}")

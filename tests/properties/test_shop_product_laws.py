@@ -1,0 +1,50 @@
+"""Properties of the per-field product merge."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo_client import MSGPACK
+from dynamo_shop.catalog.logic import Product
+from dynamo_shop.catalog.merging import (
+    FIELDS,
+    NOTHING,
+    StampedProduct,
+    merge_siblings,
+    resolve_product,
+)
+from dynamo_shop.domain.money import Money
+
+MUG = Product("p", "Mug", "For tea.", "", Money("USD", 9), ("kitchen",), True, False)
+POT = Product("p", "Pot", "", "pot.jpg", Money("EUR", 12), (), False, True)
+products = st.sampled_from([MUG, POT])
+clocks = st.integers(0, 3)
+versions = st.builds(StampedProduct, products, st.tuples(*[clocks] * len(FIELDS)))
+
+
+@given(versions, versions, versions)
+def test_merging_is_a_join(a: StampedProduct, b: StampedProduct, c: StampedProduct) -> None:
+    assert a.merge(a) == a == NOTHING.merge(a)
+    assert a.merge(b) == b.merge(a)
+    assert a.merge(b).merge(c) == a.merge(b.merge(c))
+    assert merge_siblings(MSGPACK.decode(MSGPACK.encode([a.as_value(), b.as_value()]))) == a.merge(
+        b
+    )
+
+
+@given(versions, products, clocks)
+def test_write_supersedes_what_it_read_despite_clock_skew(
+    a: StampedProduct, update: Product, now: int
+) -> None:
+    assert a.merge(a.replace(update, now)).product == update
+
+
+@given(versions, st.permutations(FIELDS), clocks, clocks)
+def test_concurrent_changes_to_different_fields_survive(
+    base: StampedProduct, names: list[str], here_ms: int, there_ms: int
+) -> None:
+    ours, theirs = ({name: getattr(POT, name) for name in part} for part in (names[:3], names[3:6]))
+    here = base.replace(base.product._replace(**ours), here_ms)
+    there = base.replace(base.product._replace(**theirs), there_ms)
+    assert resolve_product([here.as_value(), there.as_value()]) == base.product._replace(
+        **ours, **theirs
+    )
