@@ -1,0 +1,39 @@
+"""Links, anchors and source paths in the manual point at things that exist."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
+SOURCE_FOLDERS = ("dynamo", "node", "client", "bench", "services", "tests", "protos")
+
+
+def anchors_of(page):
+    headings = re.findall(r"(?m)^#+ (.*)$", page.read_text())
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@pytest.fixture(scope="module")
+def source_paths():
+    return [str(path) for folder in SOURCE_FOLDERS for path in (ROOT / folder).rglob("*.py")]
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_references_resolve(page, source_paths):
+    text, broken = page.read_text(), []
+    for path, anchor in re.findall(r"\]\(([\w./-]*)(?:#([\w-]+))?\)", text):
+        target = page.parent / path if path else page
+        if not target.exists() or (anchor and anchor not in anchors_of(target)):
+            broken.append(f"{path}#{anchor}")
+    for path in re.findall(r"`([\w/]+\.py)`", text):
+        if not (ROOT / path).exists() and not any(p.endswith(f"/{path}") for p in source_paths):
+            broken.append(path)
+    assert not broken
+
+
+def test_every_decision_is_in_the_index():
+    folder = ROOT / "docs/internals/decisions"
+    index = (folder / "README.md").read_text()
+    assert not [record.name for record in folder.glob("0*.md") if record.name not in index]
