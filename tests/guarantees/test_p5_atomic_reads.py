@@ -177,12 +177,13 @@ def test_it_asks_as_many_owners_as_a_write_waits_for() -> None:
 def test_an_owner_that_is_rebuilding_counts_for_what_it_is_given(cluster: KernelCluster) -> None:
     """As with writes; what it says itself counts only when it is whole again."""
     cluster.lose_disk("n3")
-    cluster.hold("n3", "n2")  # so it copies nothing from there and stays what it is
     cluster.start("n3")
+    cluster.hold("n3", "n2")  # Stalls the rebuild.
     assert cluster.kernel("n3").missing_partitions()
     cluster.machines[NodeId("n2")].disk_stopped = True
     assert blocking(cluster, "n1") == [b"new"]
     cluster.release()
+    cluster.pass_ms(1000)
     assert not cluster.kernel("n3").missing_partitions()
     assert without(cluster, "n1") == [b"new"]
 

@@ -16,17 +16,8 @@ from dynamo.kernel.node_core import (
 )
 from dynamo.membership.topology import Topology
 from dynamo.membership.upgrade import BOOTSTRAP_PROTOCOL
-from dynamo.messages.kv import (
-    FAILED,
-    GET,
-    GET_RESPONSE,
-    PUT,
-    PUT_RESPONSE,
-    Event,
-    Get,
-    Put,
-    Tick,
-)
+from dynamo.messages.events import Event, Tick
+from dynamo.messages.kv import FAILED, GET, GET_RESPONSE, PUT, PUT_RESPONSE, Get, Put
 from dynamo.messages.membership import ADMIN_REQUEST, ADMIN_RESPONSE, AdminRequest, AdminResponse
 from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
@@ -99,7 +90,8 @@ class BrainCluster(InMemoryCluster):
         self.stop(name)
         self.stores[name] = MemoryEngine()
         self._incarnations[name] = chr(ord(self._incarnations.get(name, "a")) + 1)
-        lost = (first or self.first).ring.primaries_of(name, 3)
+        ring = (first or self.first).ring
+        lost = ring.primaries_of(name, ring.n_max)
         self.stores[name].put_meta(MISSING, encode_partitions(tuple(lost)))
         self.start(name, first)
 

@@ -8,23 +8,20 @@ from typing import Any
 from dynamo.config import ClusterConfig, builtin
 from dynamo.coordination.identity import Identity
 from dynamo.kernel.kernel import Kernel
-from dynamo.messages.kv import (
-    GET,
-    PUT,
+from dynamo.messages.events import (
     Broadcast,
     Effect,
     Event,
-    Get,
-    Message,
     PeerUp,
     Persisted,
-    Put,
     Received,
     Send,
     Source,
     Tick,
 )
+from dynamo.messages.kv import GET, PUT, Get, Put
 from dynamo.messages.membership import EpochMessage, ProtocolState
+from dynamo.messages.registry import Message
 from dynamo.metrics import Metrics
 from dynamo.model.types import NodeId, TableId
 from dynamo.records.record import operation_id
@@ -60,7 +57,7 @@ class KernelWorld:
         self.store = MemoryEngine(options)
         self.identity = Identity(self.me, "a", epoch, 0, self.ring.partitions)
         self.metrics = Metrics()
-        missing = frozenset(self.ring.primaries_of(self.me, 3) if rebuilding else ())
+        missing = frozenset(self.ring.primaries_of(self.me, self.ring.n_max) if rebuilding else ())
         self._cluster.start_node(self.identity, self.store, missing=missing, metrics=self.metrics)
         self.now_ms = self._cluster.now_ms
         self.persist()
@@ -77,7 +74,7 @@ class KernelWorld:
         """Open a link to a peer that announces the same epoch and protocol as n1."""
         effects = self.feed(PeerUp(peer))
         greetings = sent(effects, EpochMessage, peer) + sent(effects, ProtocolState, peer)
-        return effects + self.hear(peer, *greetings)
+        return effects + self.hear(peer, *greetings) + self.feed(Tick())
 
     def link_all(self) -> None:
         for peer in self.peers:
@@ -128,7 +125,7 @@ class KernelWorld:
         """Yield keys that n1 owns, or does not own."""
         for number in count():
             key = b"key-%d" % number
-            owners = self.ring.preference_list(self.place(key, table)[0], 3)
+            owners = self.ring.preference_list(self.place(key, table)[0], self.ring.n_max)
             if (self.me in owners) == owned:
                 yield key
 

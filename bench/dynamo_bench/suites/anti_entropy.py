@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from dynamo.config import builtin
 from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST
-from dynamo.messages.kv import Source, Tick
+from dynamo.messages.events import Source, Tick
 from dynamo.model.causal_history import History
 from dynamo.model.types import Actor, NodeId, Stamp
 from dynamo.records.codec import encode_record

@@ -11,6 +11,7 @@ from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.non_owner import is_old
 from dynamo.messages.kv import Put
 from dynamo.model.types import NodeId, PartitionId
+from dynamo.records.idempotency import is_keyed
 from dynamo.records.record import OPERATION_BYTES
 
 
@@ -32,6 +33,7 @@ def find_fence_holders(
         return ()
     skew_ms = scope.timing.skew_ms_max
     predates_start = is_old(request.operation, scope.identity.started_ms + 2 * skew_ms)
-    if predates_start or scope.denied.may_cover(key, request.operation, skew_ms):
+    age_is_unknown = is_keyed(request.operation)  # each attempt has a new stamp
+    if age_is_unknown or predates_start or scope.denied.may_cover(key, request.operation, skew_ms):
         return tuple(node for node in established if node != scope.me)
     return ()

@@ -28,17 +28,17 @@ from dynamo.coordination.peers import NOTICED_AFTER_MS, SILENT_AFTER_MS
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.fallbacks import Fallbacks
 from dynamo.coordination.writes.non_owner import HintKeeper, alone, is_old
-from dynamo.coordination.writes.record_builder import BEHIND, BuiltRecord, composed, refusal
-from dynamo.errors import Code, CorruptData, Failure
-from dynamo.messages.factories import broadcast, put_done, replica_put, send
-from dynamo.messages.kv import (
-    HINT_PUT,
-    HintPut,
-    Put,
-    Send,
-    Source,
-    failed,
+from dynamo.coordination.writes.record_builder import (
+    BEHIND,
+    BuiltRecord,
+    composed,
+    refusal,
+    report_future_stamp,
 )
+from dynamo.errors import Code, CorruptData, Failure
+from dynamo.messages.events import Send, Source
+from dynamo.messages.factories import broadcast, put_done, replica_put, send
+from dynamo.messages.kv import HINT_PUT, HintPut, Put, failed
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.ports import OTHER_BASE, UNSURE
@@ -150,11 +150,13 @@ class PutCoordinator:
             return hinted if put.pending else hinted + self._settle(id, put)
         return hinted if put.stand_ins is None else hinted + self._given_up(id, put, now_ms)
 
-    def note_merged(self, id: int, record: bytes) -> None:
+    def note_merged(self, id: int, record: bytes, wall_ms: int) -> None:
         """Inspect a replica's merged record before its acknowledgement is counted.
 
         A write that this node lacks may be a duplicate, so the increment stays unconfirmed."""
         put = self._open.get(id) or self._settling.get(id)
+        if put is not None and not put.answered:
+            report_future_stamp(self._scope, put.key, put.composed, record, wall_ms)
         if put is None or not put.composed.counted:
             return
         try:

@@ -16,7 +16,7 @@ from dynamo.errors import Code
 from dynamo.kernel.node_core import NodeCore, build_initial_topology, load_membership
 from dynamo.membership.reconfiguration.epochs import STATE
 from dynamo.membership.topology import Topology
-from dynamo.messages.kv import (
+from dynamo.messages.events import (
     Broadcast,
     Disconnect,
     Effect,
@@ -180,7 +180,7 @@ class InMemoryCluster:
 
     def disconnect(self, source: NodeId, effect: Disconnect) -> None:
         """Fail: by default no node or client may violate the protocol."""
-        raise AssertionError(f"{source} disconnected {effect.to}: {effect.reason}")
+        raise AssertionError(f"{source} reported a protocol violation: {effect}")
 
     def hear(self, at: str, message: Any, source: Source = CLIENT) -> None:
         """Pass one message to a node as a plain tuple, as a decoded frame would."""

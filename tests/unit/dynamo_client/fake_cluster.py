@@ -16,12 +16,8 @@ from typing import Any
 
 from dynamo.config import builtin
 from dynamo.errors import Failure
-from dynamo.messages.kv import (
-    ClientGone,
-    Disconnect,
-    Received,
-    failed,
-)
+from dynamo.messages.events import ClientGone, Disconnect, Received
+from dynamo.messages.kv import failed
 from dynamo.model.types import Instant, NodeId, TableId
 from dynamo.testing.cluster.in_memory import InMemoryCluster
 from dynamo.wire import Callbacks, Hello, Link, LinkSet

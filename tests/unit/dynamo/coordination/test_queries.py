@@ -8,7 +8,7 @@ from shelf import SHELF, Shelf, code_of, sort_key_of
 from dynamo.coordination.reads.pages import Page, shown
 from dynamo.coordination.reads.query import PAGE_BYTES_MAX
 from dynamo.errors import Code
-from dynamo.messages.kv import Send
+from dynamo.messages.events import Send
 from dynamo.messages.query import REPLICA_QUERY, ReplicaQuery, ReplicaRange
 from dynamo.model.keys import item_key
 from dynamo.model.ranges import query_of
@@ -188,8 +188,8 @@ def test_who_rebuilds_the_partition_does_not_count(shelf: Shelf) -> None:
     names = shelf.fill("n1", 5)
     cluster = shelf.cluster
     cluster.lose_disk("n1")
-    cluster.crash("n3")
     cluster.start("n1")
+    cluster.crash("n3")
     assert cluster.kernel("n1").missing_partitions(), "one co-owner is too few to copy from"
     answer = shelf.answer("n2", shelf.walk())
     assert code_of(answer) is Code.QUORUM_NOT_REACHED
