@@ -74,7 +74,9 @@ class KernelWorld:
         """Open a link to a peer that announces the same epoch and protocol as n1."""
         effects = self.feed(PeerUp(peer))
         greetings = sent(effects, EpochMessage, peer) + sent(effects, ProtocolState, peer)
-        return effects + self.hear(peer, *greetings) + self.feed(Tick())
+        effects += self.hear(peer, *greetings)
+        # A repeated PeerUp starts the work that waited for the epoch, without advancing time.
+        return effects + self.feed(PeerUp(peer))
 
     def link_all(self) -> None:
         for peer in self.peers:
