@@ -13,41 +13,41 @@ N1, N2, N3, N4, N5 = NAMES
 QUORUMS = (Quorum(1, 1, 1),)
 
 
-def join(world: EpochsWorld, by: NodeId, newcomer: NodeId) -> Topology:
-    """The joint epoch that this member would commit."""
+def join(world: EpochsWorld, by: NodeId, joining: NodeId) -> Topology:
+    """Build the joint topology that `by` would propose."""
     before = world.running(by).topology
-    planned = plan_of(Join(Member(newcomer, newcomer, "", 1.0)), before.ring)
-    return joint(before, planned.target, f"join {newcomer}")
+    planned = plan_of(Join(Member(joining, joining, "", 1.0)), before.ring)
+    return joint(before, planned.target, f"join {joining}")
 
 
-def calm(seed: int = 1) -> EpochsWorld:
+def reliable_cluster(seed: int = 1) -> EpochsWorld:
     world = EpochsWorld(seed, loss=0.0, double=0.0)
     world.run(100)
     return world
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_of_two_joins_committed_at_once_one_wins_and_the_other_is_told_by_which(seed: int) -> None:
-    world = calm(seed)
+def test_one_of_two_concurrent_joins_wins(seed: int) -> None:
+    world = reliable_cluster(seed)
     tickets = {N4: world.propose_topology(N1, join(world, N1, N4))}
     tickets[N5] = world.propose_topology(N2, join(world, N2, N5))
     world.run(5000)
-    told = {newcomer: world.told[ticket] for newcomer, ticket in tickets.items()}
-    assert sorted(word.verdict for word in told.values()) == ["lost", "won"]
-    (winner,) = (newcomer for newcomer, word in told.items() if word.verdict == "won")
-    for word in told.values():
-        assert word.topology == world.latest()
-        assert word.topology.change == f"join {winner}"
-    # Every member holds the winner's ring; who lost is no member and was told of no epoch.
+    results = {joining: world.told[ticket] for joining, ticket in tickets.items()}
+    assert sorted(result.verdict for result in results.values()) == ["lost", "won"]
+    (winner,) = (joining for joining, result in results.items() if result.verdict == "won")
+    for result in results.values():
+        assert result.topology == world.latest()
+        assert result.topology.change == f"join {winner}"
+    # The losing node is not a member, so it receives no new epoch.
     (loser,) = {N4, N5} - {winner}
-    held = {name: world.running(name).topology for name in NAMES}
-    assert all(held[name] == world.latest() for name in (N1, N2, N3, winner))
-    assert held[loser] == world.first
+    topologies = {name: world.running(name).topology for name in NAMES}
+    assert all(topologies[name] == world.latest() for name in (N1, N2, N3, winner))
+    assert topologies[loser] == world.first
     world.check_agreement()
 
 
-def rivals(seed: int) -> tuple[EpochsWorld, list[str]]:
-    """Two joins at once, on a network that loses and doubles, one of the voters crashing."""
+def race_joins(seed: int) -> tuple[EpochsWorld, list[str]]:
+    """Run two concurrent joins with message loss, duplication and a voter crash."""
     world = EpochsWorld(seed, loss=0.2, double=0.2)
     world.run(100)
     tickets = [world.propose_topology(N1, join(world, N1, N4))]
@@ -66,21 +66,21 @@ def rivals(seed: int) -> tuple[EpochsWorld, list[str]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("batch", range(4))
-def test_in_trouble_too_no_epoch_has_two_rings_and_no_two_joins_win(batch: int) -> None:
-    """A proposer that crashed is told nothing; the others' verdicts stay true."""
-    seen: dict[str, int] = {}
+def test_agreement_holds_under_faults(batch: int) -> None:
+    """A crashed proposer gets no verdict; all other verdicts must be correct."""
+    counts: dict[str, int] = {}
     for seed in range(batch * 250, (batch + 1) * 250):
-        world, verdicts = rivals(seed)
+        world, verdicts = race_joins(seed)
         world.check_agreement()
         assert verdicts.count("won") <= world.latest().epoch - 1
         for verdict in verdicts:
-            seen[verdict] = seen.get(verdict, 0) + 1
-    assert seen["won"] > 100
-    assert seen["lost"] > 50
+            counts[verdict] = counts.get(verdict, 0) + 1
+    assert counts["won"] > 100
+    assert counts["lost"] > 50
 
 
 def test_the_loser_can_join_after_the_winner() -> None:
-    world = calm()
+    world = reliable_cluster()
     world.propose_topology(N1, join(world, N1, N4))
     world.run(5000)
     assert finish(world, N1) == "won"
@@ -93,7 +93,7 @@ def test_the_loser_can_join_after_the_winner() -> None:
 
 
 def finish(world: EpochsWorld, by: NodeId) -> str:
-    """All report, and a member proposes the final epoch; what it is told."""
+    """Propose the final epoch after all members report ready; return the verdict."""
     change = Change(world.latest(), QUORUMS)
     for name in world.latest().members:
         change.heard(name, Report(world.latest().epoch, world.machines[name].life, {}))
@@ -102,8 +102,8 @@ def finish(world: EpochsWorld, by: NodeId) -> str:
     return world.told[ticket].verdict
 
 
-def test_several_members_that_end_one_change_decide_one_final_epoch() -> None:
-    world = calm()
+def test_concurrent_finishes_decide_one_final_epoch() -> None:
+    world = reliable_cluster()
     world.propose_topology(N1, join(world, N1, N4))
     world.run(5000)
     change = Change(world.latest(), QUORUMS)
@@ -116,8 +116,8 @@ def test_several_members_that_end_one_change_decide_one_final_epoch() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_cancel_and_an_end_at_once_are_one_or_the_other(seed: int) -> None:
-    world = calm(seed)
+def test_cancel_and_finish_are_mutually_exclusive(seed: int) -> None:
+    world = reliable_cluster(seed)
     world.propose_topology(N1, join(world, N1, N4))
     world.run(5000)
     before = world.latest()
@@ -132,11 +132,10 @@ def test_a_cancel_and_an_end_at_once_are_one_or_the_other(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_vote_is_carried_to_its_end_when_the_proposer_is_gone(seed: int) -> None:
-    """Simulator's seed 3140: who knew what was decided was gone, and all others waited."""
-    world = calm(seed)
-    wanted = join(world, N1, N4)
-    world.propose_topology(N1, wanted)
+def test_voters_complete_a_crashed_proposers_round(seed: int) -> None:
+    world = reliable_cluster(seed)
+    proposal = join(world, N1, N4)
+    world.propose_topology(N1, proposal)
     while not world.kept(N2).acceptor.value:
         world.run(0.1)
     for name in (N1, N2, N3):
@@ -144,24 +143,24 @@ def test_a_vote_is_carried_to_its_end_when_the_proposer_is_gone(seed: int) -> No
     world.start(N2)
     world.start(N3)
     world.run(10_000)
-    assert [world.running(name).topology for name in (N2, N3, N4)] == [wanted] * 3
+    assert [world.running(name).topology for name in (N2, N3, N4)] == [proposal] * 3
     world.check_agreement()
 
 
-def test_a_minority_decides_nothing_and_says_so() -> None:
-    world = calm()
-    wanted = join(world, N1, N4)
+def test_minority_reports_its_proposal_as_open() -> None:
+    world = reliable_cluster()
+    proposal = join(world, N1, N4)
     world.crash(N2)
     world.crash(N3)
-    ticket = world.propose_topology(N1, wanted)
+    ticket = world.propose_topology(N1, proposal)
     world.run(5000)
     assert world.told[ticket].verdict == "open"
     assert world.latest().epoch == 1
 
 
 def test_a_member_that_lost_its_disk_has_no_vote() -> None:
-    """It has forgotten what it promised: with n3 stopped, n1 alone is no majority."""
-    world = calm()
+    """n2 has lost its promises and n3 is down, so n1 has no majority."""
+    world = reliable_cluster()
     world.lose_disk(N2)
     world.start(N2)
     world.crash(N3)
@@ -170,8 +169,8 @@ def test_a_member_that_lost_its_disk_has_no_vote() -> None:
     assert world.told[ticket].verdict == "open"
 
 
-def test_a_join_can_be_cancelled_when_the_newcomer_died() -> None:
-    world = calm()
+def test_join_can_be_cancelled_after_the_joining_node_dies() -> None:
+    world = reliable_cluster()
     world.propose_topology(N1, join(world, N1, N4))
     world.run(5000)
     world.crash(N4)

@@ -1,6 +1,6 @@
-"""P1: no acknowledgement leaves before an fdatasync that covers the write has returned on W nodes.
+"""P1: a write is acknowledged only after fdatasync has returned on W nodes.
 
-Three real nodes in this process, each over files that know which bytes are durable.
+Three real nodes run in this process, on files that track which bytes are durable.
 """
 
 import asyncio
@@ -27,19 +27,19 @@ SMALL = EngineOptions(segment_bytes=1 << 20, disk_reserve_bytes=0)
 WRITERS, WRITES = 16, 25
 
 
-class World:
+class WatchedCluster:
     """The disks of three nodes, and a client."""
 
     def __init__(self, disks: list[WatchedFiles], db: Database) -> None:
         self.disks, self.db = disks, db
 
     def durable(self, what: bytes) -> int:
-        """On how many disks these bytes would survive a power loss now."""
+        """Count the disks on which these bytes would survive a power loss now."""
         return sum(disk.has_durably(what) for disk in self.disks)
 
 
 @pytest_asyncio.fixture
-async def world(tmp_path: Path) -> AsyncIterator[World]:
+async def world(tmp_path: Path) -> AsyncIterator[WatchedCluster]:
     config = LocalCluster(path=tmp_path).config
     disks: list[WatchedFiles] = []
     nodes: list[Node] = []
@@ -51,9 +51,9 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
             nodes.append(await stack.enter_async_context(running))
         await until(lambda: _linked(nodes), "all nodes are linked")
         db = await stack.enter_async_context(connect(*(node.seed for node in config.nodes)))
-        # What starting and linking wrote is durable then: no sync is under way that could be held.
+        # Flush the startup writes, so that no sync is in progress when a test blocks syncs.
         await db.table("cart").put("before", "<before>", w=3, timeout_ms=20_000)
-        yield World(disks, db)
+        yield WatchedCluster(disks, db)
         for disk in disks:
             disk.hold(False)
 
@@ -62,8 +62,10 @@ def _linked(nodes: list[Node]) -> bool:
     return all(one.is_linked(other.me) for one in nodes for other in nodes if one != other)
 
 
-async def test_under_load_every_acknowledged_write_is_durable_on_w_disks(world: World) -> None:
-    """Each write is looked for in the very moment in which its acknowledgement arrives."""
+async def test_under_load_every_acknowledged_write_is_durable_on_w_disks(
+    world: WatchedCluster,
+) -> None:
+    """Each write is checked at the moment it is acknowledged."""
     cart = world.db.table("cart")
     counted = {1: 0, 2: 0, 3: 0}
 
@@ -84,8 +86,8 @@ async def test_under_load_every_acknowledged_write_is_durable_on_w_disks(world: 
 
 
 @pytest.mark.parametrize("w", [1, 2, 3])
-async def test_w_syncs_must_return_first(world: World, w: int) -> None:
-    """With all syncs held, a write is nowhere durable and not acknowledged; it is at the W-th."""
+async def test_w_syncs_must_return_first(world: WatchedCluster, w: int) -> None:
+    """Block all syncs, then release one disk at a time."""
     cart, value = world.db.table("cart"), "<held>"
     for disk in world.disks:
         disk.hold(True)
@@ -102,8 +104,8 @@ async def test_w_syncs_must_return_first(world: World, w: int) -> None:
     assert world.durable(value.encode()) == w
 
 
-async def test_a_write_that_no_disk_syncs_is_unknown(world: World) -> None:
-    """The deadline passes: neither acknowledged nor refused; applied once the disks go on."""
+async def test_unsynced_write_has_an_unknown_outcome(world: WatchedCluster) -> None:
+    """The write times out and is applied once the disks resume."""
     cart = world.db.table("cart")
     for disk in world.disks:
         disk.hold(True)

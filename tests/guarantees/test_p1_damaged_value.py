@@ -1,7 +1,7 @@
-"""P1: one damaged value on one disk is the loss of a disk for one item, and W-1 of those are borne.
+"""P1: a corrupt record counts as a lost disk for that item; W-1 of them are tolerated.
 
-A damaged record counts for nothing until what N-W+1 other owners hold has taken its place: any
-fewer may lack what it had acknowledged, and a read that counts it would miss that.
+The replica counts again only after a repair from N-W+1 other owners. Fewer might all lack a write
+that it acknowledged.
 """
 
 import pytest
@@ -14,27 +14,27 @@ from dynamo.repair.gc import tombstones as collection
 KEY = b"alice"
 
 
-def forgetful() -> KernelCluster:
+def cluster_with_corrupt_copy() -> KernelCluster:
     """n1 and n2 acknowledged `acknowledged`; n3 has only `old`; n1's copy is damaged."""
     cluster = KernelCluster()
     done(cluster.put("n1", KEY, b"old"))
     cluster.hold("n1", "n3")
     cluster.hold("n2", "n3")
     done(cluster.put("n1", KEY, b"acknowledged"))
-    cluster.stop("n1")  # a checkpoint, then nothing of it is in memory or log
-    table = cluster.machines[cluster.config.node("n1").name].table
+    cluster.stop("n1")  # A clean stop checkpoints, leaving the only copy in the table.
+    table = cluster.machines["n1"].table
     key = cluster.place(KEY)[1]
     table.values[key] = table.values[key][:-1] + b"?"
     cluster.start("n1")
     return cluster
 
 
-def test_a_damaged_record_is_not_replaced_by_what_one_other_owner_holds() -> None:
-    """n3's record would do for a read together with n3's own, and both lack `acknowledged`."""
-    cluster = forgetful()
+def test_corrupt_record_is_not_repaired_from_a_single_owner() -> None:
+    """After a repair from n3 alone, a quorum of n1 and n3 would miss `acknowledged`."""
+    cluster = cluster_with_corrupt_copy()
     cluster.hold("n3", "n2")
     cluster.begin_put("n3", KEY, b"third", settle=True)
-    cluster.pass_ms(2000)  # n1 hears n2 only
+    cluster.pass_ms(2000)  # n1 reaches only n2.
     with pytest.raises(CorruptData):
         cluster.record("n1", KEY)
     cluster.release()
@@ -45,8 +45,8 @@ def test_a_damaged_record_is_not_replaced_by_what_one_other_owner_holds() -> Non
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_it_stays_so_over_restarts(clean: bool) -> None:
-    cluster = forgetful()
+def test_corruption_is_remembered_across_restarts(clean: bool) -> None:
+    cluster = cluster_with_corrupt_copy()
     cluster.hold("n3", "n2")
     cluster.begin_put("n3", KEY, b"third", settle=True)
     (cluster.stop if clean else cluster.crash)("n1")
@@ -59,8 +59,8 @@ def test_it_stays_so_over_restarts(clean: bool) -> None:
     assert cluster.values("n2", KEY, r=3) == [b"acknowledged", b"fourth", b"old", b"third"]
 
 
-def test_a_write_through_the_damaged_copy_is_refused_there_and_done_elsewhere() -> None:
-    cluster = forgetful()
+def test_only_intact_owners_coordinate_writes() -> None:
+    cluster = cluster_with_corrupt_copy()
     assert type(cluster.put("n1", KEY, b"new")).__name__ == "Failed"
     cluster.release()
     done(cluster.put("n2", KEY, b"new"))
@@ -68,7 +68,7 @@ def test_a_write_through_the_damaged_copy_is_refused_there_and_done_elsewhere() 
 
 
 def checkpointed(keys: list[bytes]) -> KernelCluster:
-    """The keys are in n2's table, and all of its trees are grown."""
+    """Return a cluster in which n2 has checkpointed the keys and built its Merkle trees."""
     cluster = KernelCluster()
     for key in keys:
         done(cluster.put("n1", key, b"value"))
@@ -93,8 +93,7 @@ def damage(cluster: KernelCluster, keys: list[bytes]) -> None:
 KEYS = [b"key-%d" % number for number in range(40)]
 
 
-def test_what_nobody_reads_is_found_damaged_and_repaired() -> None:
-    """By the sweep of a running node: its values are read against their checksums in slices."""
+def test_background_sweep_repairs_unread_corruption() -> None:
     cluster = checkpointed(KEYS)
     damage(cluster, KEYS[:5])
     cluster.pass_ms(1.5 * cluster.config.timing.exchange_interval_ms)
@@ -106,15 +105,15 @@ def test_what_nobody_reads_is_found_damaged_and_repaired() -> None:
     cluster.kernel("n2").validate_store()
 
 
-def test_so_many_damaged_values_are_asked_for_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_corruption_repairs_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(collection, "DAMAGED_AT_ONCE_MAX", 3)
     cluster = checkpointed(KEYS)
     damage(cluster, KEYS[:5])
     engine = cluster.machines[NodeId("n2")].engine
     assert engine is not None
-    known = []
+    counts = []
     for _ in range(300):
         cluster.pass_ms(100)
-        if not known or known[-1] != len(engine.damaged_keys):
-            known.append(len(engine.damaged_keys))
-    assert known == [0, 2, 0], "five are found, three repaired at once, two after the next slice"
+        if not counts or counts[-1] != len(engine.damaged_keys):
+            counts.append(len(engine.damaged_keys))
+    assert counts == [0, 2, 0], "five are found, three repaired at once, two after the next slice"

@@ -1,6 +1,6 @@
-"""P1 with real processes: an acknowledged write survives `kill -9` of any number of nodes.
+"""P1 with real processes: acknowledged writes survive `kill -9` of any number of nodes.
 
-(The same under power loss, torn writes and lost disks is the simulator's to show, by the thousand.)
+The simulator covers power loss and torn writes.
 """
 
 import shutil
@@ -19,7 +19,7 @@ ALL = ("n1", "n2", "n3")
 
 @pytest.mark.compiled
 async def test_kill_9_of_one_two_and_all_nodes_under_load(tmp_path: Path) -> None:
-    """`up` starts them again each time; the clients never stop writing."""
+    """The supervisor restarts the nodes while the clients keep writing."""
     async with ClusterProcess(tmp_path / "data") as cluster, Remembering(cluster.seeds) as load:
         for victims in (("n1",), ("n2", "n3"), ALL):
             await load.progress(150)
@@ -35,8 +35,7 @@ async def test_kill_9_of_one_two_and_all_nodes_under_load(tmp_path: Path) -> Non
 
 
 @pytest.mark.long
-async def test_kill_9_without_restart_then_by_hand(tmp_path: Path) -> None:
-    """One after the other goes and stays away; what was acknowledged comes back with them."""
+async def test_kill_9_followed_by_manual_restart(tmp_path: Path) -> None:
     async with (
         ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster,
         Remembering(cluster.seeds) as load,
@@ -57,7 +56,7 @@ async def test_kill_9_without_restart_then_by_hand(tmp_path: Path) -> None:
 
 @pytest.mark.long
 async def test_two_disks_lost_one_after_the_other_under_load(tmp_path: Path) -> None:
-    """W-1 disks at a time: what was acknowledged before and meanwhile is on the others."""
+    """Only W-1 disks are missing at any time."""
     async with (
         ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster,
         Remembering(cluster.seeds, timeout_ms=5000) as load,
@@ -65,7 +64,7 @@ async def test_two_disks_lost_one_after_the_other_under_load(tmp_path: Path) -> 
         for victim in ("n2", "n3"):
             await load.progress(150)
             (pid,) = cluster.kill(victim)
-            await until(lambda p=pid: not Path(f"/proc/{p}").exists(), "it is gone")
+            await until(lambda p=pid: not Path(f"/proc/{p}").exists(), "the process has exited")
             shutil.rmtree(cluster.data / victim)
             await cluster.run_by_hand(victim)
             await serves_all(cluster.seeds, 3)

@@ -1,7 +1,6 @@
-"""P1 of snapshots: what W nodes had acknowledged before one began is in it, wherever it moves then.
+"""P1: a snapshot contains every write acknowledged before it began.
 
-A hint goes from who kept it to its owner. If the owner begins before it arrives and the other
-behind that, neither would tell of it.
+A hint could be missed if it moved after its owner began the snapshot but before its holder did.
 """
 
 from kernel_cluster import CLIENT, KernelCluster, done
@@ -21,63 +20,67 @@ KEY = b"alice"
 MINUTE_MS = 60_000.0
 
 
-def returned_owners() -> tuple[KernelCluster, list[NodeId], list[NodeId]]:
-    """Two owners that have missed a write, and the two nodes that keep it for them and cannot reach
-    them yet. The third owner, who has it too, is gone."""
+def cluster_with_pending_hints() -> tuple[KernelCluster, list[NodeId], list[NodeId]]:
+    """Return a cluster, two owners that missed a write, and the two holders of their hints.
+
+    The third owner is down, and the hints are held in transit.
+    """
     cluster = KernelCluster(5)
     partition, _ = cluster.place(KEY)
-    there, *away = cluster.ring.preference_list(partition, 3)
-    keepers = [node for node in cluster.machines if node not in (there, *away)]
-    for node in away:
+    coordinator, *stale = cluster.ring.preference_list(partition, 3)
+    fallbacks = [node for node in cluster.machines if node not in (coordinator, *stale)]
+    for node in stale:
         cluster.crash(node)
-    done(cluster.put(there, KEY, b"value"))
-    assert [cluster.kernel(node).hints.count() for node in keepers] == [1, 1]
-    cluster.crash(there)
-    for node in away:
-        for keeper in keepers:
-            cluster.hold(keeper, node)
+    done(cluster.put(coordinator, KEY, b"value"))
+    assert [cluster.kernel(node).hints.count() for node in fallbacks] == [1, 1]
+    cluster.crash(coordinator)
+    for node in stale:
+        for fallback in fallbacks:
+            cluster.hold(fallback, node)
         cluster.start(node)
-    return cluster, away, keepers
+    return cluster, stale, fallbacks
 
 
 def begin(cluster: KernelCluster, node: NodeId) -> None:
     id = cluster.next_id()
     cluster.hear(node, BeginSnapshot(BEGIN_SNAPSHOT, id), CLIENT)
-    assert isinstance(cluster_answer(cluster, id), SnapshotBegun)
+    assert isinstance(await_response(cluster, id), SnapshotBegun)
 
 
-def told(cluster: KernelCluster, node: NodeId) -> set[ItemKey]:
-    """The items of which a node has something, also for others."""
+def read_snapshot(cluster: KernelCluster, node: NodeId) -> set[ItemKey]:
+    """Return the item keys in a node's snapshot, including those of hints."""
     id = cluster.next_id()
     everything = ReadSnapshot(READ_SNAPSHOT, id, ItemKey(b""), ItemKey(b"\xff" * 8))
     cluster.hear(node, everything, CLIENT)
-    page = cluster_answer(cluster, id)
+    page = await_response(cluster, id)
     assert isinstance(page, SnapshotPage)
     assert page.last
     return {parse_hint_key(key)[1] if is_hint_key(key) else key for key, _ in page.items}
 
 
-def cluster_answer(cluster: KernelCluster, id: int) -> object:
+def await_response(cluster: KernelCluster, id: int) -> object:
     cluster.settle()
     return cluster.answers[id]
 
 
-def test_a_hint_that_is_handed_over_while_the_nodes_begin_is_in_it() -> None:
-    cluster, owners, keepers = returned_owners()
+def test_snapshot_includes_a_hint_in_transit() -> None:
+    cluster, owners, fallbacks = cluster_with_pending_hints()
     for node in owners:
         begin(cluster, node)
     cluster.release()
-    for node in keepers:
+    for node in fallbacks:
         begin(cluster, node)
-    assert cluster.place(KEY)[1] in set().union(*(told(cluster, n) for n in (*owners, *keepers)))
+    assert cluster.place(KEY)[1] in set().union(
+        *(read_snapshot(cluster, n) for n in (*owners, *fallbacks))
+    )
 
 
-def test_handoff_goes_on_once_all_nodes_have_begun() -> None:
-    cluster, owners, keepers = returned_owners()
-    for node in (*owners, *keepers):
+def test_handoff_resumes_once_all_nodes_have_begun() -> None:
+    cluster, owners, fallbacks = cluster_with_pending_hints()
+    for node in (*owners, *fallbacks):
         begin(cluster, node)
     cluster.release()
     for node in owners:
-        told(cluster, node)
+        read_snapshot(cluster, node)
     cluster.pass_ms(MINUTE_MS / 10)
-    assert [cluster.kernel(node).hints.count() for node in keepers] == [0, 0]
+    assert [cluster.kernel(node).hints.count() for node in fallbacks] == [0, 0]

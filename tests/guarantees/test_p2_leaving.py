@@ -1,4 +1,4 @@
-"""P2 while a member leaves: what it keeps for others is handed over before it goes."""
+"""P2: a leaving member delivers its hints before it is removed."""
 
 from brain_cluster import BrainCluster, place_of
 
@@ -9,21 +9,21 @@ from dynamo.model.types import NodeId
 KEY = b"alice"
 
 
-class Parting:
-    """Five members; an owner of a key is away, and a fallback keeps what was written meanwhile."""
+class HintedCluster:
+    """Five members; one owner of KEY is down and a fallback node holds its hint."""
 
-    def __init__(self, away: int = 2) -> None:
+    def __init__(self, down: int = 2) -> None:
         self.cluster = BrainCluster(5, 32)
         partition, self.item = self.cluster.key_of(KEY)
         ring = self.cluster.cores[NodeId("n1")].topology.ring
         self.owners = ring.preference_list(partition, 3)
         self.fallbacks = ring.fallbacks(partition, 3)
-        self.away = self.owners[away]
-        self.cluster.stop(self.away)
+        self.down = self.owners[down]
+        self.cluster.stop(self.down)
         self.write(b"one")
 
     def write(self, value: bytes) -> None:
-        """With all copies that can be had."""
+        """Write with W = N."""
         put = self.cluster.put_message(KEY, value)
         answer = self.cluster.ask(self.owners[0], put._replace(w=3))
         assert answer.kind == PUT_RESPONSE, answer
@@ -31,7 +31,7 @@ class Parting:
     def hints(self, name: NodeId) -> int:
         return self.cluster.cores[name].kernel.hints.count()
 
-    def order_to_leave(self, name: NodeId) -> None:
+    def request_leave(self, name: NodeId) -> None:
         answer = self.cluster.order(self.owners[0], "leave", name)
         assert answer is not None
         assert answer.verdict == "won", answer
@@ -41,52 +41,52 @@ class Parting:
         return self.cluster.cores[self.owners[0]].topology.epoch
 
 
-def test_who_leaves_stays_until_its_hints_are_handed_over() -> None:
-    world = Parting()
-    keeper = world.fallbacks[0]
-    assert world.hints(keeper) == 1
-    world.order_to_leave(keeper)
+def test_leave_waits_for_hint_delivery() -> None:
+    world = HintedCluster()
+    holder = world.fallbacks[0]
+    assert world.hints(holder) == 1
+    world.request_leave(holder)
     world.cluster.pass_ms(5000)
-    assert world.epoch == 2, "the change is under way"
+    assert world.epoch == 2, "the leave finished too early"
     waiting = world.cluster.cores[world.owners[0]].kernel.status()["change"]["waiting"]
-    assert waiting[f"{keeper} leaves and hands over its hints"] == 1
-    world.cluster.start(world.away)
+    assert waiting[f"{holder} leaves and hands over its hints"] == 1
+    world.cluster.start(world.down)
     world.cluster.settle()
     world.cluster.pass_ms(5000)
-    assert world.hints(keeper) == 0
-    assert world.cluster.stores[world.away].get(world.item) is not None
-    assert world.epoch == 3, "and now it has ended"
+    assert world.hints(holder) == 0
+    assert world.cluster.stores[world.down].get(world.item) is not None
+    assert world.epoch == 3, "the leave did not finish"
 
 
-def test_who_leaves_keeps_nothing_new() -> None:
-    world = Parting()
-    keeper, other = world.fallbacks
-    world.order_to_leave(keeper)
+def test_leaving_node_accepts_no_new_hints() -> None:
+    world = HintedCluster()
+    holder, other = world.fallbacks
+    world.request_leave(holder)
     world.cluster.pass_ms(200)
-    before = world.hints(keeper)
+    before = world.hints(holder)
     world.write(b"two")
-    assert world.hints(keeper) == before == 1
-    assert world.hints(other) == 1, "the next fallback does"
+    assert world.hints(holder) == before == 1
+    assert world.hints(other) == 1, "the next fallback node takes the hint"
 
 
-def test_a_dead_member_that_leaves_is_not_waited_for() -> None:
-    world = Parting()
-    keeper = world.fallbacks[0]
-    world.cluster.stop(keeper)
-    world.cluster.start(world.away)
-    world.order_to_leave(keeper)
+def test_leave_does_not_wait_for_a_dead_member() -> None:
+    world = HintedCluster()
+    holder = world.fallbacks[0]
+    world.cluster.stop(holder)
+    world.cluster.start(world.down)
+    world.request_leave(holder)
     world.cluster.pass_ms(5000)
     assert world.epoch == 3
 
 
-def test_who_dies_with_hints_while_it_leaves_is_waited_for_only_so_long() -> None:
-    """Simulator, seed 347: its last report held up the change for ever."""
-    world = Parting(away=1)  # who proposes the end has heard that report
-    keeper = world.fallbacks[0]
-    world.order_to_leave(keeper)
+def test_leave_times_out_on_a_node_that_died_with_hints() -> None:
+    """Its last report of pending hints must not block the change forever."""
+    world = HintedCluster(down=1)  # The proposer of the final epoch has received that report.
+    holder = world.fallbacks[0]
+    world.request_leave(holder)
     world.cluster.pass_ms(500)
-    world.cluster.stop(keeper)
-    world.cluster.start(world.away)
+    world.cluster.stop(holder)
+    world.cluster.start(world.down)
     world.cluster.pass_ms(LEAVER_PATIENCE_MS - 1000, step_ms=500)
     assert world.epoch == 2, "it may be restarting"
     world.cluster.pass_ms(3000, step_ms=500)
@@ -94,20 +94,20 @@ def test_who_dies_with_hints_while_it_leaves_is_waited_for_only_so_long() -> Non
     assert world.cluster.read(world.owners[0], KEY) == (b"one",)
 
 
-def test_who_leaves_waits_for_no_dead_owner_that_leaves_with_it() -> None:
-    """Simulator, seed 52081: those who own the item afterwards have all that is kept for it."""
-    world = Parting()
-    keeper, newcomer = world.fallbacks[0], NodeId("n6")
-    world.order_to_leave(keeper)
-    world.cluster.start(newcomer, world.cluster.cores[keeper].topology)
-    dead = (world.away, newcomer, "", "", 1.0, *place_of(newcomer))
+def test_leave_does_not_wait_for_hints_to_a_replaced_owner() -> None:
+    """The item's new owners receive the hinted write instead."""
+    world = HintedCluster()
+    holder, replacement = world.fallbacks[0], NodeId("n6")
+    world.request_leave(holder)
+    world.cluster.start(replacement, world.cluster.cores[holder].topology)
+    dead = (world.down, replacement, "", "", 1.0, *place_of(replacement))
     answer = world.cluster.order(world.owners[0], "replace", *dead)
     assert answer is not None
     assert answer.verdict == "won", answer
     world.cluster.pass_ms(5000)
     assert world.epoch == 4
     final = world.cluster.cores[world.owners[0]].topology.ring
-    assert {keeper, world.away}.isdisjoint(member.node for member in final.members)
+    assert {holder, world.down}.isdisjoint(member.node for member in final.members)
     partition, _ = world.cluster.key_of(KEY)
     for owner in final.preference_list(partition, 3):
         assert world.cluster.stores[owner].get(world.item) is not None

@@ -1,6 +1,6 @@
-"""P2 when no owner of an item is reachable: writes go on while any W nodes with room are.
+"""P2: writes succeed on any W nodes even if no owner is reachable.
 
-n1 … n5 with N/R/W 3/2/2; the three owners of an item are down, and the other two coordinate.
+Five nodes with N/R/W = 3/2/2: the three owners are down and the two fallback nodes coordinate.
 """
 
 from dataclasses import replace
@@ -18,11 +18,11 @@ from dynamo.repair.handoff.hints import hint_key
 
 KEY = b"cart of alice"
 LATER_MS = 1500
-"""More than twice what clocks differ."""
+"""More than twice the maximum clock skew."""
 
 
-class Away:
-    """Five nodes, and an item whose owners are all down."""
+class OwnerOutage:
+    """Five nodes, divided into the owners of KEY and the fallback nodes `one` and `other`."""
 
     def __init__(self, *, hints_bytes_max: int = 1 << 20, tombstone_age_ms: int = 86_400_000):
         config = small(5)
@@ -37,41 +37,38 @@ class Away:
         self.owners, (self.one, self.other) = list(order[:3]), order[3:]
         self.cluster.pass_ms(LATER_MS)
 
-    def down(self) -> "Away":
-        """All owners."""
+    def crash_owners(self) -> "OwnerOutage":
         for owner in self.owners:
             self.cluster.crash(owner)
         return self
 
     def heal(self) -> None:
-        """All are back, and handoff has had its time."""
+        """Restart the owners and wait for hinted handoff."""
         for owner in self.owners:
             self.cluster.start(owner)
         self.cluster.pass_ms(3000)
-        assert not any(self.kept(node) for node in self.cluster.machines)
+        assert not any(self.hint_count(node) for node in self.cluster.machines)
 
-    def kept(self, node: NodeId) -> int:
-        """How many hints."""
+    def hint_count(self, node: NodeId) -> int:
         return self.cluster.kernel(node).hints.count()
 
-    def held(self) -> list[list[bytes]]:
-        """The values at each owner."""
+    def owner_values(self) -> list[list[bytes]]:
         records = [self.cluster.record(owner, KEY) for owner in self.owners]
         return [sorted(value.payload or b"" for value in record.values) for record in records]
 
 
-def test_a_write_goes_on_and_reaches_all_owners_when_they_are_back() -> None:
-    world = Away().down()
+def test_write_succeeds_and_reaches_the_restarted_owners() -> None:
+    world = OwnerOutage().crash_owners()
     cluster = world.cluster
     done(cluster.put(world.one, KEY, b"apples"))
-    assert (world.kept(world.one), world.kept(world.other)) == (1, 1)
+    assert (world.hint_count(world.one), world.hint_count(world.other)) == (1, 1)
     assert cluster.machines[world.one].metrics.coordinated_away == 1
     world.heal()
-    assert world.held() == [[b"apples"]] * 3
+    assert world.owner_values() == [[b"apples"]] * 3
 
 
-def test_it_is_read_where_it_was_written() -> None:
-    world = Away().down()
+def test_fallback_nodes_serve_reads_from_hints() -> None:
+    world = OwnerOutage().crash_owners()
     cluster = world.cluster
     context = done(cluster.put(world.one, KEY, b"apples"))
     assert cluster.values(world.one, KEY) == [b"apples"]
@@ -79,11 +76,11 @@ def test_it_is_read_where_it_was_written() -> None:
     done(cluster.put(world.other, KEY, b"pears", context))
     assert cluster.values(world.one, KEY) == [b"pears"]
     world.heal()
-    assert world.held() == [[b"pears"]] * 3
+    assert world.owner_values() == [[b"pears"]] * 3
 
 
-def test_what_nobody_keeps_is_not_denied() -> None:
-    world = Away().down()
+def test_read_without_hints_fails_instead_of_returning_not_found() -> None:
+    world = OwnerOutage().crash_owners()
     world.cluster.hear(world.one, Get(GET, 900, 0, 0, CART, KEY, b"", 2))
     world.cluster.settle()
     answer = world.cluster.answers[900]
@@ -91,36 +88,36 @@ def test_what_nobody_keeps_is_not_denied() -> None:
     assert Code(answer.code) is Code.QUORUM_NOT_REACHED
 
 
-def test_what_owners_hold_stays_beside_it() -> None:
-    world = Away()
+def test_blind_write_becomes_a_sibling_of_the_owners_value() -> None:
+    world = OwnerOutage()
     done(world.cluster.put(world.owners[0], KEY, b"before"))
-    world.down()
+    world.crash_owners()
     done(world.cluster.put(world.one, KEY, b"meanwhile"))
     world.heal()
-    assert world.held() == [[b"before", b"meanwhile"]] * 3
+    assert world.owner_values() == [[b"before", b"meanwhile"]] * 3
 
 
-def test_a_context_of_before_is_honoured() -> None:
-    world = Away()
+def test_context_from_before_the_outage_is_honoured() -> None:
+    world = OwnerOutage()
     context = done(world.cluster.put(world.owners[0], KEY, b"before"))
-    world.down()
+    world.crash_owners()
     done(world.cluster.put(world.one, KEY, b"after", context))
     world.heal()
-    assert world.held() == [[b"after"]] * 3
+    assert world.owner_values() == [[b"after"]] * 3
 
 
-def test_w_nodes_are_needed_all_the_same() -> None:
-    world = Away().down()
+def test_w_nodes_are_still_required() -> None:
+    world = OwnerOutage().crash_owners()
     world.cluster.crash(world.other)
     refused = world.cluster.put(world.one, KEY, b"apples")
     assert isinstance(refused, Failed)
     assert (Code(refused.code), refused.unknown) == (Code.QUORUM_NOT_REACHED, False)
     assert (refused.needed, refused.got, len(refused.causes)) == (2, 0, 3)
-    assert world.kept(world.one) == 0
+    assert world.hint_count(world.one) == 0
 
 
-def test_an_owner_that_can_be_reached_coordinates() -> None:
-    world = Away().down()
+def test_reachable_owner_is_preferred_as_coordinator() -> None:
+    world = OwnerOutage().crash_owners()
     cluster = world.cluster
     cluster.start(world.owners[2])
     done(cluster.put(world.one, KEY, b"apples"))
@@ -129,8 +126,8 @@ def test_an_owner_that_can_be_reached_coordinates() -> None:
 
 
 @pytest.mark.parametrize("table", [CART, SESSION])
-def test_a_strict_write_wants_owners(table: int) -> None:
-    world = Away()
+def test_strict_write_requires_owners(table: int) -> None:
+    world = OwnerOutage()
     cluster = world.cluster
     owners = cluster.ring.owners[cluster.place(KEY, SESSION)[0]][:3]
     for node in owners if table == SESSION else world.owners:
@@ -141,40 +138,40 @@ def test_a_strict_write_wants_owners(table: int) -> None:
     assert (Code(refused.code), refused.unknown) == (Code.NOT_SERVING, False)
 
 
-def test_a_stand_in_takes_nothing_that_it_forgot_for_seen() -> None:
-    """Its first hint is handed over to one owner only, and dropped; then it writes once more."""
-    world = Away().down()
+def test_fallback_does_not_supersede_its_delivered_hint() -> None:
+    """The first hint reaches one owner and is deleted before the second write."""
+    world = OwnerOutage().crash_owners()
     cluster = world.cluster
     done(cluster.put(world.one, KEY, b"first"))
     cluster.start(world.owners[0])
     cluster.pass_ms(3000)
     record = cluster.record(world.owners[0], KEY)
     assert [value.payload for value in record.values] == [b"first"]
-    assert world.kept(world.one) == 0
+    assert world.hint_count(world.one) == 0
     cluster.crash(world.owners[0])
     done(cluster.put(world.one, KEY, b"second"))
     world.heal()
-    assert world.held() == [[b"first", b"second"]] * 3
+    assert world.owner_values() == [[b"first", b"second"]] * 3
 
 
 @pytest.mark.parametrize("how", ["stop", "crash"])
-def test_neither_does_a_later_start_of_it(how: str) -> None:
-    world = Away().down()
+def test_restarted_fallback_does_not_supersede_its_earlier_write(how: str) -> None:
+    world = OwnerOutage().crash_owners()
     cluster = world.cluster
     done(cluster.put(world.one, KEY, b"first"))
     getattr(cluster, how)(world.one)
     cluster.start(world.one)
     boot = cluster.machines[world.one].boot
     assert boot is not None
-    assert boot.unclean_epoch == boot.epoch == 2, "what it issued before may be unknown to it"
+    assert boot.unclean_epoch == boot.epoch == 2, "it may have lost track of earlier dots"
     cluster.pass_ms(LATER_MS)
     done(cluster.put(world.one, KEY, b"second"))
     world.heal()
-    assert world.held() == [[b"first", b"second"]] * 3
+    assert world.owner_values() == [[b"first", b"second"]] * 3
 
 
-def test_a_hint_that_is_on_its_disk_counts_after_a_crash() -> None:
-    world = Away().down()
+def test_durable_hint_is_readable_after_a_crash() -> None:
+    world = OwnerOutage().crash_owners()
     done(world.cluster.put(world.one, KEY, b"apples"))
     for node in (world.one, world.other):
         world.cluster.crash(node)
@@ -182,8 +179,8 @@ def test_a_hint_that_is_on_its_disk_counts_after_a_crash() -> None:
     assert world.cluster.values(world.one, KEY) == [b"apples"]
 
 
-def test_no_hint_leaves_before_it_is_durable_here() -> None:
-    world = Away().down()
+def test_hint_is_replicated_only_after_the_local_sync() -> None:
+    world = OwnerOutage().crash_owners()
     cluster = world.cluster
     cluster.machines[world.one].disk_stopped = True
     id = cluster.begin_put(world.one, KEY, b"apples", settle=True)
@@ -195,12 +192,12 @@ def test_no_hint_leaves_before_it_is_durable_here() -> None:
     assert cluster.sent["HintPut"] == 1
 
 
-def test_a_retry_is_one_write() -> None:
-    world = Away()
+def test_retry_is_applied_once() -> None:
+    world = OwnerOutage()
     cluster = world.cluster
     operation = cluster.operation()
     done(cluster.put(world.owners[0], KEY, b"apples", operation=operation))
-    world.down()
+    world.crash_owners()
     cluster.hear(
         world.one, Put(PUT, 901, 0, 0, CART, KEY, b"", None, b"apples", operation, 0, False, True)
     )
@@ -210,63 +207,62 @@ def test_a_retry_is_one_write() -> None:
     assert cluster.values(world.owners[1], KEY) == [b"apples"]
 
 
-def test_what_was_denied_on_its_word_is_not_begun() -> None:
-    """Before the owners went down somebody had asked what became of the operation."""
-    world = Away()
+def test_fallback_rejects_a_write_reported_as_not_applied() -> None:
+    world = OwnerOutage()
     cluster, operation = world.cluster, world.cluster.operation()
     assert cluster.outcome(world.owners[0], KEY, operation) == NOT_APPLIED
-    world.down()
+    world.crash_owners()
     refused = cluster.put(world.one, KEY, b"late", operation=operation)
     assert isinstance(refused, Failed)
     assert (Code(refused.code), refused.unknown) == (Code.NOT_SERVING, False)
     cluster.pass_ms(LATER_MS)
     done(cluster.put(world.one, KEY, b"new"))
     world.heal()
-    assert world.held() == [[b"new"]] * 3
+    assert world.owner_values() == [[b"new"]] * 3
 
 
-def test_nor_is_what_an_earlier_start_may_have_denied() -> None:
-    world = Away()
+def test_restarted_fallback_still_rejects_a_fenced_write() -> None:
+    world = OwnerOutage()
     cluster, operation = world.cluster, world.cluster.operation()
     assert cluster.outcome(world.owners[0], KEY, operation) == NOT_APPLIED
     cluster.crash(world.one)
     cluster.start(world.one)
-    world.down()
+    world.crash_owners()
     refused = cluster.put(world.one, KEY, b"late", operation=operation)
     assert isinstance(refused, Failed)
     assert Code(refused.code) is Code.NOT_SERVING
 
 
-def test_an_operation_that_owners_may_have_forgotten_is_not_begun() -> None:
-    world = Away(tombstone_age_ms=2000)
+def test_operation_older_than_the_tombstone_age_is_rejected() -> None:
+    world = OwnerOutage(tombstone_age_ms=2000)
     operation = world.cluster.operation()
-    world.down().cluster.pass_ms(2001)
+    world.crash_owners().cluster.pass_ms(2001)
     refused = world.cluster.put(world.one, KEY, b"old", operation=operation)
     assert isinstance(refused, Failed)
     assert (Code(refused.code), refused.unknown) == (Code.WRITE_TOO_OLD, False)
 
 
-def test_its_bound_on_hints_holds_for_its_own_too() -> None:
-    world = Away(hints_bytes_max=100).down()
+def test_hint_limit_applies_to_the_coordinators_own_hints() -> None:
+    world = OwnerOutage(hints_bytes_max=100).crash_owners()
     refused = world.cluster.put(world.one, KEY, b"apples")
     assert isinstance(refused, Failed)
     assert (Code(refused.code), refused.unknown) == (Code.NOT_SERVING, False)
     assert "hints full" in refused.message
 
 
-def test_what_became_of_it_is_known_while_it_is_handed_over() -> None:
-    world = Away().down()
+def test_outcome_is_known_during_handoff() -> None:
+    world = OwnerOutage().crash_owners()
     cluster, operation = world.cluster, world.cluster.operation()
     done(cluster.put(world.one, KEY, b"apples", operation=operation))
     for owner in world.owners:
         cluster.start(owner)
     assert cluster.outcome(world.owners[0], KEY, operation) == APPLIED
     cluster.pass_ms(3000)
-    assert world.held() == [[b"apples"]] * 3
+    assert world.owner_values() == [[b"apples"]] * 3
 
 
-def test_concurrent_writes_at_both_become_siblings() -> None:
-    world = Away().down()
+def test_concurrent_writes_on_fallback_nodes_become_siblings() -> None:
+    world = OwnerOutage().crash_owners()
     cluster = world.cluster
     done(cluster.put(world.one, KEY, b"one"))
     done(cluster.put(world.other, KEY, b"other"))
@@ -277,11 +273,11 @@ def test_concurrent_writes_at_both_become_siblings() -> None:
     assert isinstance(read, GetResponse)
     assert sorted(read.payloads) == [b"one", b"other", b"third"]
     world.heal()
-    assert world.held() == [[b"one", b"other", b"third"]] * 3
+    assert world.owner_values() == [[b"one", b"other", b"third"]] * 3
 
 
-def test_hints_are_all_that_it_leaves_behind() -> None:
-    world = Away().down()
+def test_fallback_stores_only_hints() -> None:
+    world = OwnerOutage().crash_owners()
     cluster = world.cluster
     done(cluster.put(world.one, KEY, b"apples"))
     assert not cluster.record(world.one, KEY).values
@@ -289,9 +285,9 @@ def test_hints_are_all_that_it_leaves_behind() -> None:
     assert [decode_record(hint.record).values[0].payload for hint in hints] == [b"apples"]
 
 
-def test_it_repairs_nothing_of_what_it_does_not_own() -> None:
-    """Neither after a write that failed nor after a read that found two answers."""
-    world = Away().down()
+def test_fallback_does_no_read_repair() -> None:
+    """Neither a failed write nor a divergent read may queue a repair."""
+    world = OwnerOutage().crash_owners()
     cluster = world.cluster
     done(cluster.put(world.one, KEY, b"one"))
     cluster.machines[world.other].disk_stopped = True
@@ -309,11 +305,11 @@ def test_it_repairs_nothing_of_what_it_does_not_own() -> None:
         assert cluster.kernel(node).status()["repairs_queued"] == 0
         assert not cluster.record(node, KEY).values
     world.heal()
-    assert world.held() == [[b"one", b"partial"]] * 3
+    assert world.owner_values() == [[b"one", b"partial"]] * 3
 
 
-def test_a_damaged_hint_is_no_ground_to_write_on() -> None:
-    world = Away().down()
+def test_write_onto_a_corrupt_hint_is_rejected() -> None:
+    world = OwnerOutage().crash_owners()
     cluster = world.cluster
     done(cluster.put(world.one, KEY, b"apples"))
     engine = cluster.machines[world.one].engine
@@ -327,9 +323,9 @@ def test_a_damaged_hint_is_no_ground_to_write_on() -> None:
     assert cluster.kernel(world.one).status()["repairs_queued"] == 0
 
 
-def test_items_of_one_partition_leave_no_gap_in_each_other() -> None:
-    """Their dots are of one sequence, and hints of both are kept."""
-    world = Away().down()
+def test_items_of_one_partition_cause_no_history_gaps() -> None:
+    """The two items draw their dots from one sequence."""
+    world = OwnerOutage().crash_owners()
     cluster = world.cluster
     partition = cluster.place(KEY)[0]
     other = next(key for n in range(10_000) if cluster.place(key := b"%d" % n)[0] == partition)
@@ -340,8 +336,8 @@ def test_items_of_one_partition_leave_no_gap_in_each_other() -> None:
     assert [gaps_in(context) for context in contexts.values()] == [0, 0]
 
 
-def test_who_was_asked_itself_remembers_its_word_too() -> None:
-    world = Away()
+def test_outcome_coordinator_also_remembers_the_fence() -> None:
+    world = OwnerOutage()
     cluster, operation = world.cluster, world.cluster.operation()
     assert cluster.outcome(world.owners[0], KEY, operation) == NOT_APPLIED
     denied = cluster.kernel(world.owners[0]).scope.denied

@@ -1,4 +1,4 @@
-"""Writes without a reachable owner (decision 022), and changes of members."""
+"""P2: non-owner coordination (decision 022) across membership changes."""
 
 from brain_cluster import CART, N1, N2, N3, N4, WALL_MS, BrainCluster, written_cluster
 
@@ -12,8 +12,8 @@ KEYS = [b"key-%d" % number for number in range(500)]
 LONG_MS = 10_000
 
 
-class Five:
-    """n1 … n5, and an item of which n1 is no owner but will be one when the last owner leaves."""
+class NonOwnerCluster:
+    """Five nodes and an item that n1 does not own."""
 
     def __init__(self) -> None:
         self.cluster = cluster = BrainCluster(5, 32)
@@ -34,9 +34,9 @@ class Five:
         return kind
 
 
-def test_a_stand_in_that_becomes_an_owner_has_not_seen_what_it_wrote_as_one() -> None:
-    """Its hint is kept, or handed over and dropped; its record knows nothing of it yet."""
-    world = Five()
+def test_fallback_turned_owner_does_not_supersede_its_hinted_write() -> None:
+    """Its new record does not yet include the write that it stored as a hint."""
+    world = NonOwnerCluster()
     cluster = world.cluster
     for owner in world.owners:
         cluster.stop(owner)
@@ -44,7 +44,7 @@ def test_a_stand_in_that_becomes_an_owner_has_not_seen_what_it_wrote_as_one() ->
     for owner in world.owners:
         cluster.start(owner)
     cluster.settle()
-    joining = _change_that_gives_it(world)
+    joining = _make_n1_an_owner(world)
     assert joining, "some change makes n1 an owner"
     assert world.put(N1, b"second") == PUT_RESPONSE
     cluster.pass_ms(2 * LONG_MS)
@@ -53,8 +53,8 @@ def test_a_stand_in_that_becomes_an_owner_has_not_seen_what_it_wrote_as_one() ->
             assert sorted(cluster.read(node, world.key)) == [b"first", b"second"], node
 
 
-def _change_that_gives_it(world: Five) -> bool:
-    """One owner after the other is proposed to leave, until n1 is to take its place."""
+def _make_n1_an_owner(world: NonOwnerCluster) -> bool:
+    """Try removing each owner until the target ring assigns the item to n1."""
     cluster = world.cluster
     for owner in world.owners:
         cluster.order(N1, "leave", owner)
@@ -66,19 +66,19 @@ def _change_that_gives_it(world: Five) -> bool:
     return False
 
 
-def test_who_is_no_member_keeps_nothing_for_owners() -> None:
-    world = Five()
-    stranger = NodeId("n6")
-    world.cluster.add(stranger)
-    for _ in range(2):  # what its own start may have denied is not the reason
-        assert world.put(stranger, b"lost", w=1) == FAILED
+def test_non_member_stores_no_hints() -> None:
+    world = NonOwnerCluster()
+    non_member = NodeId("n6")
+    world.cluster.add(non_member)
+    for _ in range(2):  # The second attempt is past the startup fence.
+        assert world.put(non_member, b"lost", w=1) == FAILED
         world.cluster.pass_ms(2000)
-    assert world.cluster.cores[stranger].kernel.hints.count() == 0
-    told = world.cluster.answers[max(world.cluster.answers)]
-    assert (Code(told.code), told.unknown) == (Code.NOT_SERVING, False)
+    assert world.cluster.cores[non_member].kernel.hints.count() == 0
+    response = world.cluster.answers[max(world.cluster.answers)]
+    assert (Code(response.code), response.unknown) == (Code.NOT_SERVING, False)
 
 
-def test_who_drops_records_drops_the_fences_in_them() -> None:
+def test_dropping_records_fences_earlier_operations() -> None:
     cluster = written_cluster()
     cluster.pass_ms(100)
     operation = operation_id((WALL_MS + int(cluster.now_ms)) << 16, 1, 1)

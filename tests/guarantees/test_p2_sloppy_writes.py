@@ -1,5 +1,4 @@
-"""P2: with a sloppy quorum (the default) a write succeeds while any W distinct nodes with room are
-reachable; and what stand-ins keep for absent owners comes to them when they are back."""
+"""P2: a sloppy write succeeds on any W nodes with free space, and its hints reach the owners."""
 
 from dataclasses import replace
 from itertools import combinations
@@ -20,7 +19,7 @@ KEY = b"cart of alice"
 OLD, NEW = b"old", b"new"
 
 
-def five(*, hints_bytes_max: int = 1 << 20, sloppy: bool = True) -> KernelCluster:
+def start_cluster(*, hints_bytes_max: int = 1 << 20, sloppy: bool = True) -> KernelCluster:
     """Five nodes, N/R/W 3/2/2; the session table is strict."""
     config = small(5)
     nodes = tuple(
@@ -32,13 +31,13 @@ def five(*, hints_bytes_max: int = 1 << 20, sloppy: bool = True) -> KernelCluste
 
 
 def roles(cluster: KernelCluster, key: bytes = KEY) -> tuple[list[NodeId], list[NodeId]]:
-    """(owners, fallbacks) of a key."""
+    """Return a key's owners and fallback nodes."""
     order = cluster.ring.owners[cluster.place(key)[0]]
     return list(order[:3]), list(order[3:])
 
 
 def hints(cluster: KernelCluster) -> dict[str, dict[str, int]]:
-    """Who keeps how many for whom."""
+    """Return hint counts by holder and intended owner."""
     kept = {
         name: machine.kernel.status()["hints"]
         for name, machine in cluster.machines.items()
@@ -48,41 +47,40 @@ def hints(cluster: KernelCluster) -> dict[str, dict[str, int]]:
 
 
 def heal(cluster: KernelCluster, *nodes: NodeId) -> None:
-    """They are back, and handoff has had its time."""
+    """Restart the nodes and wait for hinted handoff."""
     for node in nodes:
         cluster.start(node)
     cluster.pass_ms(3000)
 
 
-def assert_alike(cluster: KernelCluster, key: bytes, *values: bytes) -> None:
-    """Every owner holds exactly these values."""
+def assert_owners_store(cluster: KernelCluster, key: bytes, *values: bytes) -> None:
     for owner in roles(cluster, key)[0]:
         held = [value.payload or b"" for value in cluster.record(owner, key).values]
         assert sorted(held) == sorted(values), owner
 
 
 @pytest.mark.parametrize("lost", [(1,), (2,), (1, 2)])
-def test_a_write_succeeds_with_any_owners_away_and_reaches_them_when_they_are_back(
+def test_write_reaches_failed_owners_after_they_restart(
     lost: tuple[int, ...],
 ) -> None:
-    cluster = five()
+    cluster = start_cluster()
     owners, fallbacks = roles(cluster)
     context = done(cluster.put(owners[0], KEY, OLD))
-    away = [owners[i] for i in lost]
-    for node in away:
+    down = [owners[i] for i in lost]
+    for node in down:
         cluster.crash(node)
     done(cluster.put(owners[0], KEY, NEW, context))
     assert hints(cluster) == {
-        fallback: {node: 1} for node, fallback in zip(away, fallbacks, strict=False)
+        fallback: {node: 1} for node, fallback in zip(down, fallbacks, strict=False)
     }
-    heal(cluster, *away)
+    heal(cluster, *down)
     assert hints(cluster) == {}
-    assert_alike(cluster, KEY, NEW)
+    assert_owners_store(cluster, KEY, NEW)
 
 
-def test_any_two_of_five_may_be_away() -> None:
+def test_any_two_of_five_nodes_may_fail() -> None:
     for pair in combinations(range(5), 2):
-        cluster = five()
+        cluster = start_cluster()
         names = list(cluster.machines)
         for number in pair:
             cluster.crash(names[number])
@@ -94,11 +92,11 @@ def test_any_two_of_five_may_be_away() -> None:
         heal(cluster, *(names[number] for number in pair))
         assert hints(cluster) == {}
         for number in range(12):
-            assert_alike(cluster, b"key %d" % number, b"%d" % number)
+            assert_owners_store(cluster, b"key %d" % number, b"%d" % number)
 
 
-def test_a_strict_table_uses_no_stand_ins() -> None:
-    cluster = five()
+def test_strict_table_uses_no_fallback_nodes() -> None:
+    cluster = start_cluster()
     owners = list(cluster.ring.owners[cluster.place(KEY, SESSION)[0]][:3])
     cluster.crash(owners[1])
     cluster.crash(owners[2])
@@ -108,8 +106,8 @@ def test_a_strict_table_uses_no_stand_ins() -> None:
     assert cluster.sent["HintPut"] == 0
 
 
-def test_a_strict_call_uses_no_stand_ins_of_a_sloppy_table() -> None:
-    cluster = five()
+def test_strict_request_overrides_a_sloppy_table() -> None:
+    cluster = start_cluster()
     owners, _ = roles(cluster)
     context = done(cluster.put(owners[0], KEY, OLD))
     cluster.crash(owners[1])
@@ -126,11 +124,11 @@ def test_a_strict_call_uses_no_stand_ins_of_a_sloppy_table() -> None:
     assert isinstance(read, Failed)
     assert Code(read.code) is Code.QUORUM_NOT_REACHED
     heal(cluster, *owners[1:])
-    assert_alike(cluster, KEY, NEW)
+    assert_owners_store(cluster, KEY, NEW)
 
 
-def test_a_strict_write_that_loses_an_owner_on_its_way_asks_nobody_else() -> None:
-    cluster = five()
+def test_strict_write_does_not_fall_back_in_flight() -> None:
+    cluster = start_cluster()
     owners, _ = roles(cluster)
     id = cluster.begin_put(owners[0], KEY, NEW, strict=True)
     cluster.crash(owners[1])
@@ -138,12 +136,12 @@ def test_a_strict_write_that_loses_an_owner_on_its_way_asks_nobody_else() -> Non
     cluster.pass_ms(2000)
     failed = cluster.answers[id]
     assert isinstance(failed, Failed)
-    assert failed.unknown, "this node has it"
+    assert failed.unknown, "the coordinator has a copy"
     assert cluster.sent["HintPut"] == 0
 
 
-def test_nothing_is_asked_of_fallbacks_while_all_owners_are_well() -> None:
-    cluster = five()
+def test_healthy_cluster_creates_no_hints() -> None:
+    cluster = start_cluster()
     for number in range(20):
         key = b"%d" % number
         done(cluster.put(roles(cluster, key)[0][0], key, OLD))
@@ -151,8 +149,8 @@ def test_nothing_is_asked_of_fallbacks_while_all_owners_are_well() -> None:
     assert cluster.sent["HintPut"] == 0
 
 
-def test_a_stand_in_is_asked_when_the_link_to_an_owner_is_lost_on_the_way() -> None:
-    cluster = five()
+def test_write_falls_back_when_a_link_breaks_in_flight() -> None:
+    cluster = start_cluster()
     owners, fallbacks = roles(cluster)
     cluster.hold(owners[0], owners[1])
     cluster.hold(owners[0], owners[2])
@@ -160,13 +158,13 @@ def test_a_stand_in_is_asked_when_the_link_to_an_owner_is_lost_on_the_way() -> N
     assert put not in cluster.answers
     cluster.crash(owners[1])
     cluster.settle()
-    assert isinstance(cluster.answers[put], PutResponse), "the first fallback made it two"
+    assert isinstance(cluster.answers[put], PutResponse), "the fallback completes the quorum"
     assert hints(cluster) == {fallbacks[0]: {owners[1]: 1}}
 
 
-def test_a_silent_owner_is_stood_in_for() -> None:
-    """It is stopped: the link stands, nothing comes back. Later writes do not wait at all."""
-    cluster = five()
+def test_write_falls_back_from_an_unresponsive_owner() -> None:
+    """The link stays open. Only the first write waits to detect the failure."""
+    cluster = start_cluster()
     owners, _ = roles(cluster)
     for owner in owners[1:]:
         cluster.hold(owners[0], owner)
@@ -177,16 +175,16 @@ def test_a_silent_owner_is_stood_in_for() -> None:
     assert cluster.sent["HintPut"] == 2
     cluster.pass_ms(500)
     second = cluster.begin_put(owners[0], KEY, OLD, settle=True)
-    assert isinstance(cluster.answers[second], PutResponse), "silence is known by now"
+    assert isinstance(cluster.answers[second], PutResponse), "the owners are already suspected"
     cluster.release()
     cluster.pass_ms(6000)
     assert hints(cluster) == {}
-    assert_alike(cluster, KEY, NEW, OLD)
+    assert_owners_store(cluster, KEY, NEW, OLD)
 
 
-def test_a_silent_stand_in_is_stood_in_for_as_well() -> None:
-    """Any two of five take the write, also if all others are stopped and no link has broken."""
-    cluster = five()
+def test_write_skips_an_unresponsive_fallback() -> None:
+    """Two responsive nodes suffice even though no link is closed."""
+    cluster = start_cluster()
     owners, fallbacks = roles(cluster)
     stopped = (*owners[1:], fallbacks[0])
     for node in stopped:
@@ -197,11 +195,11 @@ def test_a_silent_stand_in_is_stood_in_for_as_well() -> None:
     cluster.release()
     cluster.pass_ms(6000)
     assert hints(cluster) == {}
-    assert_alike(cluster, KEY, NEW)
+    assert_owners_store(cluster, KEY, NEW)
 
 
-def test_a_full_owner_is_stood_in_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = five()
+def test_write_falls_back_from_a_full_owner(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = start_cluster()
     owners, fallbacks = roles(cluster)
     engine = cluster.machines[owners[1]].engine
     monkeypatch.setattr(engine._log, "disk_full", True)
@@ -209,11 +207,11 @@ def test_a_full_owner_is_stood_in_for(monkeypatch: pytest.MonkeyPatch) -> None:
     assert hints(cluster) == {fallbacks[0]: {owners[1]: 1}}
     monkeypatch.undo()
     cluster.pass_ms(2000)
-    assert_alike(cluster, KEY, NEW)
+    assert_owners_store(cluster, KEY, NEW)
 
 
-def test_a_full_fallback_passes_to_the_next() -> None:
-    cluster = five(hints_bytes_max=10)
+def test_write_skips_a_full_fallback() -> None:
+    cluster = start_cluster(hints_bytes_max=10)
     owners, fallbacks = roles(cluster)
     cluster.machines[fallbacks[1]].kernel.hints._bytes_max = 1 << 20  # type: ignore[union-attr]
     cluster.crash(owners[2])
@@ -222,21 +220,21 @@ def test_a_full_fallback_passes_to_the_next() -> None:
     assert cluster.machines[fallbacks[0]].metrics.hints_refused == 1
 
 
-def test_a_write_that_w_nodes_took_is_never_refused_for_hints() -> None:
-    cluster = five(hints_bytes_max=10)
+def test_rejected_hint_does_not_fail_a_write_with_a_quorum() -> None:
+    cluster = start_cluster(hints_bytes_max=10)
     owners, _ = roles(cluster)
     cluster.crash(owners[2])
     done(cluster.put(owners[0], KEY, NEW))
     assert hints(cluster) == {}
     failed = cluster.put(owners[0], KEY, OLD, w=3)
     assert isinstance(failed, Failed)
-    assert failed.unknown, "two hold it"
+    assert failed.unknown, "two nodes have a copy"
     assert "hints full" in {cause for _, cause in failed.causes}
 
 
-def test_an_owner_and_its_stand_in_are_one_copy() -> None:
-    """Else an acknowledged write would be on fewer than W disks once the hint is delivered."""
-    cluster = five()
+def test_owner_and_its_fallback_count_as_one_copy() -> None:
+    """Otherwise delivering the hint would leave the write on fewer than W disks."""
+    cluster = start_cluster()
     owners, fallbacks = roles(cluster)
     slow = cluster.machines[owners[1]]
     slow.disk_stopped = True
@@ -254,8 +252,8 @@ def test_an_owner_and_its_stand_in_are_one_copy() -> None:
     assert isinstance(cluster.answers[put], PutResponse)
 
 
-def test_no_hint_leaves_before_the_coordinators_own_copy_is_durable() -> None:
-    cluster = five()
+def test_hint_is_sent_only_after_the_coordinators_sync() -> None:
+    cluster = start_cluster()
     owners, _ = roles(cluster)
     cluster.crash(owners[2])
     cluster.machines[owners[0]].disk_stopped = True
@@ -266,9 +264,9 @@ def test_no_hint_leaves_before_the_coordinators_own_copy_is_durable() -> None:
     assert cluster.sent["HintPut"] == 1
 
 
-def test_the_last_stand_in_is_lost_before_it_was_asked() -> None:
-    """Found by the simulator (seed 1): W had become impossible, and the write waited on."""
-    cluster = five()
+def test_write_fails_when_the_last_unused_fallback_dies() -> None:
+    """The write must fail as soon as W is unreachable, without waiting for its deadline."""
+    cluster = start_cluster()
     owners, fallbacks = roles(cluster)
     for node in (*owners[1:], fallbacks[0]):
         cluster.crash(node)
@@ -282,8 +280,8 @@ def test_the_last_stand_in_is_lost_before_it_was_asked() -> None:
     assert failed.unknown
 
 
-def test_a_read_finds_what_stand_ins_keep() -> None:
-    cluster = five()
+def test_read_includes_hints() -> None:
+    cluster = start_cluster()
     owners, _ = roles(cluster)
     for node in owners[1:]:
         cluster.crash(node)
@@ -292,8 +290,8 @@ def test_a_read_finds_what_stand_ins_keep() -> None:
     assert cluster.values(owners[0], KEY, r=3) == [NEW]
 
 
-def test_a_stand_in_that_keeps_nothing_does_not_count() -> None:
-    cluster = five()
+def test_fallback_without_a_hint_does_not_count_toward_r() -> None:
+    cluster = start_cluster()
     owners, _ = roles(cluster)
     done(cluster.put(owners[0], KEY, OLD))
     for node in owners[1:]:
@@ -303,9 +301,9 @@ def test_a_stand_in_that_keeps_nothing_does_not_count() -> None:
 
 
 @pytest.fixture
-def unheard() -> tuple[KernelCluster, list[NodeId], list[NodeId]]:
-    """A cluster of whose owners all but the coordinator are away."""
-    cluster = five()
+def two_owners_down() -> tuple[KernelCluster, list[NodeId], list[NodeId]]:
+    """Return the cluster, the owners and the fallback nodes."""
+    cluster = start_cluster()
     owners, fallbacks = roles(cluster)
     for node in owners[1:]:
         cluster.crash(node)
@@ -313,9 +311,9 @@ def unheard() -> tuple[KernelCluster, list[NodeId], list[NodeId]]:
 
 
 def test_the_outcome_of_a_write_counts_hints(
-    unheard: tuple[KernelCluster, list[NodeId], list[NodeId]],
+    two_owners_down: tuple[KernelCluster, list[NodeId], list[NodeId]],
 ) -> None:
-    cluster, owners, _ = unheard
+    cluster, owners, _ = two_owners_down
     operation = cluster.operation()
     done(cluster.put(owners[0], KEY, NEW, operation=operation))
     cluster.lose_disk(owners[0])
@@ -323,11 +321,11 @@ def test_the_outcome_of_a_write_counts_hints(
     cluster.crash(owners[1])
     heal(cluster, *owners)
     assert cluster.outcome(owners[1], KEY, operation) == "applied"
-    assert_alike(cluster, KEY, NEW)
+    assert_owners_store(cluster, KEY, NEW)
 
 
-def test_not_applied_needs_word_from_all_who_may_keep_a_hint() -> None:
-    cluster = five()
+def test_not_applied_requires_a_response_from_every_fallback() -> None:
+    cluster = start_cluster()
     owners, fallbacks = roles(cluster)
     cluster.crash(fallbacks[1])
     never = cluster.operation()
@@ -336,8 +334,8 @@ def test_not_applied_needs_word_from_all_who_may_keep_a_hint() -> None:
     assert cluster.outcome(owners[0], KEY, never) == "not applied"
 
 
-def test_hints_survive_crashes_and_power_loss_of_those_who_keep_them() -> None:
-    cluster = five()
+def test_hints_survive_a_crash_of_their_holder() -> None:
+    cluster = start_cluster()
     owners, fallbacks = roles(cluster)
     cluster.crash(owners[2])
     done(cluster.put(owners[0], KEY, NEW))
@@ -345,11 +343,11 @@ def test_hints_survive_crashes_and_power_loss_of_those_who_keep_them() -> None:
     cluster.start(fallbacks[0])
     assert hints(cluster) == {fallbacks[0]: {owners[2]: 1}}
     heal(cluster, owners[2])
-    assert_alike(cluster, KEY, NEW)
+    assert_owners_store(cluster, KEY, NEW)
 
 
 def test_a_hint_is_kept_until_its_owner_has_it_durably() -> None:
-    cluster = five()
+    cluster = start_cluster()
     owners, fallbacks = roles(cluster)
     cluster.crash(owners[2])
     done(cluster.put(owners[0], KEY, NEW))
@@ -361,11 +359,11 @@ def test_a_hint_is_kept_until_its_owner_has_it_durably() -> None:
     cluster.crash(owners[2])
     heal(cluster, owners[2])
     assert hints(cluster) == {}
-    assert_alike(cluster, KEY, NEW)
+    assert_owners_store(cluster, KEY, NEW)
 
 
-def test_only_members_hand_hints() -> None:
-    cluster = five()
+def test_clients_cannot_send_hints() -> None:
+    cluster = start_cluster()
     owners, fallbacks = roles(cluster)
     cluster.crash(owners[2])
     cluster.hold(owners[0], fallbacks[0])
@@ -376,9 +374,9 @@ def test_only_members_hand_hints() -> None:
     assert cluster.place(KEY, CART)[1] == hint.key
 
 
-def test_a_gap_stays_open_while_a_fallback_keeps_what_lies_in_it() -> None:
-    """A coordinator shipped a write, forgot it in a crash, and only a hint has it (seed 25)."""
-    cluster = five()
+def test_history_gap_stays_open_while_a_hint_falls_in_it() -> None:
+    """The coordinator lost a replicated write in a crash; only a hint still has it."""
+    cluster = start_cluster()
     (first, second, third), (fallback, _) = roles(cluster)
     cluster.stop(third)
     for number in range(4):
@@ -395,8 +393,8 @@ def test_a_gap_stays_open_while_a_fallback_keeps_what_lies_in_it() -> None:
     cluster.hear(fallback, hint, first)
     context = done(cluster.put(first, KEY, b"new", context))
     assert gaps_in(context) >= GAPS_MAX
-    assert cluster.record(first, KEY).history.gaps, "somebody keeps what lies in one"
+    assert cluster.record(first, KEY).history.gaps, "a hint holds a dot in the gap"
     cluster.pass_ms(3000)
     assert cluster.values(third, KEY, r=3) == [b"acknowledged", b"new"]
     context = done(cluster.put(first, KEY, b"merged", cluster.get(first, KEY).context))
-    assert not cluster.record(first, KEY).history.gaps, "all agree, and nobody keeps a hint"
+    assert not cluster.record(first, KEY).history.gaps, "replicas agree and no hint is left"

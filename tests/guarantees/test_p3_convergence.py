@@ -1,7 +1,6 @@
-"""P3: after a partition heals or a node returns all replicas converge, in bounded time.
+"""P3: after a partition or outage, replicas converge within one anti-entropy interval.
 
-Whole kernels with real logs, joined by hand. Nobody reads: what brings the owners together is what
-runs in the background, and the bound is the interval of comparisons and a little.
+These tests issue no reads, so read repair cannot help.
 """
 
 import pytest
@@ -14,7 +13,6 @@ KEYS = [b"key-%d" % number for number in range(40)]
 
 
 def bound_ms(cluster: KernelCluster) -> float:
-    """One interval, for what one comparison meets and the next confirms."""
     return cluster.config.timing.exchange_interval_ms
 
 
@@ -34,10 +32,10 @@ def values(cluster: KernelCluster, at: str, key: bytes) -> list[bytes | None]:
 
 
 def converge(cluster: KernelCluster, keys: list[bytes] = KEYS) -> None:
-    """Time passes, and all owners of each key hold one record."""
+    """Wait one interval and assert that the owners of each key agree."""
     cluster.sent.clear()
     cluster.pass_ms(bound_ms(cluster))
-    assert not cluster.sent["ReplicaGet"], "no read had part in it"
+    assert not cluster.sent["ReplicaGet"], "read repair was involved"
     for key in keys:
         owners = cluster.ring.preference_list(cluster.place(key)[0], 3)
         first, *others = (cluster.record(owner, key) for owner in owners)
@@ -45,7 +43,7 @@ def converge(cluster: KernelCluster, keys: list[bytes] = KEYS) -> None:
         assert all(first.history == other.history for other in others), key
 
 
-def test_a_node_that_was_away_gets_what_was_written_meanwhile() -> None:
+def test_restarted_node_receives_missed_writes() -> None:
     cluster = KernelCluster()
     contexts = [done(cluster.put("n1", key, b"old")) for key in KEYS[:20]]
     cluster.crash("n3")
@@ -59,8 +57,8 @@ def test_a_node_that_was_away_gets_what_was_written_meanwhile() -> None:
 
 
 @pytest.mark.slow
-def test_both_sides_of_a_healed_partition_get_what_the_other_took() -> None:
-    """One of three writes by itself (W = 1), and the two others too: siblings everywhere."""
+def test_healed_partition_merges_both_sides() -> None:
+    """The minority side writes with W = 1."""
     cluster = KernelCluster()
     cut(cluster, "n1", "n2")
     cut(cluster, "n1", "n3")
@@ -91,7 +89,7 @@ def test_the_latest_write_wins_everywhere(table: int) -> None:
             assert [value.payload for value in record.values] == [b"later"]
 
 
-def test_a_delete_reaches_who_was_away_and_nothing_comes_back() -> None:
+def test_missed_delete_is_not_resurrected() -> None:
     cluster = KernelCluster()
     contexts = [done(cluster.put("n1", key, b"old")) for key in KEYS[:10]]
     cluster.crash("n3")
@@ -103,8 +101,8 @@ def test_a_delete_reaches_who_was_away_and_nothing_comes_back() -> None:
 
 
 @pytest.mark.slow
-def test_a_write_that_only_a_minority_has_reaches_all() -> None:
-    """Its coordinator reached nobody and forgot about it: unknown, and kept on its disk."""
+def test_partial_write_reaches_all_owners() -> None:
+    """The write is only on the disk of its coordinator, which has restarted since."""
     cluster = KernelCluster()
     for other in ("n2", "n3"):
         cluster.hold("n1", other)
@@ -131,20 +129,20 @@ def test_owners_among_many_nodes_converge_pair_by_pair() -> None:
 
 
 @pytest.mark.slow
-def test_a_node_that_lost_its_disk_is_rebuilt_and_then_compared_like_any_other() -> None:
+def test_rebuilt_node_takes_part_in_anti_entropy() -> None:
     cluster = KernelCluster()
     for key in KEYS:
         done(cluster.put("n1", key, b"v"))
     cluster.lose_disk("n3")
     cluster.start("n3")
     converge(cluster)
-    told = cluster.kernel("n3").status()
-    assert told["partitions_missing"] == 0
-    assert all(peer["in_sync"] == peer["trees"] for peer in told["in_sync"].values())
+    status = cluster.kernel("n3").status()
+    assert status["partitions_missing"] == 0
+    assert all(peer["in_sync"] == peer["trees"] for peer in status["in_sync"].values())
 
 
 @pytest.mark.slow
-def test_writes_that_go_on_meanwhile_are_neither_lost_nor_held_up() -> None:
+def test_anti_entropy_neither_loses_nor_blocks_concurrent_writes() -> None:
     cluster = KernelCluster()
     cluster.crash("n3")
     contexts = {key: done(cluster.put("n1", key, b"0")) for key in KEYS}

@@ -1,7 +1,6 @@
-"""P3: a member finds the cluster though all whom it takes for members are gone.
+"""P3: a member finds the cluster after all the peers it knows were replaced.
 
-n1 knows    n1 n2 n3      from its cluster.yml after a lost disk, or from before it was stopped
-the ring    n1 n4 n5      n2 and n3 were replaced, and are stopped for good
+n1 remembers n2 and n3, which are gone; the current members are n1, n4 and n5.
 """
 
 from brain_cluster import KEYS, N1, N2, N3, N4, N5, BrainCluster, place_of
@@ -9,18 +8,17 @@ from brain_cluster import KEYS, N1, N2, N3, N4, N5, BrainCluster, place_of
 from dynamo.model.types import NodeId
 
 
-def replaced(cluster: BrainCluster, by: NodeId, former: NodeId, newcomer: NodeId) -> None:
-    """One node takes the place of another, which is stopped for good."""
-    cluster.start(newcomer, cluster.cores[by].topology)
-    answer = cluster.order(by, "replace", former, newcomer, "", "", 1.0, *place_of(newcomer))
+def replace_member(cluster: BrainCluster, by: NodeId, former: NodeId, replacement: NodeId) -> None:
+    cluster.start(replacement, cluster.cores[by].topology)
+    answer = cluster.order(by, "replace", former, replacement, "", "", 1.0, *place_of(replacement))
     assert answer is not None
     assert answer.verdict == "won"
     cluster.pass_ms(4000)
     cluster.stop(former)
 
 
-def comes_back(cluster: BrainCluster) -> None:
-    """n1 learns who the members are, and serves."""
+def assert_n1_recovers(cluster: BrainCluster) -> None:
+    """Assert that n1 learns the current ring and serves all keys."""
     assert cluster.cores[N1].topology.members == (N1, N2, N3)
     cluster.pass_ms(6000)
     assert cluster.cores[N1].topology == cluster.cores[N5].topology
@@ -31,25 +29,25 @@ def comes_back(cluster: BrainCluster) -> None:
         assert cluster.read(N1, key) == (b"old",)
 
 
-def written() -> BrainCluster:
+def start_cluster() -> BrainCluster:
     cluster = BrainCluster()
     for key in KEYS:
         cluster.written(N1, key, b"old")
     return cluster
 
 
-def test_after_a_lost_disk_it_knows_only_those_of_its_cluster_yml() -> None:
-    cluster = written()
-    replaced(cluster, N1, N2, N4)
-    replaced(cluster, N1, N3, N5)
+def test_node_finds_the_cluster_after_a_lost_disk() -> None:
+    cluster = start_cluster()
+    replace_member(cluster, N1, N2, N4)
+    replace_member(cluster, N1, N3, N5)
     cluster.lose_disk(N1)
-    comes_back(cluster)
+    assert_n1_recovers(cluster)
 
 
-def test_after_a_long_stop_it_knows_only_those_of_that_time() -> None:
-    cluster = written()
+def test_node_finds_the_cluster_after_a_long_outage() -> None:
+    cluster = start_cluster()
     cluster.stop(N1)
-    replaced(cluster, N3, N2, N4)
-    replaced(cluster, N4, N3, N5)
+    replace_member(cluster, N3, N2, N4)
+    replace_member(cluster, N4, N3, N5)
     cluster.start(N1)
-    comes_back(cluster)
+    assert_n1_recovers(cluster)

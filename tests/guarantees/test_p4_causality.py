@@ -1,7 +1,6 @@
-"""P4: siblings are exactly the maximal set of concurrent writes; retries add none.
+"""P4: siblings are exactly the concurrent writes, and retries add none.
 
-Whole kernels with real logs, joined by hand, so that crashes, clocks and late messages happen when
-the test says so. `test_p4_clients.py` says the same of real nodes and the real client.
+The in-memory cluster gives these tests control over crashes, clocks and message delays.
 """
 
 from itertools import permutations
@@ -21,7 +20,7 @@ def at(number: int) -> str:
 
 
 @pytest.mark.slow
-def test_a_thousand_updates_leave_one_value_and_a_context_that_does_not_grow() -> None:
+def test_sequential_updates_keep_one_value_and_a_constant_context() -> None:
     cluster = KernelCluster()
     context, sizes = None, []
     for number in range(1000):
@@ -47,14 +46,14 @@ def test_a_hundred_clean_restarts_do_not_grow_a_context() -> None:
 
 
 @pytest.mark.slow
-def test_a_hundred_crashes_of_coordinators_leave_a_context_no_larger_than_a_few() -> None:
-    """Each time the coordinator has shipped a write that it forgets."""
+def test_context_stays_bounded_across_coordinator_crashes() -> None:
+    """Each crash loses the coordinator's copy of a replicated write."""
     cluster = KernelCluster()
     sizes: list[int] = []
     for number in range(100):
         name, other = at(number), at(number + 1)
         forgotten = cluster.begin_put(name, KEY, b"forgotten", cluster.get(other, KEY).context)
-        cluster.machines[cluster.config.node(name).name].disk_stopped = True
+        cluster.machines[name].disk_stopped = True
         cluster.settle()
         assert isinstance(cluster.answers[forgotten], PutResponse), "two others hold it"
         cluster.crash(name)
@@ -68,7 +67,7 @@ def test_a_hundred_crashes_of_coordinators_leave_a_context_no_larger_than_a_few(
 
 
 @pytest.mark.slow
-def test_gaps_that_grew_while_an_owner_was_away_close_when_it_is_back() -> None:
+def test_history_gaps_close_when_the_missing_owner_returns() -> None:
     cluster = KernelCluster()
     cluster.stop("n3")
     context = None
@@ -77,7 +76,7 @@ def test_gaps_that_grew_while_an_owner_was_away_close_when_it_is_back() -> None:
         cluster.crash("n1")
         cluster.start("n1")
     assert context is not None
-    assert gaps_in(context) >= 18, "nobody may close them without n3"
+    assert gaps_in(context) >= 18, "gaps were closed without n3"
     cluster.start("n3")
     for number in range(3):
         context = done(cluster.put("n1", KEY, b"back %d" % number, context))
@@ -86,11 +85,11 @@ def test_gaps_that_grew_while_an_owner_was_away_close_when_it_is_back() -> None:
 
 
 def test_a_rebuilding_owner_closes_no_gap() -> None:
-    """It holds the record because it was sent, not because it has all that it ever had."""
+    """It has the latest record, but may still lack earlier writes that it acknowledged."""
     cluster = KernelCluster()
     cluster.lose_disk("n3")
-    cluster.hold("n3", "n2")  # so it copies nothing from there and stays what it is
     cluster.start("n3")
+    cluster.hold("n3", "n2")  # Stalls the rebuild.
     assert cluster.kernel("n3").missing_partitions()
     context = None
     for number in range(5):
@@ -101,7 +100,7 @@ def test_a_rebuilding_owner_closes_no_gap() -> None:
     assert gaps_in(context) >= 3
 
 
-def test_clients_that_read_nothing_make_exactly_as_many_siblings() -> None:
+def test_each_blind_write_adds_one_sibling() -> None:
     cluster = KernelCluster()
     for number in range(50):
         done(cluster.put(at(number), KEY, b"%02d" % number))
@@ -111,8 +110,8 @@ def test_clients_that_read_nothing_make_exactly_as_many_siblings() -> None:
     assert cluster.values("n1", KEY, r=3) == [b"merged"]
 
 
-def test_two_clients_that_never_read_keep_one_sibling_each() -> None:
-    """Riak's sibling explosion: each replaces its own, a hundred times, at all coordinators."""
+def test_writers_that_never_read_keep_one_sibling_each() -> None:
+    """Each writer replaces its own previous value, through changing coordinators."""
     cluster = KernelCluster()
     mine: dict[str, bytes | None] = {"a": None, "b": None, "c": None}
     for number in range(100):
@@ -123,8 +122,8 @@ def test_two_clients_that_never_read_keep_one_sibling_each() -> None:
     assert cluster.values("n1", KEY, r=3) == [b"a99", b"b99", b"c99"]
 
 
-def test_interleaved_read_modify_writes_stay_bounded_by_their_writers() -> None:
-    """Both read the same, both write; the later write must not bring the earlier's past back."""
+def test_read_modify_write_leaves_one_sibling_per_writer() -> None:
+    """All writers use the same context; none may revive values from an earlier round."""
     cluster = KernelCluster()
     for number in range(40):
         seen = cluster.get(at(number), KEY).context
@@ -134,7 +133,7 @@ def test_interleaved_read_modify_writes_stay_bounded_by_their_writers() -> None:
         assert cluster.values(at(number), KEY, r=3) == expected
 
 
-def test_a_second_put_with_the_context_of_the_first_replaces_it() -> None:
+def test_put_context_supersedes_its_own_write() -> None:
     for first, second in permutations(NAMES, 2):
         cluster = KernelCluster()
         context = done(cluster.put(first, KEY, b"one"))
@@ -142,7 +141,7 @@ def test_a_second_put_with_the_context_of_the_first_replaces_it() -> None:
         assert cluster.values(first, KEY, r=3) == [b"two"]
 
 
-def test_a_puts_context_does_not_cover_a_sibling_that_its_writer_never_saw() -> None:
+def test_put_context_does_not_cover_unseen_siblings() -> None:
     cluster = KernelCluster()
     done(cluster.put("n1", KEY, b"theirs"))
     context = done(cluster.put("n1", KEY, b"mine"))
@@ -157,9 +156,7 @@ def test_a_puts_context_does_not_cover_a_sibling_that_its_writer_never_saw() -> 
 
 @pytest.mark.parametrize("successor", [b"newer", None], ids=["overwritten", "deleted"])
 @pytest.mark.parametrize("retry_at", NAMES)
-def test_a_retry_after_its_value_is_gone_brings_nothing_back(
-    successor: bytes | None, retry_at: str
-) -> None:
+def test_retry_does_not_revive_a_superseded_value(successor: bytes | None, retry_at: str) -> None:
     cluster = KernelCluster()
     operation = cluster.operation()
     done(cluster.put("n1", KEY, b"once", None, operation))
@@ -169,10 +166,10 @@ def test_a_retry_after_its_value_is_gone_brings_nothing_back(
 
 
 @pytest.mark.parametrize("successor", [b"newer", None], ids=["overwritten", "deleted"])
-def test_a_retry_at_a_node_that_knows_nothing_brings_nothing_back(
+def test_retry_at_a_stale_node_does_not_revive_a_superseded_value(
     successor: bytes | None,
 ) -> None:
-    """n3 has heard neither of the first attempt nor of what replaced it."""
+    """n3 missed both the first attempt and its successor."""
     cluster = KernelCluster()
     cluster.hold("n1", "n3")
     cluster.hold("n2", "n3")
@@ -188,7 +185,7 @@ def test_a_retry_at_a_node_that_knows_nothing_brings_nothing_back(
         assert [value.payload for value in cluster.record(name, KEY).values] == expected
 
 
-def test_a_first_attempt_that_arrives_after_its_retry_was_overwritten_is_dropped() -> None:
+def test_delayed_first_attempt_is_dropped_after_an_overwrite() -> None:
     cluster = KernelCluster()
     operation = cluster.operation()
     cluster.hold("n1", "n2")
@@ -214,8 +211,7 @@ def test_attempts_at_every_node_are_one_sibling() -> None:
     assert cluster.values("n1", KEY, r=3) == [b"once"]
 
 
-def test_whoever_has_seen_one_attempt_has_seen_all() -> None:
-    """A write whose context covers one dot of an operation replaces the value under any dot."""
+def test_context_of_one_attempt_supersedes_all_attempts() -> None:
     cluster = KernelCluster()
     operation = cluster.operation()
     for one, other in permutations(NAMES, 2):
@@ -229,7 +225,7 @@ def test_whoever_has_seen_one_attempt_has_seen_all() -> None:
     assert cluster.values("n3", KEY, r=3) == [b"newer"]
 
 
-def test_an_operation_that_was_declared_not_applied_never_is() -> None:
+def test_fenced_operation_is_never_applied() -> None:
     cluster = KernelCluster()
     operation = cluster.operation()
     assert cluster.outcome("n2", KEY, operation) == "not applied"
@@ -242,19 +238,18 @@ def test_an_operation_that_was_declared_not_applied_never_is() -> None:
 
 
 class LwwClient:
-    """The real client's clock in front of the kernels."""
+    """Stamps writes with the real client's clock."""
 
     def __init__(self, cluster: KernelCluster) -> None:
         self.cluster, self.clock = cluster, ClusterClock()
 
     def learn(self, name: str) -> None:
-        """Ask that node for the time."""
+        """Synchronize with a node's clock."""
         node, now_ms = self.cluster.config.node(name).name, self.cluster.now_ms
         wall_ms = BIRTH_MS + int(now_ms) + self.cluster.machines[node].clock_ahead_ms
         self.clock.learn(node, wall_ms, now_ms, now_ms)
 
     def put(self, name: str, value: bytes, context: bytes | None = None) -> bytes:
-        """Written with the next operation id."""
         self.cluster.now_ms += 1
         item = (SESSION, KEY, b"")
         operation = self.clock.operation(self.cluster.now_ms, 0, item)
@@ -266,11 +261,9 @@ class LwwClient:
 
 @pytest.mark.parametrize("ahead_ms", [-400, 0, 400])
 @pytest.mark.parametrize("with_context", [False, True])
-def test_the_second_write_of_a_client_wins_whatever_clock_its_first_met(
-    ahead_ms: int, with_context: bool
-) -> None:
+def test_clients_second_write_wins_despite_clock_skew(ahead_ms: int, with_context: bool) -> None:
     cluster = KernelCluster()
-    cluster.machines[cluster.config.node("n1").name].clock_ahead_ms = ahead_ms
+    cluster.machines["n1"].clock_ahead_ms = ahead_ms
     client = LwwClient(cluster)
     client.learn("n1")
     context = client.put("n1", b"first")
@@ -279,9 +272,9 @@ def test_the_second_write_of_a_client_wins_whatever_clock_its_first_met(
     assert cluster.values("n3", KEY, r=3, table=SESSION) == [b"second"]
 
 
-def test_a_write_wins_over_what_it_has_read_however_far_ahead_its_stamp() -> None:
+def test_write_supersedes_a_future_value_that_it_read() -> None:
     cluster = KernelCluster()
-    cluster.machines[cluster.config.node("n1").name].clock_ahead_ms = 60_000
+    cluster.machines["n1"].clock_ahead_ms = 60_000
     fast, slow = LwwClient(cluster), LwwClient(cluster)
     fast.learn("n1")
     slow.learn("n2")
@@ -290,10 +283,10 @@ def test_a_write_wins_over_what_it_has_read_however_far_ahead_its_stamp() -> Non
     assert cluster.values("n3", KEY, r=3, table=SESSION) == [b"read and replaced"]
 
 
-def test_a_blind_second_write_wins_though_the_first_replaced_something_from_the_future() -> None:
-    """The first took a stamp above what it replaced, further ahead than a client's clock goes."""
+def test_blind_write_wins_after_superseding_a_future_value() -> None:
+    """The first write was stamped above the value it replaced, ahead of the client's clock."""
     cluster = KernelCluster()
-    cluster.machines[cluster.config.node("n1").name].clock_ahead_ms = 400
+    cluster.machines["n1"].clock_ahead_ms = 400
     fast, slow = LwwClient(cluster), LwwClient(cluster)
     fast.learn("n1")
     slow.learn("n2")

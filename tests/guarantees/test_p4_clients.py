@@ -1,4 +1,4 @@
-"""P4 as applications meet it: real nodes, the real client."""
+"""P4 with real nodes and the real client."""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -9,22 +9,23 @@ import pytest
 from dynamo_client import Database, TooManySiblings, connect
 from dynamo_node import LocalCluster
 
-PATIENT = {"timeout_ms": 20_000, "connect_timeout_ms": 20_000}
-"""Fifty clients and three nodes share one process, perhaps a busy machine: no time is asked."""
+TIMEOUTS = {"timeout_ms": 20_000, "connect_timeout_ms": 20_000}
+"""Generous, because fifty clients and three nodes share one process."""
 
 
-async def clients(stack: AsyncExitStack, cluster: LocalCluster, count: int) -> list[Database]:
-    """So many connections, each a writer of its own."""
+async def connect_clients(
+    stack: AsyncExitStack, cluster: LocalCluster, count: int
+) -> list[Database]:
     return list(
         await asyncio.gather(
-            *(stack.enter_async_context(connect(cluster.seeds, **PATIENT)) for _ in range(count))
+            *(stack.enter_async_context(connect(cluster.seeds, **TIMEOUTS)) for _ in range(count))
         )
     )
 
 
 @pytest.mark.slow
-async def test_a_thousand_updates_leave_one_value_and_a_context_that_does_not_grow() -> None:
-    async with LocalCluster() as cluster, connect(cluster.seeds, **PATIENT) as db:
+async def test_sequential_updates_keep_one_value_and_a_constant_context() -> None:
+    async with LocalCluster() as cluster, connect(cluster.seeds, **TIMEOUTS) as db:
         cart = db.table("cart")
         context, sizes = None, []
         for number in range(1000):
@@ -33,13 +34,13 @@ async def test_a_thousand_updates_leave_one_value_and_a_context_that_does_not_gr
         item = await cart.get("alice", r=3)
         assert item.value == 999
         assert len(item.context) <= max(sizes)
-        assert max(sizes[10:]) <= max(sizes[:10]), "one coordinator per owner at most is in it"
+        assert max(sizes[10:]) <= max(sizes[:10]), "at most one entry per owner"
 
 
 @pytest.mark.slow
-async def test_fifty_clients_that_write_without_reading_make_fifty_siblings() -> None:
+async def test_each_blind_write_adds_one_sibling() -> None:
     async with LocalCluster() as cluster, AsyncExitStack() as stack:
-        databases = await clients(stack, cluster, 50)
+        databases = await connect_clients(stack, cluster, 50)
         await asyncio.gather(
             *(db.table("cart").put("alice", number) for number, db in enumerate(databases))
         )
@@ -50,29 +51,29 @@ async def test_fifty_clients_that_write_without_reading_make_fifty_siblings() ->
 
 
 @pytest.mark.slow
-async def test_writers_that_read_and_write_at_once_never_leave_more_siblings_than_writers() -> None:
+async def test_read_modify_write_leaves_one_sibling_per_writer() -> None:
     async with LocalCluster() as cluster, AsyncExitStack() as stack:
-        databases = await clients(stack, cluster, 8)
+        databases = await connect_clients(stack, cluster, 8)
 
         async def read_and_write(db: Database, name: int) -> int:
-            most = 0
+            peak = 0
             for number in range(20):
                 item = await db.table("cart").get("alice")
-                most = max(most, len(item.values))
+                peak = max(peak, len(item.values))
                 await db.table("cart").put("alice", [name, number], item.context)
-            return most
+            return peak
 
-        most = await asyncio.gather(
+        peak = await asyncio.gather(
             *(read_and_write(db, name) for name, db in enumerate(databases))
         )
-        assert max(most) <= len(databases)
+        assert max(peak) <= len(databases)
 
 
 @pytest.mark.slow
 async def test_concurrent_updates_lose_no_line() -> None:
-    """Each appends its own lines; siblings are merged by whoever comes next."""
+    """Each client adds its own lines; the next update merges the siblings."""
     async with LocalCluster() as cluster, AsyncExitStack() as stack:
-        databases = await clients(stack, cluster, 5)
+        databases = await connect_clients(stack, cluster, 5)
 
         def append(line: str) -> Any:
             return lambda values: sorted({line}.union(*values))
@@ -87,8 +88,8 @@ async def test_concurrent_updates_lose_no_line() -> None:
         assert set(item.value) == expected | {"last"}
 
 
-async def test_the_bound_on_siblings_is_an_error_that_says_what_to_do() -> None:
-    async with LocalCluster(1) as cluster, connect(cluster.seeds, **PATIENT) as db:
+async def test_sibling_limit_error_gives_the_remedy() -> None:
+    async with LocalCluster(1) as cluster, connect(cluster.seeds, **TIMEOUTS) as db:
         cart = db.table("cart")
         await asyncio.gather(*(cart.put("alice", number) for number in range(100)))
         with pytest.raises(TooManySiblings, match="read it, merge them"):
@@ -101,7 +102,7 @@ async def test_the_bound_on_siblings_is_an_error_that_says_what_to_do() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("reads", ["client", "server"])
-async def test_own_writes_replace_own_writes_and_nobody_elses(reads: Any) -> None:
+async def test_put_context_supersedes_only_the_writers_own_value(reads: Any) -> None:
     async with (
         LocalCluster() as cluster,
         connect(cluster.seeds, reads=reads) as db,
@@ -117,7 +118,7 @@ async def test_own_writes_replace_own_writes_and_nobody_elses(reads: Any) -> Non
 
 @pytest.mark.slow
 async def test_the_last_of_many_blind_writes_wins() -> None:
-    async with LocalCluster() as cluster, connect(cluster.seeds, **PATIENT) as db:
+    async with LocalCluster() as cluster, connect(cluster.seeds, **TIMEOUTS) as db:
         session = db.table("session")
         for number in range(50):
             await session.put("alice", number)

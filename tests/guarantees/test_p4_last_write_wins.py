@@ -1,4 +1,4 @@
-"""P4 under `lww`: causality first, then stamps; clocks count only within the bound on skew."""
+"""P4 for `lww` tables: causality takes precedence over timestamps, and clock skew is bounded."""
 
 import pytest
 from kernel_cluster import SESSION, KernelCluster, done
@@ -9,7 +9,7 @@ from dynamo.model.types import NodeId
 
 KEY = b"alice"
 BEYOND_MS, WITHIN_MS = 600, 400
-"""The bound is 500 ms."""
+"""The skew limit is 500 ms."""
 
 
 def values(cluster: KernelCluster, at: str) -> list[bytes]:
@@ -17,19 +17,18 @@ def values(cluster: KernelCluster, at: str) -> list[bytes]:
 
 
 def set_clock(cluster: KernelCluster, node: str, ahead_ms: int) -> None:
-    """Its wall clock is wrong, and after some gossip everybody knows."""
+    """Skew a node's wall clock and wait for gossip to reveal it."""
     cluster.machines[NodeId(node)].clock_ahead_ms = ahead_ms
     cluster.pass_ms(3_000)
 
 
-def refused(answer: object) -> Failure:
+def expect_failure(answer: object) -> Failure:
     assert isinstance(answer, Failed), answer
     return failure_of(answer)
 
 
 @pytest.mark.parametrize("ahead_ms", [WITHIN_MS, 3_600_000])
-def test_who_has_seen_a_write_replaces_it_however_far_ahead_it_is(ahead_ms: int) -> None:
-    """Written through a node whose clock is wrong by an hour, too."""
+def test_write_supersedes_a_future_value_that_it_read(ahead_ms: int) -> None:
     cluster = KernelCluster()
     cluster.machines[NodeId("n1")].clock_ahead_ms = ahead_ms
     early = cluster.operation(ahead_ms)
@@ -39,32 +38,32 @@ def test_who_has_seen_a_write_replaces_it_however_far_ahead_it_is(ahead_ms: int)
     assert all(values(cluster, node) == [b"read and replaced"] for node in ("n1", "n2", "n3"))
 
 
-def test_a_stamp_beyond_the_bound_is_refused_and_changes_nothing() -> None:
+def test_stamp_beyond_the_skew_limit_is_rejected() -> None:
     cluster = KernelCluster()
     done(cluster.put("n1", KEY, b"now", table=SESSION))
     late = cluster.operation(BEYOND_MS)
-    failure = refused(cluster.put("n2", KEY, b"then", table=SESSION, operation=late))
+    failure = expect_failure(cluster.put("n2", KEY, b"then", table=SESSION, operation=late))
     assert (failure.code, failure.unknown) == (Code.NOT_SERVING, False)
     done(cluster.put("n3", KEY, b"later", table=SESSION))
     assert values(cluster, "n1") == [b"later"]
 
 
-def test_a_node_whose_own_clock_is_behind_sends_writers_elsewhere() -> None:
-    """An honest client was told that its request is wrong, and did not try another node."""
+def test_node_with_a_slow_clock_returns_a_retryable_error() -> None:
+    """INVALID_REQUEST would stop the client from trying another node."""
     cluster = KernelCluster()
     set_clock(cluster, "n1", -BEYOND_MS)
-    assert refused(cluster.put("n1", KEY, b"now", table=SESSION)).code == Code.NOT_SERVING
+    assert expect_failure(cluster.put("n1", KEY, b"now", table=SESSION)).code == Code.NOT_SERVING
     done(cluster.put("n2", KEY, b"now", table=SESSION))
     assert values(cluster, "n1") == [b"now"]
 
 
-def test_a_node_whose_clock_has_just_jumped_back_does_not_blame_the_writer() -> None:
+def test_undetected_clock_jump_returns_a_retryable_error() -> None:
     cluster = KernelCluster()
     cluster.machines[NodeId("n1")].clock_ahead_ms = -BEYOND_MS
-    assert refused(cluster.put("n1", KEY, b"now", table=SESSION)).code == Code.NOT_SERVING
+    assert expect_failure(cluster.put("n1", KEY, b"now", table=SESSION)).code == Code.NOT_SERVING
 
 
-def test_a_node_tells_how_far_the_clocks_of_others_are_ahead() -> None:
+def test_status_reports_peer_clock_offsets() -> None:
     cluster = KernelCluster()
     set_clock(cluster, "n3", 250)
     members = cluster.kernel("n1").status()["members"]

@@ -1,8 +1,7 @@
-"""P5: a disk that is lost takes along that its owner had heard of a change of owners.
+"""P5: a node that lost its disk must not form a strict quorum on an outdated ring.
 
-n1          never heard that n4 joins          n1   n3'  ── strict put, W = 2, by the old ring?
-n2 n3 n4    decide it, and n4 copies      ──▶  ─────────
-            n3 loses its disk                  n2   n4   ── strict get, R = 2, by the new ring
+n4 joins while n1 is partitioned away. Then n3 loses its disk and its knowledge of the join. A
+strict put on n1 and n3 (old ring) would be invisible to a get on n2 and n4 (new ring).
 """
 
 from typing import Any
@@ -17,8 +16,8 @@ from dynamo.messages.kv import FAILED, GET_RESPONSE, PUT_RESPONSE
 from dynamo.ports import UNSURE
 
 
-def with_forgetful_n3(sloppy: bool = False) -> BrainCluster:
-    """Four members by the ring of n2 and n4, which n1 and the new life of n3 take for three."""
+def split_across_epochs(sloppy: bool = False) -> BrainCluster:
+    """Return a cluster in which n2 and n4 are at epoch 3, and n1 and the wiped n3 at epoch 1."""
     cluster = BrainCluster(sloppy=sloppy)
     for key in KEYS:
         cluster.written(N1, key, b"old")
@@ -36,52 +35,52 @@ def with_forgetful_n3(sloppy: bool = False) -> BrainCluster:
 
 
 def is_unsure(answer: Any) -> bool:
-    """Whether a write failed because a replica does not know which ring is in force."""
+    """Return whether a write failed because a replica has not confirmed the current ring."""
     return answer.kind == FAILED and any(cause == UNSURE for _, cause in answer.causes)
 
 
-def test_a_strict_write_does_not_count_it() -> None:
-    cluster = with_forgetful_n3()
+def test_strict_write_does_not_count_the_wiped_node() -> None:
+    cluster = split_across_epochs()
     for key in KEYS:
         put = cluster.put_message(key, b"new")
         assert is_unsure(cluster.ask(N1, put))
         again = put._replace(id=cluster.next_id())
-        assert is_unsure(cluster.ask(N1, again)), "nor when it has the record already"
+        assert is_unsure(cluster.ask(N1, again)), "a retry must not count it either"
         assert cluster.put(N3, key, b"new").code == Code.NOT_SERVING
     reads = [cluster.get(N2, key) for key in KEYS]
     assert {read.payloads for read in reads if read.kind == GET_RESPONSE} == {(b"old",)}
 
 
-def test_nor_does_a_strict_batch() -> None:
-    cluster = with_forgetful_n3()
+def test_strict_batch_does_not_count_the_wiped_node() -> None:
+    cluster = split_across_epochs()
     puts = [cluster.put_message(key, b"new") for key in KEYS]
     writes = tuple((*put[5:10], False, 0) for put in puts)
-    told = cluster.ask(N1, BatchPut(BATCH_PUT, cluster.next_id(), 0, 0, CART, writes, 0))
-    assert len(told.answers) == len(KEYS)
-    assert all(is_unsure(answer) for answer in told.answers)
+    response = cluster.ask(N1, BatchPut(BATCH_PUT, cluster.next_id(), 0, 0, CART, writes, 0))
+    assert len(response.answers) == len(KEYS)
+    assert all(is_unsure(answer) for answer in response.answers)
 
 
-def test_a_sloppy_write_does() -> None:
-    cluster = with_forgetful_n3(sloppy=True)
+def test_sloppy_write_counts_the_wiped_node() -> None:
+    cluster = split_across_epochs(sloppy=True)
     for key in KEYS:
         cluster.written(N1, key, b"by n1")
         cluster.written(N3, key, b"by n3")
 
 
-def test_what_it_took_in_before_it_heard_of_the_newer_ring_does_not_count_after() -> None:
-    cluster = with_forgetful_n3()
+def test_write_received_before_learning_the_ring_does_not_count_later() -> None:
+    cluster = split_across_epochs()
     put = cluster.put_message(KEYS[0], b"new")
     cluster.feed(N1, Received(CLIENT, (tuple(put),)))
     cluster.deliver()
-    word = cluster.cores[N2].reconfiguration.told_of_epoch()
-    cluster.feed(N3, Received(N2, (tuple(word),)))
+    announcement = cluster.cores[N2].reconfiguration.told_of_epoch()
+    cluster.feed(N3, Received(N2, (tuple(announcement),)))
     cluster.settle()
     assert cluster.epochs()[N3] > 1
     assert cluster.answers[put.id].kind == FAILED
 
 
-def test_it_becomes_sure_by_itself_once_half_of_the_voters_are_reached() -> None:
-    cluster = with_forgetful_n3()
+def test_half_of_the_voters_confirm_the_ring() -> None:
+    cluster = split_across_epochs()
     assert not cluster.cores[N3].reconfiguration.is_sure
     cluster.part()
     cluster.pass_ms(3000)
@@ -92,8 +91,8 @@ def test_it_becomes_sure_by_itself_once_half_of_the_voters_are_reached() -> None
         assert b"new" in cluster.read(N2, key)
 
 
-def test_it_needs_no_vote_to_be_sure() -> None:
-    """Of two voters one has lost its disk: no epoch is decided any more, and writes go on."""
+def test_ring_is_confirmed_without_regaining_a_vote() -> None:
+    """With one of two voters wiped, no epoch can be decided, but writes continue."""
     cluster = BrainCluster(founding=2, sloppy=False)
     cluster.lose_disk(N2)
     cluster.pass_ms(1000)
@@ -103,13 +102,13 @@ def test_it_needs_no_vote_to_be_sure() -> None:
 
 
 @pytest.mark.parametrize("founding", [1, 3])
-def test_a_first_start_is_sure_at_once(founding: int) -> None:
+def test_founders_need_no_confirmation(founding: int) -> None:
     cluster = BrainCluster(founding)
     cluster.part(*cluster.cores)
     assert all(core.reconfiguration.is_sure for core in cluster.cores.values())
 
 
-def test_a_node_that_is_alone_asks_nobody() -> None:
+def test_single_node_needs_no_confirmation() -> None:
     cluster = BrainCluster(founding=1, sloppy=False)
     cluster.lose_disk(N1)
     assert cluster.put(N1, KEYS[0], b"new").kind == PUT_RESPONSE

@@ -1,22 +1,22 @@
-"""P3 and P5 where N was raised in an epoch that a node has skipped: what counts there?"""
+"""P3 and P5 for nodes that skip the epoch in which N was raised."""
 
 from brain_cluster import KEYS, N1, N4, N5, BrainCluster
 
 WIDER = ("alter table", "cart", {"n": 5, "r": 4, "w": 2})
 
 
-def written() -> BrainCluster:
+def start_cluster() -> BrainCluster:
     cluster = BrainCluster(5, 32, sloppy=False, exchange_interval_ms=200)
     for key in KEYS:
         cluster.written(N1, key, b"old")
     return cluster
 
 
-def test_two_who_missed_the_end_of_a_change_do_not_wait_for_each_other() -> None:
-    """Simulator, seed 4322: both rebuilt what the larger N gave them, each from the other."""
-    cluster = written()
+def test_nodes_that_skipped_an_epoch_do_not_deadlock() -> None:
+    """They must not try to rebuild their added partitions from each other."""
+    cluster = start_cluster()
     assert cluster.order(N1, "weight", N1, 2.0) is not None
-    cluster.hold(N1)  # who would end the change
+    cluster.hold(N1)  # n1 would propose the final epoch.
     cluster.pass_ms(500)
     cluster.release(N1)
     while cluster.cores[N1].reconfiguration.lacking():
@@ -31,14 +31,14 @@ def test_two_who_missed_the_end_of_a_change_do_not_wait_for_each_other() -> None
     assert all(cluster.read(N5, key) == (b"old",) for key in KEYS)
 
 
-def test_after_a_lost_disk_nothing_counts_that_a_larger_n_had_brought() -> None:
-    """It begins with the N of its cluster.yml, and no more than R are asked by now."""
-    cluster = written()
-    assert cluster.order(N1, "drop table", "ledger") is not None  # for strong ones all is copied
+def test_wiped_node_rebuilds_partitions_added_by_a_larger_n() -> None:
+    """It starts with the N in cluster.yml, but the enlarged transition quorums have ended."""
+    cluster = start_cluster()
+    assert cluster.order(N1, "drop table", "ledger") is not None  # It would force a full rebuild.
     assert cluster.order(N1, *WIDER) is not None
     cluster.pass_ms(8000, 20)
     assert not cluster.cores[N1].config.tables[0].extra
-    cluster.stop(N4)  # one of the four sources that it needs
+    cluster.stop(N4)  # One of the four required sources.
     cluster.lose_disk(N5)
     cluster.pass_ms(500)
     assert cluster.cores[N5].config.tables[0].n == 5

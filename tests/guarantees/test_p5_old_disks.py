@@ -1,7 +1,7 @@
-"""P5: a disk that came back from the past is in no read, and issues no dot again.
+"""P5: a rolled-back disk serves no reads and reuses no dots.
 
-Whether a disk is an old copy, only its peers know; who finds one out says no word but that. So a
-node that has started again answers no read and makes no write until a peer has spoken to it.
+Only peers can detect a rollback, and they report it before sending anything else. A restarted node
+therefore serves no reads or writes until it has received a peer message.
 """
 
 from typing import Any
@@ -25,10 +25,10 @@ from dynamo.messages.kv import (
 )
 
 CLIENT = 7
-A_WORD = ReplicaStored(REPLICA_STORED, (), True)
+PEER_MESSAGE = ReplicaStored(REPLICA_STORED, (), True)
 
 
-def started_again(nodes: int = 3) -> tuple[KernelWorld, bytes]:
+def restart_node(nodes: int = 3) -> tuple[KernelWorld, bytes]:
     world = KernelWorld(nodes, epoch=2)
     return world, next(iter(world.some_keys()))
 
@@ -44,35 +44,35 @@ def replica_get(world: KernelWorld, key: bytes) -> Any:
     return answer.message
 
 
-def test_it_counts_in_no_read_before_a_peer_has_spoken() -> None:
-    world, key = started_again()
+def test_replica_reads_wait_for_a_peer_message() -> None:
+    world, key = restart_node()
     assert isinstance(replica_get(world, key), ReplicaRefused)
     open_silent_links(world)
     assert isinstance(replica_get(world, key), ReplicaRefused)
-    world.hear("n2", A_WORD)
+    world.hear("n2", PEER_MESSAGE)
     assert isinstance(replica_get(world, key), ReplicaRecord)
 
 
-def test_it_makes_no_write_between_a_link_and_the_first_word_on_it() -> None:
-    world, key = started_again()
+def test_writes_wait_for_a_peer_message() -> None:
+    world, key = restart_node()
     open_silent_links(world)
     (refused,) = sent(world.hear(CLIENT, world.put(key)), Failed, CLIENT)
     assert (refused.code, refused.unknown) == (Code.NOT_SERVING, False)
-    world.hear("n2", A_WORD)
+    world.hear("n2", PEER_MESSAGE)
     effects = world.hear(CLIENT, world.put(key))
     assert not sent(effects, Failed)
     assert sent(effects, ReplicaPut)
 
 
-def test_a_read_that_it_coordinates_asks_the_others() -> None:
-    world, key = started_again()
+def test_coordinated_read_uses_only_other_replicas() -> None:
+    world, key = restart_node()
     open_silent_links(world)
     effects = world.hear(CLIENT, world.get(key))
     assert {node for node in world.peers if sent(effects, ReplicaGet, node)} == {"n2", "n3"}
 
 
 @pytest.mark.parametrize(("nodes", "epoch"), [(3, 1), (1, 2)])
-def test_a_first_start_and_a_node_without_peers_wait_for_nobody(nodes: int, epoch: int) -> None:
+def test_first_start_and_single_node_do_not_wait(nodes: int, epoch: int) -> None:
     world = KernelWorld(nodes, epoch=epoch)
     key = next(iter(world.some_keys()))
     assert isinstance(replica_get(world, key), ReplicaRecord)

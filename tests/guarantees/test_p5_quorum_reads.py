@@ -1,7 +1,4 @@
-"""P5 with real processes: R=2 and W=2 go on with one of three nodes killed; with two they fail.
-
-Figures are printed, never asserted, but for a generous second where it says "at once".
-"""
+"""P5 with real processes: R = W = 2 tolerates one failure in three and fails fast on two."""
 
 import asyncio
 from collections import Counter
@@ -23,14 +20,14 @@ from dynamo_client import (
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
-AT_ONCE_S = 1.0
-"""Where the aim is 50 ms; a machine under tests may be slow."""
+FAIL_FAST_S = 1.0
+"""The target is 50 ms; the margin allows for a loaded machine."""
 KEYS = [f"key-{number}" for number in range(30)]
 
 
 @pytest.mark.long
 async def test_one_of_three_killed_and_no_request_fails(tmp_path: Path) -> None:
-    """Puts, client-driven and server-driven gets in flight while the node dies, and after."""
+    """Puts and both kinds of get are in flight when the node dies."""
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:
         async with (
             Remembering(cluster.seeds, timeout_ms=5000) as load,
@@ -50,20 +47,20 @@ async def test_one_of_three_killed_and_no_request_fails(tmp_path: Path) -> None:
 
 @pytest.mark.long
 async def test_two_of_three_killed_and_requests_fail_at_once(tmp_path: Path) -> None:
-    """With the counts, as `not applied` or `unknown` truthfully; R=1 and W=1 go on."""
+    """Errors carry replica counts and a correct outcome; R = 1 and W = 1 still work."""
     async with (
         ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster,
         connect(cluster.seeds) as db,
-        connect(cluster.seeds, reads="server") as served,
+        connect(cluster.seeds, reads="server") as via_server,
     ):
         await serves_all(cluster.seeds, 3)
         cart = db.table("cart")
         for key in KEYS:
             await cart.put(key, "before", w=3)
         cluster.kill("n1", "n3")
-        refused, unknown = await _writes_that_fail(cart)
-        await _reads_that_fail(cart, served.table("cart"))
-        await _one_goes_on(cart, served.table("cart"))
+        refused, unknown = await _assert_writes_fail(cart)
+        await _assert_reads_fail(cart, via_server.table("cart"))
+        await _assert_quorum_of_one_works(cart, via_server.table("cart"))
         await cluster.run_by_hand("n1", "n3")
         await serves_all(cluster.seeds, 3)
         await until(lambda: _links(db) == 3, "the client is linked again")
@@ -74,16 +71,16 @@ async def test_two_of_three_killed_and_requests_fail_at_once(tmp_path: Path) -> 
             assert values <= {"before", "w=1", *unknown}
 
 
-async def _writes_that_fail(cart: Table) -> tuple[set[str], set[str]]:
-    """All keys, one after the other: (values not applied, values unknown)."""
+async def _assert_writes_fail(cart: Table) -> tuple[set[str], set[str]]:
+    """Write each key; return the values reported as not applied, and as unknown."""
     refused, unknown = set(), set()
-    took: list[float] = []
+    latencies_s: list[float] = []
     loop = asyncio.get_running_loop()
     for key in KEYS:
-        began = loop.time()
+        start_s = loop.time()
         with pytest.raises(Unavailable) as caught:
             await cart.put(key, f"refused {key}")
-        took.append(loop.time() - began)
+        latencies_s.append(loop.time() - start_s)
         if isinstance(caught.value, OutcomeUnknown):
             unknown.add(f"refused {key}")
         else:
@@ -93,38 +90,42 @@ async def _writes_that_fail(cart: Table) -> tuple[set[str], set[str]]:
         assert failure.needed == 2, failure
         assert failure.got < 2, failure
         assert {"n1", "n3"} <= {node for node, _ in failure.causes}, failure
-    assert max(took) < AT_ONCE_S, f"took {max(took):.3f} s"
-    assert len(refused) >= len(KEYS) - 1, "once the nodes are known to be gone, nothing is unknown"
-    _tell("failing puts", took, f", {len(refused)} not applied, {len(unknown)} unknown")
+    assert max(latencies_s) < FAIL_FAST_S, f"took {max(latencies_s):.3f} s"
+    assert len(refused) >= len(KEYS) - 1, "only the first write may be unknown"
+    _print_latencies(
+        "failing puts", latencies_s, f", {len(refused)} not applied, {len(unknown)} unknown"
+    )
     return refused, unknown
 
 
-async def _reads_that_fail(*tables: Table) -> None:
+async def _assert_reads_fail(*tables: Table) -> None:
     loop = asyncio.get_running_loop()
     for table in tables:
-        took: list[float] = []
+        latencies_s: list[float] = []
         for key in KEYS:
-            began = loop.time()
+            start_s = loop.time()
             with pytest.raises(QuorumNotReached) as caught:
                 await table.get(key)
-            took.append(loop.time() - began)
+            latencies_s.append(loop.time() - start_s)
             assert (caught.value.failure.needed, caught.value.failure.got) == (2, 1)
-        assert max(took) < AT_ONCE_S, f"took {max(took):.3f} s"
-        _tell("failing gets", took)
+        assert max(latencies_s) < FAIL_FAST_S, f"took {max(latencies_s):.3f} s"
+        _print_latencies("failing gets", latencies_s)
 
 
-async def _one_goes_on(cart: Table, served: Table) -> None:
+async def _assert_quorum_of_one_works(cart: Table, via_server: Table) -> None:
     for key in KEYS:
         item = await cart.get(key, r=1)
         assert "before" in item.values
-        assert (await served.get(key, r=1)).found
+        assert (await via_server.get(key, r=1)).found
         await cart.put(key, "w=1", item.context, w=1)
         assert "w=1" in (await cart.get(key, r=1)).values
 
 
-def _tell(what: str, took: list[float], more: str = "") -> None:
-    first, usual, most = (1000 * s for s in (took[0], median(took), max(took)))
-    print(f"{what}: first {first:.1f} ms, p50 {usual:.1f} ms, max {most:.1f} ms{more}")
+def _print_latencies(what: str, latencies_s: list[float], more: str = "") -> None:
+    first, p50, slowest = (
+        1000 * s for s in (latencies_s[0], median(latencies_s), max(latencies_s))
+    )
+    print(f"{what}: first {first:.1f} ms, p50 {p50:.1f} ms, max {slowest:.1f} ms{more}")
 
 
 def _links(db: Database) -> int:
@@ -133,7 +134,7 @@ def _links(db: Database) -> int:
 
 
 class Readers:
-    """Gets without pause over two connections, one of each kind, inside the context."""
+    """A context manager that runs continuous client- and server-coordinated reads."""
 
     def __init__(self, seeds: str) -> None:
         self._seeds = seeds
@@ -153,19 +154,19 @@ class Readers:
         await self._group.__aexit__(*error)
 
     async def progress(self, reads: int) -> None:
-        """Wait until each connection has read so often more."""
-        wanted = {kind: self.reads[kind] + reads for kind in ("client", "server")}
-        await until(lambda: self.reads >= Counter(wanted), f"{reads} reads more")
+        """Wait for `reads` more reads on each connection."""
+        target = {kind: self.reads[kind] + reads for kind in ("client", "server")}
+        await until(lambda: self.reads >= Counter(target), f"{reads} reads more")
 
     async def _read(self, kind: str) -> None:
-        """A failing read ends the test."""
+        """Read until stopped. Any error fails the test."""
         loop = asyncio.get_running_loop()
         async with connect(self._seeds, reads=kind, timeout_ms=5000) as db:
             cart = db.table("cart")
             while not self._stopped:
-                began = loop.time()
+                start_s = loop.time()
                 await cart.get(f"chain-{self.reads[kind] % 8}-0")
-                self.slowest_s = max(self.slowest_s, loop.time() - began)
+                self.slowest_s = max(self.slowest_s, loop.time() - start_s)
                 self.reads[kind] += 1
 
     def __str__(self) -> str:

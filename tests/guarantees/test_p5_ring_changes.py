@@ -1,4 +1,4 @@
-"""P5 across ring changes: 3 members become 4, 5 and 6 and 3 again, under load, key by key."""
+"""P5 across ring changes: every read returns the last acknowledged write."""
 
 from random import Random
 
@@ -16,8 +16,8 @@ STEP_MS = 10.0
 TRIES_MAX = 20
 
 
-class Life:
-    """A cluster, what was acknowledged, and a client that asks again when the ring has changed."""
+class ResizeWorkload:
+    """A cluster, a model of its acknowledged writes, and a client that retries on ring changes."""
 
     def __init__(self) -> None:
         self.cluster = BrainCluster()
@@ -29,7 +29,7 @@ class Life:
             self.put(b"key-%d" % number)
 
     def put(self, key: bytes) -> None:
-        """A write that replaces the last one; byte for byte the same at every try."""
+        """Overwrite a key, retrying with the same operation id."""
         cluster, value = self.cluster, b"%d" % self.random.getrandbits(60)
         put = cluster.put_message(key, value, self.contexts.get(key))
         for _ in range(TRIES_MAX):
@@ -43,14 +43,14 @@ class Life:
         raise AssertionError("a write never succeeded")
 
     def get(self, key: bytes) -> None:
-        """A read that must show the last write, and nothing else."""
+        """Assert that a read returns exactly the last write."""
         answer = self.cluster.get(self._member(), key)
         assert answer is not None
         assert answer.kind == GET_RESPONSE, answer
         assert answer.payloads == (self.values[key],)
 
     def work(self) -> None:
-        """Some of both, while things move."""
+        """Run one step of random puts and gets."""
         keys = sorted(self.values)
         for key in self.random.sample(keys, PER_STEP):
             self.put(key)
@@ -58,7 +58,7 @@ class Life:
             self.get(key)
 
     def change(self, change: Change) -> None:
-        """Carry a change out under load; exactly the planner's copies are moved."""
+        """Apply a change under load and assert that only the planned replicas move."""
         cluster = self.cluster
         core = cluster.cores[self._member()]
         before = core.topology
@@ -84,15 +84,15 @@ class Life:
             cluster.stop(change.node)
 
     def _member(self) -> NodeId:
-        members = self.cluster.cores[NodeId(self._anyone())].topology.members
+        members = self.cluster.cores[NodeId(self._any_running_node())].topology.members
         return self.random.choice([node for node in members if node in self.cluster.cores])
 
-    def _anyone(self) -> str:
+    def _any_running_node(self) -> str:
         return next(iter(self.cluster.cores))
 
 
 def fewest_copies(change: Change, ring: Ring) -> int:
-    """What must move by any plan: a newcomer's even share, or all that a leaver has."""
+    """Return the lower bound: a joining node's even share, or all replicas of a leaving node."""
     if isinstance(change, Leave):
         return len(ring.primaries_of(change.node, ring.n_max))
     return ring.partitions * ring.n_max // (ring.holders + 1)
@@ -101,18 +101,18 @@ def fewest_copies(change: Change, ring: Ring) -> int:
 @pytest.mark.long
 @pytest.mark.slow
 def test_three_members_become_six_and_three_again_under_load() -> None:
-    life = Life()
+    workload = ResizeWorkload()
     for number in (4, 5, 6):
         name = NodeId(f"n{number}")
-        life.change(Join(Member(name, name, "", 1.0)))
+        workload.change(Join(Member(name, name, "", 1.0)))
     for name in ("n2", "n5", "n1"):
-        life.change(Leave(NodeId(name)))
-    assert life.cluster.cores[NodeId("n3")].topology.members == ("n3", "n4", "n6")
-    for key in sorted(life.values):
-        life.get(key)
+        workload.change(Leave(NodeId(name)))
+    assert workload.cluster.cores[NodeId("n3")].topology.members == ("n3", "n4", "n6")
+    for key in sorted(workload.values):
+        workload.get(key)
 
 
-def test_a_write_that_the_change_interrupts_is_asked_for_again_and_applied_once() -> None:
+def test_write_interrupted_by_a_ring_change_is_applied_once() -> None:
     cluster = BrainCluster()
     n1, n2, n3, n4 = (NodeId(f"n{number}") for number in range(1, 5))
     cluster.written(n1, b"key", b"old")
@@ -122,7 +122,7 @@ def test_a_write_that_the_change_interrupts_is_asked_for_again_and_applied_once(
     put = cluster.put_message(b"key", b"new")
     assert cluster.ask(n1, put) is None, "no replica has it yet"
     for name in (n2, n3):
-        cluster.held[name].clear()  # lost on the way
+        cluster.held[name].clear()  # Drop the replication messages.
         cluster.release(name)
     answer = cluster.join(n2, n4)
     assert answer is not None

@@ -1,7 +1,4 @@
-"""P6: a deleted key stays so; its tombstone goes once nobody can hold or deliver an older value.
-
-Whole kernels with real logs, joined by hand. Time passes by days; nobody reads or asks.
-"""
+"""P6: deletes are permanent; a tombstone is collected once no older value can reappear."""
 
 from dataclasses import replace
 
@@ -25,7 +22,7 @@ NODES = ("n1", "n2", "n3")
 
 @pytest.fixture(autouse=True)
 def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody asks for days: a look at the foreground every half a second would be all there is."""
+    """Slow the background throttle's timer, which would dominate days of simulated time."""
     monkeypatch.setattr(governor, "SLICE_MS", HOUR_MS)
 
 
@@ -53,8 +50,10 @@ def removed(cluster: KernelCluster, key: bytes, table: TableId = CART) -> bool:
     return all(raw(cluster, owner, key, table) is None for owner in owners)
 
 
-def deleted(cluster: KernelCluster, keys: list[bytes], table: TableId = CART) -> list[Record]:
-    """Keys written and deleted, and how they were before that at n3."""
+def write_and_delete(
+    cluster: KernelCluster, keys: list[bytes], table: TableId = CART
+) -> list[Record]:
+    """Write and delete the keys; return n3's records from before the delete."""
     contexts = [done(cluster.put("n1", key, b"old", table=table)) for key in keys]
     before = [cluster.record("n3", key, table) for key in keys]
     for key, context in zip(keys, contexts, strict=True):
@@ -63,23 +62,23 @@ def deleted(cluster: KernelCluster, keys: list[bytes], table: TableId = CART) ->
 
 
 def neighbour(cluster: KernelCluster, key: bytes) -> bytes:
-    """Another key of the same partition."""
+    """Return another key in the same partition."""
     partition, _ = cluster.place(key)
     numbered = (b"other-%d" % number for number in range(1000))
     return next(other for other in numbered if cluster.place(other)[0] == partition)
 
 
 def deliver(cluster: KernelCluster, to: str, key: bytes, record: Record) -> None:
-    """A message of long ago arrives."""
+    """Deliver a long-delayed replication message."""
     message = ReplicaPut(REPLICA_PUT, 8, cluster.place(key)[1], encode_record(record), b"")
     cluster.hear(to, message, NodeId("n1" if to != "n1" else "n2"))
     cluster.settle()
 
 
 @pytest.mark.parametrize("table", [CART, SESSION])
-def test_a_tombstone_stays_for_its_age_and_goes_by_itself_at_all_owners(table: TableId) -> None:
+def test_tombstone_is_collected_after_its_minimum_age(table: TableId) -> None:
     cluster = new_cluster()
-    deleted(cluster, KEYS, table)
+    write_and_delete(cluster, KEYS, table)
     cluster.pass_ms(DAY_MS - HOUR_MS)
     assert not any(removed(cluster, key, table) for key in KEYS)
     cluster.pass_ms(2 * HOUR_MS)
@@ -90,14 +89,14 @@ def test_a_tombstone_stays_for_its_age_and_goes_by_itself_at_all_owners(table: T
 
 
 @pytest.mark.slow
-def test_a_replica_that_was_away_for_a_day_brings_nothing_back() -> None:
+def test_long_outage_does_not_resurrect_values() -> None:
     cluster = new_cluster()
     contexts = [done(cluster.put("n1", key, b"old")) for key in KEYS]
     cluster.crash("n3")
     for key, context in zip(KEYS, contexts, strict=True):
         done(cluster.put("n2", key, None, context))
     cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
-    assert all(raw(cluster, "n1", key) is not None for key in KEYS), "n3 has not had them"
+    assert all(raw(cluster, "n1", key) is not None for key in KEYS), "n3 lacks the tombstones"
     assert cluster.kernel("n1").status()["tombstones_waiting"] == len(KEYS)
     cluster.start("n3")
     assert all(cluster.values("n3", key) == [] for key in KEYS)
@@ -107,10 +106,9 @@ def test_a_replica_that_was_away_for_a_day_brings_nothing_back() -> None:
     assert all(removed(cluster, key) for key in KEYS)
 
 
-def test_what_is_delivered_late_is_known_to_be_stale() -> None:
-    """A push or a hint of long ago, to a node that holds nothing of the item any more."""
+def test_late_write_is_dropped_after_gc() -> None:
     cluster = new_cluster()
-    before = deleted(cluster, KEYS[:3])
+    before = write_and_delete(cluster, KEYS[:3])
     cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
     for key, record in zip(KEYS[:3], before, strict=True):
         for to in NODES:
@@ -118,10 +116,10 @@ def test_what_is_delivered_late_is_known_to_be_stale() -> None:
     assert all(removed(cluster, key) for key in KEYS[:3])
 
 
-def test_what_is_delivered_late_stays_stale_beside_a_new_value() -> None:
-    """The new record's own history knows nothing of it."""
+def test_late_write_is_dropped_after_the_key_is_recreated() -> None:
+    """The new record's history does not cover the late write."""
     cluster = new_cluster()
-    (before,) = deleted(cluster, KEYS[:1])
+    (before,) = write_and_delete(cluster, KEYS[:1])
     cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
     done(cluster.put("n3", KEYS[0], b"new"))
     for to in NODES:
@@ -130,9 +128,9 @@ def test_what_is_delivered_late_stays_stale_beside_a_new_value() -> None:
     assert [len(cluster.record(at, KEYS[0]).values) for at in NODES] == [1, 1, 1]
 
 
-def test_a_new_write_that_travels_with_a_stale_value_arrives_without_it() -> None:
+def test_stale_sibling_is_stripped_from_a_new_record() -> None:
     cluster = new_cluster()
-    (before,) = deleted(cluster, KEYS[:1])
+    (before,) = write_and_delete(cluster, KEYS[:1])
     cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
     done(cluster.put("n1", KEYS[0], b"new"))
     new = cluster.record("n1", KEYS[0])
@@ -150,7 +148,7 @@ def test_a_new_write_that_travels_with_a_stale_value_arrives_without_it() -> Non
     assert [cluster.values(at, KEYS[0], 1) for at in NODES] == [[b"new"]] * 3
 
 
-def test_retries_and_questions_about_what_is_gone_are_answered_unknown() -> None:
+def test_outcome_is_unknown_and_retries_fail_after_gc() -> None:
     cluster = new_cluster()
     operation = cluster.operation()
     context = done(cluster.put("n1", KEYS[0], b"old", None, operation))
@@ -167,10 +165,10 @@ def test_retries_and_questions_about_what_is_gone_are_answered_unknown() -> None
     assert cluster.values("n3", KEYS[0]) == [b"new"]
 
 
-def test_a_node_that_lost_its_disk_takes_part_again() -> None:
-    """And what it copied of a tombstone that the others removed meanwhile goes as well."""
+def test_rebuilt_node_takes_part_in_gc() -> None:
+    """Tombstones copied during the rebuild are collected too."""
     cluster = new_cluster()
-    deleted(cluster, KEYS)
+    write_and_delete(cluster, KEYS)
     cluster.lose_disk("n2")
     cluster.pass_ms(DAY_MS)
     cluster.start("n2")
@@ -179,10 +177,10 @@ def test_a_node_that_lost_its_disk_takes_part_again() -> None:
     assert all(removed(cluster, key) for key in KEYS)
 
 
-def test_a_tombstone_that_one_owner_alone_holds_goes_when_the_others_have_removed_it() -> None:
-    """Where a replica copied it just before."""
+def test_last_copy_of_a_tombstone_is_collected() -> None:
+    """The replica copied it just before the others collected it."""
     cluster = new_cluster()
-    deleted(cluster, KEYS[:1])
+    write_and_delete(cluster, KEYS[:1])
     tombstone = cluster.record("n1", KEYS[0])
     cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
     assert removed(cluster, KEYS[0])
@@ -195,35 +193,33 @@ def test_a_tombstone_that_one_owner_alone_holds_goes_when_the_others_have_remove
 
 
 @pytest.mark.parametrize("alone", [True, False])
-def test_two_owners_do_not_hand_each_other_a_tombstone_for_ever(alone: bool) -> None:
-    """The third has removed it, and only one of them hears of that: it had it back from the other
-    each time. Whether anything else is in the partition or not."""
+def test_two_owners_do_not_exchange_a_tombstone_forever(alone: bool) -> None:
+    """Only one of them reaches the owner that collected it; the other keeps sending it back."""
     cluster = new_cluster()
     if not alone:
         done(cluster.put("n1", neighbour(cluster, KEYS[0]), b"value"))
-    tombstone = removed_before_two_lost_disks(cluster, HOUR_MS)
+    tombstone = collect_then_wipe_two_disks(cluster, HOUR_MS)
     cluster.feed(NodeId("n1"), PeerDown(NodeId("n3"), "cut"))
     cluster.feed(NodeId("n3"), PeerDown(NodeId("n1"), "cut"))
-    bring_again(cluster, tombstone)
+    reinsert_tombstone(cluster, tombstone)
     cluster.pass_ms(2 * HOUR_MS)
     assert removed(cluster, KEYS[0])
 
 
-def test_a_removed_tombstone_does_not_go_round_whenever_owners_compare() -> None:
-    """One of the two had it back each time before it asked the third what that had taken in. The
-    other's link to the third is silent: nothing is refused, and nothing arrives."""
+def test_anti_entropy_does_not_recirculate_a_collected_tombstone() -> None:
+    """One owner's link to n1 is silent, so it can resend the tombstone before each GC round."""
     cluster = new_cluster()
-    tombstone = removed_before_two_lost_disks(cluster, HOUR_MS / 12)
+    tombstone = collect_then_wipe_two_disks(cluster, HOUR_MS / 12)
     cluster.hold("n1", "n3")
     cluster.hold("n3", "n1")
-    bring_again(cluster, tombstone)
+    reinsert_tombstone(cluster, tombstone)
     cluster.pass_ms(HOUR_MS / 2)
     assert removed(cluster, KEYS[0])
 
 
-def removed_before_two_lost_disks(cluster: KernelCluster, apart_ms: float) -> Record:
-    """A tombstone that is gone everywhere; then two of its owners begin with empty disks."""
-    deleted(cluster, KEYS[:1])
+def collect_then_wipe_two_disks(cluster: KernelCluster, apart_ms: float) -> Record:
+    """Collect a tombstone everywhere, wipe n2 and n3 in turn, and return the tombstone."""
+    write_and_delete(cluster, KEYS[:1])
     tombstone = cluster.record("n1", KEYS[0])
     cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
     assert removed(cluster, KEYS[0])
@@ -234,18 +230,17 @@ def removed_before_two_lost_disks(cluster: KernelCluster, apart_ms: float) -> Re
     return tombstone
 
 
-def bring_again(cluster: KernelCluster, tombstone: Record) -> None:
-    """The two hold it once more."""
+def reinsert_tombstone(cluster: KernelCluster, tombstone: Record) -> None:
     for at in ("n2", "n3"):
         deliver(cluster, at, KEYS[0], tombstone)
         assert raw(cluster, at, KEYS[0]) is not None
 
 
-def test_a_crashed_node_vouches_for_itself_only_after_it_was_equal_with_all() -> None:
-    """One of the others may hold a write of it that it has forgotten, which is not stale."""
+def test_crashed_node_must_sync_before_its_dots_become_stable() -> None:
+    """A peer may hold a write that the node lost, and that write is not stale."""
     cluster = new_cluster()
     other = neighbour(cluster, KEYS[0])
-    deleted(cluster, KEYS[:1])
+    write_and_delete(cluster, KEYS[:1])
     cluster.machines[NodeId("n1")].disk_stopped = True
     cluster.hold("n1", "n3")
     done(cluster.put("n1", other, b"kept by n2 alone", w=1))
@@ -270,9 +265,9 @@ def cut(cluster: KernelCluster, node: str) -> None:
     cluster.wires = [wire for wire in cluster.wires if node not in wire[:2]]
 
 
-def test_what_all_have_had_survives_a_restart() -> None:
+def test_stable_version_vector_survives_a_restart() -> None:
     cluster = new_cluster()
-    (before,) = deleted(cluster, KEYS[:1])
+    (before,) = write_and_delete(cluster, KEYS[:1])
     cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
     for at in NODES:
         cluster.crash(at)
@@ -281,10 +276,10 @@ def test_what_all_have_had_survives_a_restart() -> None:
     assert removed(cluster, KEYS[0])
 
 
-def test_so_many_tombstones_wait_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_gc_candidates_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(collection, "CANDIDATES_MAX", 4)
     cluster = new_cluster()
-    deleted(cluster, KEYS)
+    write_and_delete(cluster, KEYS)
     seen = set()
     for _ in range(12):
         cluster.pass_ms(DAY_MS / 6)
@@ -293,12 +288,12 @@ def test_so_many_tombstones_wait_in_memory(monkeypatch: pytest.MonkeyPatch) -> N
     assert all(removed(cluster, key) for key in KEYS)
 
 
-def test_a_lost_record_voids_what_was_vouched_for() -> None:
-    """Else the copy that another owner sends would be dropped as known here."""
+def test_corruption_resets_the_stable_version_vector() -> None:
+    """Otherwise the repair from another owner would be dropped as stale."""
     cluster = new_cluster()
     other = neighbour(cluster, KEYS[0])
     context = done(cluster.put("n1", other, b"value"))
-    deleted(cluster, KEYS[:1])
+    write_and_delete(cluster, KEYS[:1])
     cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
     assert removed(cluster, KEYS[0])
     machine = cluster.machines[NodeId("n2")]

@@ -1,7 +1,6 @@
-"""P6 for documents: all that is in one ends together, so long after its last change or touch, and
-nothing of it comes back with what is written later (decision 039).
+"""P6 for CRDT documents: all entries expire together and never reappear (decision 039).
 
-Whole kernels with real logs, joined by hand.
+The TTL counts from the last change or touch.
 """
 
 from dataclasses import replace
@@ -26,13 +25,13 @@ TTL_MS = 4 * MINUTE_MS
 
 @pytest.fixture(autouse=True)
 def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody asks for hours: a look at the foreground every half a second would be all there is."""
+    """Slow the background throttle's timer, which would dominate hours of simulated time."""
     monkeypatch.setattr(governor, "SLICE_MS", float(HOUR_MS))
 
 
 @pytest.fixture
 def cluster() -> KernelCluster:
-    """Nodes that compare every minute; tombstones go after five."""
+    """Anti-entropy runs every minute and tombstones are collected after five."""
     config = small(3)
     timing = replace(
         config.timing,
@@ -61,15 +60,14 @@ def touch(cluster: KernelCluster, at: str, ttl_ms: int = 0) -> None:
     assert answer.found
 
 
-def cut_off(cluster: KernelCluster, node: str) -> None:
-    """Nothing reaches this node, nor leaves it."""
+def isolate(cluster: KernelCluster, node: str) -> None:
     for other in NODES:
         if other != node:
             cluster.hold(node, other)
             cluster.hold(other, node)
 
 
-def test_each_change_lets_all_of_it_live_on_and_then_all_of_it_ends(cluster: KernelCluster) -> None:
+def test_each_change_extends_the_whole_document(cluster: KernelCluster) -> None:
     for number, line in enumerate(("apples", "pears", "plums")):
         add(cluster, NODES[number], line)
         cluster.pass_ms(TTL_MS - MINUTE_MS)
@@ -79,12 +77,12 @@ def test_each_change_lets_all_of_it_live_on_and_then_all_of_it_ends(cluster: Ker
     cluster.pass_ms(3 * MINUTE_MS)
     assert all(not cluster.record(node, KEY).values for node in NODES)
     cluster.pass_ms(15 * MINUTE_MS)
-    held = [cluster.machines[node].engine for node in cluster.machines]
-    assert all(engine and engine.get(cluster.place(KEY)[1]) is None for engine in held)
+    engines = [cluster.machines[node].engine for node in cluster.machines]
+    assert all(engine and engine.get(cluster.place(KEY)[1]) is None for engine in engines)
 
 
-def test_what_comes_after_the_end_begins_anew(cluster: KernelCluster) -> None:
-    """An owner is away, so what has ended is still there, and its share of the counter too."""
+def test_write_after_expiry_starts_a_new_document(cluster: KernelCluster) -> None:
+    """An owner is down, so the expired entries and counter shares are still stored."""
     add(cluster, "n1", "apples", 5)
     add(cluster, "n1", "pears")
     cluster.crash("n3")
@@ -100,7 +98,7 @@ def test_what_comes_after_the_end_begins_anew(cluster: KernelCluster) -> None:
     assert cart(cluster, "n3") == {"apples": 4}
 
 
-def test_a_touch_lets_all_of_it_live_on(cluster: KernelCluster) -> None:
+def test_touch_extends_the_whole_document(cluster: KernelCluster) -> None:
     for line in ("apples", "pears"):
         add(cluster, "n1", line)
         cluster.pass_ms(3 * MINUTE_MS)
@@ -111,11 +109,10 @@ def test_a_touch_lets_all_of_it_live_on(cluster: KernelCluster) -> None:
     assert cart(cluster) == {}
 
 
-def test_ended_on_one_side_and_touched_on_the_other(cluster: KernelCluster) -> None:
-    """The side that calls it ended begins anew. Then all that either side has is there, together,
-    until the last of it ends."""
+def test_expiry_and_touch_on_opposite_sides_of_a_partition(cluster: KernelCluster) -> None:
+    """One side starts a new document. After healing, both merge and share the later expiry."""
     add(cluster, "n1", "apples", 5)
-    cut_off(cluster, "n1")
+    isolate(cluster, "n1")
     touch(cluster, "n2", 10 * MINUTE_MS)
     cluster.pass_ms(TTL_MS + MINUTE_MS)
     assert cluster.put("n1", KEY, packed_as_one([Entry(("apples",), Kind.COUNTER, 1)])) is None
@@ -127,9 +124,11 @@ def test_ended_on_one_side_and_touched_on_the_other(cluster: KernelCluster) -> N
     assert all(cart(cluster, node) == {} for node in NODES)
 
 
-def test_what_was_seen_is_removed_by_a_node_that_calls_it_ended(cluster: KernelCluster) -> None:
+def test_removal_applies_on_a_node_that_considers_the_document_expired(
+    cluster: KernelCluster,
+) -> None:
     add(cluster, "n1", "apples")
-    cut_off(cluster, "n3")
+    isolate(cluster, "n3")
     touch(cluster, "n1", 2 * HOUR_MS)
     cluster.pass_ms(TTL_MS + MINUTE_MS)
     cluster.wires.clear()
@@ -141,15 +140,14 @@ def test_what_was_seen_is_removed_by_a_node_that_calls_it_ended(cluster: KernelC
     assert all(cart(cluster, node) == {} for node in NODES)
 
 
-def test_what_a_new_cart_has_followed_is_over_where_clocks_are_behind(
+def test_replaced_document_is_expired_even_on_a_slow_clock(
     cluster: KernelCluster,
 ) -> None:
-    """In the last half second of a cart a node has called it ended. One whose clock is behind would
-    show both, and let both live on."""
+    """A new document starts within the skew limit of the expiry. n3 must not merge the two."""
     add(cluster, "n1", "apples")
     cluster.machines[NodeId("n3")].clock_ahead_ms = -400
-    (end_ms,) = cluster.record("n1", KEY).expiries.values()
-    cluster.pass_ms(end_ms - 300 - BIRTH_MS - cluster.now_ms)
+    (expiry_ms,) = cluster.record("n1", KEY).expiries.values()
+    cluster.pass_ms(expiry_ms - 300 - BIRTH_MS - cluster.now_ms)
     assert cart(cluster) == {"apples": 1}
     add(cluster, "n1", "pears")
     assert all(cart(cluster, node) == {"pears": 1} for node in NODES)
@@ -159,15 +157,15 @@ def test_what_a_new_cart_has_followed_is_over_where_clocks_are_behind(
 
 
 @pytest.mark.parametrize("touched", [False, True])
-def test_a_new_cart_stays_alone_where_a_clock_is_behind_that_has_not_heard_of_it(
+def test_stale_node_with_a_slow_clock_does_not_revive_the_old_document(
     cluster: KernelCluster, touched: bool
 ) -> None:
-    """There the old one seems to live. A touch asks others first; a change waits for the end."""
+    """n3 still sees the old document. A touch reads a quorum first; a change waits for expiry."""
     add(cluster, "n1", "apples")
     cluster.machines[NodeId("n3")].clock_ahead_ms = -400
-    (end_ms,) = cluster.record("n1", KEY).expiries.values()
-    cluster.pass_ms(end_ms - 300 - BIRTH_MS - cluster.now_ms)
-    cut_off(cluster, "n3")
+    (expiry_ms,) = cluster.record("n1", KEY).expiries.values()
+    cluster.pass_ms(expiry_ms - 300 - BIRTH_MS - cluster.now_ms)
+    isolate(cluster, "n3")
     add(cluster, "n1", "pears")
     cluster.wires.clear()
     cluster.held.clear()
@@ -184,12 +182,12 @@ def test_a_new_cart_stays_alone_where_a_clock_is_behind_that_has_not_heard_of_it
     assert all(cart(cluster, node) == {"pears": 1, "plums": 1} for node in NODES)
 
 
-def test_no_touch_is_taken_while_another_node_may_begin_a_new_cart(cluster: KernelCluster) -> None:
-    """Its quorum may be read just before the new life is written, and the old one came back."""
+def test_touch_is_refused_while_a_new_document_may_start(cluster: KernelCluster) -> None:
+    """Its quorum read could precede the new document's first write and revive the old one."""
     add(cluster, "n1", "apples")
     cluster.machines[NodeId("n3")].clock_ahead_ms = -400
-    (end_ms,) = cluster.record("n1", KEY).expiries.values()
-    cluster.pass_ms(end_ms - 300 - BIRTH_MS - cluster.now_ms)
+    (expiry_ms,) = cluster.record("n1", KEY).expiries.values()
+    cluster.pass_ms(expiry_ms - 300 - BIRTH_MS - cluster.now_ms)
     answer = cluster.touch("n3", KEY, 0)
     assert isinstance(answer, TouchResponse)
     assert not answer.found

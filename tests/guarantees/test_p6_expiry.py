@@ -1,7 +1,4 @@
-"""P6: what has ended stays so, and what was touched in time lives on (decision 028).
-
-Whole kernels with real logs, joined by hand.
-"""
+"""P6: expired values never return, and values touched in time survive (decision 028)."""
 
 from dataclasses import replace
 
@@ -26,14 +23,14 @@ TTL_MS = 30 * MINUTE_MS
 
 @pytest.fixture(autouse=True)
 def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody asks for hours: a look at the foreground every half a second would be all there is."""
+    """Slow the background throttle's timer, which would dominate hours of simulated time."""
     monkeypatch.setattr(governor, "SLICE_MS", float(HOUR_MS))
 
 
 def new_cluster(
     ttl: str | None = None, durability: str = "fsync", gossip_ms: int = HOUR_MS, count: int = 3
 ) -> KernelCluster:
-    """Nodes that compare every minute; tombstones go after an hour."""
+    """Anti-entropy runs every minute and tombstones are collected after an hour."""
     config = small(count)
     timing = replace(
         config.timing,
@@ -54,13 +51,13 @@ def touched(answer: object) -> bool:
 
 
 def is_gone(cluster: KernelCluster, key: bytes, table: TableId = CART) -> bool:
-    """Whether no owner holds anything of it."""
+    """Return whether no owner stores a record or tombstone."""
     engines = [cluster.machines[NodeId(node)].engine for node in NODES]
     return all(e is not None and e.get(cluster.place(key, table)[1]) is None for e in engines)
 
 
 @pytest.mark.parametrize("table", [CART, SESSION])
-def test_a_value_ends_and_then_its_last_trace_goes(table: TableId) -> None:
+def test_value_expires_and_is_eventually_collected(table: TableId) -> None:
     cluster = new_cluster()
     done(cluster.put("n1", KEY, b"apples", table=table, ttl_ms=TTL_MS))
     done(cluster.put("n1", b"bob", b"pears", table=table))
@@ -77,39 +74,39 @@ def test_a_value_ends_and_then_its_last_trace_goes(table: TableId) -> None:
     assert cluster.values("n2", b"bob", table=table) == [b"pears"]
 
 
-def test_a_put_says_how_long_or_its_table_does() -> None:
+def test_put_ttl_overrides_the_table_default() -> None:
     cluster = new_cluster(ttl="30m")
     done(cluster.put("n1", b"usual", b"v"))
     done(cluster.put("n1", b"short", b"v", ttl_ms=MINUTE_MS))
     done(cluster.put("n1", b"long", b"v", ttl_ms=FOREVER_MS))
-    living = []
+    live_keys = []
     for ms in (MINUTE_MS, TTL_MS, HOUR_MS):
         cluster.pass_ms(ms)
-        living.append([k for k in (b"usual", b"short", b"long") if cluster.values("n2", k)])
-    assert living == [[b"usual", b"long"], [b"long"], [b"long"]]
+        live_keys.append([k for k in (b"usual", b"short", b"long") if cluster.values("n2", k)])
+    assert live_keys == [[b"usual", b"long"], [b"long"], [b"long"]]
 
 
-@pytest.mark.parametrize("away", ["", "n3"])
-def test_items_of_a_batch_live_as_if_they_were_put_alone(away: str) -> None:
-    """Also those that go on alone, for an owner is lost."""
+@pytest.mark.parametrize("crashed", ["", "n3"])
+def test_batch_items_keep_their_own_ttls(crashed: str) -> None:
+    """This includes items that fall back to single puts because an owner fails."""
     cluster = new_cluster(ttl="30m", count=4)
     ttls = {b"usual": 0, b"short": MINUTE_MS, b"long": FOREVER_MS}
     writes = tuple((k, b"", None, b"v", cluster.operation(), False, ttls[k]) for k in ttls)
     cluster.hear("n1", BatchPut(BATCH_PUT, 900, 0, 0, CART, writes, 0))
-    if away:
-        cluster.crash(away)
-    living = []
+    if crashed:
+        cluster.crash(crashed)
+    live_keys = []
     for number, ms in enumerate((MINUTE_MS // 2, MINUTE_MS, TTL_MS)):
         cluster.pass_ms(ms)
         items = tuple((key, b"") for key in ttls)
         cluster.hear("n2", BatchGet(BATCH_GET, number, 0, 0, CART, items, 0))
         cluster.settle()
         found = zip(ttls, cluster.answers[number].answers, strict=True)
-        living.append([key for key, answer in found if answer.payloads])
-    assert living == [[b"usual", b"short", b"long"], [b"usual", b"long"], [b"long"]]
+        live_keys.append([key for key, answer in found if answer.payloads])
+    assert live_keys == [[b"usual", b"short", b"long"], [b"usual", b"long"], [b"long"]]
 
 
-def test_what_is_touched_lives_on_and_what_has_ended_does_not_come_back() -> None:
+def test_touch_extends_live_values_only() -> None:
     cluster = new_cluster(ttl="30m")
     done(cluster.put("n1", KEY, b"apples"))
     for number in range(4):
@@ -123,8 +120,8 @@ def test_what_is_touched_lives_on_and_what_has_ended_does_not_come_back() -> Non
     assert cluster.values("n3", KEY) == []
 
 
-def test_in_its_last_moments_a_value_cannot_be_touched() -> None:
-    """By another node's clock it may have ended, and somebody may have been told so."""
+def test_touch_is_refused_within_the_skew_limit_of_expiry() -> None:
+    """Another node may already have reported the value as expired."""
     cluster = new_cluster()
     done(cluster.put("n1", KEY, b"apples", ttl_ms=MINUTE_MS))
     cluster.pass_ms(MINUTE_MS - cluster.config.timing.skew_ms_max)
@@ -132,7 +129,7 @@ def test_in_its_last_moments_a_value_cannot_be_touched() -> None:
     assert cluster.values("n2", KEY) == [b"apples"]
 
 
-def test_a_touch_extends_what_its_coordinator_has_missed() -> None:
+def test_touch_extends_a_value_that_its_coordinator_missed() -> None:
     cluster = new_cluster()
     done(cluster.put("n1", KEY, b"old", ttl_ms=TTL_MS))
     cluster.hold("n1", "n3")
@@ -145,19 +142,18 @@ def test_a_touch_extends_what_its_coordinator_has_missed() -> None:
     assert all(cluster.values(node, KEY) == [b"new"] for node in NODES)
 
 
-def cut_off(cluster: KernelCluster, node: str) -> None:
-    """Nothing reaches this node, nor leaves it."""
+def isolate(cluster: KernelCluster, node: str) -> None:
     for other in NODES:
         if other != node:
             cluster.hold(node, other)
             cluster.hold(other, node)
 
 
-def test_touched_on_one_side_ended_on_the_other() -> None:
-    """The side that has not heard of the touch says that it has ended, and changes nothing."""
+def test_expiry_and_touch_on_opposite_sides_of_a_partition() -> None:
+    """The side that missed the touch hides the value but does not delete it."""
     cluster = new_cluster()
     done(cluster.put("n1", KEY, b"apples", ttl_ms=TTL_MS))
-    cut_off(cluster, "n1")
+    isolate(cluster, "n1")
     assert touched(cluster.touch("n2", KEY, 2 * HOUR_MS))
     cluster.pass_ms(HOUR_MS)
     assert cluster.values("n1", KEY, 1) == []
@@ -167,7 +163,7 @@ def test_touched_on_one_side_ended_on_the_other() -> None:
     assert all(cluster.values(node, KEY, 1) == [b"apples"] for node in NODES)
 
 
-def test_a_touch_that_comes_too_late_is_not_acknowledged() -> None:
+def test_touch_that_syncs_too_late_is_not_acknowledged() -> None:
     cluster = new_cluster()
     done(cluster.put("n1", KEY, b"apples", ttl_ms=1_000))
     for machine in cluster.machines.values():
@@ -182,8 +178,8 @@ def test_a_touch_that_comes_too_late_is_not_acknowledged() -> None:
     assert (answer.code, answer.unknown) == (Code.DEADLINE_EXCEEDED, True)
 
 
-def test_nothing_is_deleted_while_an_owner_is_away() -> None:
-    """It might know of a touch that the others have missed."""
+def test_reaper_waits_for_an_unreachable_owner() -> None:
+    """That owner might hold a touch that the others missed."""
     cluster = new_cluster()
     done(cluster.put("n1", KEY, b"apples", ttl_ms=TTL_MS))
     cluster.crash("n3")
@@ -194,8 +190,8 @@ def test_nothing_is_deleted_while_an_owner_is_away() -> None:
     assert is_gone(cluster, KEY)
 
 
-def test_nothing_is_deleted_while_memory_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A delete takes room as well, and only a checkpoint makes some."""
+def test_reaper_pauses_while_the_memtable_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Deletes need memtable space too, and only a checkpoint frees it."""
     cluster = new_cluster()
     done(cluster.put("n1", KEY, b"apples", ttl_ms=TTL_MS))
     cluster.pass_ms(TTL_MS - MINUTE_MS)
@@ -207,7 +203,7 @@ def test_nothing_is_deleted_while_memory_is_full(monkeypatch: pytest.MonkeyPatch
     assert not cluster.record("n1", KEY).expiries
 
 
-def test_an_old_copy_that_comes_late_brings_nothing_back() -> None:
+def test_late_copy_does_not_revive_an_expired_value() -> None:
     cluster = new_cluster()
     done(cluster.put("n1", KEY, b"apples", ttl_ms=TTL_MS))
     old = encode_record(cluster.record("n1", KEY))
@@ -221,23 +217,23 @@ def test_an_old_copy_that_comes_late_brings_nothing_back() -> None:
     assert is_gone(cluster, KEY)
 
 
-def test_what_has_ended_goes_from_nodes_that_only_remember_too() -> None:
+def test_reaper_runs_with_memory_durability() -> None:
     cluster = new_cluster(durability="memory")
     done(cluster.put("n1", KEY, bytes(1000), ttl_ms=TTL_MS))
     cluster.pass_ms(TTL_MS + 10 * MINUTE_MS)
     assert all(not cluster.record(node, KEY).values for node in NODES)
 
 
-def test_a_node_whose_clock_is_far_ahead_deletes_nothing_early() -> None:
+def test_fast_clock_deletes_nothing_early() -> None:
     cluster = new_cluster(gossip_ms=10_000)
     done(cluster.put("n2", KEY, b"apples", ttl_ms=TTL_MS))
     cluster.machines[NodeId("n1")].clock_ahead_ms = 24 * HOUR_MS
     cluster.pass_ms(TTL_MS - MINUTE_MS)
     assert cluster.values("n2", KEY) == [b"apples"]
-    assert cluster.values("n1", KEY) == [], "it judges by its clock, and changes nothing"
+    assert cluster.values("n1", KEY) == [], "n1 hides the value by its own clock"
 
 
-def test_only_what_has_ended_is_deleted_of_several_siblings() -> None:
+def test_only_expired_siblings_are_deleted() -> None:
     cluster = new_cluster()
     done(cluster.put("n1", KEY, b"apples", ttl_ms=TTL_MS))
     done(cluster.put("n2", KEY, b"pears"))
@@ -246,9 +242,9 @@ def test_only_what_has_ended_is_deleted_of_several_siblings() -> None:
 
 
 @pytest.mark.parametrize("ttl_ms", [999, -2, 1 << 50])
-def test_no_value_lives_so_long(ttl_ms: int) -> None:
+def test_out_of_range_ttl_is_rejected(ttl_ms: int) -> None:
     cluster = new_cluster()
     for answer in (cluster.put("n1", KEY, b"v", ttl_ms=ttl_ms), cluster.touch("n1", KEY, ttl_ms)):
         assert isinstance(answer, Failed)
         assert answer.code == Code.INVALID_REQUEST
-    assert isinstance(cluster.touch("n1", KEY), Failed), "neither the table nor the touch says"
+    assert isinstance(cluster.touch("n1", KEY), Failed), "neither the table nor the touch has a TTL"

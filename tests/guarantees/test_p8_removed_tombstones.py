@@ -1,7 +1,6 @@
-"""P8 once tombstones are gone: what became of a delete is `unknown`, and no owner ever denies it.
+"""P8 after tombstone GC: a collected delete is `unknown`, never `not applied`.
 
-Up to which stamp nobody can tell goes with every copy of a partition. Whole nodes joined by hand;
-age and intervals are fractions of a second.
+Every copy of a partition must carry the low watermark below which outcomes are unknown.
 """
 
 from collections.abc import Callable, Iterator
@@ -15,18 +14,18 @@ from dynamo.model.types import NodeId, OperationId
 from dynamo.repair.anti_entropy.service import AntiEntropy
 
 LONG_MS = 4000.0
-"""Many times longer than a tombstone waits, or a change of members takes."""
-SOME = KEYS[:8]
+"""Much longer than tombstone GC or a membership change takes."""
+SAMPLE_KEYS = KEYS[:8]
 
 
-class Gone:
-    """Keys that were written and deleted, and whose tombstones are removed."""
+class CollectedDeletes:
+    """A cluster whose deleted keys have had their tombstones collected."""
 
     def __init__(self, founding: int = 3, partitions: int = 16) -> None:
         timing = {"exchange_interval_ms": 200, "tombstone_age_ms": 300}
         self.cluster = BrainCluster(founding, partitions, sloppy=False, **timing)
         self.deletes: dict[bytes, OperationId] = {}
-        for key in SOME:
+        for key in SAMPLE_KEYS:
             self.cluster.written(N1, key, b"old")
             context = self.cluster.get(N2, key).context
             put = self.cluster.put_message(key, b"", context)._replace(payload=None)
@@ -36,40 +35,40 @@ class Gone:
         assert not any(
             store.get(self.cluster.key_of(key)[1])
             for store in self.cluster.stores.values()
-            for key in SOME
+            for key in SAMPLE_KEYS
         )
 
     def outcome(self, by: NodeId, key: bytes, operation: OperationId) -> str:
-        asked = OutcomeRequest(
+        request = OutcomeRequest(
             OUTCOME_REQUEST, self.cluster.next_id(), 0, 0, CART, key, b"", operation
         )
-        state: str = self.cluster.ask(by, asked).state
+        state: str = self.cluster.ask(by, request).state
         return state
 
     def owned(self, by: NodeId) -> Iterator[bytes]:
         core = self.cluster.cores[by]
         n = core.config.tables[0].n
-        for key in SOME:
+        for key in SAMPLE_KEYS:
             if by in core.topology.ring.preference_list(self.cluster.key_of(key)[0], n):
                 yield key
 
-    def denied(self, by: NodeId) -> list[bytes]:
-        """What an owner says never was."""
+    def misreported(self, by: NodeId) -> list[bytes]:
+        """Return the keys for which this owner reports an outcome other than `unknown`."""
         owned = list(self.owned(by))
         assert owned, f"{by} owns none of the keys"
         return [key for key in owned if self.outcome(by, key, self.deletes[key]) != "unknown"]
 
-    def denies_what_never_was(self, by: NodeId) -> bool:
-        never = self.cluster.put_message(SOME[0], b"").operation
+    def resolves_new_operations(self, by: NodeId) -> bool:
+        never = self.cluster.put_message(SAMPLE_KEYS[0], b"").operation
         return {self.outcome(by, key, never) for key in self.owned(by)} == {"not applied"}
 
 
-def _moved(world: Gone) -> NodeId:
-    """n4 and n5 join, two founders leave: n4 has copied all that it owns."""
+def _replace_founders(world: CollectedDeletes) -> NodeId:
+    """Add n4 and n5 and remove two founders; return a node with only copied data."""
     cluster = world.cluster
-    for newcomer in (N4, N5):
-        cluster.add(newcomer)
-        assert cluster.join(N2, newcomer) is not None
+    for joining in (N4, N5):
+        cluster.add(joining)
+        assert cluster.join(N2, joining) is not None
         cluster.pass_ms(LONG_MS, 100)
     for founder in (N1, N2):
         assert cluster.order(N3, "leave", founder) is not None
@@ -78,8 +77,8 @@ def _moved(world: Gone) -> NodeId:
     return N4
 
 
-def _lost(world: Gone) -> NodeId:
-    """Every node loses its disk, one after the other."""
+def _wipe_all_disks(world: CollectedDeletes) -> NodeId:
+    """Wipe and rebuild each node in turn."""
     for node in (N1, N2, N3):
         world.cluster.lose_disk(node)
         world.cluster.pass_ms(2000)
@@ -87,34 +86,36 @@ def _lost(world: Gone) -> NodeId:
     return N3
 
 
-@pytest.mark.parametrize("copied", [_moved, _lost])
-def test_who_copied_a_partition_denies_nothing_that_went_with_its_tombstones(
-    copied: Callable[[Gone], NodeId], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("copied", [_replace_founders, _wipe_all_disks])
+def test_copied_partition_keeps_its_low_watermark(
+    copied: Callable[[CollectedDeletes], NodeId], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    world = Gone()
+    world = CollectedDeletes()
     with monkeypatch.context() as patched:
         patched.setattr(AntiEntropy, "advance", lambda *_: [])
         by = copied(world)
-        assert world.denied(by) == [], "the copy alone tells it"
+        assert world.misreported(by) == [], "the watermark must arrive without anti-entropy"
     world.cluster.stop(by)
     world.cluster.start(by)
     world.cluster.settle()
-    assert world.denied(by) == [], "it survives a restart"
-    assert world.denies_what_never_was(by)
+    assert world.misreported(by) == [], "it survives a restart"
+    assert world.resolves_new_operations(by)
 
 
-@pytest.mark.parametrize("copied", [_moved, _lost])
-def test_a_copy_without_its_floors_is_found(copied: Callable[[Gone], NodeId]) -> None:
+@pytest.mark.parametrize("copied", [_replace_founders, _wipe_all_disks])
+def test_mutation_that_drops_the_watermark_is_detected(
+    copied: Callable[[CollectedDeletes], NodeId],
+) -> None:
     with planted(RARE["floor left behind by a copy"]):
-        world = Gone()
-        assert world.denied(copied(world))
+        world = CollectedDeletes()
+        assert world.misreported(copied(world))
 
 
-def test_a_larger_n_brings_owners_that_deny_nothing_either() -> None:
-    world = Gone(5, 32)
+def test_owners_added_by_a_larger_n_respect_the_watermark() -> None:
+    world = CollectedDeletes(5, 32)
     assert world.cluster.order(N1, "alter table", "cart", {"n": 5, "r": 3, "w": 3}) is not None
     for settled in (False, True):
         assert (world.cluster.cores[N1].config.tables[0].extra == 0) == settled
-        assert [world.denied(by) for by in world.cluster.cores] == [[]] * 5
+        assert [world.misreported(by) for by in world.cluster.cores] == [[]] * 5
         world.cluster.pass_ms(2 * LONG_MS, 100)
-    assert all(world.denies_what_never_was(by) for by in world.cluster.cores)
+    assert all(world.resolves_new_operations(by) for by in world.cluster.cores)

@@ -1,8 +1,7 @@
-"""Nodes that decide epochs over a network and disks that misbehave, all from one seed.
+"""A seeded simulation of ring-epoch consensus alone.
 
-Words are lost, doubled and overtake each other; nodes crash and keep only what their disks had
-synced; disks are lost, and their nodes come back as another life. Checked at every step: no two
-nodes ever adopt different topologies of one epoch.
+Messages are lost, duplicated and reordered. Crashes lose unsynced state, and a lost disk starts a
+new incarnation. Every step asserts that no two nodes adopt different topologies for one epoch.
 """
 
 from collections.abc import Callable, Iterable
@@ -31,12 +30,11 @@ NAMES = tuple(NodeId(f"n{number}") for number in range(1, 6))
 
 @cache
 def ring_of(names: tuple[NodeId, ...]) -> Ring:
-    """A tiny ring of these members."""
     return plan([Member(name, name, "", 1.0) for name in names], 4, 1).ring
 
 
 class Machine:
-    """One node: its life, its disk, and the machine while it runs."""
+    """One node's incarnation, disk and, while it runs, consensus state machine."""
 
     def __init__(self, name: NodeId) -> None:
         self.name, self.life, self.boot = name, "1", 0
@@ -50,7 +48,7 @@ class Machine:
 
 
 class EpochsWorld:
-    """The cluster under one seed."""
+    """Five nodes, of which the first `size` are founders."""
 
     def __init__(self, seed: int, size: int = 3, loss: float = 0.1, double: float = 0.1) -> None:
         self.random = Random(seed)
@@ -68,35 +66,35 @@ class EpochsWorld:
         for name in NAMES:
             self.start(name)
 
-    # what happens to nodes
+    # Node lifecycle and proposals
 
     def start(self, name: NodeId) -> None:
-        """The node starts with what its disk has."""
+        """Start a node from its durable state."""
         machine = self.machines[name]
         if machine.epochs is None:
             machine.epochs = Epochs(Voter(name, machine.life), self.kept(name), lambda *_: True)
             self.link_all(name)
 
     def kept(self, name: NodeId) -> State:
-        """What the node's disk has."""
+        """Return a node's durable state."""
         machine = self.machines[name]
         return stored_state(machine.disk, self.first, machine.founder)
 
     def crash(self, name: NodeId) -> None:
-        """The node stops; what was not synced is gone."""
+        """Stop a node, losing unsynced state."""
         machine = self.machines[name]
         machine.boot += 1
         machine.epochs = None
 
     def lose_disk(self, name: NodeId) -> None:
-        """The node crashes and its disk is empty: it will be another life."""
+        """Crash a node and wipe its disk; it restarts as a new incarnation."""
         self.crash(name)
         machine = self.machines[name]
         machine.disk, machine.founder = None, False
         machine.life = str(int(machine.life) + 1)
 
     def link_all(self, name: NodeId) -> None:
-        """Links of the node open anew, both ways."""
+        """Reopen a node's links in both directions."""
         for other in NAMES:
             mine, theirs = self.machines[name].epochs, self.machines[other].epochs
             if other != name and mine is not None and theirs is not None:
@@ -104,13 +102,12 @@ class EpochsWorld:
                 self.perform(other, theirs.linked(name))
 
     def running(self, name: NodeId) -> Epochs:
-        """The machine of a node that runs."""
         epochs = self.machines[name].epochs
         assert epochs is not None, "the node is stopped"
         return epochs
 
     def propose(self, name: NodeId, members: Iterable[NodeId], patience_ms: float = 2000.0) -> int:
-        """The node proposes an epoch of these members; the ticket under which it is told."""
+        """Propose an epoch with these members; return the proposal's ticket."""
         epochs = self.running(name)
         names = tuple(sorted(members))
         ring = ring_of(names).at(epochs.topology.epoch + 1)
@@ -119,17 +116,16 @@ class EpochsWorld:
         return self.propose_topology(name, wanted, patience_ms)
 
     def propose_topology(self, name: NodeId, wanted: Topology, patience_ms: float = 2000.0) -> int:
-        """The same for any topology."""
+        """Propose a topology; return the proposal's ticket."""
         epochs, ticket = self.running(name), len(self.wanted) + 1
         self.wanted[ticket] = wanted
         until_ms = self.now_ms + patience_ms
         self.perform(name, epochs.propose(ticket, wanted, until_ms, self.now_ms))
         return ticket
 
-    # the world's clockwork
+    # Event loop
 
     def run(self, for_ms: float) -> None:
-        """Let time pass."""
         end_ms = self.now_ms + for_ms
         while self._heap and self._heap[0][0] <= end_ms:
             self.now_ms, _, action = heappop(self._heap)
@@ -137,27 +133,25 @@ class EpochsWorld:
         self.now_ms = end_ms
 
     def at(self, delay_ms: float, action: Callable[[], None]) -> None:
-        """Do something later."""
         self._order += 1
         heappush(self._heap, (self.now_ms + delay_ms, self._order, action))
 
     def perform(self, name: NodeId, decisions: list[Decision]) -> None:
-        """Do what a node's machine decided."""
         machine = self.machines[name]
         for decision in decisions:
             if isinstance(decision, Say):
                 self._send(name, decision)
             elif isinstance(decision, Keep):
-                self._keep(machine, decision)
+                self._persist(machine, decision)
             elif isinstance(decision, Adopted):
                 self._check(decision.topology)
             else:
-                self._tell(decision)
+                self._record_verdict(decision)
         if machine.epochs is not None:
             machine.epochs.validate()
-            self._wake(machine)
+            self._schedule_timer(machine)
 
-    def _wake(self, machine: Machine) -> None:
+    def _schedule_timer(self, machine: Machine) -> None:
         assert machine.epochs is not None
         due_ms = machine.epochs.deadline()
         if due_ms is None:
@@ -166,9 +160,9 @@ class EpochsWorld:
 
         def expire() -> None:
             if machine.boot == boot and machine.epochs is not None:
-                made = machine.epochs.expire(self.now_ms)
-                if made or machine.epochs.deadline() != due_ms:
-                    self.perform(machine.name, made)
+                decisions = machine.epochs.expire(self.now_ms)
+                if decisions or machine.epochs.deadline() != due_ms:
+                    self.perform(machine.name, decisions)
 
         self.at(max(due_ms - self.now_ms, 0.0) + 0.001, expire)
 
@@ -183,8 +177,8 @@ class EpochsWorld:
         if epochs is not None:
             self.perform(say.to, epochs.handle(name, say.word, self.now_ms))
 
-    def _keep(self, machine: Machine, keep: Keep) -> None:
-        """One sync after the other; a crash forgets those that were under way."""
+    def _persist(self, machine: Machine, keep: Keep) -> None:
+        """Sync sequentially; a crash discards the syncs in progress."""
         boot, data = machine.boot, keep.state.encoded()
         start_ms = max(machine.disk_free_ms, self.now_ms)
         machine.disk_free_ms = start_ms + self.random.expovariate(0.5)
@@ -201,31 +195,31 @@ class EpochsWorld:
         known = self.decided.setdefault(topology.epoch, topology.encoded())
         assert known == topology.encoded(), f"two topologies of epoch {topology.epoch}"
 
-    def _tell(self, told: Told) -> None:
-        assert told.ticket not in self.told, "told twice"
-        self.told[told.ticket] = told
-        wanted = self.wanted[told.ticket]
+    def _record_verdict(self, result: Told) -> None:
+        assert result.ticket not in self.told, "a proposal got two verdicts"
+        self.told[result.ticket] = result
+        wanted = self.wanted[result.ticket]
         decided = self.decided.get(wanted.epoch)
-        if told.verdict == "won":
+        if result.verdict == "won":
             assert decided == wanted.encoded(), "a winner that was not decided"
-        elif told.verdict == "lost":
+        elif result.verdict == "lost":
             assert decided is not None
             assert decided != wanted.encoded(), "a loser that was decided"
 
-    # what is true at the end
+    # Checks
 
     def check_agreement(self) -> None:
-        """P10: whatever epoch a node holds, member or not, it holds what was decided for it."""
+        """Assert P10: every running node holds the topology decided for its epoch."""
         for machine in self.machines.values():
             if machine.epochs is not None:
                 self._check(machine.epochs.topology)
 
     def latest(self) -> Topology:
-        """The newest epoch that any node has adopted."""
+        """Return the newest topology that any node has adopted."""
         return Topology.decoded(self.decided[max(self.decided)])
 
     def can_decide(self) -> bool:
-        """Whether a majority of the latest voters still live the lives that vote."""
+        """Return whether a majority of the latest voters still have their voting incarnation."""
         voters = self.latest().voters
         alive = sum(self.machines[voter.node].voter() == voter for voter in voters)
         return 2 * alive > len(voters)

@@ -1,8 +1,6 @@
-"""Owners that compare: store, trees and `AntiEntropy` of each, joined by hand; nothing else of a node.
+"""Replicas reduced to a store, Merkle trees and the anti-entropy service.
 
-    world.put("n1", b"k", 2) ─▶ store of n1          pass_ms ─▶ slices, questions, answers, pushes
-
-Everything sent arrives at once and its packed bytes are counted; time passes in ticks.
+Messages arrive instantly and their encoded size is counted. Time advances in ticks.
 """
 
 from collections import Counter, deque
@@ -32,27 +30,26 @@ TIMING = replace(PRESETS["test"], exchange_interval_ms=3000)
 WINDOW = RetryWindow(64, 10_000)
 
 
-class OneWriter:
-    """Who issues no dots: records are made by hand."""
+class IdleWriter:
+    """An identity that issues no dots, because tests build the records."""
 
     def __init__(self, node: NodeId) -> None:
         self.node, self.actor = node, Actor(f"{node}/a")
 
     def issued(self, partition: PartitionId) -> int:
-        """None."""
         return 0
 
 
 class Owner:
-    """One node's part of it."""
+    """One replica."""
 
     def __init__(
         self, name: NodeId, ring: Ring, tables: tuple[TableConfig, ...], first: int
     ) -> None:
         self.name, self.engine, self.metrics = name, MemoryEngine(), Metrics()
         self.ready = {PartitionId(partition) for partition in range(ring.partitions)}
-        known = knowledge(self.engine, ring, OneWriter(name), tables)
-        self.trees = known.trees
+        state = knowledge(self.engine, ring, IdleWriter(name), tables)
+        self.trees = state.trees
         by_id = {table.id: table for table in tables}
         replica = Replica(
             self.trees,
@@ -61,19 +58,19 @@ class Owner:
             self.ready,
             self.metrics,
             lambda _, history: history,
-            known.settled,
+            state.settled,
         )
         self.replica = replica
         ids = count(first)
         self.exchange = AntiEntropy(
-            known, TIMING, self.ready, replica.absorb, lambda: next(ids), self.metrics
+            state, TIMING, self.ready, replica.absorb, lambda: next(ids), self.metrics
         )
         self.handlers = self.exchange.handlers()
         self.up: set[NodeId] = set()
 
 
 class ExchangeWorld:
-    """A few owners of a small ring."""
+    """A few replicas on a small ring, initially unlinked."""
 
     def __init__(self, nodes: int = 2, partitions: int = 16, n: int = 0) -> None:
         names = [NodeId(f"n{i + 1}") for i in range(nodes)]
@@ -91,7 +88,7 @@ class ExchangeWorld:
         self.heard: list[tuple[NodeId, Source, Message]] = []
         self.disconnected: list[str] = []
         self.silent: set[NodeId] = set()
-        """Nodes that hear everything and whose answers get lost."""
+        """Nodes whose outgoing messages are dropped."""
         self._wires: deque[tuple[NodeId, Source, Message]] = deque()
 
     def __getitem__(self, name: str) -> Owner:
@@ -101,7 +98,7 @@ class ExchangeWorld:
         return item(self.partitions, key)
 
     def put(self, name: str, key: bytes, counter: int = 1, payload: bytes = b"value") -> None:
-        """A node holds a record, whoever wrote it."""
+        """Store a record directly on one node."""
         self[name].trees.put(self.key(key), record(counter, payload), None)
 
     def put_everywhere(
@@ -115,7 +112,7 @@ class ExchangeWorld:
         return PartitionId(int.from_bytes(self.key(key)[:2], "big")), self.ring.n_max
 
     def held(self, name: str) -> dict[ItemKey, bytes]:
-        """Everything a node holds."""
+        """Return all records of a node."""
         return dict(self[name].engine.scan(ItemKey(b""), ItemKey(b"\xff" * 9), 1 << 30))
 
     def link(self) -> None:
@@ -125,20 +122,20 @@ class ExchangeWorld:
                     self.owners[one].up.add(other)
 
     def cut(self, one: str, other: str) -> None:
-        """The link between two is lost, with all that was on it."""
+        """Close a link and drop its messages in transit."""
         for a, b in ((NodeId(one), NodeId(other)), (NodeId(other), NodeId(one))):
             self.owners[a].up.discard(b)
             self.owners[a].exchange.lost(b, "cut", self.now_ms)
         self._wires = deque(w for w in self._wires if {w[0], w[1]} != {one, other})
 
     def grow(self) -> None:
-        """All trees are made."""
+        """Build all Merkle trees."""
         for owner in self.owners.values():
             while owner.trees.ungrown():
                 owner.trees.grow()
 
     def ask(self, name: str, message: Any, source: Source = 7) -> list[Any]:
-        """What a node says to a message that is not part of a story."""
+        """Pass a message to a node and return its effects without delivering them."""
         owner = self[name]
         raw = parse(tuple(message))
         return owner.handlers[type(raw)](source, raw, Instant(self.now_ms, 0))
@@ -155,15 +152,15 @@ class ExchangeWorld:
                 self._deliver(*self._wires.popleft())
 
     def pass_until_in_sync(self, most_ms: float = 60_000) -> None:
-        """Until every owner has found every tree equal since `link` or the last question."""
+        """Advance time until every replica reports all its trees in sync."""
         until = self.now_ms + most_ms
         while not all(map(self.in_sync, self.owners)):
-            assert self.now_ms < until, "the owners never agree"
+            assert self.now_ms < until, "the replicas did not converge"
             self.pass_ms(100)
 
     def in_sync(self, name: str) -> bool:
-        found = self[name].exchange.status(self.now_ms)["in_sync"].values()
-        return all(told["in_sync"] == told["trees"] for told in found)
+        peers = self[name].exchange.status(self.now_ms)["in_sync"].values()
+        return all(peer["in_sync"] == peer["trees"] for peer in peers)
 
     def _perform(self, name: NodeId, effects: list[Any]) -> None:
         for effect in effects:
@@ -187,7 +184,7 @@ class ExchangeWorld:
             owner.replica.put(source, message)
             return
         if isinstance(message, ReplicaPage):
-            made = owner.exchange.answer(source, message, now)
+            effects = owner.exchange.answer(source, message, now)
         else:
-            made = owner.handlers[type(message)](source, message, now)
-        self._perform(owner.name, made)
+            effects = owner.handlers[type(message)](source, message, now)
+        self._perform(owner.name, effects)

@@ -1,4 +1,4 @@
-"""Who follows the changes of a table, as clients do: a page, then a read of each item."""
+"""A change-stream consumer for the in-memory cluster."""
 
 from typing import Any
 
@@ -11,16 +11,16 @@ from dynamo.model.types import TableId
 
 
 class Follower:
-    """One cursor, at whichever node."""
+    """Reads a page of changed keys and then each item, as the client does."""
 
     def __init__(self, cluster: KernelCluster, at: str = "n1", table: TableId = CART) -> None:
         self.cluster, self.cursor, self.table = cluster, b"", table
         self.shown: dict[bytes, list[bytes]] = {}
-        """What was read last of each item that was told."""
+        """The siblings last read for each changed key."""
         assert self.page(at) == []
 
     def page(self, at: str, wait_ms: int = 0) -> list[bytes]:
-        """The keys that a page tells; the cursor is behind it once all are read."""
+        """Consume one page, advance the cursor and return the changed keys."""
         answer = self.ask(at, wait_ms)
         assert isinstance(answer, WatchResponse), answer
         keys = [parse_item_key(key)[2] for key in answer.keys]
@@ -34,13 +34,13 @@ class Follower:
         return keys
 
     def ask(self, at: str, wait_ms: int = 0) -> Any:
-        """What a node answers, in the end."""
+        """Send a watch request, wait past its deadline and return the response."""
         id = self.begin(at, wait_ms)
         self.cluster.pass_ms(wait_ms + 250)
         return self.cluster.answers.get(id)
 
     def begin(self, at: str, wait_ms: int) -> int:
-        """The request's id."""
+        """Send a watch request and return its id."""
         id = self.cluster.next_id()
         self.cluster.hear(at, Watch(WATCH, id, wait_ms + 200, self.table, self.cursor))
         self.cluster.settle()

@@ -1,10 +1,4 @@
-"""A client without manners: says whatever a test wants on a node's frames port, and listens.
-
-async with FramesClient(port) as client:
-    answer = await client.ask(message)      # the answer with the message's id
-    await client.say(b"any bytes")
-    assert "malformed" in await client.farewell()
-"""
+"""A raw native-protocol client that can send malformed input to a test's node."""
 
 import asyncio
 import time
@@ -28,15 +22,15 @@ CLIENT = Hello("client", "a test", b"")
 
 
 def framed(body: bytes, form: int = FRAME_FORMAT) -> bytes:
-    """A frame of any bytes, which says nothing of when it was sent."""
+    """Wrap arbitrary bytes in a frame without a send time."""
     return (9 + len(body)).to_bytes(4, "big") + bytes((form, *bytes(8))) + body
 
 
 class FramesClient:
-    """One connection. Pings are answered as long as somebody waits for an answer."""
+    """One connection. Pings are answered only while the caller awaits a message."""
 
     def __init__(self, port: int, hello: Hello | None = CLIENT) -> None:
-        """`hello` None: nothing is said at first."""
+        """With `hello=None`, skip the handshake."""
         self._port, self._hello = port, hello
         self._decoder, self._encoder = FrameDecoder(), FrameEncoder()
         self._waiting: list[tuple[Any, ...]] = []
@@ -60,7 +54,7 @@ class FramesClient:
         self._writer.transport.abort()
 
     async def greeting(self) -> tuple[Hello | Refusal | None, bytes]:
-        """What the node says first, and the bytes behind it; None if it says nothing."""
+        """Return the node's handshake, or None at EOF, and the bytes after it."""
         decoder = HelloDecoder()
         async with asyncio.timeout(ANSWER_S):
             while data := await self._reader.read(1 << 16):
@@ -69,26 +63,26 @@ class FramesClient:
         return None, b""
 
     def say(self, data: bytes) -> None:
-        """Any bytes."""
+        """Send raw bytes."""
         self._writer.write(data)
 
     def send(self, *messages: Any) -> None:
-        """A frame of messages, or of what is none."""
+        """Send one frame. The messages may be malformed."""
         self._writer.writelines(self._encoder.frames([*messages], False))
 
     async def ask(self, message: Any) -> Any:
-        """Send a message under an id of its own; its answer."""
+        """Send a request with a new id and return its response."""
         id = next(self._ids)
         self.send(message._replace(id=id))
         async with asyncio.timeout(ANSWER_S):
             while True:
                 answer = await self.next()
-                assert answer is not None, "the node hung up"
+                assert answer is not None, "the node closed the connection"
                 if answer.id == id:  # type: ignore[union-attr]
                     return answer
 
     async def next(self) -> Message | None:
-        """The next message of the store; None at the end."""
+        """Return the next message other than a ping or pong, or None once closed."""
         while (raw := await self._raw()) is not None:
             if raw[0] == KIND_PING:
                 self.send((KIND_PONG,))
@@ -97,7 +91,7 @@ class FramesClient:
         return None
 
     async def farewell(self) -> str:
-        """The words with which the node ends the connection; empty if it ended without any."""
+        """Wait for the node to close the connection; return its reason, if it gave one."""
         async with asyncio.timeout(ANSWER_S):
             while (raw := await self._raw()) is not None:
                 if raw[0] == KIND_GOODBYE:
@@ -117,7 +111,7 @@ class FramesClient:
 
 
 def put(key: bytes, value: bytes | None = b"\xa1v", /, **changes: Any) -> Put:
-    """A write of a new operation."""
+    """Build a put with a new operation id."""
     stamp = (time.time_ns() // 1_000_000) << 16
     operation = operation_id(stamp, 99, next(_sequence))
     message = Put(PUT, 0, 5000, 0, CART, key, b"", None, value, operation, 0)
@@ -125,12 +119,11 @@ def put(key: bytes, value: bytes | None = b"\xa1v", /, **changes: Any) -> Put:
 
 
 def get(key: bytes, /, **changes: Any) -> Get:
-    """A read."""
     return Get(GET, 0, 5000, 0, CART, key, b"", 0)._replace(**changes)
 
 
 def packed(value: Any) -> bytes:
-    """As the default codec of the client has it."""
+    """Encode a value as the client's default codec does."""
     data: bytes = msgpack.packb(value)
     return data
 

@@ -1,4 +1,4 @@
-"""The hints of one node by themselves: a store in memory, records made by hand."""
+"""One node's hint store in isolation, on a memory engine."""
 
 from collections.abc import Hashable
 
@@ -21,7 +21,7 @@ N1, N2, N3, N10 = (NodeId(name) for name in ("n1", "n2", "n3", "n10"))
 TABLE = TableId(1)
 ORDER = (N1, N2, N10, N3)
 RING = Ring(1, 1 << 16, tuple(Member(n, n, "", 1.0) for n in ORDER), (ORDER,) * (1 << 16), 2)
-"""Every partition is n1's and n2's; n3 keeps the hints."""
+"""n1 and n2 own every partition; n3 holds the hints."""
 NOW = Instant(1000.0, 1_700_000_000_000)
 
 
@@ -30,7 +30,7 @@ def key_of(name: bytes, partition: int = 3) -> ItemKey:
 
 
 def record_of(actor: str, counter: int, payload: bytes | None = b"v") -> bytes:
-    """A record with one value of that actor."""
+    """Encode a record with one write by `actor`."""
     stamp = Stamp(1000 + counter << 16)
     operation = operation_id(stamp, ord(actor[0]), counter)
     value = Value(Actor(actor), counter, stamp, operation, payload)
@@ -39,7 +39,7 @@ def record_of(actor: str, counter: int, payload: bytes | None = b"v") -> bytes:
 
 
 class HintsWorld:
-    """The hints of one node, its store in memory."""
+    """The hint store of n3."""
 
     def __init__(self, bytes_max: int = 1 << 20) -> None:
         self.store = MemoryEngine()
@@ -48,14 +48,14 @@ class HintsWorld:
         self.refusal: str | None = None
         self.rings = Rings(RING)
         self.tables = {TABLE: TableConfig("cart", TABLE, 2, 1, 2)}
-        self._looks = 0
+        self._validations = 0
         self.dropped: list[PartitionId] = []
-        """Whose hints went, one after the other."""
+        """The partition of each deleted hint, in order."""
         self.store.refusal = lambda: self.refusal  # type: ignore[method-assign]
         self.hints = self.opened()
 
     def opened(self) -> Hints:
-        """As after a start."""
+        """Open the hint store, as after a restart."""
         window = RetryWindow(64, 10_000)
         return Hints(
             N3,
@@ -71,7 +71,7 @@ class HintsWorld:
     def keep(
         self, owner: NodeId, key: ItemKey, record: bytes, base: bytes = b"", id: int = 4
     ) -> object:
-        """The refusal or the end of the link, if any; None when it is kept."""
+        """Store a hint; return None on success, or else the refusal or Disconnect."""
         effects = self.hints.keep(N3, HintPut(HINT_PUT, id, key, record, base, owner), 1000.0)
         self.validate()
         if not effects:
@@ -80,50 +80,52 @@ class HintsWorld:
         return effect.message if isinstance(effect, Send) else effect
 
     def validate(self) -> None:
-        """Compare the counts with the store; of many hints not each time, for it reads them all."""
-        self._looks += 1
-        if sum(kept.hints for kept in self.hints.kept().values()) < 200 or self._looks % 100 == 0:
+        """Check the counts against the store. This is a full scan, so large stores are sampled."""
+        self._validations += 1
+        if (
+            sum(kept.hints for kept in self.hints.kept().values()) < 200
+            or self._validations % 100 == 0
+        ):
             self.hints.validate()
 
     def damage(self, place: bytes) -> None:
-        """The record there cannot be read any more, until another takes its place."""
+        """Corrupt a record until it is overwritten."""
         damage(self.store, place)
 
     def tokens(self) -> list[object]:
-        """What becomes durable now."""
+        """Sync pending writes and return their tokens."""
         group = self.store.take_group()
         return [] if group is None else [*self.store.synced(group)]
 
     def ask(self, key: ItemKey, known: bytes | None = None) -> object:
         answer = self.hints.get(N10, ReplicaGet(REPLICA_GET, 7, key, known))
-        assert answer is not None, "this node is no owner"
+        assert answer is not None, "a non-owner must respond from its hints"
         return answer.message
 
 
 def damage(store: MemoryEngine, place: bytes) -> None:
-    """What a store in memory does about a record that cannot be read any more: as the durable one,
-    which leaves it out of scans and notes it."""
-    whole_get, whole_scan, whole_put = store.get, store.scan, store.put
-    whole_delete, damaged = store.delete, store.damaged_keys
+    """Emulate a corrupt record as the log engine treats it: reads raise and scans skip it."""
+    real_get, real_scan, real_put = store.get, store.scan, store.put
+    real_delete, damaged = store.delete, store.damaged_keys
     damaged[place] = None
 
     def get(key: ItemKey) -> bytes | None:
         if key in damaged:
             raise CorruptData("damaged")
-        return whole_get(key)
+        return real_get(key)
 
     def scan(
         after: ItemKey, until: ItemKey, limit: int, *, reverse: bool = False
     ) -> list[tuple[ItemKey, bytes]]:
-        found = whole_scan(after, until, limit + len(damaged), reverse=reverse)
+        found = real_scan(after, until, limit + len(damaged), reverse=reverse)
         return [(key, record) for key, record in found if key not in damaged][:limit]
 
     def put(key: ItemKey, record: bytes, token: Hashable) -> None:
         damaged.pop(key, None)
-        whole_put(key, record, token)
+        real_put(key, record, token)
 
     def delete(key: ItemKey, token: Hashable) -> None:
         damaged.pop(key, None)
-        whole_delete(key, token)
+        real_delete(key, token)
 
     vars(store).update(get=get, scan=scan, put=put, delete=delete)

@@ -1,4 +1,4 @@
-"""A simulated cluster that has started, with nobody working and nothing wrong yet."""
+"""A started, idle simulator cluster without faults."""
 
 from collections.abc import Callable
 
@@ -9,7 +9,7 @@ STEP_MS = 50.0
 
 
 class QuietRun:
-    """A scenario's cluster, for tests that befall it with one fault at a time."""
+    """For tests that inject one fault at a time."""
 
     def __init__(self, seed: int) -> None:
         self.scenario = Scenario(seed, ScenarioConfig(operations=0, spares=0))
@@ -20,23 +20,23 @@ class QuietRun:
         self.names = sorted(self.cluster.machines)
 
     def settle(self) -> None:
-        """Pass time until all are linked and nothing is under way."""
+        """Advance time until all nodes are linked and idle."""
         self.pass_until(self.cluster.is_quiet)
 
-    def pass_until(self, happened: Callable[[], bool]) -> None:
-        """Pass time until something is so."""
+    def pass_until(self, condition: Callable[[], bool]) -> None:
+        """Advance time until the condition holds, for at most ten simulated seconds."""
         for _ in range(200):
             self.world.run_until(self.world.now + STEP_MS)
-            if happened():
+            if condition():
                 return
-        raise AssertionError("it never happens")
+        raise AssertionError("the condition did not hold within 10 simulated seconds")
 
     def write(self, number: int, payload: bytes) -> None:
-        """A client writes one of the items, again until it is told that it has."""
-        told: list[object] = [None]
+        """Write one of the scenario's items, repeating until a write is acknowledged."""
+        results: list[object] = [None]
         history = self.scenario.histories[number]
-        while told[-1] is None:
-            tries = len(told)
-            again = payload + b" " * tries
-            self.scenario.clients[0].write(history, again, BLIND, told.append)
-            self.pass_until(lambda tries=tries: len(told) > tries)  # type: ignore[misc]
+        while results[-1] is None:
+            tries = len(results)
+            unique_payload = payload + b" " * tries
+            self.scenario.clients[0].write(history, unique_payload, BLIND, results.append)
+            self.pass_until(lambda tries=tries: len(results) > tries)  # type: ignore[misc]

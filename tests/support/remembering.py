@@ -1,10 +1,10 @@
-"""Clients that write without pause and remember what the cluster owes them.
+"""A continuous write load that can verify that no acknowledged write was lost.
 
-chains   one writer per key, each put in place of its own last acknowledged one
-         afterwards: the last acknowledged value is there, or an unknown one that replaced it;
-         beside it stand unknown ones at most
-carts    many writers per key, each update adds its own token to the union of all siblings
-         afterwards: every acknowledged token is there, none that was certainly not applied
+Chains have one writer per key, which overwrites its last acknowledged value. That value, or a later
+one with an unknown outcome, must remain, and any sibling must have an unknown outcome.
+
+Carts have many writers per key, each adding a token to the union of the siblings. Every
+acknowledged token must remain, and no rejected one may appear.
 """
 
 import asyncio
@@ -20,11 +20,11 @@ from dynamo_client import Database, NoNodeAnswered, OutcomeUnknown, Table, Unava
 CHAIN_KEYS = 4
 READ_TRIES = 100
 CART_TOKENS = 60
-"""After so many a new cart is begun, so that values stay small."""
+"""Tokens per cart, to keep values small."""
 
 
 class Remembering:
-    """Writers over two connections, at work inside the context."""
+    """A context manager that runs the writers over two connections."""
 
     def __init__(self, seeds: str, writers: int = 8, timeout_ms: float = 1000) -> None:
         self._seeds, self._writers, self._timeout_ms = seeds, writers, timeout_ms
@@ -62,14 +62,16 @@ class Remembering:
         await self._stack.aclose()
 
     async def progress(self, writes: int) -> None:
-        """Wait until so many more writes were acknowledged."""
-        wanted = self.acknowledged + writes
-        await until(lambda: self.acknowledged >= wanted or self._broken(), f"{writes} writes more")
-        if broken := self._broken():
+        """Wait for `writes` more acknowledgements."""
+        target = self.acknowledged + writes
+        await until(
+            lambda: self.acknowledged >= target or self._failed_tasks(), f"{writes} writes more"
+        )
+        if broken := self._failed_tasks():
             await broken[0]
 
     async def stop(self) -> None:
-        """End each writer between two writes; raises what it met beyond the foreseen."""
+        """Stop each writer after its current write, and raise any unexpected error."""
         tasks, self._tasks = self._tasks, []
         self._stack.callback(tasks.clear)
         self._stopped = True
@@ -77,27 +79,27 @@ class Remembering:
 
     _stopped = False
 
-    def _broken(self) -> list[asyncio.Task[None]]:
+    def _failed_tasks(self) -> list[asyncio.Task[None]]:
         return [task for task in self._tasks if task.done()]
 
     def keys(self) -> list[str]:
-        """All that had an acknowledged write."""
+        """Return the keys with an acknowledged write."""
         return [*self._last, *self._tokens]
 
     async def verify(self, db: Database, r: int | None = None) -> int:
-        """Read everything back; how many keys were compared."""
+        """Read back and check every key; return their number."""
         cart = db.table("cart")
         for key, last in self._last.items():
             values = set((await _read(cart, key, r)).values)
-            over = {value for value in self._unknown[key] if value > last}
-            assert values & {last, *over}, f"{key}: {last} was acknowledged, there is {values}"
+            newer = {value for value in self._unknown[key] if value > last}
+            assert values & {last, *newer}, f"{key}: {last} was acknowledged, there is {values}"
             others = values - {last} - self._unknown[key]
             assert not others, f"{key}: {others} were overwritten or refused and are back"
         for key, tokens in self._tokens.items():
             found = set[int]().union(*(await _read(cart, key, r)).values)
             assert tokens <= found, f"{key}: {sorted(tokens - found)} are lost"
-            unasked = found - tokens - self._unknown[key]
-            assert not unasked, f"{key}: {unasked} were not applied, but are there"
+            unexpected = found - tokens - self._unknown[key]
+            assert not unexpected, f"{key}: {unexpected} were not applied, but are there"
         return len(self._last) + len(self._tokens)
 
     async def _chain(self, cart: Table, number: int) -> None:
@@ -136,7 +138,7 @@ class Remembering:
 
 
 async def _read(cart: Table, key: str, r: int | None) -> Any:
-    """What is there; links that are only now coming back are waited for."""
+    """Read a key, retrying while links reconnect."""
     for _ in range(READ_TRIES):
         try:
             return await cart.get(key, r=r, timeout_ms=10_000)
@@ -151,17 +153,17 @@ async def serves_all(seeds: str, nodes: int) -> None:
     loop = asyncio.get_running_loop()
     deadline = loop.time() + 20
     while not await _all_serve(seeds, nodes):
-        assert loop.time() < deadline, "not all nodes serve and are linked"
+        assert loop.time() < deadline, "the cluster was not serving and linked within 20 s"
         await pause()
 
 
 async def _all_serve(seeds: str, nodes: int) -> bool:
     try:
         async with connect(seeds) as db:
-            told = (await db.status())["nodes"].values()
+            statuses = (await db.status())["nodes"].values()
     except NoNodeAnswered:
         return False
-    serving = [node for node in told if node["state"] == "serving"]
+    serving = [node for node in statuses if node["state"] == "serving"]
     return len(serving) == nodes and all(
         state == "up" for node in serving for state in node["peers"].values()
     )

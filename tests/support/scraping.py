@@ -1,4 +1,4 @@
-"""A node's metrics over HTTP, as Prometheus would read them."""
+"""Scrape a local node's Prometheus endpoint."""
 
 import asyncio
 from collections.abc import Callable
@@ -12,7 +12,7 @@ DEADLINE_S = 20.0
 
 
 async def metrics(frames_port: int) -> dict[str, float]:
-    """All samples without labels of the node on that port."""
+    """Return the unlabelled samples of the node with this native port."""
     url = f"http://127.0.0.1:{frames_port + 200}/metrics"
     text = await asyncio.to_thread(lambda: urlopen(url, timeout=5).read().decode())
     return {each.name: each.value for each in parse_samples(text, lambda line: "{" not in line)}
@@ -21,7 +21,7 @@ async def metrics(frames_port: int) -> dict[str, float]:
 async def until_metrics(
     frames_port: int, condition: Callable[[dict[str, float]], bool], what: str
 ) -> dict[str, float]:
-    """The metrics, once they fulfil the condition. Raises AssertionError after a while."""
+    """Poll until the metrics satisfy `condition` and return them; fail after DEADLINE_S."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + DEADLINE_S
     while not condition(found := await metrics(frames_port)):

@@ -41,13 +41,15 @@ class Shelf:
             self.put(at, name, b"value " + name)
         return names
 
-    def walk(self, **wanted: Any) -> RangeScan:
-        """A query of the shelf."""
-        most = self.cluster.config.limits.sort_key_bytes_max
-        return query_of(self.partition, self.table, SHELF, **wanted, sort_key_bytes_max=most)
+    def walk(self, **options: Any) -> RangeScan:
+        """Build a query of the partition key."""
+        key_bytes_max = self.cluster.config.limits.sort_key_bytes_max
+        return query_of(
+            self.partition, self.table, SHELF, **options, sort_key_bytes_max=key_bytes_max
+        )
 
     def everything(self) -> RangeScan:
-        """A scan of the table."""
+        """Build a scan of the table."""
         return scan_of(self.table, self.cluster.ring.partitions)
 
     def ask(self, at: str, walk: RangeScan, limit: int = 100, **fields: int) -> int:
@@ -74,15 +76,15 @@ class Shelf:
     ) -> list[tuple[bytes, tuple[bytes, ...]]]:
         """Read all remaining pages as (sort key, siblings)."""
         found: list[tuple[bytes, tuple[bytes, ...]]] = []
-        left: RangeScan | None = walk
-        while left is not None:
-            _, _, items, upto, _ = self.page(at, left, limit)
+        remaining: RangeScan | None = walk
+        while remaining is not None:
+            _, _, items, upto, _ = self.page(at, remaining, limit)
             found += [(sort_key_of(key), values) for key, values, _ in items]
-            left = left.behind(upto)
+            remaining = remaining.behind(upto)
         return found
 
     def names(self, at: str, walk: RangeScan | None = None, limit: int = 100) -> list[bytes]:
-        """The sort keys alone."""
+        """Read all pages and return only the sort keys."""
         return [name for name, _ in self.read(at, walk or self.walk(), limit)]
 
 

@@ -1,11 +1,9 @@
-"""`dynamo-node` on a disk that falls sick when told: touch a file in $SICK and it does.
+"""Run `dynamo-node` with disk faults triggered by files in the directory $SICK.
 
-    python sick_node.py run --config … --name n3
+    fsync-fails   every fdatasync fails with EIO
+    no-room       free space is zero and creating a file fails with ENOSPC
 
-    SICK/fsync-fails     every fdatasync answers EIO
-    SICK/no-room         the disk says that nothing is free, and takes no new file
-
-Segments are small and the reserve is 4 MiB, so that a small disk of its own can be filled too.
+Small segments and a 4 MiB reserve also let a test fill a small real filesystem.
 """
 
 import errno
@@ -24,34 +22,30 @@ SMALL = {"segment_bytes": 1 << 20, "log_bytes_max": 3 << 20, "disk_reserve_bytes
 _Healthy = files.OsFiles
 
 
-class SickFiles(_Healthy):
-    """The real directory, unless it is told to be sick."""
+class FaultyFiles(_Healthy):
+    """A real directory that fails while a trigger file exists."""
 
     def fdatasync(self, handle: int) -> None:
-        """EIO if told."""
         if (SICK / "fsync-fails").exists():
             raise files._translated(OSError(errno.EIO, "Input/output error"), "sync", self._path)
         super().fdatasync(handle)
 
     def create(self, name: str, size: int, *, written: bool = True) -> None:
-        """ENOSPC if told."""
         if (SICK / "no-room").exists():
             raise files._translated(OSError(errno.ENOSPC, "No space left"), "create", name)
         super().create(name, size, written=written)
 
     def free_bytes(self) -> int:
-        """Nothing if told."""
         return 0 if (SICK / "no-room").exists() else super().free_bytes()
 
 
-def small(**options: Any) -> EngineOptions:
-    """The node's options on a small disk."""
+def small_disk_options(**options: Any) -> EngineOptions:
     return EngineOptions(**{**options, **SMALL})
 
 
 if __name__ == "__main__":
     from dynamo.storage import opening
 
-    opening.OsFiles = SickFiles  # type: ignore[misc]
-    engines.EngineOptions = small  # type: ignore[assignment,misc]
+    opening.OsFiles = FaultyFiles  # type: ignore[misc]
+    engines.EngineOptions = small_disk_options  # type: ignore[assignment,misc]
     main()

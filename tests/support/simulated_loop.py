@@ -1,8 +1,8 @@
-"""The real client in the simulator, for what only it does: sessions, groups, snapshots.
+"""Run the real client against the simulator, to test sessions, consumer groups and snapshots.
 
-    dynamo_client ── frames on a pair of sockets ──▶ _Bridge ── simulated network ──▶ node
+    dynamo_client ── socket pair ──▶ _Bridge ── simulated network ──▶ node
 
-The loop's time is the world's, and passes only while every task waits.
+The event loop uses simulated time, which advances only while every task is waiting.
 """
 
 import asyncio
@@ -27,11 +27,11 @@ T = TypeVar("T")
 CLIENT = "c1"
 GRAIN_MS = 0.5
 AS_OVER_TCP = tuple(kind for kind in KINDS if kind not in ("duplication", "reordering"))
-"""All faults but those that a client's link never shows it."""
+"""All fault kinds except those that TCP hides from a client."""
 
 
 class Simulation:
-    """One seed's cluster, and its faults."""
+    """A seeded cluster and its fault scheduler."""
 
     def __init__(self, seed: int, shape: ScenarioConfig, *, begins_ms: float = 0.0) -> None:
         self.world = World(seed)
@@ -43,42 +43,42 @@ class Simulation:
         self.links: dict[Link, None] = {}
 
     def told(self, *_: object) -> None:
-        """Writes are judged by what clients read."""
+        """Ignore write results: these tests check what clients read."""
 
-    def run(self, story: Callable[["Simulation", Database], Awaitable[T]]) -> T:
-        """Start the nodes, connect, and go through the story."""
+    def run(self, scenario: Callable[["Simulation", Database], Awaitable[T]]) -> T:
+        """Start the nodes, connect a client and run the scenario."""
         JITTER.seed(self.world.seed)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("os.urandom", self.world.rng("names of clients").randbytes)
             with asyncio.Runner(loop_factory=lambda: _Loop(self)) as runner:
-                return runner.run(self._connected(story))
+                return runner.run(self._connected(scenario))
 
     def hurt(self) -> None:
-        """Faults begin."""
+        """Start injecting faults."""
         self.faults.begin([CLIENT])
 
     async def healed(self) -> None:
-        """They end; until all rests."""
+        """Stop the faults and wait until the cluster is idle."""
         self.faults.stop()
         await self.until(self.cluster.is_quiet)
 
-    async def until(self, happened: Callable[[], bool]) -> None:
-        """Or until the run's time is over."""
-        while not happened():
+    async def until(self, condition: Callable[[], bool]) -> None:
+        """Wait for a condition, up to the run's time limit."""
+        while not condition():
             await self.passing(STEP_MS)
 
     async def passing(self, time_ms: float) -> None:
-        """So much virtual time."""
+        """Sleep in simulated time."""
         await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=time_ms / 1000)
 
-    async def _connected(self, story: Callable[["Simulation", Database], Awaitable[T]]) -> T:
+    async def _connected(self, scenario: Callable[["Simulation", Database], Awaitable[T]]) -> T:
         for machine in self.cluster.machines.values():
             machine.start()
         try:
             async with asyncio.timeout_at(self._until_ms / 1000):
                 await self.until(self.cluster.is_quiet)
                 async with connect(self.cluster.config.nodes[0].seed, timeout_ms=400) as db:
-                    return await story(self, db)
+                    return await scenario(self, db)
         finally:
             for link in [*self.links]:
                 link.abort("the run is over")
@@ -86,7 +86,7 @@ class Simulation:
 
 
 class _Bridge:
-    """A node to the client, and a client to the simulated node."""
+    """Relays messages between a real client link and a simulated connection."""
 
     def __init__(self, simulation: Simulation, port: int) -> None:
         cluster = simulation.cluster
@@ -114,7 +114,7 @@ class _Bridge:
 
 
 class _Loop(asyncio.SelectorEventLoop):
-    """Without real time, threads or a network."""
+    """An event loop without real time, threads or network connections."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
@@ -140,7 +140,7 @@ class _Loop(asyncio.SelectorEventLoop):
 
 
 class _Selector(selectors.DefaultSelector):
-    """Where a real one would wait, the world goes on."""
+    """Advances the simulation instead of blocking."""
 
     def __init__(self, world: World) -> None:
         super().__init__()

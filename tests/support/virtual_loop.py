@@ -1,8 +1,4 @@
-"""An event loop whose time passes only by its timers: hours of waiting take no time, and a run is
-the same each time.
-
-    select(timeout): nothing is ready -> the clock goes on by `timeout`
-"""
+"""A deterministic event loop that jumps to its next timer instead of waiting."""
 
 import asyncio
 import selectors
@@ -23,24 +19,24 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return self._now_s
 
     def pass_by(self, seconds: float) -> None:
-        """So much later."""
+        """Advance the clock."""
         self._now_s += seconds
 
 
 async def passing(seconds: float) -> None:
-    """So much virtual time."""
+    """Sleep in virtual time."""
     loop = asyncio.get_running_loop()
-    assert isinstance(loop, VirtualLoop), "real time is not waited for"
-    over: asyncio.Future[None] = loop.create_future()
-    timer = loop.call_later(seconds, over.set_result, None)
+    assert isinstance(loop, VirtualLoop), "this sleep requires a VirtualLoop"
+    elapsed: asyncio.Future[None] = loop.create_future()
+    timer = loop.call_later(seconds, elapsed.set_result, None)
     try:
-        await over
+        await elapsed
     finally:
         timer.cancel()
 
 
 class _Selector(selectors.BaseSelector):
-    """Knows the loop's own pipe and nothing else that could become ready."""
+    """Never reports I/O; advances the clock by the timeout instead."""
 
     def __init__(self, loop: VirtualLoop) -> None:
         self._loop = loop
@@ -55,7 +51,7 @@ class _Selector(selectors.BaseSelector):
         return self._keys.pop(fileobj)
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        assert timeout is not None, "everybody waits, and nothing will ever happen"
+        assert timeout is not None, "deadlock: every task is waiting and no timer is set"
         self._loop.pass_by(timeout)
         return []
 
@@ -64,6 +60,6 @@ class _Selector(selectors.BaseSelector):
 
 
 def run_virtually(main: Coroutine[Any, Any, Result]) -> Result:
-    """What `asyncio.run` does, in virtual time."""
+    """Like `asyncio.run`, in virtual time."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(main)

@@ -1,7 +1,4 @@
-"""Sections 4.1 to 4.4 of "Dynamo: Amazon's Highly Available Key-value Store" (SOSP 2007).
-
-One test per claim that this landing implements, with the idea in our own words.
-"""
+"""The Dynamo paper (SOSP 2007), sections 4.1 to 4.4: one test per claim."""
 
 from collections import Counter
 
@@ -60,7 +57,6 @@ def test_4_1_put_takes_the_context_of_what_it_updates() -> None:
 
 
 def test_4_1_the_context_is_opaque_and_checked() -> None:
-    """The caller hands it back unread; the store can tell whether it made it."""
     cluster = KernelCluster()
     context = done(cluster.put("n1", KEY, b"one"))
     assert isinstance(context, bytes)
@@ -68,8 +64,8 @@ def test_4_1_the_context_is_opaque_and_checked() -> None:
     assert type(cluster.put("n1", KEY, b"two", altered)).__name__ == "Failed"
 
 
-def test_4_1_keys_and_values_are_opaque_bytes_and_the_key_is_hashed_by_128_bit_function() -> None:
-    """The paper takes MD5; ours is MurmurHash3, of which the first half is the position."""
+def test_4_1_keys_and_values_are_opaque_and_keys_are_hashed() -> None:
+    """The paper uses MD5; the token here is the first half of a 128-bit MurmurHash3."""
     key = bytes(range(256))
     assert token_of(CART, key) == mmh3.hash64(key, CART, x64arch=True, signed=False)[0]
     cluster = KernelCluster()
@@ -80,7 +76,7 @@ def test_4_1_keys_and_values_are_opaque_bytes_and_the_key_is_hashed_by_128_bit_f
 # 4.2 Partitioning
 
 
-def test_4_2_the_hash_range_is_a_ring_of_which_each_position_belongs_to_one_range() -> None:
+def test_4_2_every_token_belongs_to_one_partition() -> None:
     edges = [Token(number * (1 << TOKEN_BITS) // 16) for number in range(16)]
     for number, edge in enumerate(edges):
         assert partition_of(edge, 16) == number
@@ -93,13 +89,13 @@ def test_4_2_keys_spread_evenly() -> None:
     assert 800 < min(counts.values()) <= max(counts.values()) < 1200
 
 
-def test_4_2_each_node_takes_many_places_on_the_ring() -> None:
-    """Virtual nodes: a physical node is responsible for several of them."""
+def test_4_2_each_node_owns_many_partitions() -> None:
+    """Partitions play the role of the paper's virtual nodes."""
     ring = plan(members(5), 256, 3).ring
     assert all(150 < slots < 160 for slots in slots_of(ring, 3).values())
 
 
-def test_4_2_a_node_that_departs_leaves_its_load_evenly_to_the_others() -> None:
+def test_4_2_leaving_node_spreads_its_load_evenly() -> None:
     before = plan(members(6), 256, 3).ring
     after = plan(members(5), 256, 3, before).ring
     gained = Counter(move.node for move in after.gains(before, 3))
@@ -107,7 +103,7 @@ def test_4_2_a_node_that_departs_leaves_its_load_evenly_to_the_others() -> None:
     assert max(gained.values()) - min(gained.values()) <= 2
 
 
-def test_4_2_a_node_that_joins_takes_about_as_much_from_each_of_the_others() -> None:
+def test_4_2_joining_node_takes_load_evenly() -> None:
     before = plan(members(5), 256, 3).ring
     after = plan(members(6), 256, 3, before).ring
     was, now = slots_of(before, 3), slots_of(after, 3)
@@ -116,7 +112,7 @@ def test_4_2_a_node_that_joins_takes_about_as_much_from_each_of_the_others() -> 
     assert sum(given) == now[NodeId("n6")] == 128
 
 
-def test_4_2_the_number_of_places_follows_a_nodes_capacity() -> None:
+def test_4_2_partition_count_follows_node_weight() -> None:
     ring = plan(members(5, n1=2.0), 256, 3).ring
     slots, shares = slots_of(ring, 3), shares_of(ring, 3)
     assert slots[NodeId("n1")] == pytest.approx(2 * slots[NodeId("n2")], abs=2)
@@ -136,14 +132,13 @@ def test_4_3_each_key_is_on_n_distinct_physical_nodes(ring: Ring) -> None:
         assert len(set(ring.preference_list(PartitionId(number), 3))) == 3
 
 
-def test_4_3_the_preference_list_goes_on_beyond_n_for_failures(ring: Ring) -> None:
+def test_4_3_preference_list_continues_with_fallback_nodes(ring: Ring) -> None:
     for number in range(ring.partitions):
         owners = ring.preference_list(PartitionId(number), 3)
         assert len(owners) + len(ring.fallbacks(PartitionId(number), 3)) == 6
 
 
-def test_4_3_every_node_can_tell_who_is_in_the_list(ring: Ring) -> None:
-    """The list is a value that all nodes compute alike, whatever the order of the members."""
+def test_4_3_every_node_computes_the_same_preference_list(ring: Ring) -> None:
     assert plan(members(6)[::-1], 64, 3).ring.digest() == ring.digest()
     assert Ring.from_value(ring.as_value()) == ring
 
@@ -159,7 +154,7 @@ def test_4_3_the_coordinator_stores_locally_and_replicates_to_the_others() -> No
 # 4.4 Data versioning
 
 
-def test_4_4_an_update_reaches_replicas_asynchronously_and_a_read_may_see_the_older() -> None:
+def test_4_4_asynchronous_replication_allows_stale_reads() -> None:
     cluster = KernelCluster()
     done(cluster.put("n1", KEY, b"old"))
     cluster.hold("n1", "n3")
@@ -170,7 +165,7 @@ def test_4_4_an_update_reaches_replicas_asynchronously_and_a_read_may_see_the_ol
 
 
 def test_4_4_add_to_cart_is_never_forgotten_or_rejected() -> None:
-    """A change made to an older version is kept beside the newer one and merged later."""
+    """An update of a stale version becomes a sibling and is merged later."""
     cluster = KernelCluster()
     done(cluster.put("n1", KEY, b"a"))
     older = cluster.get("n1", KEY).context
@@ -183,7 +178,7 @@ def test_4_4_add_to_cart_is_never_forgotten_or_rejected() -> None:
 
 
 class Figure3:
-    """D1 to D5: written at Sx, Sx, then at Sy and Sz apart, reconciled at Sx."""
+    """Versions D1 to D5: written twice at Sx, concurrently at Sy and Sz, reconciled at Sx."""
 
     def __init__(self) -> None:
         self.counters: Counter[str] = Counter()
@@ -210,7 +205,7 @@ def payloads(record: Record) -> set[bytes | None]:
     return {value.payload for value in record.values}
 
 
-def test_4_4_figure_3_the_clocks_are_those_of_the_figure() -> None:
+def test_4_4_figure_3_vector_clocks() -> None:
     figure = Figure3()
     assert figure.d1.history == clock(Sx=1)
     assert figure.d2.history == clock(Sx=2)
@@ -219,29 +214,29 @@ def test_4_4_figure_3_the_clocks_are_those_of_the_figure() -> None:
     assert figure.d5.history == clock(Sx=3, Sy=1, Sz=1)
 
 
-def test_4_4_figure_3_d2_replaces_d1_and_a_node_with_d1_can_tell() -> None:
+def test_4_4_figure_3_d2_supersedes_d1() -> None:
     figure = Figure3()
     assert supersedes(figure.d2, figure.d1)
     assert not supersedes(figure.d1, figure.d2)
     assert payloads(merge(figure.d1, figure.d2, "siblings", WINDOW)) == {b"D2"}
 
 
-def test_4_4_figure_3_a_node_that_knows_d1_or_d2_drops_them_for_d4() -> None:
+def test_4_4_figure_3_d4_supersedes_d1_and_d2() -> None:
     figure = Figure3()
     for older in (figure.d1, figure.d2):
         assert payloads(merge(older, figure.d4, "siblings", WINDOW)) == {b"D4"}
 
 
-def test_4_4_figure_3_d3_and_d4_have_no_order_so_both_are_kept_for_the_client() -> None:
+def test_4_4_figure_3_d3_and_d4_are_siblings() -> None:
     figure = Figure3()
     assert not supersedes(figure.d3, figure.d4)
     assert not supersedes(figure.d4, figure.d3)
     assert payloads(figure.both) == {b"D3", b"D4"}
     context = seen_by_reader(figure.both).history
-    assert context == clock(Sx=2, Sy=1, Sz=1), "a summary of both clocks"
+    assert context == clock(Sx=2, Sy=1, Sz=1), "the context covers both clocks"
 
 
-def test_4_4_figure_3_the_clients_reconciliation_replaces_both_everywhere() -> None:
+def test_4_4_figure_3_d5_supersedes_all_versions() -> None:
     figure = Figure3()
     assert payloads(figure.d5) == {b"D5"}
     for older in (figure.d1, figure.d2, figure.d3, figure.d4, figure.both):
@@ -249,8 +244,8 @@ def test_4_4_figure_3_the_clients_reconciliation_replaces_both_everywhere() -> N
         assert payloads(merge(figure.d5, older, "siblings", WINDOW)) == {b"D5"}
 
 
-def test_4_4_a_clock_has_an_entry_for_each_coordinator_and_no_other() -> None:
-    """The paper truncates clocks of ten entries; ours cannot grow beyond the owners' lives."""
+def test_4_4_vector_clock_has_one_entry_per_coordinator() -> None:
+    """The paper truncates clocks at ten entries; here they grow only with node incarnations."""
     cluster = KernelCluster()
     context = None
     for number in range(60):
@@ -260,8 +255,7 @@ def test_4_4_a_clock_has_an_entry_for_each_coordinator_and_no_other() -> None:
     assert not history.gaps
 
 
-def test_4_4_a_version_that_subsumes_another_is_reconciled_by_the_store_itself() -> None:
-    """Syntactic reconciliation: nobody but the store is asked."""
+def test_4_4_syntactic_reconciliation_needs_no_client() -> None:
     cluster = KernelCluster()
     cluster.hold("n1", "n3")
     cluster.hold("n2", "n3")

@@ -1,8 +1,4 @@
-"""Sections 4.5, 4.6, 5 and 6 of "Dynamo: Amazon's Highly Available Key-value Store" (SOSP 2007).
-
-One test per claim, with the idea in our own words. Hinted handoff is
-in test_section_4_6.py, anti-entropy and membership in those of 4.7 to 4.9.
-"""
+"""The Dynamo paper, sections 4.5, 5 and 6, and the durability claims of 4.6."""
 
 from dataclasses import replace
 from itertools import combinations
@@ -37,7 +33,7 @@ KEY = b"alice"
 
 
 def with_quorum(n: int, r: int, w: int, nodes: int = 3) -> KernelCluster:
-    """A cluster whose cart has this N, R and W."""
+    """Start a cluster whose cart table has this N, R and W."""
     config = replace(builtin(nodes), partitions=32, timing=PRESETS["test"])
     cart = replace(config.tables[0], n=n, r=r, w=w)
     return KernelCluster(nodes, replace(config, tables=(cart, *config.tables[1:])))
@@ -45,7 +41,7 @@ def with_quorum(n: int, r: int, w: int, nodes: int = 3) -> KernelCluster:
 
 def stop_disks(cluster: KernelCluster, *names: str) -> None:
     for name in names:
-        cluster.machines[cluster.config.node(name).name].disk_stopped = True
+        cluster.machines[name].disk_stopped = True
 
 
 def start_disks(cluster: KernelCluster) -> None:
@@ -56,14 +52,14 @@ def start_disks(cluster: KernelCluster) -> None:
 # 4.5 Execution of get and put
 
 
-def test_4_5_any_node_takes_any_request_and_passes_it_to_an_owner() -> None:
+def test_4_5_non_owner_forwards_requests() -> None:
     cluster = with_quorum(3, 2, 2, nodes=5)
     owners = cluster.ring.preference_list(cluster.place(KEY)[0], 3)
-    (stranger, *_) = [name for name in cluster.machines if name not in owners]
-    done(cluster.put(stranger, KEY, b"v"))
-    assert cluster.values(stranger, KEY) == [b"v"]
+    (non_owner, *_) = [name for name in cluster.machines if name not in owners]
+    done(cluster.put(non_owner, KEY, b"v"))
+    assert cluster.values(non_owner, KEY) == [b"v"]
     assert cluster.sent["Put"] == cluster.sent["Get"] == 1
-    assert not cluster.record(stranger, KEY).values
+    assert not cluster.record(non_owner, KEY).values
 
 
 def test_4_5_an_owner_coordinates_without_another_hop() -> None:
@@ -74,19 +70,19 @@ def test_4_5_an_owner_coordinates_without_another_hop() -> None:
 
 
 @pytest.mark.parametrize("w", [1, 2, 3])
-def test_4_5_a_put_is_answered_once_w_nodes_have_it(w: int) -> None:
+def test_4_5_put_waits_for_w_replicas(w: int) -> None:
     cluster = with_quorum(3, 1, w)
     stop_disks(cluster, "n1", "n2", "n3")
     id = cluster.begin_put("n1", KEY, b"v", settle=True)
     for number, name in enumerate(("n3", "n1", "n2"), 1):
         assert (id in cluster.answers) == (number > w)
-        cluster.machines[cluster.config.node(name).name].disk_stopped = False
+        cluster.machines[name].disk_stopped = False
         cluster.settle()
     assert isinstance(cluster.answers[id], PutResponse)
 
 
 @pytest.mark.parametrize("r", [1, 2, 3])
-def test_4_5_a_get_is_answered_once_r_nodes_have_answered(r: int) -> None:
+def test_4_5_get_waits_for_r_replicas(r: int) -> None:
     cluster = with_quorum(3, r, 3)
     done(cluster.put("n1", KEY, b"v"))
     cluster.hold("n2", "n1")
@@ -101,10 +97,8 @@ def test_4_5_a_get_is_answered_once_r_nodes_have_answered(r: int) -> None:
 
 
 @pytest.mark.parametrize(("n", "r", "w"), [(3, 2, 2), (3, 1, 3), (3, 3, 1), (5, 3, 3), (5, 2, 4)])
-def test_4_5_with_r_plus_w_above_n_a_read_sees_the_write_whoever_is_asked(
-    n: int, r: int, w: int
-) -> None:
-    """Only W nodes have heard of the write; any R of all N answer."""
+def test_4_5_overlapping_quorums_see_every_write(n: int, r: int, w: int) -> None:
+    """Only W nodes have the write; every subset of R nodes is read."""
     assert r + w > n
     cluster = with_quorum(n, r, w, nodes=n)
     names = list(cluster.machines)
@@ -112,23 +106,23 @@ def test_4_5_with_r_plus_w_above_n_a_read_sees_the_write_whoever_is_asked(
         cluster.hold(names[0], name)
     done(cluster.put(names[0], KEY, b"v"))
     window = RetryWindow(64, 10_000)
-    for asked in combinations(names, r):
+    for quorum in combinations(names, r):
         read = QuorumRead(r)
-        for node in asked:
+        for node in quorum:
             read.ask(node)
             read.answer(node, encode_record(cluster.record(node, KEY)))
         found = read.merged("siblings", window).record
         assert [value.payload for value in found.values] == [b"v"]
 
 
-def test_4_5_without_that_a_read_may_miss_the_newest_write() -> None:
+def test_4_5_non_overlapping_quorums_can_miss_a_write() -> None:
     cluster = with_quorum(3, 1, 2)
     cluster.hold("n1", "n3")
     done(cluster.put("n1", KEY, b"v"))
     assert cluster.values("n3", KEY) == []
 
 
-def test_4_5_the_slowest_node_decides_only_if_all_are_needed() -> None:
+def test_4_5_slowest_replica_matters_only_when_w_equals_n() -> None:
     cluster = KernelCluster()
     stop_disks(cluster, "n3")
     done(cluster.put("n1", KEY, b"v"))
@@ -139,7 +133,7 @@ def test_4_5_the_slowest_node_decides_only_if_all_are_needed() -> None:
     assert isinstance(cluster.answers[id], PutResponse)
 
 
-def test_4_5_the_coordinators_clock_and_value_travel_to_the_others() -> None:
+def test_4_5_replicas_store_the_coordinators_version() -> None:
     cluster = KernelCluster()
     done(cluster.put("n2", KEY, b"v"))
     records = [cluster.record(name, KEY) for name in cluster.machines]
@@ -148,7 +142,7 @@ def test_4_5_the_coordinators_clock_and_value_travel_to_the_others() -> None:
     assert actor.startswith("n2/")
 
 
-def test_4_5_with_w_of_one_a_write_is_taken_while_one_node_lives() -> None:
+def test_4_5_w_of_one_needs_only_one_node() -> None:
     cluster = with_quorum(3, 1, 1)
     cluster.crash("n2")
     cluster.crash("n3")
@@ -159,18 +153,18 @@ def test_4_5_with_w_of_one_a_write_is_taken_while_one_node_lives() -> None:
 # 4.6 Durability through failures
 
 
-def test_4_6_a_write_is_on_w_distinct_nodes_and_outlives_all_but_one_of_them() -> None:
+def test_4_6_write_survives_a_lost_disk() -> None:
     cluster = KernelCluster()
     done(cluster.put("n1", KEY, b"v"))
     cluster.lose_disk("n1")
     cluster.start("n1")
     cluster.pass_ms(1000)
-    assert not cluster.kernel("n1").missing_partitions(), "it has copied from both others"
+    assert not cluster.kernel("n1").missing_partitions(), "the rebuild did not finish"
     cluster.crash("n2")
     assert cluster.values("n1", KEY) == [b"v"]
 
 
-def test_4_6_who_was_away_catches_up() -> None:
+def test_4_6_restarted_node_catches_up() -> None:
     cluster = KernelCluster()
     cluster.stop("n3")
     done(cluster.put("n1", KEY, b"v"))
@@ -183,7 +177,7 @@ def test_4_6_who_was_away_catches_up() -> None:
 # 5 Implementation: the state machine of a request
 
 
-def test_5_too_few_answers_in_time_fail_the_request() -> None:
+def test_5_request_times_out_without_a_quorum() -> None:
     cluster = KernelCluster()
     for name in ("n2", "n3"):
         cluster.hold("n1", name)
@@ -196,7 +190,7 @@ def test_5_too_few_answers_in_time_fail_the_request() -> None:
     assert (failure.needed, failure.got) == (2, 1)
 
 
-def test_5_all_versions_are_gathered_and_those_that_others_subsume_left_out() -> None:
+def test_5_read_omits_superseded_versions() -> None:
     cluster = KernelCluster()
     cluster.hold("n1", "n3")
     cluster.hold("n2", "n3")
@@ -207,7 +201,7 @@ def test_5_all_versions_are_gathered_and_those_that_others_subsume_left_out() ->
     assert cluster.values("n3", KEY, r=3) == [b"beside", b"new"]
 
 
-def test_5_read_repair_comes_after_the_reply_and_costs_the_reader_nothing() -> None:
+def test_5_read_repair_follows_the_response() -> None:
     cluster = KernelCluster()
     cluster.hold("n1", "n3")
     done(cluster.put("n1", KEY, b"v"))
@@ -215,13 +209,13 @@ def test_5_read_repair_comes_after_the_reply_and_costs_the_reader_nothing() -> N
     cluster.held.clear()
     before = cluster.sent["ReplicaPut"]
     assert cluster.values("n3", KEY) == [b"v"]
-    assert cluster.sent["ReplicaPut"] == before, "the reader has its answer, nothing is sent yet"
+    assert cluster.sent["ReplicaPut"] == before, "read repair started before the response"
     assert not cluster.record("n3", KEY).values
     cluster.pass_ms(300)
     assert [value.payload for value in cluster.record("n3", KEY).values] == [b"v"]
 
 
-def test_5_read_repair_writes_to_those_behind_only() -> None:
+def test_5_read_repair_writes_only_to_stale_replicas() -> None:
     cluster = KernelCluster()
     cluster.hold("n1", "n3")
     done(cluster.put("n1", KEY, b"v"))
@@ -233,14 +227,14 @@ def test_5_read_repair_writes_to_those_behind_only() -> None:
     assert cluster.sent["ReplicaPut"] == before + 1
     cluster.values("n1", KEY, r=3)
     cluster.pass_ms(300)
-    assert cluster.sent["ReplicaPut"] == before + 1, "nobody is behind any more"
+    assert cluster.sent["ReplicaPut"] == before + 1, "an up-to-date replica was repaired"
 
 
 # 6.1 Balancing performance and durability
 
 
 def test_6_1_a_buffered_write_is_not_acknowledged_before_it_is_on_disk() -> None:
-    """The paper's buffer trades durability for speed; here writes wait for their group's sync."""
+    """Unlike the paper's write buffer, group commit does not give up durability."""
     cluster = KernelCluster()
     stop_disks(cluster, "n1", "n2", "n3")
     ids = [cluster.begin_put("n1", b"key %d" % number, b"v", settle=True) for number in range(10)]
@@ -277,8 +271,7 @@ def test_6_2_each_of_s_nodes_has_its_share_of_q_equal_partitions(count: int) -> 
     assert sum(slots) == 3 * 256
 
 
-def test_6_2_partitions_stay_what_they_are_when_members_change() -> None:
-    """Boundaries are decoupled from placement: whole partitions move, no range is split."""
+def test_6_2_membership_changes_move_whole_partitions() -> None:
     before = plan(members(5), 256, 3).ring
     after = plan(members(6), 256, 3, before).ring
     assert before.partitions == after.partitions
@@ -286,44 +279,46 @@ def test_6_2_partitions_stay_what_they_are_when_members_change() -> None:
     was = [before.preference_list(partition, 3) for partition in everywhere]
     now = [after.preference_list(partition, 3) for partition in everywhere]
     kept = sum(len(set(one) & set(other)) for one, other in zip(was, now, strict=True))
-    assert kept == 3 * 256 - 128, "only what the new node takes has moved"
+    assert kept == 3 * 256 - 128, "only the new node's share may move"
 
 
 # 6.4 Client-driven or server-driven coordination
 
 
-def hops(cluster: KernelCluster, *questions: tuple[str, Get | ReplicaGet]) -> int:
-    """Deliveries one after the other from the question to the last answer."""
+def count_hops(cluster: KernelCluster, *requests: tuple[str, Get | ReplicaGet]) -> int:
+    """Count the sequential network hops from the requests to the last response."""
     cluster.rounds = 0
-    for at, question in questions:
-        cluster.hear(at, question)
+    for at, request in requests:
+        cluster.hear(at, request)
     cluster.settle()
     return cluster.rounds + 1
 
 
-def test_6_4_a_client_that_asks_the_replicas_itself_saves_hops_and_messages() -> None:
+def test_6_4_client_coordination_saves_hops_and_messages() -> None:
     cluster = with_quorum(3, 2, 2, nodes=5)
     owners = cluster.ring.preference_list(cluster.place(KEY)[0], 3)
-    (stranger, *_) = [name for name in cluster.machines if name not in owners]
+    (non_owner, *_) = [name for name in cluster.machines if name not in owners]
     done(cluster.put(owners[0], KEY, b"v"))
     read = Get(GET, 90, 0, 0, CART, KEY, b"", 2)
     own = [
         (node, ReplicaGet(REPLICA_GET, 91 + number, cluster.place(KEY)[1], None))
         for number, node in enumerate(owners[:2])
     ]
-    through_anybody = traffic(cluster, (stranger, read))
-    through_an_owner = traffic(cluster, (owners[0], read))
-    client_driven = traffic(cluster, *own)
-    assert through_anybody == (6, 4)
-    assert through_an_owner == (4, 2)
+    via_non_owner = measure_read(cluster, (non_owner, read))
+    via_owner = measure_read(cluster, (owners[0], read))
+    client_driven = measure_read(cluster, *own)
+    assert via_non_owner == (6, 4)
+    assert via_owner == (4, 2)
     assert client_driven == (2, 0)
     assert all(isinstance(cluster.answers[id], ReplicaRecord) for id in (91, 92))
 
 
-def traffic(cluster: KernelCluster, *questions: tuple[str, Get | ReplicaGet]) -> tuple[int, int]:
-    """(hops, messages between nodes) of one read."""
+def measure_read(
+    cluster: KernelCluster, *requests: tuple[str, Get | ReplicaGet]
+) -> tuple[int, int]:
+    """Return the hops and the peer messages of one read."""
     cluster.sent.clear()
-    return hops(cluster, *questions), sum(cluster.sent.values())
+    return count_hops(cluster, *requests), sum(cluster.sent.values())
 
 
 def test_6_4_clients_learn_the_ring_from_any_node() -> None:

@@ -1,8 +1,7 @@
-"""Section 4.8 of "Dynamo: Amazon's Highly Available Key-value Store" (SOSP 2007): gossip (4.8.1)
-and failure detection (4.8.3). One test per claim, with the idea in our own words.
+"""The Dynamo paper, section 4.8: gossip and failure detection.
 
-Where we differ: peers without traffic between them are asked now and then, so that the first
-request after a quiet night does not find out what the night has brought.
+Unlike in the paper, idle peers are probed, so the first request after an idle period does not have
+to discover a failure.
 """
 
 from math import log2
@@ -18,39 +17,39 @@ KEY = b"alice"
 N1, N2 = NodeId("n1"), NodeId("n2")
 
 
-def reads_sent(cluster: KernelCluster, count: int) -> int:
-    """Replica reads among nodes, for so many reads at n1."""
+def count_replica_reads(cluster: KernelCluster, count: int) -> int:
+    """Run `count` reads at n1 and return the number of replica reads they cause."""
     before = cluster.sent["ReplicaGet"]
     for _ in range(count):
         assert cluster.values("n1", KEY) == [b"v"]
     return cluster.sent["ReplicaGet"] - before
 
 
-def test_4_8_3_a_may_take_b_for_failed_though_b_answers_c() -> None:
-    town = Neighbourhood(3)
-    town.run(3000)
-    town.cut |= {(N1, N2), (N2, N1)}
-    town.run(3000)
-    assert "n2" in town.suspects("n1")
-    assert "n2" not in town.suspects("n3")
-    assert "n1" not in town.suspects("n3")
+def test_4_8_3_failure_detection_is_local() -> None:
+    cluster = Neighbourhood(3)
+    cluster.run(3000)
+    cluster.cut |= {(N1, N2), (N2, N1)}
+    cluster.run(3000)
+    assert "n2" in cluster.suspects("n1")
+    assert "n2" not in cluster.suspects("n3")
+    assert "n1" not in cluster.suspects("n3")
 
 
-def test_4_8_3_who_does_not_answer_is_passed_by() -> None:
+def test_4_8_3_unresponsive_node_is_bypassed() -> None:
     cluster = KernelCluster()
     done(cluster.put("n1", KEY, b"v"))
     cluster.pass_ms(500)
     cluster.hold("n1", "n3")
     cluster.hold("n3", "n1")
     cluster.pass_ms(1500)
-    seen = cluster.kernel("n1").status()["members"]["n3"]
-    assert (seen["state"], seen["answers"]) == ("alive", False), "n2 vouches for it"
+    member = cluster.kernel("n1").status()["members"]["n3"]
+    assert (member["state"], member["answers"]) == ("alive", False), "n2 still reaches n3"
     before = len(cluster.wires)
-    assert reads_sent(cluster, 5) == 5, "one question per read, to n2"
-    assert len(cluster.wires) == before, "and none that n3 would have to answer"
+    assert count_replica_reads(cluster, 5) == 5, "one replica read each, at n2"
+    assert len(cluster.wires) == before, "a read was sent to n3"
 
 
-def test_4_8_3_it_is_asked_again_and_again_and_noticed_when_it_is_back() -> None:
+def test_4_8_3_probes_detect_recovery() -> None:
     cluster = KernelCluster()
     cluster.hold("n1", "n3")
     cluster.hold("n3", "n1")
@@ -58,11 +57,11 @@ def test_4_8_3_it_is_asked_again_and_again_and_noticed_when_it_is_back() -> None
     assert not cluster.kernel("n1").status()["members"]["n3"]["answers"]
     cluster.release()
     cluster.pass_ms(200)
-    seen = cluster.kernel("n1").status()["members"]["n3"]
-    assert (seen["state"], seen["answers"]) == ("alive", True)
+    member = cluster.kernel("n1").status()["members"]["n3"]
+    assert (member["state"], member["answers"]) == ("alive", True)
 
 
-def test_4_8_3_with_steady_traffic_nobody_is_asked_for_the_sake_of_asking() -> None:
+def test_4_8_3_regular_traffic_replaces_probes() -> None:
     cluster = KernelCluster()
     for _ in range(50):
         done(cluster.put("n1", KEY, b"v"))
@@ -72,8 +71,8 @@ def test_4_8_3_with_steady_traffic_nobody_is_asked_for_the_sake_of_asking() -> N
     assert cluster.sent["Probe"] > 2 * probes, "(n2 and n3 had no traffic with each other)"
 
 
-def test_4_8_3_a_failure_moves_nothing() -> None:
-    """Permanent changes are an operator's; who is dead keeps its place on the ring."""
+def test_4_8_3_failure_does_not_move_data() -> None:
+    """A dead node keeps its partitions until an operator removes it."""
     cluster = KernelCluster()
     done(cluster.put("n1", KEY, b"v"))
     owners = cluster.ring.preference_list(cluster.place(KEY)[0], 3)
@@ -86,14 +85,14 @@ def test_4_8_3_a_failure_moves_nothing() -> None:
 
 
 @pytest.mark.parametrize("members", [10, 100])
-def test_4_8_1_a_change_reaches_everybody_by_pairs_that_meet_at_random(members: int) -> None:
+def test_4_8_1_gossip_spreads_in_logarithmic_rounds(members: int) -> None:
     assert spread(members, 1, seed=4).rounds <= 2 * log2(members) + 2
 
 
-def test_4_8_1_two_that_meet_reconcile_and_say_nothing_more_when_they_agree() -> None:
-    crowd = Crowd(10, seed=1)
-    crowd.pass_round()
-    quiet = crowd.bytes
-    crowd.pass_round()
-    assert crowd.bytes == 2 * quiet
-    assert crowd.agree()
+def test_4_8_1_gossip_traffic_is_constant_once_converged() -> None:
+    cluster = Crowd(10, seed=1)
+    cluster.pass_round()
+    quiet = cluster.bytes
+    cluster.pass_round()
+    assert cluster.bytes == 2 * quiet
+    assert cluster.agree()

@@ -1,9 +1,8 @@
-"""Section 4.9 of "Dynamo: Amazon's Highly Available Key-value Store" (SOSP 2007): adding and
-removing storage nodes. One test per claim, with the idea in our own words.
+"""The Dynamo paper, section 4.9: adding and removing nodes.
 
-Where we differ: a change is decided by agreement and goes through a ring in which both the owners
-before and those after it count (decision 013); in the paper a newcomer serves when it has its keys.
-A newcomer copies a range from as many former owners as can have missed a write, each of them once.
+Unlike in the paper, a change is decided by consensus and passes through a joint epoch in which both
+old and new owners count (decision 013). A joining node copies each partition once from each of
+N-W+1 former owners.
 """
 
 from collections import Counter
@@ -20,19 +19,19 @@ LONG_MS = 10_000
 
 
 def owners(cluster: BrainCluster) -> list[set[NodeId]]:
-    """Of each partition."""
+    """Return the owners of each partition."""
     ring: Ring = cluster.cores[N1].topology.ring
     return [set(ring.preference_list(number, N)) for number in range(ring.partitions)]
 
 
 def holders(cluster: BrainCluster, key: bytes) -> set[NodeId]:
-    """Whose stores have the item."""
+    """Return the nodes that store the item."""
     item = cluster.key_of(key)[1]
     return {node for node, store in cluster.stores.items() if store.get(item) is not None}
 
 
-def joined() -> tuple[BrainCluster, list[set[NodeId]]]:
-    """Four members, and the owners of before."""
+def join_fourth_node() -> tuple[BrainCluster, list[set[NodeId]]]:
+    """Return the four-member cluster and the owners before the join."""
     cluster = written_cluster()
     before = owners(cluster)
     cluster.join(N2, N4)
@@ -41,8 +40,8 @@ def joined() -> tuple[BrainCluster, list[set[NodeId]]]:
     return cluster, before
 
 
-def test_4_9_a_newcomer_is_given_ranges_that_others_hold_and_all_else_stays() -> None:
-    cluster, before = joined()
+def test_4_9_join_moves_partitions_only_to_the_new_node() -> None:
+    cluster, before = join_fourth_node()
     gained = 0
     for old, new in zip(before, owners(cluster), strict=True):
         assert new == old or new - old == {N4}
@@ -51,40 +50,40 @@ def test_4_9_a_newcomer_is_given_ranges_that_others_hold_and_all_else_stays() ->
 
 
 def test_4_9_the_load_is_spread_evenly_again() -> None:
-    cluster, _ = joined()
+    cluster, _ = join_fourth_node()
     shares = Counter(node for nodes in owners(cluster) for node in nodes)
     assert max(shares.values()) - min(shares.values()) <= 1
 
 
-def test_4_9_who_has_no_longer_to_hold_an_item_hands_it_over_and_drops_it() -> None:
-    cluster, _ = joined()
+def test_4_9_former_owner_hands_off_and_deletes_its_copy() -> None:
+    cluster, _ = join_fourth_node()
     now = owners(cluster)
     for key in KEYS:
         assert holders(cluster, key) == now[cluster.key_of(key)[0]]
 
 
-def test_4_9_no_range_is_sent_to_a_newcomer_twice() -> None:
+def test_4_9_no_source_sends_a_partition_twice() -> None:
     cluster = written_cluster()
-    asked: Counter[tuple[NodeId, PartitionId, bytes]] = Counter()
+    scans: Counter[tuple[NodeId, PartitionId, bytes]] = Counter()
     feed = cluster.feed
 
-    def noted(node: NodeId, event: Event) -> None:
+    def count_scans(node: NodeId, event: Event) -> None:
         if isinstance(event, Received) and event.source == N4:
             for kind, _, *place in event.messages:
                 if kind == REPLICA_SCAN:
-                    asked[(node, *place)] += 1
+                    scans[(node, *place)] += 1
         feed(node, event)
 
-    cluster.feed = noted  # type: ignore[method-assign]
+    cluster.feed = count_scans  # type: ignore[method-assign]
     cluster.join(N2, N4)
     cluster.pass_ms(LONG_MS)
     gained = sum(N4 in nodes for nodes in owners(cluster))
-    assert set(asked.values()) == {1}
-    assert len(asked) == gained * (N - W + 1)
+    assert set(scans.values()) == {1}
+    assert len(scans) == gained * (N - W + 1)
 
 
-def test_4_9_who_leaves_gives_its_ranges_back_to_the_others() -> None:
-    cluster, before = joined()
+def test_4_9_leaving_node_returns_its_partitions() -> None:
+    cluster, before = join_fourth_node()
     cluster.order(N2, "leave", N4)
     cluster.pass_ms(LONG_MS)
     cluster.stop(N4)

@@ -1,4 +1,4 @@
-"""A hint and its owner's return: stories of a copy that is in two places, or in none yet."""
+"""Races between hinted handoff, new writes and crashes."""
 
 from kernel_cluster import KernelCluster, done
 
@@ -8,24 +8,24 @@ from dynamo.model.types import NodeId
 KEY = b"cart of alice"
 
 
-def walk(cluster: KernelCluster) -> list[NodeId]:
-    """The owners of the key and after them its fallbacks."""
+def preference_order(cluster: KernelCluster) -> list[NodeId]:
+    """Return the key's owners, then its fallback nodes."""
     return list(cluster.ring.owners[cluster.place(KEY)[0]])
 
 
-def kept(cluster: KernelCluster, node: str) -> dict[str, int]:
+def hint_counts(cluster: KernelCluster, node: str) -> dict[str, int]:
     hints: dict[str, int] = cluster.kernel(node).status()["hints"]
     return hints
 
 
-def held(cluster: KernelCluster, node: str) -> list[bytes]:
+def stored_values(cluster: KernelCluster, node: str) -> list[bytes]:
     return sorted(value.payload or b"" for value in cluster.record(node, KEY).values)
 
 
-def test_a_write_that_was_merged_while_the_hint_was_on_its_way_is_not_dropped_with_it() -> None:
-    """b is back for d, but not yet for a: what a writes goes to d, behind what d is sending."""
+def test_write_merged_into_a_hint_during_delivery_is_kept() -> None:
+    """a's second write is merged into the hint that d is already delivering to b."""
     cluster = KernelCluster(4)
-    a, b, _, d = walk(cluster)
+    a, b, _, d = preference_order(cluster)
     cluster.crash(b)
     context = done(cluster.put(a, KEY, b"first"))
     cluster.hold(b, d)
@@ -39,41 +39,40 @@ def test_a_write_that_was_merged_while_the_hint_was_on_its_way_is_not_dropped_wi
     done(cluster.put(a, KEY, b"third"))
     cluster.release()
     cluster.pass_ms(3000)
-    assert kept(cluster, d) == {}
-    for owner in walk(cluster)[:3]:
-        assert held(cluster, owner) == [b"second", b"third"]
+    assert hint_counts(cluster, d) == {}
+    for owner in preference_order(cluster)[:3]:
+        assert stored_values(cluster, owner) == [b"second", b"third"]
 
 
-def test_an_acknowledgement_that_is_lost_costs_a_second_delivery_and_nothing_else() -> None:
+def test_lost_acknowledgement_causes_a_harmless_redelivery() -> None:
     cluster = KernelCluster(4)
-    a, b, _, d = walk(cluster)
+    a, b, _, d = preference_order(cluster)
     cluster.crash(b)
     context = done(cluster.put(a, KEY, b"first"))
     cluster.hold(b, d)
     cluster.start(b)
     cluster.pass_ms(100)
-    assert held(cluster, b) == [b"first"]
-    assert kept(cluster, d) == {b: 1}, "nobody told d"
+    assert stored_values(cluster, b) == [b"first"]
+    assert hint_counts(cluster, d) == {b: 1}, "d received no acknowledgement"
     cluster.crash(d)
     cluster.held.clear()
     done(cluster.put(a, KEY, b"second", context))
     cluster.start(d)
     cluster.pass_ms(2000)
-    assert kept(cluster, d) == {}
-    assert held(cluster, b) == [b"second"], "what was delivered late is known to be replaced"
+    assert hint_counts(cluster, d) == {}
+    assert stored_values(cluster, b) == [b"second"], "the redelivered value is superseded"
 
 
-def test_a_coordinator_that_forgets_leaves_no_dot_in_a_hint() -> None:
-    """a falls before its own copy is durable: no fallback has heard of the write, so a gap that a
-    closes later cannot hide one."""
+def test_hint_never_holds_a_dot_that_its_coordinator_lost() -> None:
+    """a crashes before its sync. No hint exists yet, so closing the gap later hides no write."""
     cluster = KernelCluster(5)
-    a, b, c, d, e = walk(cluster)
+    a, b, c, d, e = preference_order(cluster)
     cluster.crash(b)
     cluster.crash(c)
     cluster.machines[a].disk_stopped = True
     lost = cluster.begin_put(a, KEY, b"lost", settle=True)
     cluster.crash(a)
-    assert kept(cluster, d) == kept(cluster, e) == {}
+    assert hint_counts(cluster, d) == hint_counts(cluster, e) == {}
     assert lost not in cluster.answers
     for node in (a, b, c):
         cluster.start(node)
@@ -81,9 +80,9 @@ def test_a_coordinator_that_forgets_leaves_no_dot_in_a_hint() -> None:
     assert cluster.values(b, KEY, r=3) == [b"kept"]
 
 
-def test_the_only_coordinator_loses_its_disk_and_the_stand_in_has_the_write() -> None:
+def test_hint_survives_the_loss_of_the_coordinators_disk() -> None:
     cluster = KernelCluster(5)
-    a, b, c, *_ = walk(cluster)
+    a, b, c, *_ = preference_order(cluster)
     cluster.crash(b)
     cluster.crash(c)
     put = cluster.begin_put(a, KEY, b"precious", settle=True)

@@ -1,9 +1,7 @@
-"""A write is denied only if no member keeps it, not even one that owned the item once.
+"""A write is reported as not applied only if no member holds it, including former owners.
 
-Simulator, seed 125: n2 coordinated a write, reached no other owner and crashed. A change of weights
-made it a former owner while it was away. The owners were asked what had become of the write: both
-set a fence, `not applied`. Other writes came, until the fence was forgotten. Then n2 handed over
-what it had left of the former ring, and the denied value was read.
+Otherwise a former owner could hand off a partial write after its fence was evicted, and a read
+would return a value that was reported as not applied.
 """
 
 from brain_cluster import BrainCluster, written_cluster
@@ -31,14 +29,14 @@ PARTIAL = record(1, b"partial", "n1/former")
 OPERATION = decode_record(PARTIAL).values[0].operation
 
 
-class Moved:
-    """Four members, of which one joined later; an item that n1 owned before and does not now."""
+class MovedItem:
+    """A cluster after n4's join, and an item that n1 no longer owns."""
 
     def __init__(self) -> None:
         self.cluster = cluster = written_cluster()
         cluster.join(N2, N4)
         cluster.pass_ms(5000)
-        assert cluster.cores[N2].topology.epoch == 3, "the change has ended"
+        assert cluster.cores[N2].topology.epoch == 3, "the join did not finish"
         keys = (b"item %d" % number for number in range(1000))
         self.key = next(key for key in keys if N1 not in self._owners(key))
         self.owners, self.item = self._owners(self.key), cluster.key_of(self.key)[1]
@@ -47,18 +45,18 @@ class Moved:
         partition: PartitionId = self.cluster.key_of(key)[0]
         return self.cluster.cores[N2].topology.ring.preference_list(partition, 3)
 
-    def keep(self, node: NodeId) -> None:
-        """A partial write, of which no owner has heard, is left on a disk."""
+    def store_partial_write(self, node: NodeId) -> None:
+        """Store a write that no owner has received."""
         self.cluster.stores[node].put(self.item, PARTIAL, None)
 
-    def keep_for(self, node: NodeId, owner: NodeId) -> None:
-        """It is left as a hint, which waits to be handed over."""
+    def store_partial_hint(self, node: NodeId, owner: NodeId) -> None:
+        """Store that write as an undelivered hint."""
         hint = HintPut(HINT_PUT, 1 << 40, self.item, PARTIAL, b"", owner)
         self.cluster.feed(node, Received(N1, (tuple(hint),), 0.0))
         assert self.cluster.cores[node].kernel.hints.count() == 1
 
     def outcome(self, operation: OperationId = OPERATION, epoch: int = 3) -> str:
-        """What an owner says."""
+        """Query the write's outcome at an owner."""
         id = self.cluster.next_id()
         ask = OutcomeRequest(OUTCOME_REQUEST, id, 0, epoch, CART, self.key, b"", operation)
         answer = self.cluster.ask(self.owners[0], ask)
@@ -69,21 +67,21 @@ class Moved:
         return state
 
 
-def test_nobody_has_it_and_all_say_so() -> None:
-    assert Moved().outcome() == NOT_APPLIED
+def test_write_held_by_no_member_is_not_applied() -> None:
+    assert MovedItem().outcome() == NOT_APPLIED
 
 
-def test_what_a_former_owner_has_left_is_found_and_made_durable() -> None:
-    world = Moved()
-    world.keep(N1)
+def test_write_on_a_former_owner_is_found_and_replicated() -> None:
+    world = MovedItem()
+    world.store_partial_write(N1)
     assert world.outcome() == APPLIED
     for owner in world.owners:
         assert world.cluster.stores[owner].get(world.item) == PARTIAL
 
 
-def test_while_a_former_owner_is_away_nobody_knows() -> None:
-    world = Moved()
-    world.keep(N1)
+def test_outcome_is_unknown_while_a_former_owner_is_down() -> None:
+    world = MovedItem()
+    world.store_partial_write(N1)
     world.cluster.stop(N1)
     assert world.outcome() == UNKNOWN
     world.cluster.start(N1)
@@ -91,57 +89,57 @@ def test_while_a_former_owner_is_away_nobody_knows() -> None:
     assert world.outcome() == APPLIED
 
 
-def test_an_owner_that_keeps_it_for_another_shows_it_too() -> None:
-    world = Moved()
-    _, keeper, away = world.owners
-    world.keep_for(keeper, away)
+def test_hint_on_another_owner_is_found() -> None:
+    world = MovedItem()
+    _, holder, target = world.owners
+    world.store_partial_hint(holder, target)
     assert world.outcome() == APPLIED
 
 
-def test_an_owner_that_is_asked_itself_knows_what_it_keeps() -> None:
-    world = Moved()
-    asked, away, _ = world.owners
-    world.keep_for(asked, away)
+def test_hint_on_the_coordinator_is_found() -> None:
+    world = MovedItem()
+    coordinator, target, _ = world.owners
+    world.store_partial_hint(coordinator, target)
     assert world.outcome() == APPLIED
 
 
-def test_a_hint_that_was_on_its_way_is_found_when_all_are_asked_again() -> None:
-    world = Moved()
+def test_hint_in_transit_is_found_in_the_second_round() -> None:
+    world = MovedItem()
     cluster, hint = world.cluster, HintPut(HINT_PUT, 9, world.item, PARTIAL, b"", world.owners[1])
     arrived: list[NodeId] = []
 
-    def let_it_arrive(node: NodeId, event: Event) -> None:
-        """As soon as n1 has said once that it keeps nothing."""
+    def inject_hint(node: NodeId, event: Event) -> None:
+        """Deliver the hint just after n1 first reports that it has no copy."""
         feed(node, event)
-        asked = isinstance(event, Received) and event.messages[0][0] == REPLICA_GET
-        if node == N1 and asked and not arrived:
+        is_read = isinstance(event, Received) and event.messages[0][0] == REPLICA_GET
+        if node == N1 and is_read and not arrived:
             arrived.append(node)
             feed(N1, Received(N2, (tuple(hint),)))
 
-    feed, cluster.feed = cluster.feed, let_it_arrive  # type: ignore[method-assign]
+    feed, cluster.feed = cluster.feed, inject_hint  # type: ignore[method-assign]
     assert world.outcome() == UNKNOWN
     assert arrived
     cluster.pass_ms(3000)
     assert world.outcome() == APPLIED
 
 
-def test_who_has_not_said_to_hold_the_epoch_is_not_believed() -> None:
-    world = Moved()
+def test_peer_counts_only_after_confirming_the_epoch() -> None:
+    world = MovedItem()
     others = [node for node in world.cluster.cores if node not in world.owners]
-    for doubtful in (*others, world.owners[1]):
+    for peer in (*others, world.owners[1]):
         reconfiguration = world.cluster.cores[world.owners[0]].reconfiguration
-        reconfiguration.lost(doubtful, "another link", 0.0)
-        assert world.outcome() == UNKNOWN, doubtful
-        reconfiguration._heard[doubtful] = 3
+        reconfiguration.lost(peer, "another link", 0.0)
+        assert world.outcome() == UNKNOWN, peer
+        reconfiguration._heard[peer] = 3
     assert world.outcome() == NOT_APPLIED
 
 
-def test_a_strict_table_on_its_first_ring_asks_all_members_as_well() -> None:
-    """One of them may hold a later ring already, and serve newcomers that nobody else knows."""
+def test_strict_table_in_epoch_one_also_queries_all_members() -> None:
+    """Any member may already have a newer ring with owners unknown to the others."""
     cluster = BrainCluster(4, sloppy=False)
-    asked = next(key for key in (b"%d" % n for n in range(99)) if N1 not in owners_of(cluster, key))
-    owner = owners_of(cluster, asked)[0]
-    ask = OutcomeRequest(OUTCOME_REQUEST, cluster.next_id(), 0, 1, CART, asked, b"", OPERATION)
+    key = next(key for key in (b"%d" % n for n in range(99)) if N1 not in owners_of(cluster, key))
+    owner = owners_of(cluster, key)[0]
+    ask = OutcomeRequest(OUTCOME_REQUEST, cluster.next_id(), 0, 1, CART, key, b"", OPERATION)
     cluster.stop(N1)
     answer = cluster.ask(owner, ask)
     if answer is None:
@@ -157,16 +155,16 @@ def owners_of(cluster: BrainCluster, key: bytes) -> tuple[NodeId, ...]:
     return cluster.cores[N2].topology.ring.preference_list(cluster.key_of(key)[0], 3)
 
 
-def test_who_was_no_member_for_a_time_brings_nothing_back() -> None:
-    """It was removed while it was away and held a write that was denied meanwhile."""
-    world = Moved()
-    world.keep(N1)
+def test_rejoining_node_does_not_revive_a_fenced_write() -> None:
+    """n1 is removed while it is down and holds the only copy."""
+    world = MovedItem()
+    world.store_partial_write(N1)
     cluster = world.cluster
     cluster.stop(N1)
     assert cluster.order(N2, "leave", N1) is not None
     cluster.pass_ms(8000)
     assert cluster.cores[N2].topology.epoch == 5
-    assert world.outcome(epoch=5) == NOT_APPLIED, "all members say so"
+    assert world.outcome(epoch=5) == NOT_APPLIED, "no remaining member has it"
     cluster.start(N1)
     cluster.settle()
     assert cluster.stores[N1].get(world.item) == PARTIAL
@@ -179,8 +177,8 @@ def test_who_was_no_member_for_a_time_brings_nothing_back() -> None:
     assert world.outcome(epoch=7) == NOT_APPLIED
 
 
-def test_who_was_told_at_its_start_that_it_is_a_member_was_one() -> None:
-    """It adopted no epoch: it started when its join was decided, and slept through the rest."""
+def test_node_that_started_as_a_member_rejoins_with_an_empty_store() -> None:
+    """n4 starts after its join was decided, so it is a member without having adopted an epoch."""
     cluster = BrainCluster()
     assert cluster.join(N2, N4) is not None
     cluster.add(N4)
@@ -197,9 +195,9 @@ def test_who_was_told_at_its_start_that_it_is_a_member_was_one() -> None:
     assert cluster.stores[N4].get(cluster.key_of(b"item")[1]) is None
 
 
-def test_who_is_no_member_any_more_can_put_nothing() -> None:
-    """Its links last a moment longer than its membership."""
-    world = Moved()
+def test_removed_member_cannot_write() -> None:
+    """Its links briefly outlive its membership."""
+    world = MovedItem()
     cluster, item, owner = world.cluster, world.item, world.owners[0]
     assert cluster.order(N2, "leave", N1) is not None
     cluster.pass_ms(8000)

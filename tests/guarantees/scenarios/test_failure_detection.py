@@ -1,7 +1,6 @@
-"""Who believes what of whom, as stories: a way that is cut, a pause, a node that comes and goes.
+"""Exact SWIM transcripts for link failures, pauses and flapping, with the `lan` timing.
 
-Each story is what the nodes said to themselves, one line per change of mind, with the simulated
-millisecond before it. Timing is the preset `lan`.
+Each line is a simulated time in ms and a fault or a change in one node's view.
 """
 
 from textwrap import dedent
@@ -12,34 +11,32 @@ from dynamo.testing.cluster.swim import Neighbourhood
 N1, N2 = NodeId("n1"), NodeId("n2")
 
 
-def settled(nodes: int = 4) -> Neighbourhood:
-    """Nodes that have known each other for a while."""
-    town = Neighbourhood(nodes, seed=1)
-    town.run(10_000)
-    assert town.story == []
-    return town
+def start_cluster(nodes: int = 4) -> Neighbourhood:
+    """Return a cluster that has run without faults for ten seconds."""
+    cluster = Neighbourhood(nodes, seed=1)
+    cluster.run(10_000)
+    assert cluster.story == []
+    return cluster
 
 
-def told(town: Neighbourhood, story: str) -> bool:
-    """Whether exactly this happened."""
-    actual = "\n".join(line.strip() for line in town.story)
+def matches_transcript(cluster: Neighbourhood, story: str) -> bool:
+    actual = "\n".join(line.strip() for line in cluster.story)
     assert actual == dedent(story).strip(), f"\n{actual}"
     return True
 
 
-def test_a_cut_way_is_gone_around_and_harms_nobody() -> None:
-    """n1 hears nothing of n2 any more; the others reach it, so it is not dead, and only n1 keeps
-    its requests away from it."""
-    town = settled()
-    town.cut |= {(N1, N2), (N2, N1)}
-    town.run(5_000)
-    assert town.suspects("n1") == {N2}
-    assert all(not town.suspects(name) for name in ("n3", "n4"))
-    town.cut.clear()
-    town.run(1_000)
-    assert not town.suspects("n1")
-    assert told(
-        town,
+def test_indirect_probes_bypass_a_broken_link() -> None:
+    """n1 avoids n2 for requests but does not declare it dead, because other nodes reach it."""
+    cluster = start_cluster()
+    cluster.cut |= {(N1, N2), (N2, N1)}
+    cluster.run(5_000)
+    assert cluster.suspects("n1") == {N2}
+    assert all(not cluster.suspects(name) for name in ("n3", "n4"))
+    cluster.cut.clear()
+    cluster.run(1_000)
+    assert not cluster.suspects("n1")
+    assert matches_transcript(
+        cluster,
         """
         10562 n2: n1 is suspect
         10563 n2: n1 is alive, by hearsay
@@ -51,15 +48,15 @@ def test_a_cut_way_is_gone_around_and_harms_nobody() -> None:
     )
 
 
-def test_a_pause_is_noticed_and_denied() -> None:
-    town = settled()
-    town.pause("n4")
-    town.run(4_000)
-    town.resume("n4")
-    town.run(1_000)
-    assert town.nodes[NodeId("n4")].metrics.refutations == 1
-    assert told(
-        town,
+def test_paused_node_is_suspected_and_refutes() -> None:
+    cluster = start_cluster()
+    cluster.pause("n4")
+    cluster.run(4_000)
+    cluster.resume("n4")
+    cluster.run(1_000)
+    assert cluster.nodes[NodeId("n4")].metrics.refutations == 1
+    assert matches_transcript(
+        cluster,
         """
         10000 n4 is stopped
         10312 n2: n4 is suspect
@@ -73,14 +70,14 @@ def test_a_pause_is_noticed_and_denied() -> None:
     )
 
 
-def test_who_stays_away_is_dead_and_welcome_when_it_comes_back() -> None:
-    town = settled()
-    town.pause("n4")
-    town.run(10_000)
-    town.resume("n4")
-    town.run(1_000)
-    assert told(
-        town,
+def test_long_pause_marks_a_node_dead_until_it_resumes() -> None:
+    cluster = start_cluster()
+    cluster.pause("n4")
+    cluster.run(10_000)
+    cluster.resume("n4")
+    cluster.run(1_000)
+    assert matches_transcript(
+        cluster,
         """
         10000 n4 is stopped
         10312 n2: n4 is suspect
@@ -97,14 +94,14 @@ def test_who_stays_away_is_dead_and_welcome_when_it_comes_back() -> None:
     )
 
 
-def test_who_stops_cleanly_has_left_and_comes_back_with_its_next_start() -> None:
-    town = settled()
-    town.leave("n4")
-    town.run(2_000)
-    town.start("n4", 2)
-    town.run(2_000)
-    assert told(
-        town,
+def test_clean_shutdown_marks_a_node_left_until_it_restarts() -> None:
+    cluster = start_cluster()
+    cluster.leave("n4")
+    cluster.run(2_000)
+    cluster.start("n4", 2)
+    cluster.run(2_000)
+    assert matches_transcript(
+        cluster,
         """
         10000 n4 leaves
         10000 n2: n4 is left
@@ -118,16 +115,16 @@ def test_who_stops_cleanly_has_left_and_comes_back_with_its_next_start() -> None
     )
 
 
-def test_who_comes_and_goes_is_believed_later_each_time() -> None:
-    town = settled(3)
+def test_flapping_node_waits_longer_each_time() -> None:
+    cluster = start_cluster(3)
     for _ in range(5):
-        town.pause("n3")
-        town.run(1_500)
-        town.resume("n3")
-        town.run(1_500)
-    town.run(30_000)
-    assert told(
-        town,
+        cluster.pause("n3")
+        cluster.run(1_500)
+        cluster.resume("n3")
+        cluster.run(1_500)
+    cluster.run(30_000)
+    assert matches_transcript(
+        cluster,
         """
         10000 n3 is stopped
         10562 n2: n3 is suspect
@@ -167,11 +164,11 @@ def test_who_comes_and_goes_is_believed_later_each_time() -> None:
     )
 
 
-def test_who_was_asleep_itself_blames_nobody() -> None:
-    town = settled()
-    town.pause("n1")
-    town.run(60_000)
-    town.resume("n1")
-    town.run(1_000)
-    assert not town.suspects("n1")
-    assert not any(line.split()[1] == "n1:" for line in town.story)
+def test_resumed_node_does_not_suspect_its_peers() -> None:
+    cluster = start_cluster()
+    cluster.pause("n1")
+    cluster.run(60_000)
+    cluster.resume("n1")
+    cluster.run(1_000)
+    assert not cluster.suspects("n1")
+    assert not any(line.split()[1] == "n1:" for line in cluster.story)

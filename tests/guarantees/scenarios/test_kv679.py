@@ -1,9 +1,7 @@
-"""Riak's kv679: a coordinator that forgets what it shipped must not claim to have seen it.
+"""A coordinator that lost its own write must not supersede it (basho/riak_kv#679).
 
-    n1 ships a write ─▶ n2, n3 keep it, W acknowledge ─▶ n1 crashes before its own sync
-    n1 starts again, and coordinates the same key: its next dot must not cover the forgotten one
-
-Issue basho/riak_kv#679 and its family: with a lost disk, with a deleted key, with a fallback.
+n1 replicates a write to n2 and n3 and crashes before its own sync. After the restart, its next dot
+for that key must not cover the lost one.
 """
 
 import pytest
@@ -14,12 +12,12 @@ from dynamo.messages.kv import PutResponse
 KEY = b"cart of alice"
 
 
-def ship_and_forget(cluster: KernelCluster, value: bytes | None, *, lose_disk: bool) -> None:
-    """n1 coordinates a write that only n2 and n3 make durable, then crashes and starts again."""
+def replicate_and_crash(cluster: KernelCluster, value: bytes | None, *, lose_disk: bool) -> None:
+    """Make a write durable on n2 and n3 only, then restart its coordinator n1."""
     context = cluster.get("n1", KEY).context if value is None else None
-    cluster.machines[cluster.config.node("n1").name].disk_stopped = True
+    cluster.machines["n1"].disk_stopped = True
     id = cluster.begin_put("n1", KEY, value, context, settle=True)
-    assert isinstance(cluster.answers[id], PutResponse), "n2 and n3 are W"
+    assert isinstance(cluster.answers[id], PutResponse), "n2 and n3 form a quorum"
     if lose_disk:
         cluster.lose_disk("n1")
     else:
@@ -27,14 +25,14 @@ def ship_and_forget(cluster: KernelCluster, value: bytes | None, *, lose_disk: b
     cluster.hold("n2", "n1")
     cluster.hold("n3", "n1")
     cluster.start("n1")
-    cluster.say("n2", "n1")  # its disk is not an old copy, so it may write again
+    cluster.say("n2", "n1")  # Peer contact rules out a disk rollback and enables writes.
 
 
 @pytest.mark.parametrize("lose_disk", [False, True], ids=["crash", "lost disk"])
-def test_a_forgotten_write_survives_its_coordinators_next(lose_disk: bool) -> None:
+def test_next_write_does_not_supersede_the_lost_one(lose_disk: bool) -> None:
     cluster = KernelCluster()
     done(cluster.put("n2", KEY, b"old"))
-    ship_and_forget(cluster, b"forgotten", lose_disk=lose_disk)
+    replicate_and_crash(cluster, b"forgotten", lose_disk=lose_disk)
     cluster.begin_put("n1", KEY, b"next", settle=True)
     cluster.release()
     cluster.pass_ms(2000)
@@ -44,10 +42,10 @@ def test_a_forgotten_write_survives_its_coordinators_next(lose_disk: bool) -> No
 
 
 @pytest.mark.parametrize("lose_disk", [False, True], ids=["crash", "lost disk"])
-def test_a_forgotten_delete_stays_done_after_its_coordinators_next(lose_disk: bool) -> None:
+def test_next_write_does_not_undo_a_lost_delete(lose_disk: bool) -> None:
     cluster = KernelCluster()
     done(cluster.put("n2", KEY, b"old"))
-    ship_and_forget(cluster, None, lose_disk=lose_disk)
+    replicate_and_crash(cluster, None, lose_disk=lose_disk)
     cluster.begin_put("n1", KEY, b"next", settle=True)
     cluster.release()
     cluster.pass_ms(2000)
@@ -55,12 +53,12 @@ def test_a_forgotten_delete_stays_done_after_its_coordinators_next(lose_disk: bo
 
 
 @pytest.mark.parametrize("lose_disk", [False, True], ids=["crash", "lost disk"])
-def test_a_forgotten_write_to_a_deleted_key_survives(lose_disk: bool) -> None:
-    """Nothing is left of the key but a history: the place where dots were issued twice."""
+def test_lost_write_to_a_deleted_key_survives(lose_disk: bool) -> None:
+    """Only the tombstone's history is left to prevent the reuse of a dot."""
     cluster = KernelCluster()
     context = done(cluster.put("n1", KEY, b"old"))
     done(cluster.put("n1", KEY, None, context))
-    ship_and_forget(cluster, b"forgotten", lose_disk=lose_disk)
+    replicate_and_crash(cluster, b"forgotten", lose_disk=lose_disk)
     cluster.begin_put("n1", KEY, b"next", settle=True)
     cluster.release()
     cluster.pass_ms(2000)
@@ -72,7 +70,7 @@ def test_crashes_of_all_coordinators_in_turn_lose_nothing() -> None:
     expected = set()
     for round_ in range(6):
         name = f"n{round_ % 3 + 1}"
-        cluster.machines[cluster.config.node(name).name].disk_stopped = True
+        cluster.machines[name].disk_stopped = True
         done(cluster.put(name, KEY, b"forgotten %d" % round_))
         cluster.crash(name)
         cluster.start(name)

@@ -1,17 +1,12 @@
-"""One write, several attempts: stories that the simulator found, told by hand.
-
-A retry through another coordinator gives a write a second dot. All its dots are one event, whoever
-knows which of them. (More of the kind: tests/guarantees/test_p4_causality.py.)
-"""
+"""A retry through another coordinator gives a write a second dot; all its dots are one event."""
 
 from kernel_cluster import SESSION, KernelCluster, done
 
 KEY = b"cart of alice"
 
 
-def test_a_blind_puts_context_does_not_cover_another_dot_of_what_it_never_saw() -> None:
-    """n1 holds a sibling under two dots, n3 under one: the context that n1 returns for a blind put
-    must cover neither, or whoever writes with it at n3 removes the only copy there."""
+def test_blind_put_context_covers_no_dot_of_an_unseen_sibling() -> None:
+    """n1 holds a sibling under two dots, n3 under one. Covering either could delete it on n3."""
     cluster = KernelCluster()
     cluster.hold("n1", "n2")
     cluster.hold("n1", "n3")
@@ -26,8 +21,8 @@ def test_a_blind_puts_context_does_not_cover_another_dot_of_what_it_never_saw() 
     assert cluster.values("n3", KEY, r=3) == [b"its second", b"sibling"]
 
 
-def test_whoever_saw_a_write_replaces_it_though_the_dot_that_he_saw_is_lost() -> None:
-    """The first attempt is read at n3, and lost with n3's disk; the second stands elsewhere."""
+def test_context_supersedes_a_retry_after_the_first_dot_is_lost() -> None:
+    """The first attempt is read at n3 and then lost with n3's disk."""
     cluster = KernelCluster()
     cluster.hold("n3", "n1")
     cluster.hold("n3", "n2")
@@ -43,9 +38,8 @@ def test_whoever_saw_a_write_replaces_it_though_the_dot_that_he_saw_is_lost() ->
     assert cluster.values("n2", KEY, r=3) == [b"newer"]
 
 
-def test_two_attempts_and_a_rival_do_not_overwrite_each_other_under_lww() -> None:
-    """The rival comes later than the write, but its retry later than the rival: with a stamp of its
-    own the retry overwrote the rival, the rival the first attempt, and both were gone."""
+def test_lww_retry_and_competing_write_do_not_erase_each_other() -> None:
+    """With a new stamp the retry would beat the competing write, which beats the first attempt."""
     cluster = KernelCluster()
     cluster.hold("n1", "n2")
     cluster.hold("n1", "n3")

@@ -1,9 +1,7 @@
-"""Riak's sibling explosion: interleaved writers whose siblings bring each other back.
+"""Interleaved writers do not cause a sibling explosion.
 
-    A writes, B writes, A writes with the context of its own last put, B with its own ... for ever
-
-With plain version vectors every such put keeps the other's whole past. Here a client's put replaces
-exactly what it knows, so there is at most one sibling for each writer.
+With plain version vectors, alternating puts accumulate each other's old values. Here a put replaces
+exactly what its context covers, leaving at most one sibling per writer.
 """
 
 from kernel_cluster import KernelCluster, done
@@ -17,7 +15,7 @@ KEY = b"cart of alice"
 PUTS_ONLY = Mix(*(0.0 for _ in Mix._fields))._replace(put_newest=1.0)
 
 
-def test_two_writers_that_alternate_with_contexts_of_their_own_puts() -> None:
+def test_alternating_writers_with_their_own_put_contexts() -> None:
     cluster = KernelCluster()
     contexts: dict[str, bytes | None] = {"alice": None, "bob": None}
     for number in range(40):
@@ -29,8 +27,7 @@ def test_two_writers_that_alternate_with_contexts_of_their_own_puts() -> None:
     assert cluster.values("n1", KEY, r=3) == [b"alice 39", b"bob 39"]
 
 
-def test_two_writers_that_alternate_with_contexts_one_round_old() -> None:
-    """Each reads, the other writes in between, then it writes with what it had read."""
+def test_alternating_writers_with_stale_read_contexts() -> None:
     cluster = KernelCluster()
     done(cluster.put("n1", KEY, b"start"))
     stale = {client: cluster.get("n1", KEY).context for client in ("alice", "bob")}
@@ -43,15 +40,14 @@ def test_two_writers_that_alternate_with_contexts_one_round_old() -> None:
 
 
 def test_many_writers_under_faults_leave_one_sibling_each() -> None:
-    """Ten clients that never read, on a cluster that crashes: besides one value for each, only
-    writes whose fate their client never learned may stand."""
-    shape = ScenarioConfig(operations=600, clients=10, keys=4, mix=PUTS_ONLY)
-    scenario = Scenario(7, shape)
+    """Beyond one sibling per client, only writes with an unknown outcome may remain."""
+    config = ScenarioConfig(operations=600, clients=10, keys=4, mix=PUTS_ONLY)
+    scenario = Scenario(7, config)
     assert not scenario.run().violation
     for history in scenario.histories:
-        unheard = sum(not write.heard for write in history.writes)
+        unknown = sum(not write.heard for write in history.writes)
         for machine in scenario.cluster.machines.values():
             assert machine.process is not None
             data = machine.process.store.engine.get(scenario.item(history))
-            shown = 0 if data is None else len(siblings(decode_record(data)))
-            assert shown <= shape.clients + unheard
+            sibling_count = 0 if data is None else len(siblings(decode_record(data)))
+            assert sibling_count <= config.clients + unknown
