@@ -21,7 +21,7 @@ from dynamo.messages.versions import STRONG_VERSIONS
 from dynamo.model.keys import parse_item_key
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import ItemKey, NodeId
-from dynamo.strong.watch_position import UNKNOWN, WatchPosition
+from dynamo.operations.watch_position import UNKNOWN, WatchPosition
 from dynamo_client._requests.operations import Handle, Operations
 from dynamo_client.item import Item
 from dynamo_client.streams.changes import Changes, Written

@@ -25,7 +25,7 @@ from dynamo.messages.versions import STRONG_VERSIONS, StrongVersions, VersionsRe
 from dynamo.model.keys import parse_item_key
 from dynamo.model.types import ItemKey
 from dynamo.operations.strong_pages import READS_AT_ONCE
-from dynamo.strong.watch_position import WatchPosition
+from dynamo.operations.watch_position import WatchPosition
 from dynamo_node.api.grpc.errors import failure_in
 from dynamo_node.api.grpc.pages import NOT_TAKEN, entry_of, is_taken, portions
 from dynamo_node.api.node_api import Answer, Ask, Request
