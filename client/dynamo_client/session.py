@@ -1,43 +1,27 @@
-"""A session: whoever carries it reads its own writes, and never reads backwards, at any R.
+"""Sessions: read-your-writes and monotonic reads at any R (decision 023).
 
-    put ─▶ the context of it: dots ┐
-    get ─▶ the context of it: dots ┴▶ remembered by item
-    next get of that item, at R ─▶ covers them? ─▶ given to the caller
-                                      no ─▶ asked again of as many as hold every acknowledged write
+A session remembers the context of each item that it reads or writes. A read uses the caller's R and
+is repeated at more replicas only if its result is older than that (Terry et al., "Session
+guarantees for weakly consistent replicated data", 1994).
 
-Replicas are asked at the caller's own R as long as they show nothing older than this session has
-seen: a session at R=1 is as quick as any other reader, but for the few reads that come too early
-(Terry and others, "Session guarantees for weakly consistent replicated data", 1994: read your
-writes, monotonic reads).
-
-What a session remembers is bounded in number and in age. An item that it does not remember, once
-anything was forgotten, is read at N-W+1, where every write is that W owners have acknowledged. So a
-token, which holds the items seen last, carries the guarantee into another process.
+The state is bounded in size and age. Once anything is evicted, unknown items are read at N-W+1
+replicas, which overlap every write quorum. A token with only the latest items can therefore carry
+the guarantee into another process.
 """
 
-import asyncio
 import time
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from typing import Any, TypeAlias
 
-from dynamo.errors import (
-    DynamoError,
-    InvalidRequest,
-    QuorumNotReached,
-)
+from dynamo.errors import InvalidRequest
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.stream import WatchResponse
 from dynamo.model.ranges import KeyRange, RangeScan
 from dynamo.model.types import ItemKey, NodeId
-from dynamo.records.sessions import (
-    BEHIND,
-    PAUSE_MS_MAX,
-    PAUSE_MS_MIN,
-    SessionReadCheck,
-    SessionState,
-    first_r,
-    whole_r,
-)
+from dynamo.operations.scheduler import AsyncioScheduler
+from dynamo.operations.session_reads import catch_up, catch_up_batch
+from dynamo.records.sessions import Key, SessionReadCheck, SessionState, first_r, whole_r
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.batch.items import Found
 from dynamo_client._requests.batch.operations import BatchOperations, Write, Written
@@ -47,158 +31,151 @@ from dynamo_client.codecs import Codec
 from dynamo_client.item import Item
 from dynamo_client.table import Table
 
-MakeTable: TypeAlias = Callable[[ItemOperations, str, Codec | None, bool], Table]
+TableFactory: TypeAlias = Callable[[ItemOperations, str, Codec | None, bool], Table]
+
+_SCHEDULER = AsyncioScheduler(JITTER)
 
 
 class Session:
-    """Tables whose reads show all that this session has written and read before; one at a time for
-    one user, not for several tasks that must not wait for each other's writes."""
+    """Tables whose reads reflect everything that this session has written or read.
 
-    def __init__(self, operations: BatchOperations, make_table: MakeTable, token: bytes) -> None:
-        self._memory, self._make_table = SessionState(time.time, token), make_table
-        self.operations = SessionOperations(operations, self._memory)
+    Use one session per user: tasks that share a session wait for each other's writes.
+    """
+
+    def __init__(self, operations: BatchOperations, make_table: TableFactory, token: bytes) -> None:
+        self._state = SessionState(time.time, token)
+        self._make_table = make_table
+        self.operations = SessionOperations(operations, self._state)
 
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> Table:
-        """As `Database.table`. Raises UnknownTable."""
+        """Return a table bound to this session; see `Database.table`. Raises UnknownTable."""
         return self._make_table(self.operations, name, codec, strict)
 
     def token(self) -> bytes:
-        """The session for another process (`db.session(token)`): opaque, at most 64 KiB."""
-        return self._memory.token()
+        """Return an opaque token of at most 64 KiB, for `db.session(token)` in any process."""
+        return self._state.token()
 
     def instead_of(self, usual: ItemOperations) -> ItemOperations:
-        """For one call of a table. Raises InvalidRequest if that is of another connection."""
-        if not self.operations.is_connected_as(usual):
-            raise InvalidRequest("the session is of another connection: use db.session(token)")
+        """Return the operations for a table call with `session=`. Raises InvalidRequest."""
+        if not self.operations.shares_connection(usual):
+            raise InvalidRequest(
+                "the session belongs to another connection; use db.session(session.token())"
+            )
         return self.operations
 
 
 class SessionOperations:
-    """The operations of a session, for its tables: those of the client, and what was seen."""
+    """Wraps the client's `ItemOperations` to record writes and check reads."""
 
-    def __init__(self, operations: BatchOperations, memory: SessionState) -> None:
-        self._operations, self._memory = operations, memory
+    def __init__(self, operations: BatchOperations, state: SessionState) -> None:
+        self._operations = operations
+        self._state = state
 
-    def is_connected_as(self, other: ItemOperations) -> bool:
-        """Whether both are of one client."""
-        theirs = other._operations if isinstance(other, SessionOperations) else other
-        return theirs is self._operations
+    def shares_connection(self, other: ItemOperations) -> bool:
+        """Return whether both belong to the same client."""
+        unwrapped = other._operations if isinstance(other, SessionOperations) else other
+        return unwrapped is self._operations
 
     def left_ms(self, deadline_ms: float) -> float:
-        """How much of a deadline is left."""
+        """Return the time until the deadline."""
         return self._operations.left_ms(deadline_ms)
 
     def deadline_ms(self, timeout_ms: object) -> float:
-        """The deadline of an operation that begins now. Raises InvalidRequest, Closed."""
+        """Return the deadline of an operation that starts now."""
         return self._operations.deadline_ms(timeout_ms)
 
     async def get(
-        self, of: Handle, whose: object, whose_sort: object, r: Any, within: Within
+        self, handle: Handle, key: object, sort_key: object, r: Any, timeout: Within
     ) -> Item:
-        """What R replicas have of an item, as soon as that is no older than what was seen.
+        """Read an item. Raises Unavailable if no fresh enough replica responds in time."""
+        deadline_ms = timeout.deadline_ms or self.deadline_ms(timeout.timeout_ms)
+        check = self._build_check(handle, key, sort_key, r)
 
-        Raises DynamoError; Unavailable if no such replicas are reached within the time.
-        """
-        operations, pause_ms = self._operations, PAUSE_MS_MIN
-        deadline_ms = within.deadline_ms or operations.deadline_ms(within.timeout_ms)
-        place = operations.place(of.table, whose, whose_sort, strict=of.strict)
-        look = SessionReadCheck(
-            self._memory, (int(of.table), place.key, place.sort_key), place.table, r
-        )
-        while True:
-            try:
-                item = await operations.get(of, whose, whose_sort, look.r, Within(0.0, deadline_ms))
-            except QuorumNotReached:
-                if operations.left_ms(deadline_ms) <= pause_ms or not look.does_with_fewer():
-                    raise
-                continue
-            if look.takes(item.context, found=item.found):
-                return item
-            if operations.left_ms(deadline_ms) <= pause_ms:
-                raise BEHIND.error()
-            await asyncio.sleep(JITTER.uniform(0.5, 1.0) * pause_ms / 1000)
-            pause_ms = min(2 * pause_ms, PAUSE_MS_MAX)
+        async def read(r: int) -> Item:
+            return await self._operations.get(handle, key, sort_key, r, Within(0.0, deadline_ms))
 
-    def walk(self, of: Handle, wanted: Wanted) -> RangeScan:
-        """Where a query or a scan begins. Raises InvalidRequest."""
-        return self._operations.walk(of, wanted)
+        left_ms = partial(self.left_ms, deadline_ms)
+        return await catch_up(_SCHEDULER, await read(check.r), check, read, left_ms)
+
+    async def get_batch(
+        self, handle: Handle, keys: Sequence[tuple[object, object]], r: Any, timeout: Within
+    ) -> list[Found]:
+        """Read a batch, then reread its stale items individually."""
+        deadline_ms = timeout.deadline_ms or self.deadline_ms(timeout.timeout_ms)
+        timeout = Within(0.0, deadline_ms)
+        checks = [self._build_check(handle, key, sort_key, r) for key, sort_key in keys]
+
+        async def reread(index: int, r: int) -> Item:
+            return await self._operations.get(handle, *keys[index], r, timeout)
+
+        results = await self._operations.get_batch(handle, keys, first_r(checks, r), timeout)
+        left_ms = partial(self.left_ms, deadline_ms)
+        await catch_up_batch(_SCHEDULER, results, checks, reread, left_ms)
+        return results
+
+    def walk(self, handle: Handle, bounds: Wanted) -> RangeScan:
+        """Return the range of a query or scan."""
+        return self._operations.walk(handle, bounds)
 
     async def page(
-        self, of: Handle, span: KeyRange, limit: int, r: Any, within: Within
+        self, handle: Handle, span: KeyRange, limit: int, r: Any, timeout: Within
     ) -> QueryResponse:
-        """As of the client, from as many as hold every write that W owners acknowledged."""
-        table = self._operations.place(of.table, b"-", b"").table
-        return await self._operations.page(of, span, limit, whole_r(table, r), within)
+        """Read a page from at least N-W+1 replicas."""
+        table = self._operations.place(handle.table, b"-", b"").table
+        return await self._operations.page(handle, span, limit, whole_r(table, r), timeout)
 
     def changed(
-        self, of: Handle, cursor: bytes, tried: list[NodeId], waits: bool
+        self, handle: Handle, cursor: bytes, tried: list[NodeId], wait: bool
     ) -> Coroutine[Any, Any, WatchResponse]:
-        """As of the client; what is shown of changes is not remembered."""
-        return self._operations.changed(of, cursor, tried, waits)
+        """Poll for changed keys."""
+        return self._operations.changed(handle, cursor, tried, wait)
 
-    def current(self, of: Handle, key: ItemKey, within: Within) -> Coroutine[Any, Any, Item]:
-        """As of the client."""
-        return self._operations.current(of, key, within)
+    def current(self, handle: Handle, key: ItemKey, timeout: Within) -> Coroutine[Any, Any, Item]:
+        """Read an item for a change stream. The session does not record it."""
+        return self._operations.current(handle, key, timeout)
 
     async def put(
         self,
-        of: Handle,
-        whose: object,
-        whose_sort: object,
+        handle: Handle,
+        key: object,
+        sort_key: object,
         value: object,
         context: object,
         w: object,
-        within: Within,
+        timeout: Within,
     ) -> bytes:
-        """The context after the write, which is what this session has seen then."""
-        operations = self._operations
-        place = operations.place(of.table, whose, whose_sort, strict=of.strict)
-        after = await operations.put(of, whose, whose_sort, value, context, w, within)
-        key = (int(of.table), place.key, place.sort_key)
-        self._memory.wrote(key, after, gone=value is REMOVED)
-        return after
-
-    async def get_batch(
-        self, of: Handle, keys: Sequence[tuple[object, object]], r: Any, within: Within
-    ) -> list[Found]:
-        """Many at once; those that show less than was seen are read again, each by itself."""
-        operations, memory = self._operations, self._memory
-        deadline_ms = within.deadline_ms or operations.deadline_ms(within.timeout_ms)
-        until = Within(0.0, deadline_ms)
-        places = [operations.place(of.table, *pair, strict=of.strict) for pair in keys]
-        looks = [
-            SessionReadCheck(memory, (int(of.table), at.key, at.sort_key), at.table, r)
-            for at in places
-        ]
-        r = first_r(looks, r)
-        found = await operations.get_batch(of, keys, r, until)
-        for number, (item, look) in enumerate(zip(found, looks, strict=True)):
-            if not isinstance(item, Item) or look.takes(item.context, found=item.found):
-                continue
-            try:
-                found[number] = await self.get(of, *keys[number], r, until)
-            except DynamoError as error:
-                found[number] = error
-        return found
+        """Write an item, then record and return its new context."""
+        state_key = self._state_key(handle, key, sort_key)
+        new_context = await self._operations.put(handle, key, sort_key, value, context, w, timeout)
+        self._state.wrote(state_key, new_context, gone=value is REMOVED)
+        return new_context
 
     async def put_batch(
-        self, of: Handle, writes: Sequence[Write], w: object, within: Within
+        self, handle: Handle, writes: Sequence[Write], w: object, timeout: Within
     ) -> list[Written]:
-        """Many at once; what was written has been seen."""
-        written = await self._operations.put_batch(of, writes, w, within)
-        for write, after in zip(writes, written, strict=True):
-            if isinstance(after, bytes):
-                place = self._operations.place(of.table, write.key, write.sort_key)
-                self._memory.note((int(of.table), place.key, place.sort_key), after)
-        return written
+        """Write a batch and record each acknowledged item."""
+        results = await self._operations.put_batch(handle, writes, w, timeout)
+        for write, result in zip(writes, results, strict=True):
+            if isinstance(result, bytes):
+                self._state.wrote(self._state_key(handle, write.key, write.sort_key), result)
+        return results
 
     async def touch(
-        self, of: Handle, whose: object, whose_sort: object, w: object, within: Within
+        self, handle: Handle, key: object, sort_key: object, w: object, timeout: Within
     ) -> bool:
-        """Whether there was a value, which lives on: no news of what it is."""
-        operations = self._operations
-        found = await operations.touch(of, whose, whose_sort, w, within)
+        """Extend an item's TTL, and record that it is live if it was found."""
+        found = await self._operations.touch(handle, key, sort_key, w, timeout)
         if found:
-            place = operations.place(of.table, whose, whose_sort)
-            self._memory.touched((int(of.table), place.key, place.sort_key))
+            self._state.touched(self._state_key(handle, key, sort_key))
         return found
+
+    def _state_key(self, handle: Handle, key: object, sort_key: object) -> Key:
+        place = self._operations.place(handle.table, key, sort_key)
+        return handle.table, place.key, place.sort_key
+
+    def _build_check(
+        self, handle: Handle, key: object, sort_key: object, r: Any
+    ) -> SessionReadCheck:
+        place = self._operations.place(handle.table, key, sort_key)
+        state_key = (handle.table, place.key, place.sort_key)
+        return SessionReadCheck(self._state, state_key, place.table, r)

@@ -4,12 +4,12 @@ Each item is linearizable by itself: it is what a get would have returned at som
 call. The page is not a snapshot. Protocol 9 coordinators resolve no items (decision 072).
 """
 
-import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from itertools import islice
 
 from dynamo.messages.query import PageItem, QueryResponse, strong_item
 from dynamo.model.types import ItemKey
+from dynamo.operations.scheduler import ASYNCIO, Scheduler
 
 READS_AT_ONCE = 32
 """Raising it: fewer sequential round trips; lowering it: less memory for each page."""
@@ -20,27 +20,24 @@ ReadItem = Callable[[ItemKey], Awaitable[tuple[bytes | None, int]]]
 """A linearizable read that returns the value, or None, and the version."""
 
 
-async def resolve_page(page: QueryResponse, limit: int, read: ReadItem) -> QueryResponse:
+async def resolve_page(
+    page: QueryResponse, limit: int, read: ReadItem, scheduler: Scheduler = ASYNCIO
+) -> QueryResponse:
     """Return the first `limit` live items of a response to QueryKeys. Raises what `read` raises."""
     unresolved = (key for key, payloads, _ in page.items if not payloads)
-    fetched: dict[ItemKey, PageItem] = {}
+    fetched: dict[ItemKey, tuple[bytes | None, int]] = {}
     items: list[PageItem] = []
     size = 0
     for key, payloads, version in page.items:
         if len(items) >= limit or (size >= PAGE_BYTES_TARGET and not payloads and not fetched):
             return page._replace(items=tuple(items), upto=items[-1][0])
         if not payloads:
-            fetched = fetched or await _read_items(list(islice(unresolved, READS_AT_ONCE)), read)
-            _, payloads, version = fetched.pop(key)
+            if not fetched:
+                keys = list(islice(unresolved, READS_AT_ONCE))
+                fetched = dict(zip(keys, await scheduler.gather(map(read, keys)), strict=True))
+            payload, number = fetched.pop(key)
+            _, payloads, version = strong_item(key, number, payload)
         if payloads:
             items.append((key, payloads, version))
             size += len(payloads[0])
     return page._replace(items=tuple(items))
-
-
-async def _read_items(keys: Sequence[ItemKey], read: ReadItem) -> dict[ItemKey, PageItem]:
-    results = await asyncio.gather(*map(read, keys))
-    return {
-        key: strong_item(key, version, payload)
-        for key, (payload, version) in zip(keys, results, strict=True)
-    }

@@ -1,0 +1,1 @@
+"""Iterators over queries, scans and change streams, and consumer groups."""

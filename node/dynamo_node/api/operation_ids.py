@@ -1,12 +1,15 @@
 """Operation ids at the API server: generated, packed by the caller, or derived from a key."""
 
 from collections.abc import Callable
+from typing import NamedTuple
 
-from dynamo.errors import Code, Failure, InvalidRequest, KeyTooLarge
+from dynamo.errors import Code, DynamoError, InvalidRequest, KeyTooLarge
+from dynamo.model.hlc import HybridClock
 from dynamo.model.types import OperationId, TableId
 from dynamo.records.idempotency import keyed_operation
 from dynamo.records.operation_token import decode_operation, encode_operation
-from dynamo.records.record import operation_stamp
+from dynamo.records.record import operation_id, operation_stamp
+from dynamo_node.api.errors import RequestFailed, to_failure
 
 IDEMPOTENCY_KEY_BYTES_MAX = 1024
 """Failures echo the key in gRPC trailers, which clients limit to 8 KiB."""
@@ -15,33 +18,58 @@ _MALFORMED = (Code.KEY_TOO_LARGE, Code.INVALID_QUORUM, Code.INVALID_CONTEXT)
 """Every node rejects every attempt of such a request."""
 
 
-def identify_write(
-    given: str, item: tuple[TableId, bytes, bytes], new_id: Callable[[], OperationId]
-) -> tuple[str, OperationId] | Failure:
-    """Return the id to report and the id to store for a request's `operation_id` field."""
-    try:
-        if not given:
-            operation = new_id()
-            return encode_operation(*item, operation), operation
-        token = decode_operation(given)
-    except KeyTooLarge as error:
-        return Failure(Code.KEY_TOO_LARGE, str(error))
-    except InvalidRequest:
-        key = given.encode()
+class WriteId(NamedTuple):
+    """A write's id as the caller sees it (`text`) and as it is stored (`operation`)."""
+
+    text: str
+    operation: OperationId
+    is_repeatable: bool
+    """The caller chose the id, so another attempt may have succeeded at another node."""
+
+    def wrap_error(self, error: DynamoError) -> RequestFailed:
+        """Return this attempt's error as the error of the whole write."""
+        failure = to_failure(error)
+        if self.is_repeatable and failure.code not in _MALFORMED:
+            failure = failure._replace(unknown=True)
+        return RequestFailed(failure, self.text)
+
+
+class OperationIds:
+    """Issues the operation ids of one API server."""
+
+    def __init__(self, session: int, skew_ms_max: int, wall_ms: Callable[[], int]) -> None:
+        self._session = session
+        self._wall_ms = wall_ms
+        self._clock = HybridClock(skew_ms_max)
+        self._sequence = 0
+
+    def generate(self) -> OperationId:
+        """Return a new, globally unique id."""
+        self._sequence = (self._sequence + 1) & 0xFFFFFFFF
+        return operation_id(self._clock.next(self._wall_ms()), self._session, self._sequence)
+
+    def observe(self, stamp: int) -> None:
+        """Keep later ids above a timestamp that the node has returned."""
+        self._clock.observe(stamp, self._wall_ms())
+
+    def identify(self, text: str, item: tuple[TableId, bytes, bytes]) -> WriteId:
+        """Return the id for a request's `operation_id` field. Raises InvalidRequest."""
+        if not text:
+            operation = self.generate()
+            return WriteId(encode_operation(*item, operation), operation, is_repeatable=False)
+        try:
+            token = decode_operation(text)
+        except KeyTooLarge:
+            raise
+        except InvalidRequest:
+            return WriteId(text, self._derive(text.encode()), is_repeatable=True)
+        if (token.table, token.key, token.sort_key) != item:
+            raise InvalidRequest("operation_id was packed for another item; use a new id")
+        return WriteId(text, token.operation, is_repeatable=True)
+
+    def _derive(self, key: bytes) -> OperationId:
         if len(key) > IDEMPOTENCY_KEY_BYTES_MAX:
-            return Failure(
-                Code.INVALID_REQUEST,
-                f"operation_id has {len(key)} bytes; use at most {IDEMPOTENCY_KEY_BYTES_MAX}",
+            raise InvalidRequest(
+                f"operation_id has {len(key)} bytes; use at most {IDEMPOTENCY_KEY_BYTES_MAX}"
             )
-        return given, keyed_operation(operation_stamp(new_id()), key)
-    if (token.table, token.key, token.sort_key) != item:
-        return Failure(Code.INVALID_REQUEST, "the operation id names another item")
-    return given, token.operation
-
-
-def allow_for_repeats(failure: Failure, given: str) -> Failure:
-    """Return one attempt's failure as the failure of the whole write.
-
-    If the caller chose the id (`given`), another attempt may have succeeded at another node.
-    """
-    return failure._replace(unknown=True) if given and failure.code not in _MALFORMED else failure
+        return keyed_operation(operation_stamp(self.generate()), key)

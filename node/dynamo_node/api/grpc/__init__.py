@@ -1,0 +1,1 @@
+"""The gRPC server: translates between protobuf messages and the API services."""

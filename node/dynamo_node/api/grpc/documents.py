@@ -1,8 +1,7 @@
-"""Items that merge by themselves, between gRPC's messages and the store's entries."""
+"""Translate CRDT changes and values between protobuf messages and the store's entries."""
 
 from collections.abc import Sequence
 
-from dynamo.config import TableConfig
 from dynamo.crdt.documents import parts
 from dynamo.crdt.entries import (
     INTEGER_MAX,
@@ -15,11 +14,10 @@ from dynamo.crdt.entries import (
     packed_as_one,
 )
 from dynamo.errors import InvalidRequest
-from dynamo.messages.kv import GetResponse
 from dynamo.records.codec import decode_shown
 from dynamo_protos import kv_pb2
 
-COMES = {
+_KINDS = {
     "count": Kind.COUNTER,
     "add": Kind.SET,
     "put": Kind.REGISTER,
@@ -27,54 +25,46 @@ COMES = {
     "maximum": Kind.MAX,
     "minimum": Kind.MIN,
 }
-"""What a change of that name adds to."""
+"""The CRDT type that each additive change applies to."""
 
 
-def change_of(request: kv_pb2.ChangeRequest) -> bytes:
-    """The change as nodes take it, or all of them. Raises InvalidRequest."""
-    alone = bool(request.path) or request.WhichOneof("change") is not None
-    if alone and request.changes:
-        raise InvalidRequest("the request says one change and several")
-    changes = [_change_of(each) for each in request.changes or [request]]
+def pack_changes(request: kv_pb2.ChangeRequest) -> bytes:
+    """Return the request's changes as one write payload. Raises InvalidRequest."""
+    has_single_change = bool(request.path) or request.WhichOneof("change") is not None
+    if has_single_change and request.changes:
+        raise InvalidRequest("set either `path` with one change or `changes`, not both")
+    changes = [_parse_change(each) for each in request.changes or [request]]
     if any(isinstance(change, Removal) for change in changes) and not request.context:
-        raise InvalidRequest("what was seen is taken out: `context` says what that is")
+        raise InvalidRequest("`remove` and `clear` need a `context`; read the item first")
     return packed_as_one(changes)
 
 
-def _change_of(said: kv_pb2.ChangeRequest | kv_pb2.PartChange) -> Change:
-    name, path = said.WhichOneof("change"), tuple(said.path)
+def _parse_change(message: kv_pb2.ChangeRequest | kv_pb2.PartChange) -> Change:
+    name, path = message.WhichOneof("change"), tuple(message.path)
     if name is None:
-        raise InvalidRequest("the request says no change")
+        raise InvalidRequest("the request has no change; set one, such as `count` or `add`")
     if name == "remove":
-        return Removal(path, Kind.SET, said.remove)
+        return Removal(path, Kind.SET, message.remove)
     if name == "clear":
-        if not said.clear:
-            raise InvalidRequest("`clear` is true or left out")
+        if not message.clear:
+            raise InvalidRequest("`clear` is false; set it to true or omit it")
         return Removal(path)
-    content: Content = getattr(said, name)
-    return Entry(path, COMES[name], content)
+    content: Content = getattr(message, name)
+    return Entry(path, _KINDS[name], content)
 
 
-def response_of(table: TableConfig, answer: GetResponse) -> kv_pb2.GetResponse:
-    """An item that was read: its values, or its parts if it merges by itself."""
-    found, context = bool(answer.payloads), answer.context
-    if table.conflict_rule == "crdt":
-        return kv_pb2.GetResponse(found=found, fields=fields_of(answer.payloads), context=context)
-    return kv_pb2.GetResponse(found=found, values=answer.payloads, context=context)
+def render_fields(payloads: Sequence[bytes]) -> list[kv_pb2.Field]:
+    """Return every field of a CRDT item."""
+    return [_render_field(*part) for part in parts(map(decode_shown, payloads), bytes)]
 
 
-def fields_of(payloads: Sequence[bytes]) -> list[kv_pb2.Field]:
-    """All parts of an item that was read."""
-    return [_field(*part) for part in parts(map(decode_shown, payloads), bytes)]
-
-
-def _field(path: Path, kind: Kind, value: object) -> kv_pb2.Field:
+def _render_field(path: Path, kind: Kind, value: object) -> kv_pb2.Field:
     field = kv_pb2.Field(path=path)
     match kind, value:
         case Kind.SET, set():
             field.set.elements.extend(sorted(value))
         case Kind.COUNTER, int():
-            field.counter = max(-INTEGER_MAX, min(value, INTEGER_MAX))  # it is a sum of such
+            field.counter = max(-INTEGER_MAX, min(value, INTEGER_MAX))  # the sum may exceed 64 bits
         case Kind.REGISTER, bytes():
             field.register = value
         case Kind.FLAG, bool():

@@ -1,0 +1,236 @@
+"""Change streams of plain and strong tables (decisions 031 and 036).
+
+Invariant: the cursor moves past a write only after the consumer has taken that write, or, in a
+plain table, a version that supersedes it.
+
+A stream polls any node for the keys written after its cursor, then reads those items. Every owner
+reports each write, so the stream remembers a position per item and drops repeats. Nodes keep no
+state about consumers.
+"""
+
+from collections import OrderedDict, deque
+from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import islice
+from typing import Generic, NamedTuple, TypeAlias, TypeVar
+
+import mmh3
+import msgpack
+
+from dynamo.errors import Failure, InvalidContext, Unavailable
+from dynamo.messages.query import PageItem, QueryResponse, strong_item
+from dynamo.messages.stream import WatchResponse
+from dynamo.messages.strong import BallotFields
+from dynamo.messages.versions import VersionsResponse
+from dynamo.model.ranges import KeyRange, RangeScan
+from dynamo.model.types import ItemKey
+from dynamo.operations.scheduler import Scheduler
+from dynamo.operations.strong_pages import READS_AT_ONCE, ReadItem
+from dynamo.operations.watch_position import UNKNOWN, WatchPosition
+from dynamo.records.codec import opened_context
+
+BACKFILL_PAGE_ITEMS = 1000
+POSITIONS_MAX = 10_000
+"""Items whose position a stream keeps between polls. Raising it: about 300 bytes each; lowering
+it: more repeats."""
+BACKOFF_MS_MIN, BACKOFF_MS_MAX = 10.0, 500.0
+
+T = TypeVar("T")
+Position = TypeVar("Position")
+
+
+class PendingRead(NamedTuple):
+    """An item that the stream must read before its cursor can move."""
+
+    key: ItemKey
+    cursor: bytes
+    """The cursor of the poll that reported the item."""
+    mark: BallotFields
+    """In a strong table, the ballot up to which versions must be delivered."""
+    is_backfill: bool
+
+
+class ItemChanges(NamedTuple, Generic[Position]):
+    """The undelivered versions of one item, oldest first, and the position after them."""
+
+    versions: list[PageItem]
+    position: Position
+    has_more: bool = False
+
+
+class Backfill(NamedTuple):
+    """A scan of the existing items, which the stream delivers first."""
+
+    scan: RangeScan
+    read_page: Callable[[KeyRange, int], Awaitable[QueryResponse]]
+
+
+Poll: TypeAlias = Callable[[bytes, bool], Awaitable[WatchResponse]]
+"""(cursor, whether to wait for a write) -> the keys written after it. An empty cursor means now."""
+ReadVersions: TypeAlias = Callable[[PendingRead, BallotFields], Awaitable[VersionsResponse]]
+"""(item, ballot of its last delivered version) -> its later versions."""
+
+
+class ChangeStream(Generic[Position]):
+    """The state of one consumer. After an error or a cancellation it resumes where it was."""
+
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        poll: Poll,
+        read: Callable[[PendingRead, Position | None], Awaitable[ItemChanges[Position]]],
+        *,
+        cursor: bytes | None,
+        retry_ms: float,
+        may_retry: Callable[[Failure], bool] = lambda _: True,
+        backfill: Backfill | None = None,
+    ) -> None:
+        """`read` is `read_latest` or `read_history`, bound to a transport.
+
+        A request that raises Unavailable is retried for `retry_ms`, if `may_retry` agrees.
+        """
+        self._scheduler = scheduler
+        self._poll = poll
+        self._read = read
+        self._retry_ms = retry_ms
+        self._may_retry = may_retry
+        self._backfill = backfill
+        self._resume_cursor = self._poll_cursor = cursor
+        self._pending: dict[ItemKey, PendingRead] = {}
+        self._positions: OrderedDict[ItemKey, Position] = OrderedDict()
+        self.key_filter: Callable[[ItemKey], bool] = lambda _: True
+        self.ready: deque[PageItem] = deque()
+        """Changes to deliver. The consumer takes them from the left."""
+        self.lag = 0
+        """Writes that a node had yet to report at the last poll."""
+
+    @property
+    def cursor(self) -> bytes | None:
+        """Where to resume; None before the first poll and during the backfill."""
+        is_drained = self._backfill is None and not self._pending and not self.ready
+        return self._poll_cursor if is_drained else self._resume_cursor
+
+    @property
+    def has_pending(self) -> bool:
+        """Whether items of the last poll remain to be read."""
+        return bool(self._pending)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether further polls may evict positions, and so allow repeats."""
+        return len(self._positions) >= POSITIONS_MAX
+
+    async def start(self) -> None:
+        """Obtain a cursor if there is none. No later write is missed."""
+        if self._poll_cursor is None:
+            await self.poll(wait=False)
+
+    async def fill(self) -> None:
+        """Return once a change is ready."""
+        await self.start()
+        while not self.ready:
+            if self._pending:
+                await self.read_pending()
+            elif self._backfill is not None:
+                await self._scan_page(self._backfill)
+                await self.poll(wait=False)  # an idle cursor would expire during a long backfill
+            else:
+                await self.poll(wait=True)
+
+    async def poll(self, *, wait: bool) -> None:
+        """Queue a read of each item that was written since the last poll."""
+        cursor = self._poll_cursor or b""
+        response = await self._retry(partial(self._poll, cursor, wait))
+        self._resume_cursor = self.cursor
+        self._poll_cursor, self.lag = response.cursor, response.left
+        marks = response.marks or (UNKNOWN,) * len(response.keys)
+        for key, mark in zip(response.keys, marks, strict=True):
+            if self.key_filter(key):
+                is_backfill = key in self._pending and self._pending[key].is_backfill
+                self._pending[key] = PendingRead(key, cursor, mark, is_backfill)
+        while len(self._positions) > POSITIONS_MAX:
+            self._positions.popitem(last=False)
+
+    async def read_pending(self) -> None:
+        """Read the next queued items into `ready`. If any read fails, nothing changes."""
+        reads = list(islice(self._pending.values(), READS_AT_ONCE))
+        results = await self._scheduler.gather(
+            self._retry(partial(self._read, read, self._positions.get(read.key))) for read in reads
+        )
+        for read, changes in zip(reads, results, strict=True):
+            self.ready.extend(changes.versions)
+            self._positions[read.key] = changes.position
+            self._positions.move_to_end(read.key)
+            if not changes.has_more:
+                del self._pending[read.key]
+
+    async def _scan_page(self, backfill: Backfill) -> None:
+        scan = backfill.scan
+        page = await self._retry(partial(backfill.read_page, scan.span, BACKFILL_PAGE_ITEMS))
+        cursor = self._poll_cursor or b""
+        for key, _, _ in page.items:
+            if self.key_filter(key):
+                self._pending[key] = PendingRead(key, cursor, UNKNOWN, is_backfill=True)
+        rest = scan.behind(page.upto)
+        self._backfill = None if rest is None else backfill._replace(scan=rest)
+
+    async def _retry(self, request: Callable[[], Awaitable[T]]) -> T:
+        deadline_ms = self._scheduler.now_ms() + self._retry_ms
+        pause_ms = BACKOFF_MS_MIN
+        while True:
+            try:
+                return await request()
+            except Unavailable as error:
+                is_late = self._scheduler.now_ms() + pause_ms >= deadline_ms
+                if is_late or not self._may_retry(error.failure):
+                    raise
+            await self._scheduler.back_off(pause_ms)
+            pause_ms = min(2 * pause_ms, BACKOFF_MS_MAX)
+
+
+async def read_latest(
+    get: Callable[[ItemKey], Awaitable[PageItem]], read: PendingRead, position: bytes | None
+) -> ItemChanges[bytes]:
+    """Return the current version of a plain item, unless it was delivered already.
+
+    `get` must use blocking repair at N-W+1 owners or more, so that reads never go backwards.
+    """
+    key, values, context = await get(read.key)
+    digest = digest_context(context)
+    return ItemChanges([] if digest == position else [(key, values, context)], digest)
+
+
+async def read_history(
+    get: ReadItem, get_versions: ReadVersions, read: PendingRead, position: WatchPosition | None
+) -> ItemChanges[WatchPosition]:
+    """Return every version of a strong item after `position`, or else after the cursor.
+
+    Raises CursorTooOld rather than skip a version.
+    """
+    if position is None and read.is_backfill:
+        payload, number = await get(read.key)
+        current = [] if payload is None else [strong_item(read.key, number, payload)]
+        return ItemChanges(current, WatchPosition(number))
+    position = position or WatchPosition()
+    if position.covers(read.mark):
+        return ItemChanges([], position)  # another owner has reported the same write
+    response = await get_versions(read, position.upto)
+    advanced = position.after(response)
+    if isinstance(advanced, Failure):
+        raise advanced.error()
+    versions, position = advanced
+    items = [strong_item(read.key, number, payload) for number, payload in versions]
+    return ItemChanges(items, position, has_more=response.left)
+
+
+def digest_context(context: bytes) -> bytes:
+    """Return an 8-byte digest of a context's history that ignores the order of its writers."""
+    try:
+        (vector, gaps), _, operations = opened_context(context)
+    except InvalidContext:  # too long to decode
+        canonical = context
+    else:
+        history = (sorted(vector.items()), sorted(gaps.items()), sorted(operations))
+        canonical = msgpack.packb(history)
+    digest: bytes = mmh3.mmh3_x64_128_digest(canonical)[:8]
+    return digest

@@ -1,0 +1,48 @@
+"""The clock, pauses and concurrency that operations need, and their asyncio implementation."""
+
+import asyncio
+from collections.abc import Awaitable, Iterable
+from random import Random
+from typing import Protocol, TypeVar
+
+T = TypeVar("T")
+
+
+class Scheduler(Protocol):
+    """The runtime on which an operation runs."""
+
+    def now_ms(self) -> float:
+        """Return a monotonic time."""
+
+    async def back_off(self, pause_ms: float) -> None:
+        """Sleep for a random time between half of `pause_ms` and all of it."""
+
+    async def gather(self, calls: Iterable[Awaitable[T]]) -> list[T]:
+        """Run every call to completion; return the results in order or raise the first error."""
+
+
+class AsyncioScheduler(Scheduler):
+    """Runs operations on the current event loop."""
+
+    def __init__(self, jitter: Random) -> None:
+        self._jitter = jitter
+
+    def now_ms(self) -> float:
+        """Return the event loop's time."""
+        return asyncio.get_running_loop().time() * 1000
+
+    async def back_off(self, pause_ms: float) -> None:
+        """Sleep with jitter."""
+        await asyncio.sleep(self._jitter.uniform(0.5, 1.0) * pause_ms / 1000)
+
+    async def gather(self, calls: Iterable[Awaitable[T]]) -> list[T]:
+        """Run the calls as concurrent tasks."""
+        results: list[T] = []
+        for result in await asyncio.gather(*calls, return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
+            results.append(result)
+        return results
+
+
+ASYNCIO = AsyncioScheduler(Random())

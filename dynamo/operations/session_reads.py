@@ -1,0 +1,82 @@
+"""Session catch-up: repeat a read until it covers what the session has seen (decision 023).
+
+Invariant: a result is returned only after its `SessionReadCheck` has accepted it. The check also
+chooses the R of each attempt.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Protocol, TypeVar
+
+from dynamo.errors import DynamoError, QuorumNotReached
+from dynamo.operations.scheduler import Scheduler
+from dynamo.records.sessions import BEHIND, PAUSE_MS_MAX, PAUSE_MS_MIN, SessionReadCheck
+
+REREADS_MAX = 16
+"""Stale items of one batch that are reread concurrently. Raising it: more values in flight;
+lowering it: a batch that met a stale replica takes longer."""
+
+
+class ReadResult(Protocol):
+    """The part of a read's result that a session inspects."""
+
+    @property
+    def context(self) -> bytes:
+        """The item's causal context."""
+
+    @property
+    def found(self) -> bool:
+        """Whether the item has a live value."""
+
+
+T = TypeVar("T", bound=ReadResult)
+
+
+async def catch_up(
+    scheduler: Scheduler,
+    result: T,
+    check: SessionReadCheck,
+    reread: Callable[[int], Awaitable[T]],
+    left_ms: Callable[[], float],
+) -> T:
+    """Return `result` if it is fresh enough, or else the first `reread(r)` that is.
+
+    Raises QuorumNotReached if time runs out, and what `reread` raises.
+    """
+    pause_ms = 0.0  # the first reread asks more replicas, so it need not wait
+    while not check.takes(result.context, found=result.found):
+        if left_ms() <= 2 * pause_ms:
+            raise BEHIND.error()
+        await scheduler.back_off(pause_ms)
+        pause_ms = min(2 * pause_ms or PAUSE_MS_MIN, PAUSE_MS_MAX)
+        try:
+            result = await reread(check.r)
+        except QuorumNotReached:
+            if left_ms() <= pause_ms or not check.does_with_fewer():
+                raise
+            result = await reread(check.r)
+    return result
+
+
+async def catch_up_batch(
+    scheduler: Scheduler,
+    results: list[T | DynamoError],
+    checks: Sequence[SessionReadCheck],
+    reread: Callable[[int, int], Awaitable[T]],
+    left_ms: Callable[[], float],
+) -> None:
+    """Replace each stale result in place, by a fresh `reread(index, r)` or by its error."""
+    queue = enumerate(results)
+
+    async def work() -> None:
+        for index, result in queue:
+            if isinstance(result, DynamoError):
+                continue
+            try:
+                results[index] = await catch_up(
+                    scheduler, result, checks[index], partial(reread, index), left_ms
+                )
+            except DynamoError as error:
+                results[index] = error
+
+    await scheduler.gather(work() for _ in range(min(REREADS_MAX, len(results))))

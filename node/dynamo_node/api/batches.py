@@ -1,0 +1,221 @@
+"""Batch reads and writes of plain tables.
+
+Each item has its own result or error. Only an invalid batch fails as a whole.
+"""
+
+import asyncio
+from collections.abc import Callable, Hashable, Sequence
+from typing import TypeVar
+
+from dynamo.config import TableConfig
+from dynamo.errors import Code, DynamoError, InvalidRequest, ValueTooLarge
+from dynamo.messages.batch import (
+    BATCH_BYTES_MAX,
+    BATCH_GET,
+    BATCH_ITEMS_MAX,
+    BATCH_PUT,
+    ITEMS_AT_ONCE_MAX,
+    BatchGet,
+    BatchPut,
+    BatchResponse,
+    WriteOfBatch,
+    runs_of,
+)
+from dynamo.messages.kv import GET, PUT, Get, GetResponse, Put, PutResponse, failed
+from dynamo.operations.scheduler import ASYNCIO
+from dynamo.operations.session_reads import catch_up_batch
+from dynamo.records.sessions import SessionReadCheck, first_r
+from dynamo_node.api.errors import to_error, to_failure
+from dynamo_node.api.operation_ids import WriteId
+from dynamo_node.api.service import (
+    ApiService,
+    ItemWrite,
+    ReadOptions,
+    StoredItem,
+    WriteOptions,
+    WriteReceipt,
+    encode_quorum,
+    encode_ttl,
+    start_countdown,
+)
+
+IN_FLIGHT_MAX = 1024 // ITEMS_AT_ONCE_MAX
+"""Sub-batches in flight; more wait. The node limits each client's items, and all API callers
+together are one client."""
+
+T = TypeVar("T")
+
+
+class ResponseBudget:
+    """Limits the bytes of values in the response to one batch read."""
+
+    def __init__(self) -> None:
+        self._sizes: dict[int, int] = {}
+        self._total = 0
+
+    def charge(self, index: int, payloads: Sequence[bytes]) -> None:
+        """Count an item's values in place of its earlier ones. Raises ValueTooLarge."""
+        self._total -= self._sizes.pop(index, 0)
+        size = sum(map(len, payloads))
+        if self._total + size > BATCH_BYTES_MAX:
+            raise ValueTooLarge(
+                f"the batch's values exceed {BATCH_BYTES_MAX} bytes; read this item alone"
+            )
+        self._sizes[index] = size
+        self._total += size
+
+
+class BatchService:
+    """Splits the batches of all callers into sub-batches for the node."""
+
+    def __init__(self, api: ApiService) -> None:
+        self._api = api
+        self._slots = asyncio.Semaphore(IN_FLIGHT_MAX)
+
+    async def get(
+        self,
+        table: TableConfig,
+        keys: Sequence[tuple[bytes, bytes]],
+        options: ReadOptions,
+        timeout_ms: int,
+    ) -> list[StoredItem | DynamoError]:
+        """Return a result for each (key, sort key)."""
+        check_item_count(len(keys))
+        left_ms = start_countdown(timeout_ms)
+        r, strict, repair, session = options
+        checks = []
+        if session is not None:
+            checks = [SessionReadCheck(session, (table.id, *key), table, r) for key in keys]
+        r = encode_quorum("r", first_r(checks, r), table)
+        messages = [
+            BatchGet(
+                BATCH_GET, 0, timeout_ms, 0, table.id, tuple(keys[start:end]), r, strict, repair
+            )
+            for start, end in runs_of([0] * len(keys))
+        ]
+        budget = ResponseBudget()
+        results: list[StoredItem | DynamoError] = []
+        for index, raw in enumerate(await self._send_all(messages, left_ms)):
+            single = Get(GET, 0, timeout_ms, 0, table.id, *keys[index], r, strict, repair)
+            try:
+                response = await self._unwrap_or_resend(raw, single, GetResponse, left_ms)
+                budget.charge(index, response.payloads)
+                results.append(StoredItem(response.payloads, response.context))
+            except DynamoError as error:
+                results.append(error)
+
+        async def reread(index: int, r: int) -> StoredItem:
+            item = await self._api.get(
+                table, *keys[index], ReadOptions(r, strict, repair), left_ms()
+            )
+            budget.charge(index, item.payloads)
+            return item
+
+        if checks:
+            await catch_up_batch(ASYNCIO, results, checks, reread, left_ms)
+        return results
+
+    async def put(
+        self, table_name: str, writes: Sequence[ItemWrite], options: WriteOptions, timeout_ms: int
+    ) -> list[WriteReceipt | DynamoError]:
+        """Return a result for each write."""
+        is_repeatable = any(write.operation_id for write in writes)
+        table = self._api.find_table(table_name, is_repeatable=is_repeatable)
+        w = encode_quorum("w", options.w, table)
+        check_writes([((write.key, write.sort_key), write.payload) for write in writes])
+        if table.conflict_rule == "crdt":
+            raise InvalidRequest(
+                f"{table.name} has documents, which a batch cannot write; use Change"
+            )
+        left_ms = start_countdown(timeout_ms)
+        results: dict[int, WriteReceipt | DynamoError] = {}
+        ids: dict[int, WriteId] = {}
+        for index, write in enumerate(writes):
+            try:
+                item = (table.id, write.key, write.sort_key)
+                ids[index] = self._api.ids.identify(write.operation_id, item)
+            except InvalidRequest as error:
+                results[index] = error
+        rows = tuple(_encode_write(writes[index], write_id) for index, write_id in ids.items())
+        messages = [
+            BatchPut(BATCH_PUT, 0, timeout_ms, 0, table.id, rows[start:end], w, options.strict)
+            for start, end in runs_of([len(writes[index].payload or b"") for index in ids])
+        ]
+        responses = await self._send_all(messages, left_ms)
+        for index, row, raw in zip(ids, rows, responses, strict=True):
+            key, sort_key, context, payload, operation, _, ttl_ms = row
+            item = (table.id, key, sort_key)
+            single = Put(PUT, 0, timeout_ms, 0, *item, context, payload, operation, w)
+            single = single._replace(strict=options.strict, retried=True, ttl_ms=ttl_ms)
+            try:
+                response = await self._unwrap_or_resend(raw, single, PutResponse, left_ms)
+            except DynamoError as error:
+                results[index] = ids[index].wrap_error(error)
+                continue
+            results[index] = WriteReceipt(response.context, ids[index].text)
+            if options.session is not None:
+                options.session.wrote(item, response.context, gone=payload is None)
+        return [results[index] for index in range(len(writes))]
+
+    async def _send_all(
+        self, messages: Sequence[BatchGet | BatchPut], left_ms: Callable[[], int]
+    ) -> list[object]:
+        """Return the node's response to each item, in order."""
+
+        async def send(message: BatchGet | BatchPut) -> Sequence[object]:
+            try:
+                async with self._slots:
+                    return (await self._api.send(message, BatchResponse, left_ms())).answers
+            except DynamoError as error:
+                items = message.items if isinstance(message, BatchGet) else message.writes
+                return [failed(0, to_failure(error))] * len(items)
+
+        return [item for items in await asyncio.gather(*map(send, messages)) for item in items]
+
+    async def _unwrap_or_resend(
+        self,
+        response: object,
+        single: Get | Put,
+        response_type: type[T],
+        left_ms: Callable[[], int],
+    ) -> T:
+        """Return an item's response, resending it as `single` if a ring change interrupted it."""
+        try:
+            return self._api.unwrap(response, response_type)
+        except DynamoError as error:
+            first = to_failure(error)
+            if first.code != Code.WRONG_RING or left_ms() <= 0:
+                raise
+        try:
+            return await self._api.send(single, response_type, left_ms())
+        except DynamoError as error:
+            second = to_failure(error)
+            raise to_error(second._replace(unknown=first.unknown or second.unknown)) from None
+
+
+def check_item_count(count: int) -> None:
+    """Raise InvalidRequest if a batch has too many items."""
+    if count > BATCH_ITEMS_MAX:
+        raise InvalidRequest(f"the batch has {count} items; send at most {BATCH_ITEMS_MAX}")
+
+
+def check_writes(writes: Sequence[tuple[Hashable, bytes | None]]) -> None:
+    """Raise InvalidRequest if the (item, payload) pairs exceed a limit or repeat an item."""
+    check_item_count(len(writes))
+    size = sum(len(payload or b"") for _, payload in writes)
+    if size > BATCH_BYTES_MAX:
+        raise ValueTooLarge(f"the batch has {size} bytes of values; send at most {BATCH_BYTES_MAX}")
+    if len(dict(writes)) < len(writes):
+        raise InvalidRequest("the batch writes an item twice; send one write per item")
+
+
+def _encode_write(write: ItemWrite, write_id: WriteId) -> WriteOfBatch:
+    return (
+        write.key,
+        write.sort_key,
+        write.context or None,
+        write.payload,
+        write_id.operation,
+        write_id.is_repeatable,
+        encode_ttl(write.ttl_ms),
+    )

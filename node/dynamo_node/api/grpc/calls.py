@@ -1,0 +1,69 @@
+"""Decorators that turn `handler(self, request, timeout_ms)` into a gRPC method.
+
+They count the call against the limit, choose its timeout and report errors as statuses. The
+servicer must have an `api` attribute, its ApiService.
+"""
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, TypeAlias
+
+from google.protobuf.message import Message
+from grpc.aio import ServicerContext
+
+from dynamo.errors import DynamoError
+from dynamo_node.api.grpc.errors import render_status
+from dynamo_node.api.service import (
+    DEADLINE_MS_DEFAULT,
+    DEADLINE_MS_MAX,
+    ApiService,
+    choose_timeout_ms,
+)
+from dynamo_node.api.streams import deliver
+
+Context: TypeAlias = ServicerContext[Any, Any]
+UnaryHandler: TypeAlias = Callable[[Any, Any, int], Awaitable[Message]]
+StreamHandler: TypeAlias = Callable[[Any, Any, int], AsyncIterator[Message]]
+Method: TypeAlias = Callable[..., Any]
+
+
+def unary(
+    *, is_write: bool = False, default_ms: int = DEADLINE_MS_DEFAULT
+) -> Callable[[UnaryHandler], Method]:
+    """Wrap a handler that returns one response. Every failure of a write reports an outcome."""
+
+    def decorate(handler: UnaryHandler) -> Method:
+        async def method(servicer: Any, request: Message, context: Context) -> Message:
+            timeout_ms = _begin_call(servicer.api, context, default_ms)
+            try:
+                return await handler(servicer, request, timeout_ms)
+            except DynamoError as error:
+                operation_id = getattr(request, "operation_id", "") if is_write else None
+                await context.abort_with_status(render_status(error, operation_id))
+
+        return method
+
+    return decorate
+
+
+def streaming(handler: StreamHandler) -> Method:
+    """Wrap a handler that yields pages. Writing them explicitly lets a slow reader time out."""
+
+    async def method(servicer: Any, request: Message, context: Context) -> None:
+        timeout_ms = _begin_call(servicer.api, context, DEADLINE_MS_MAX)
+        try:
+            await deliver(handler(servicer, request, timeout_ms), context.write, timeout_ms)
+        except DynamoError as error:
+            await context.abort_with_status(render_status(error, None))
+
+    return method
+
+
+def get_optional(request: Message, field: str) -> Any:
+    """Return an `optional` field, or None if it is not set."""
+    return getattr(request, field) if request.HasField(field) else None
+
+
+def _begin_call(api: ApiService, context: Context, default_ms: int) -> int:
+    if api.begin_call():
+        context.add_done_callback(lambda _: api.end_call())  # type: ignore[arg-type]
+    return choose_timeout_ms(context.time_remaining(), default_ms)

@@ -1,0 +1,316 @@
+"""The protocol-neutral API: call limits, table lookup, validation and single-item requests.
+
+A server brackets each call with `begin_call` and `end_call`, and reports any DynamoError through
+`errors.to_failure`. Messages leave here with id 0, which the node replaces, and epoch 0, which
+matches any ring. Sessions travel in tokens, so consecutive calls may go to different nodes.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import NamedTuple, TypeVar
+
+from dynamo.config import TableConfig
+from dynamo.crdt.changes import increments_counter
+from dynamo.errors import Code, DynamoError, Failure, InvalidQuorum, InvalidRequest
+from dynamo.messages.batch import BatchPut
+from dynamo.messages.kv import (
+    GET,
+    OUTCOME_REQUEST,
+    PUT,
+    Failed,
+    Get,
+    GetResponse,
+    OutcomeRequest,
+    OutcomeResponse,
+    Put,
+    PutResponse,
+    failure_of,
+)
+from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest, AdminResponse
+from dynamo.messages.query import QueryResponse
+from dynamo.messages.strong import StrongPut
+from dynamo.messages.ttl import FOREVER_MS, TOUCH, Touch, TouchResponse
+from dynamo.operations.scheduler import ASYNCIO
+from dynamo.operations.session_reads import catch_up
+from dynamo.records.operation_token import OperationToken, decode_operation
+from dynamo.records.sessions import SessionReadCheck, SessionState
+from dynamo_node.api.errors import RequestFailed, to_error, to_failure
+from dynamo_node.api.node_api import NodeApi, Request
+from dynamo_node.api.operation_ids import OperationIds
+
+DEADLINE_MS_DEFAULT = 1000
+DEADLINE_MS_MAX = 60_000
+"""Raising it: dead clients hold call slots longer; lowering it: streams reconnect more often."""
+RESPONSE_MARGIN_MS_MAX = 40
+"""The node gets a tenth less time than the caller has, up to this, so that its detailed failure
+arrives before the caller's own timeout."""
+NODE_GRACE_MS = 20
+"""How long after the deadline the service still waits for the node's response."""
+RETRY_AFTER_MS = 50
+
+T = TypeVar("T")
+
+
+class ReadOptions(NamedTuple):
+    """The consistency of a read. `r` is None for the table's default."""
+
+    r: int | None = None
+    strict: bool = False
+    blocking_repair: bool = False
+    session: SessionState | None = None
+
+
+class WriteOptions(NamedTuple):
+    """The consistency of a write. `w` is None for the table's default."""
+
+    w: int | None = None
+    strict: bool = False
+    session: SessionState | None = None
+
+
+class ItemWrite(NamedTuple):
+    """A write to one item."""
+
+    key: bytes
+    sort_key: bytes
+    payload: bytes | None
+    """A value or a packed CRDT change; None deletes."""
+    context: bytes = b""
+    operation_id: str = ""
+    ttl_ms: int | None = None
+    """None for the table's default, 0 for no expiry."""
+    retried: bool = False
+    """The caller's own retry flag; only counter increments use it."""
+
+
+class StoredItem(NamedTuple):
+    """An item's siblings and the context that covers them."""
+
+    payloads: tuple[bytes, ...]
+    context: bytes
+
+    @property
+    def found(self) -> bool:
+        """Whether the item has a live value."""
+        return bool(self.payloads)
+
+
+class WriteReceipt(NamedTuple):
+    """An acknowledged write."""
+
+    context: bytes
+    operation_id: str
+
+
+class ApiService:
+    """The API of one node, shared by all its callers."""
+
+    def __init__(self, node: NodeApi, ids: OperationIds, calls_max: int) -> None:
+        self.node = node
+        self.ids = ids
+        self.is_stopping = False
+        self._calls_max = calls_max
+        self._open_calls = 0
+        self._idle = asyncio.Event()
+        self._idle.set()
+
+    def begin_call(self) -> bool:
+        """Count a call as open. If this returns True, call `end_call` after its last byte."""
+        if self.is_stopping:  # counting rejected calls could keep `drain` waiting forever
+            return False
+        self._open_calls += 1
+        self._idle.clear()
+        return True
+
+    def end_call(self) -> None:
+        """Release a call's slot."""
+        self._open_calls -= 1
+        if not self._open_calls:
+            self._idle.set()
+
+    async def drain(self) -> None:
+        """Reject further requests and wait for the open calls to end."""
+        self.is_stopping = True
+        await self._idle.wait()
+
+    def find_table(self, name: str, *, is_repeatable: bool = False) -> TableConfig:
+        """Look up a table, or fail with UNKNOWN_TABLE.
+
+        Set `is_repeatable` for a write with a caller's id. Its outcome is then unknown, because a
+        node that already knows a new table may have applied it.
+        """
+        table = self.node.table_by_name(name)
+        if table is None:
+            message = f"no table is called {name[:64]!r}; check the name or create the table"
+            raise RequestFailed(Failure(Code.UNKNOWN_TABLE, message, unknown=is_repeatable))
+        return table
+
+    async def send(self, message: Request, response_type: type[T], timeout_ms: int) -> T:
+        """Send one message to the node, within the call limit and the deadline."""
+        if self.is_stopping:
+            raise to_error(Failure(Code.NOT_SERVING, "the node is stopping; retry at another node"))
+        if self._open_calls > self._calls_max:
+            reason = f"the node has {self._calls_max} calls in flight; retry in {RETRY_AFTER_MS} ms"
+            raise to_error(Failure(Code.OVERLOADED, reason, retry_after_ms=RETRY_AFTER_MS))
+        if timeout_ms <= 0:
+            reason = "the deadline passed before the request could start; use a longer deadline"
+            raise to_error(Failure(Code.DEADLINE_EXCEEDED, reason))
+        try:
+            async with asyncio.timeout((timeout_ms + NODE_GRACE_MS) / 1000):
+                response = await self.node.call(message, timeout_ms)
+        except TimeoutError:
+            reason = f"the node did not respond in {timeout_ms} ms; retry with a longer deadline"
+            is_write = isinstance(message, Put | StrongPut | BatchPut | AdminRequest)
+            raise to_error(Failure(Code.DEADLINE_EXCEEDED, reason, unknown=is_write)) from None
+        return self.unwrap(response, response_type)
+
+    def unwrap(self, response: object, response_type: type[T]) -> T:
+        """Return a response of the node after observing its timestamp, or raise its failure."""
+        if isinstance(response, Failed):
+            raise to_error(failure_of(response))
+        if isinstance(response, GetResponse | PutResponse | QueryResponse):
+            self.ids.observe(response.stamp)
+        assert isinstance(response, response_type), f"unexpected {type(response).__name__}"
+        return response
+
+    async def get(
+        self, table: TableConfig, key: bytes, sort_key: bytes, options: ReadOptions, timeout_ms: int
+    ) -> StoredItem:
+        """Read an item; with a session, return nothing older than the session has seen."""
+
+        async def read(r: int | None, timeout_ms: int) -> StoredItem:
+            message = Get(
+                GET,
+                0,
+                timeout_ms,
+                0,
+                table.id,
+                key,
+                sort_key,
+                r=encode_quorum("r", r, table),
+                strict=options.strict,
+                blocking_repair=options.blocking_repair,
+            )
+            response = await self.send(message, GetResponse, timeout_ms)
+            return StoredItem(response.payloads, response.context)
+
+        if options.session is None:
+            return await read(options.r, timeout_ms)
+        left_ms = start_countdown(timeout_ms)
+        check = SessionReadCheck(options.session, (table.id, key, sort_key), table, options.r)
+        item = await read(check.r, timeout_ms)
+        return await catch_up(ASYNCIO, item, check, lambda r: read(r, left_ms()), left_ms)
+
+    async def put(
+        self, table_name: str, write: ItemWrite, options: WriteOptions, timeout_ms: int
+    ) -> WriteReceipt:
+        """Put, delete or change an item."""
+        table = self.find_table(table_name, is_repeatable=bool(write.operation_id))
+        w = encode_quorum("w", options.w, table)
+        item = (table.id, write.key, write.sort_key)
+        write_id = self.ids.identify(write.operation_id, item)
+        retried = write_id.is_repeatable
+        if table.conflict_rule == "crdt" and increments_counter(write.payload or b""):
+            retried = write.retried  # a coordinator rejects a flagged increment that it lacks
+        message = Put(
+            PUT,
+            0,
+            timeout_ms,
+            0,
+            *item,
+            context=write.context or None,
+            payload=write.payload,
+            operation=write_id.operation,
+            w=w,
+            strict=options.strict,
+            retried=retried,
+            ttl_ms=encode_ttl(write.ttl_ms),
+        )
+        try:
+            response = await self.send(message, PutResponse, timeout_ms)
+        except DynamoError as error:
+            raise write_id.wrap_error(error) from None
+        if options.session is not None:
+            options.session.wrote(item, response.context, gone=write.payload is None)
+        return WriteReceipt(response.context, write_id.text)
+
+    async def touch(
+        self,
+        table_name: str,
+        key: bytes,
+        sort_key: bytes,
+        ttl_ms: int | None,
+        options: WriteOptions,
+        timeout_ms: int,
+    ) -> bool:
+        """Extend an item's TTL; return whether it has a value."""
+        table = self.find_table(table_name)
+        item = (table.id, key, sort_key)
+        w = encode_quorum("w", options.w, table)
+        message = Touch(TOUCH, 0, timeout_ms, 0, *item, encode_ttl(ttl_ms), w)
+        response = await self.send(message, TouchResponse, timeout_ms)
+        if response.found and options.session is not None:
+            options.session.touched(item)
+        return response.found
+
+    def locate_write(
+        self, text: str, table_name: str, key: bytes, sort_key: bytes
+    ) -> OperationToken:
+        """Return the write that an operation id names. A packed id needs no table or keys."""
+        if text and table_name:
+            item = (self.find_table(table_name).id, key, sort_key)
+            return OperationToken(*item, self.ids.identify(text, item).operation)
+        try:
+            return decode_operation(text)
+        except InvalidRequest as error:
+            remedy = "to look up an idempotency key, also set table, key and sort_key"
+            raise InvalidRequest(f"{error}; {remedy}") from None
+
+    async def get_outcome(self, write: OperationToken, timeout_ms: int) -> str:
+        """Return `applied`, `not applied` or `unknown`."""
+        message = OutcomeRequest(OUTCOME_REQUEST, 0, timeout_ms, 0, *write)
+        return (await self.send(message, OutcomeResponse, timeout_ms)).state
+
+    async def administer(self, action: str, arguments: tuple[object, ...], timeout_ms: int) -> None:
+        """Run an admin command. It fails as a write that has no operation id."""
+        message = AdminRequest(ADMIN_REQUEST, 0, action, 0, arguments)
+        try:
+            response = await self.send(message, AdminResponse, timeout_ms)
+        except DynamoError as error:
+            raise RequestFailed(to_failure(error), operation_id="") from None
+        if response.verdict == "refused":
+            raise RequestFailed(Failure(Code.INVALID_REQUEST, response.text), operation_id="")
+        if response.verdict != "won":
+            failure = Failure(
+                Code.NOT_SERVING,
+                response.text,
+                unknown=response.verdict == "open",
+                retry_after_ms=RETRY_AFTER_MS,
+            )
+            raise RequestFailed(failure, operation_id="")
+
+
+def choose_timeout_ms(remaining_s: float | None, default_ms: int) -> int:
+    """Return the node's share of the caller's remaining time, or `default_ms` if it set none."""
+    if remaining_s is None:
+        return default_ms
+    remaining_ms = min(int(remaining_s * 1000), DEADLINE_MS_MAX)
+    return remaining_ms - min(remaining_ms // 10, RESPONSE_MARGIN_MS_MAX)
+
+
+def start_countdown(timeout_ms: int) -> Callable[[], int]:
+    """Return a function that gives the milliseconds left of `timeout_ms`."""
+    deadline_ms = ASYNCIO.now_ms() + timeout_ms
+    return lambda: int(deadline_ms - ASYNCIO.now_ms())
+
+
+def encode_quorum(name: str, quorum: int | None, table: TableConfig) -> int:
+    """Return R or W for the kernel, which takes 0 as the default. Raises InvalidQuorum for 0."""
+    if quorum == 0:
+        raise InvalidQuorum(f"{name}=0 is not within 1 to N={table.n}; omit it for the default")
+    return quorum or 0
+
+
+def encode_ttl(ttl_ms: int | None) -> int:
+    """Return a TTL for the kernel, which takes 0 as the table's default (decision 028)."""
+    return 0 if ttl_ms is None else ttl_ms or FOREVER_MS

@@ -1,0 +1,142 @@
+"""Reads and conditional writes of strong tables."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import NamedTuple, TypeVar
+
+from dynamo.errors import Code, DynamoError, Unavailable
+from dynamo.messages.strong import (
+    STRONG_GET,
+    STRONG_PUT,
+    STRONG_TOUCH,
+    StrongGet,
+    StrongPut,
+    StrongResponse,
+    StrongTouch,
+)
+from dynamo.records.operation_token import OperationToken
+from dynamo.strong.register import ANY_VERSION, NEVER, Verdict
+from dynamo_node.api.batches import ResponseBudget, check_item_count, check_writes
+from dynamo_node.api.service import ApiService, encode_ttl, start_countdown
+
+BATCH_CONCURRENCY = 128
+"""Batch items in flight for all callers together; more wait. Raising it: faster batches when
+owners are far apart; lowering it: more capacity for single calls."""
+
+T = TypeVar("T")
+
+
+class ItemName(NamedTuple):
+    """An item, as a caller names it."""
+
+    table: str
+    key: bytes
+    sort_key: bytes
+
+
+class StrongWrite(NamedTuple):
+    """A write that is conditional unless `if_version` is None; other fields as in `ItemWrite`."""
+
+    item: ItemName
+    payload: bytes | None
+    if_version: int | None = None
+    operation_id: str = ""
+    ttl_ms: int | None = None
+
+
+class StrongService:
+    """Serves strong tables. A version conflict is a response, not an error."""
+
+    def __init__(self, api: ApiService) -> None:
+        self._api = api
+        self._slots = asyncio.Semaphore(BATCH_CONCURRENCY)
+
+    async def get(self, name: ItemName, timeout_ms: int) -> StrongResponse:
+        """Read an item linearizably."""
+        table = self._api.find_table(name.table)
+        message = StrongGet(STRONG_GET, 0, timeout_ms, 0, table.id, name.key, name.sort_key)
+        return await self._api.send(message, StrongResponse, timeout_ms)
+
+    async def put(self, write: StrongWrite, timeout_ms: int) -> tuple[StrongResponse, str]:
+        """Put or delete an item; return the response and the operation id."""
+        table = self._api.find_table(write.item.table, is_repeatable=bool(write.operation_id))
+        item = (table.id, write.item.key, write.item.sort_key)
+        write_id = self._api.ids.identify(write.operation_id, item)
+        message = StrongPut(
+            STRONG_PUT,
+            0,
+            timeout_ms,
+            0,
+            *item,
+            expected=ANY_VERSION if write.if_version is None else write.if_version,
+            payload=write.payload,
+            operation=write_id.operation,
+            retried=write_id.is_repeatable,
+            ttl_ms=encode_ttl(write.ttl_ms),
+        )
+        try:
+            return await self._api.send(message, StrongResponse, timeout_ms), write_id.text
+        except DynamoError as error:
+            raise write_id.wrap_error(error) from None
+
+    async def touch(
+        self, name: ItemName, if_version: int | None, ttl_ms: int | None, timeout_ms: int
+    ) -> StrongResponse:
+        """Extend an item's TTL without changing its version."""
+        item = (self._api.find_table(name.table).id, name.key, name.sort_key)
+        expected = ANY_VERSION if if_version is None else if_version
+        message = StrongTouch(STRONG_TOUCH, 0, timeout_ms, 0, *item, expected, encode_ttl(ttl_ms))
+        return await self._api.send(message, StrongResponse, timeout_ms)
+
+    async def get_outcome(self, write: OperationToken, timeout_ms: int) -> str:
+        """Return `applied`, `not applied` or `unknown`.
+
+        The lookup repeats the write with a condition that never holds, which fences late attempts.
+        """
+        item = (write.table, write.key, write.sort_key)
+        fence = StrongPut(
+            STRONG_PUT, 0, timeout_ms, 0, *item, NEVER, None, write.operation, retried=True
+        )
+        try:
+            response = await self._api.send(fence, StrongResponse, timeout_ms)
+        except Unavailable as error:
+            if error.failure.code == Code.WRITE_TOO_OLD:
+                return "unknown"
+            raise
+        return "applied" if response.verdict == Verdict.APPLIED else "not applied"
+
+    async def get_batch(
+        self, names: Sequence[ItemName], timeout_ms: int
+    ) -> list[StrongResponse | DynamoError]:
+        """Read the items concurrently. The results are not a snapshot."""
+        check_item_count(len(names))
+        budget = ResponseBudget()
+
+        async def get(index: int, left_ms: int) -> StrongResponse:
+            response = await self.get(names[index], left_ms)
+            budget.charge(index, [response.payload or b""])
+            return response
+
+        return await self._run_all([partial(get, index) for index in range(len(names))], timeout_ms)
+
+    async def put_batch(
+        self, writes: Sequence[StrongWrite], timeout_ms: int
+    ) -> list[tuple[StrongResponse, str] | DynamoError]:
+        """Write the items concurrently. The batch is not a transaction."""
+        check_writes([(write.item, write.payload) for write in writes])
+        return await self._run_all([partial(self.put, write) for write in writes], timeout_ms)
+
+    async def _run_all(
+        self, requests: Sequence[Callable[[int], Awaitable[T]]], timeout_ms: int
+    ) -> list[T | DynamoError]:
+        left_ms = start_countdown(timeout_ms)
+
+        async def run(request: Callable[[int], Awaitable[T]]) -> T | DynamoError:
+            try:
+                async with self._slots:
+                    return await request(left_ms())
+            except DynamoError as error:
+                return error
+
+        return await asyncio.gather(*map(run, requests))
