@@ -25,10 +25,9 @@ from dynamo_client._requests.operations import Handle, Operations, Place, Wanted
 from dynamo_client._requests.ttl import Ttl, ttl_ms_of
 from dynamo_client.codecs import Codec, all_decoded, decoded, encoded
 from dynamo_client.errors import NotFound
-from dynamo_client.streams.changes import Asking, Changes
 from dynamo_client.streams.group import Group, Leases
 from dynamo_client.streams.group import Options as GroupOptions
-from dynamo_client.streams.strong_changes import StrongChange, StrongChanges, Versions
+from dynamo_client.streams.strong_changes import StrongChange, StrongChanges, open_strong_stream
 from dynamo_client.streams.strong_entries import StrongEntries
 from dynamo_client.table import Key, pairs_of
 
@@ -312,11 +311,18 @@ class StrongTable:
         if cursor is not None and (existing or type(cursor) is not bytes):
             raise InvalidRequest("a cursor is bytes, and stands behind what exists")
         operations, handle = self._operations, Handle(self._id, self.codec)
-        versions = Versions(operations, handle, timeout_ms or self._timeout_ms, self._found)
-        asking = Asking(versions.changed, versions.written, versions.page)
         walk = operations.walk(handle, Wanted()) if existing else None
         decode = partial(all_decoded, self.codec)
-        return StrongChanges(Changes(asking, decode, cursor, walk, patience_ms))
+        stream = open_strong_stream(
+            operations,
+            handle,
+            self._found,
+            timeout_ms=timeout_ms or self._timeout_ms,
+            cursor=cursor,
+            existing=walk,
+            retry_ms=patience_ms,
+        )
+        return StrongChanges(stream, decode)
 
     def group(
         self, name: str, leases: Leases, **options: Unpack[GroupOptions]

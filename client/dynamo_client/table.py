@@ -30,7 +30,7 @@ from dynamo_client.documents import (
 )
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.item import Item
-from dynamo_client.streams.changes import Asking, Change, Changes, newest
+from dynamo_client.streams.changes import Change, Changes, open_stream
 from dynamo_client.streams.entries import Entries
 from dynamo_client.streams.group import Group, Leases
 from dynamo_client.streams.group import Options as GroupOptions
@@ -257,13 +257,9 @@ class Table:
         operations, handle, within = self._operations, self._handle, self._within(timeout_ms)
         if cursor is not None and (existing or type(cursor) is not bytes):
             raise InvalidRequest("a cursor is bytes, and stands behind what exists")
-        asking = Asking(
-            lambda *asked: operations.changed(handle, *asked),
-            newest(lambda key: operations.current(handle, key, within)),
-            lambda span, most: operations.page(handle, span, most, None, within),
-        )
         walk = operations.walk(handle, Wanted()) if existing else None
-        return Changes(asking, self._decode, cursor, walk, patience_ms)
+        stream = open_stream(operations, handle, within, cursor, walk, patience_ms)
+        return Changes(stream, self._decode)
 
     def group(self, name: str, leases: Leases, **options: Unpack[GroupOptions]) -> Group[Change]:
         """A consumer of the group of that name, for `async with` and then `async for`: all of them
