@@ -1,6 +1,6 @@
-"""How far a follower has been shown the versions of one strong item (decision 036).
+"""A change stream's position in the versions of one strong item (decision 036).
 
-Law: the numbers that are shown rise by one; where they would not, the cursor is too old.
+Invariant: delivered version numbers are consecutive. A gap is reported as CURSOR_TOO_OLD.
 """
 
 from typing import NamedTuple
@@ -13,20 +13,23 @@ UNKNOWN: BallotFields = (0, 0, "")
 
 
 class WatchPosition(NamedTuple):
-    """The last version, and the ballot under which it was decided; by default none."""
+    """The last delivered version and the ballot that decided it; by default, none."""
 
     number: int = 0
     upto: BallotFields = UNKNOWN
 
     def covers(self, mark: BallotFields) -> bool:
-        """Whether a member that marks the item so tells nothing new."""
+        """Return whether everything up to the ballot `mark` has been delivered."""
         return UNKNOWN < mark <= self.upto
 
     def after(
-        self, told: VersionsResponse
+        self, response: VersionsResponse
     ) -> "tuple[list[tuple[int, bytes | None]], WatchPosition] | Failure":
-        """The versions that are new, and how far it is with them."""
-        news = [(number, payload) for number, payload in told.versions if number > self.number]
-        if self.number and news and news[0][0] > self.number + 1:
-            return Failure(Code.CURSOR_TOO_OLD, "versions of an item are missing")
-        return news, WatchPosition(news[-1][0] if news else self.number, told.upto)
+        """Return the undelivered versions in a response and the position after them."""
+        unseen = [
+            (number, payload) for number, payload in response.versions if number > self.number
+        ]
+        if self.number and unseen and unseen[0][0] > self.number + 1:
+            reason = f"version {self.number + 1} of an item is no longer retained"
+            return Failure(Code.CURSOR_TOO_OLD, f"{reason}; start a new watch and reread the table")
+        return unseen, WatchPosition(unseen[-1][0] if unseen else self.number, response.upto)

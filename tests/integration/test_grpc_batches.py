@@ -1,4 +1,4 @@
-"""BatchGet and BatchPut over gRPC, with a whole kernel behind the edge."""
+"""BatchGet and BatchPut over gRPC, on a real kernel."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -16,11 +16,11 @@ from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 @pytest_asyncio.fixture
 async def kv() -> AsyncIterator[Any]:
-    edge = await start_grpc(KernelDoor(builtin(1)), "127.0.0.1", 0)
+    server = await start_grpc(KernelDoor(builtin(1)), "127.0.0.1", 0)
     options = [("grpc.max_send_message_length", -1), ("grpc.max_receive_message_length", -1)]
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{edge.port}", options=options) as channel:
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", options=options) as channel:
         yield kv_pb2_grpc.KVStub(channel)
-    await edge.stop(0)
+    await server.stop(0)
 
 
 def puts(*writes: kv_pb2.BatchWrite) -> kv_pb2.BatchPutRequest:
@@ -33,11 +33,11 @@ def gets(*keys: bytes) -> kv_pb2.BatchGetRequest:
 
 async def test_many_items_are_written_and_read(kv: Any) -> None:
     keys = [b"key-%d" % number for number in range(300)]
-    told = await kv.BatchPut(puts(*(kv_pb2.BatchWrite(key=key, value=key) for key in keys)))
-    assert [result.WhichOneof("result") for result in told.results] == ["written"] * 300
+    message = await kv.BatchPut(puts(*(kv_pb2.BatchWrite(key=key, value=key) for key in keys)))
+    assert [result.WhichOneof("result") for result in message.results] == ["written"] * 300
     found = await kv.BatchGet(gets(*keys, b"missing"))
     assert [[*result.item.values] for result in found.results] == [*([key] for key in keys), []]
-    again = kv_pb2.BatchWrite(key=keys[0], value=b"new", context=told.results[0].written.context)
+    again = kv_pb2.BatchWrite(key=keys[0], value=b"new", context=message.results[0].written.context)
     await kv.BatchPut(puts(again))
     assert [*(await kv.Get(kv_pb2.GetRequest(table="cart", key=keys[0]))).values] == [b"new"]
 
@@ -56,7 +56,7 @@ async def test_an_item_fails_alone(kv: Any) -> None:
     assert no_key.failure.code == kv_pb2.FAILURE_CODE_KEY_TOO_LARGE
 
 
-async def test_a_write_says_how_long_it_lives(kv: Any) -> None:
+async def test_each_write_has_its_own_ttl(kv: Any) -> None:
     short = kv_pb2.BatchWrite(key=b"short", value=b"v", ttl_ms=999)
     good = kv_pb2.BatchWrite(key=b"good", value=b"v", ttl_ms=1_800_000)
     forever = kv_pb2.BatchWrite(key=b"forever", value=b"v", ttl_ms=0)
@@ -65,7 +65,7 @@ async def test_a_write_says_how_long_it_lives(kv: Any) -> None:
     assert [result.WhichOneof("result") for result in written] == ["written"] * 2
 
 
-async def test_a_repeated_write_is_one(kv: Any) -> None:
+async def test_repeated_write_applies_once(kv: Any) -> None:
     (first,) = (await kv.BatchPut(puts(kv_pb2.BatchWrite(key=b"k", value=b"v")))).results
     name = first.written.operation_id
     await kv.BatchPut(puts(kv_pb2.BatchWrite(key=b"k", value=b"v", operation_id=name)))
@@ -74,7 +74,7 @@ async def test_a_repeated_write_is_one(kv: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("request_", "told"),
+    ("request_", "message"),
     [
         (puts(*[kv_pb2.BatchWrite(key=b"k")] * 2), "twice"),
         (puts(*(kv_pb2.BatchWrite(key=bytes([1 + n % 9, n // 9])) for n in range(1001))), "1001"),
@@ -84,6 +84,6 @@ async def test_a_repeated_write_is_one(kv: Any) -> None:
     ],
     ids=["twice", "items", "bytes", "table", "quorum"],
 )
-async def test_a_batch_that_cannot_be(kv: Any, request_: Any, told: str) -> None:
-    with pytest.raises(grpc.aio.AioRpcError, match=told):
+async def test_invalid_batch_is_rejected(kv: Any, request_: Any, message: str) -> None:
+    with pytest.raises(grpc.aio.AioRpcError, match=message):
         await kv.BatchPut(request_)

@@ -1,4 +1,4 @@
-"""The public API as a program in JavaScript sees it: the .proto files are all that it has."""
+"""The gRPC API from a JavaScript client that has only the .proto files."""
 
 import asyncio
 import hashlib
@@ -60,9 +60,9 @@ def _install(kept: Path) -> None:
 @pytest_asyncio.fixture
 async def address() -> AsyncIterator[str]:
     """HOST:PORT of a running node's gRPC, with the built-in tables."""
-    edge = await start_grpc(KernelDoor(builtin(nodes=1)), "127.0.0.1", 0)
-    yield f"127.0.0.1:{edge.port}"
-    await edge.stop(0)
+    server = await start_grpc(KernelDoor(builtin(nodes=1)), "127.0.0.1", 0)
+    yield f"127.0.0.1:{server.port}"
+    await server.stop(0)
 
 
 async def test_a_client_in_javascript(program: Path, address: str) -> None:
@@ -98,7 +98,7 @@ async def _run(program: Path, address: str) -> Any:
 
 
 def _check_errors(errors: dict[str, Any]) -> None:
-    """Status, code and fate of each, decoded from google.rpc.Status."""
+    """Check the status, code and outcome decoded from each google.rpc.Status."""
     no_write, nothing = "OUTCOME_UNSPECIFIED", "OUTCOME_NOT_APPLIED"
     expected = {
         "unknownTable": ("NOT_FOUND", "UNKNOWN_TABLE", nothing),

@@ -1,4 +1,4 @@
-"""Sessions over gRPC, before a kernel whose reads at a small R show what was there at first."""
+"""Sessions over gRPC, on a kernel with injected stale reads."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -14,7 +14,8 @@ from dynamo.config import TableConfig, builtin
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BatchGet
 from dynamo.messages.kv import Get, failed
-from dynamo_node.api.grpc import sessions as grpc_sessions
+from dynamo.operations.session_reads import REREADS_MAX
+from dynamo_node.api import batches
 from dynamo_node.api.grpc.server import start_grpc
 from dynamo_node.api.node_api import Answer, Request
 from dynamo_protos import kv_pb2, kv_pb2_grpc
@@ -22,8 +23,8 @@ from dynamo_protos import kv_pb2, kv_pb2_grpc
 ITEM: dict[str, Any] = {"table": "cart", "key": b"k"}
 
 
-class Lagging(KernelDoor):
-    """As three owners, of which one is away; the next `stale` reads meet one that has nothing."""
+class LaggingNode(KernelDoor):
+    """Acts as three owners with one unreachable. The next `stale` reads hit an empty replica."""
 
     def __init__(self) -> None:
         super().__init__(builtin(1))
@@ -52,17 +53,17 @@ class Lagging(KernelDoor):
 
 
 @pytest_asyncio.fixture
-async def node() -> AsyncIterator[Lagging]:
-    edge = await start_grpc(door := Lagging(), "127.0.0.1", 0)
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{edge.port}") as channel:
-        door.kv = kv_pb2_grpc.KVStub(channel)
-        yield door
-    await edge.stop(0)
+async def node() -> AsyncIterator[LaggingNode]:
+    server = await start_grpc(node := LaggingNode(), "127.0.0.1", 0)
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+        node.kv = kv_pb2_grpc.KVStub(channel)
+        yield node
+    await server.stop(0)
 
 
 @pytest.mark.parametrize(("stale", "asked"), [(0, [1]), (1, [1, 2]), (2, [1, 2, 3, 2])])
-async def test_more_are_asked_only_until_the_own_write_is_shown(
-    node: Lagging, stale: int, asked: list[int]
+async def test_r_escalates_until_the_write_is_visible(
+    node: LaggingNode, stale: int, asked: list[int]
 ) -> None:
     put = await node.kv.Put(kv_pb2.PutRequest(**ITEM, value=b"v", session=b""))
     node.stale = stale
@@ -70,7 +71,7 @@ async def test_more_are_asked_only_until_the_own_write_is_shown(
     assert (got.values, node.asked) == ([b"v"], asked)
 
 
-async def test_a_read_fails_rather_than_go_back(node: Lagging) -> None:
+async def test_read_fails_rather_than_regress(node: LaggingNode) -> None:
     assert not (await node.kv.Put(kv_pb2.PutRequest(**ITEM))).session
     got = await node.kv.Get(kv_pb2.GetRequest(**ITEM, session=b""))
     node.stale = 1000
@@ -79,7 +80,7 @@ async def test_a_read_fails_rather_than_go_back(node: Lagging) -> None:
         await node.kv.Get(kv_pb2.GetRequest(**ITEM, session=got.session), timeout=0.1)
 
 
-async def test_every_kind_of_call_carries_it(node: Lagging) -> None:
+async def test_every_call_carries_the_session(node: LaggingNode) -> None:
     kv, items = node.kv, [{"key": b"k"}, {"key": b"stays"}]
     last = await kv.BatchPut(kv_pb2.BatchPutRequest(table="cart", writes=items, session=b""))
     context = last.results[0].written.context
@@ -97,8 +98,8 @@ async def test_every_kind_of_call_carries_it(node: Lagging) -> None:
     assert last.fields[0].counter == 2
 
 
-async def read_again(node: Lagging, count: int) -> Any:
-    """The results of a batch of items of ten bytes, none of which is found at first."""
+async def read_stale_batch(node: LaggingNode, count: int) -> Any:
+    """Return the results of a batch of 10-byte items that are all stale at first."""
     items = [{"key": b"%d" % number} for number in range(count)]
     writes = [{**item, "value": bytes(10)} for item in items]
     put = await node.kv.BatchPut(kv_pb2.BatchPutRequest(table="cart", writes=writes, session=b""))
@@ -107,15 +108,15 @@ async def read_again(node: Lagging, count: int) -> Any:
     return (await node.kv.BatchGet(request)).results
 
 
-async def test_so_many_items_of_a_batch_are_read_again_at_once(node: Lagging) -> None:
-    assert all(each.item.found for each in await read_again(node, 20))
-    assert 1 < node.most_reading == grpc_sessions.READS_AGAIN_MAX
+async def test_batch_rereads_are_bounded(node: LaggingNode) -> None:
+    assert all(each.item.found for each in await read_stale_batch(node, 20))
+    assert 1 < node.most_reading == REREADS_MAX
 
 
-async def test_what_is_read_again_counts_against_the_bytes_of_a_batch(
-    node: Lagging, monkeypatch: pytest.MonkeyPatch
+async def test_rereads_count_against_the_batch_size(
+    node: LaggingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(grpc_sessions, "BATCH_BYTES_MAX", 20)
-    results = await read_again(node, 3)
+    monkeypatch.setattr(batches, "BATCH_BYTES_MAX", 20)
+    results = await read_stale_batch(node, 3)
     assert [each.item.found for each in results] == [True, True, False]
     assert results[2].failure.code == kv_pb2.FAILURE_CODE_VALUE_TOO_LARGE

@@ -1,4 +1,4 @@
-"""Query, Scan and Watch of strong tables over gRPC, with a whole kernel behind the edge."""
+"""Query, Scan and Watch of strong tables over gRPC, on a real kernel."""
 
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
@@ -10,7 +10,6 @@ import pytest_asyncio
 from kernel_door import KernelDoor
 
 from dynamo.config import builtin
-from dynamo_node.api.grpc import changes as grpc_changes
 from dynamo_node.api.grpc.server import start_grpc
 from dynamo_protos import kv_pb2, kv_pb2_grpc, strong_pb2, strong_pb2_grpc
 
@@ -24,16 +23,16 @@ class Client(NamedTuple):
     strong: Any
 
     async def put(self, name: bytes, value: bytes | None) -> int:
-        """One item of the partition key `shelf`; its version."""
+        """Write an item of the partition key `shelf` and return its version."""
         place = {"table": "ledger", "key": b"shelf", "sort_key": name}
         put = strong_pb2.StrongPutRequest(value=value, **place)
         version: int = (await self.strong.Put(put)).version
         return version
 
-    async def query(self, **wanted: Any) -> tuple[list[kv_pb2.Entry], bytes]:
-        """All entries of a query, and its last cursor."""
+    async def query(self, **fields: Any) -> tuple[list[kv_pb2.Entry], bytes]:
+        """Return a query's entries and its last cursor."""
         entries, cursor = [], b""
-        request = kv_pb2.QueryRequest(table="ledger", key=b"shelf", **wanted)
+        request = kv_pb2.QueryRequest(table="ledger", key=b"shelf", **fields)
         async for page in self.kv.Query(request):
             entries += page.items
             cursor = page.cursor
@@ -42,10 +41,10 @@ class Client(NamedTuple):
 
 @pytest_asyncio.fixture
 async def client() -> AsyncIterator[Client]:
-    edge = await start_grpc(KernelDoor(builtin(1)), "127.0.0.1", 0)
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{edge.port}") as channel:
+    server = await start_grpc(KernelDoor(builtin(1)), "127.0.0.1", 0)
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         yield Client(kv_pb2_grpc.KVStub(channel), strong_pb2_grpc.StrongKVStub(channel))
-    await edge.stop(0)
+    await server.stop(0)
 
 
 async def test_a_query_has_versions_and_no_deleted_item(client: Client) -> None:
@@ -61,7 +60,7 @@ async def test_a_query_has_versions_and_no_deleted_item(client: Client) -> None:
     assert (one.values, one.version) == ([b"new"], 2)
 
 
-async def test_a_limit_counts_what_has_a_value_and_leaves_a_cursor(client: Client) -> None:
+async def test_limit_counts_live_items_and_leaves_a_cursor(client: Client) -> None:
     for name in NAMES[:6]:
         await client.put(name, name if name not in NAMES[:3] else None)
     first, cursor = await client.query(limit=2)
@@ -70,14 +69,14 @@ async def test_a_limit_counts_what_has_a_value_and_leaves_a_cursor(client: Clien
     assert ([entry.sort_key for entry in rest], end) == (NAMES[5:6], b"")
 
 
-async def test_large_items_come_in_pages_that_a_client_takes(client: Client) -> None:
+async def test_large_items_fit_the_default_message_limit(client: Client) -> None:
     for name in NAMES[:6]:
         await client.put(name, bytes(1 << 20))
     pages = client.kv.Scan(kv_pb2.ScanRequest(table="ledger"))
     assert [entry.sort_key async for page in pages for entry in page.items] == NAMES[:6]
 
 
-async def test_a_watch_tells_changes_with_their_versions(client: Client) -> None:
+async def test_watch_delivers_versions(client: Client) -> None:
     begun = client.kv.Watch(kv_pb2.WatchRequest(table="ledger"))
     cursor = (await begun.read()).cursor
     begun.cancel()
@@ -85,27 +84,27 @@ async def test_a_watch_tells_changes_with_their_versions(client: Client) -> None
         await client.put(name, bytes(1 << 20))
     await client.put(NAMES[0], b"new")
     await client.put(NAMES[1], None)
-    told: dict[bytes, tuple[int, int]] = {}
+    delivered: dict[bytes, tuple[int, int]] = {}
     watch = client.kv.Watch(kv_pb2.WatchRequest(table="ledger", cursor=cursor))
     changes = 0
     while changes < 8:
         page = await watch.read()
         changes += len(page.items)
-        told |= {entry.sort_key: (len(entry.values), entry.version) for entry in page.items}
+        delivered |= {entry.sort_key: (len(entry.values), entry.version) for entry in page.items}
     watch.cancel()
-    assert told == {NAMES[0]: (1, 2), NAMES[1]: (0, 0)} | dict.fromkeys(NAMES[2:6], (1, 1))
+    assert delivered == {NAMES[0]: (1, 2), NAMES[1]: (0, 0)} | dict.fromkeys(NAMES[2:6], (1, 1))
 
 
-async def test_a_quorum_of_ones_own_is_refused(client: Client) -> None:
+async def test_explicit_r_is_rejected(client: Client) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as refused:
         await client.query(r=1)
     assert refused.value.code() is grpc.StatusCode.INVALID_ARGUMENT
 
 
-async def test_a_watch_tells_every_version_until_full(
+async def test_watch_delivers_every_version_and_ends_when_full(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(grpc_changes, "ITEMS_MAX", 1)
+    monkeypatch.setattr("dynamo.operations.changes.POSITIONS_MAX", 1)
     await client.put(b"", b"before")
     begun = client.kv.Watch(kv_pb2.WatchRequest(table="ledger"))
     cursor = (await begun.read()).cursor
@@ -114,6 +113,6 @@ async def test_a_watch_tells_every_version_until_full(
         await client.put(b"", value)
     watch = client.kv.Watch(kv_pb2.WatchRequest(table="ledger", cursor=cursor), timeout=30)
     pages = [page async for page in watch]
-    told = [(entry.number, entry.version) for page in pages for entry in page.items]
-    assert told == [(2, 2), (3, 0), *((number, number) for number in range(4, 9))]
+    delivered = [(entry.number, entry.version) for page in pages for entry in page.items]
+    assert delivered == [(2, 2), (3, 0), *((number, number) for number in range(4, 9))]
     assert [page.cursor == cursor for page in pages] == [True] * (len(pages) - 1) + [False]

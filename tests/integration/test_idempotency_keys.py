@@ -31,9 +31,9 @@ async def nodes() -> AsyncIterator[Nodes]:
     async with LocalCluster() as cluster, AsyncExitStack() as stack:
         nodes = Nodes(cluster, [], [])
         for name in ("n1", "n2", "n3"):
-            edge = await start_grpc(cluster.node(name), "127.0.0.1", 0)
-            stack.push_async_callback(edge.stop, 0)
-            channel = grpc.aio.insecure_channel(f"127.0.0.1:{edge.port}")
+            server = await start_grpc(cluster.node(name), "127.0.0.1", 0)
+            stack.push_async_callback(server.stop, 0)
+            channel = grpc.aio.insecure_channel(f"127.0.0.1:{server.port}")
             await stack.enter_async_context(channel)
             nodes.kv.append(kv_pb2_grpc.KVStub(channel))
             nodes.strong.append(strong_pb2_grpc.StrongKVStub(channel))

@@ -1,4 +1,4 @@
-"""Items in order from real nodes with real disks, while writes go on and a node stops."""
+"""Queries on real nodes and disks, during concurrent writes and a node stop."""
 
 import asyncio
 from itertools import count
@@ -14,7 +14,7 @@ from dynamo_node.api.grpc.server import start_grpc
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 LONG = "x" * 900
-"""Longer than a key of the table on disk may be."""
+"""Exceeds the key size limit of the on-disk table."""
 NAMES = [f"{number:04}{LONG if number % 3 else ''}" for number in range(0, 600, 2)]
 
 
@@ -25,7 +25,7 @@ async def fill(table: Table) -> None:
 
 
 async def write_between(table: Table, until: asyncio.Event) -> None:
-    """Odd numbers come and go, beside the even ones."""
+    """Keep writing and deleting odd sort keys between the even ones."""
     for number in count(1, 2):
         if until.is_set():
             return
@@ -39,7 +39,7 @@ def even(names: list[str]) -> list[str]:
 
 
 @pytest.mark.slow
-async def test_a_query_has_all_that_stays_whatever_comes_and_goes(tmp_path: Path) -> None:
+async def test_query_returns_every_stable_item(tmp_path: Path) -> None:
     async with LocalCluster(path=tmp_path) as cluster, connect(cluster.seeds) as db:
         table = db.table("cart")
         await fill(table)
@@ -56,15 +56,14 @@ async def test_a_query_has_all_that_stays_whatever_comes_and_goes(tmp_path: Path
         assert even(seen) == NAMES
         over.set()
         await writer
-        assert await told_by_grpc(cluster) == NAMES
+        assert await query_over_grpc(cluster) == NAMES
 
 
-async def told_by_grpc(cluster: LocalCluster) -> list[str]:
-    """The same by another way."""
-    edge = await start_grpc(cluster.node("n1"), "127.0.0.1", 0)
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{edge.port}") as channel:
+async def query_over_grpc(cluster: LocalCluster) -> list[str]:
+    server = await start_grpc(cluster.node("n1"), "127.0.0.1", 0)
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         kv: Any = kv_pb2_grpc.KVStub(channel)
         pages = kv.Query(kv_pb2.QueryRequest(table="cart", key=b"shelf"))
         names = [entry.sort_key.decode() async for page in pages for entry in page.items]
-    await edge.stop(0)
+    await server.stop(0)
     return names

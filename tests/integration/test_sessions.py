@@ -1,4 +1,4 @@
-"""A session on real nodes: whatever R is, it reads what it has written."""
+"""Read-your-writes on real nodes."""
 
 import asyncio
 from pathlib import Path
@@ -17,8 +17,8 @@ WRITES = 200
 MEANWHILE = 40
 
 
-async def test_one_replica_is_enough_to_read_the_own_writes(tmp_path: Path) -> None:
-    """Also while a replica comes back that has missed some of them."""
+async def test_session_reads_its_writes_at_r_1(tmp_path: Path) -> None:
+    """Also holds when a replica that missed writes rejoins."""
     async with (
         ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster,
         connect_async(cluster.seeds, timeout_ms=5000) as db,
@@ -42,12 +42,12 @@ async def test_one_replica_is_enough_to_read_the_own_writes(tmp_path: Path) -> N
         assert not (await table.get("alice", r=1)).found
 
 
-async def test_without_asyncio(tmp_path: Path) -> None:
+async def test_sync_session(tmp_path: Path) -> None:
     async with ClusterProcess(tmp_path / "data") as cluster:
-        await asyncio.to_thread(_without_asyncio, cluster.seeds)
+        await asyncio.to_thread(_run_sync_session, cluster.seeds)
 
 
-def _without_asyncio(seeds: str) -> None:
+def _run_sync_session(seeds: str) -> None:
     with connect(seeds, timeout_ms=5000) as db:
         session = db.session()
         table = session.table("cart")

@@ -1,4 +1,4 @@
-"""Changes of a table from real nodes with real disks, while they stop and start."""
+"""Change streams on real nodes and disks, across restarts."""
 
 import asyncio
 from pathlib import Path
@@ -16,29 +16,29 @@ KEYS = [f"key-{number}" for number in range(20)]
 
 
 async def write(table: Table, rounds: range, contexts: dict[str, bytes]) -> None:
-    """Each key in each round, a higher number each time."""
+    """Write the round number to every key in each round."""
     for number in rounds:
         for key in KEYS:
             contexts[key] = await table.put(key, number, contexts.get(key), timeout_ms=10_000)
 
 
-async def follow(changes: Changes, last: int, shown: dict[str, int]) -> None:
-    """Until every key has the last number; it never falls."""
-    while any(shown.get(key, -1) < last for key in KEYS):
+async def consume(changes: Changes, last: int, delivered: dict[str, int]) -> None:
+    """Consume until every key has reached `last`, checking that none goes backwards."""
+    while any(delivered.get(key, -1) < last for key in KEYS):
         change = await anext(changes)
         key = change.key.decode()
-        assert change.value >= shown.get(key, -1), "an older version after a newer one"
-        shown[key] = change.value
+        assert change.value >= delivered.get(key, -1), "an older version after a newer one"
+        delivered[key] = change.value
 
 
 @pytest.mark.slow
-async def test_every_write_is_shown_whoever_stops(tmp_path: Path) -> None:
+async def test_every_write_is_delivered_across_restarts(tmp_path: Path) -> None:
     async with LocalCluster(path=tmp_path) as cluster, connect(cluster.seeds) as db:
         table, contexts = db.table("cart"), dict[str, bytes]()
-        changes, shown = table.watch(), dict[str, int]()
+        changes, delivered = table.watch(), dict[str, int]()
         await changes.begin()
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
-            group.create_task(follow(changes, 29, shown))
+            group.create_task(consume(changes, 29, delivered))
             for first, node in ((0, "n1"), (10, "n2"), (20, "n3")):
                 await write(table, range(first, first + 5), contexts)
                 await cluster.stop(node)
@@ -47,24 +47,24 @@ async def test_every_write_is_shown_whoever_stops(tmp_path: Path) -> None:
         cursor = changes.cursor
         await write(table, range(30, 31), contexts)
         async with asyncio.timeout(20):
-            await follow(table.watch(cursor), 30, {})
-            await follow(table.watch(existing=True), 30, {})
-            assert await told_by_grpc(cluster, cursor or b"") >= set(KEYS)
+            await consume(table.watch(cursor), 30, {})
+            await consume(table.watch(existing=True), 30, {})
+            assert await watch_over_grpc(cluster, cursor or b"") >= set(KEYS)
 
 
-async def told_by_grpc(cluster: LocalCluster, cursor: bytes) -> set[str]:
-    """The keys in one second."""
-    edge = await start_grpc(cluster.node("n1"), "127.0.0.1", 0)
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{edge.port}") as channel:
+async def watch_over_grpc(cluster: LocalCluster, cursor: bytes) -> set[str]:
+    """Return the keys delivered within one second."""
+    server = await start_grpc(cluster.node("n1"), "127.0.0.1", 0)
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         kv: Any = kv_pb2_grpc.KVStub(channel)
         pages = kv.Watch(kv_pb2.WatchRequest(table="cart", cursor=cursor), timeout=1)
         found = {entry.key.decode() async for page in pages for entry in page.items}
-    await edge.stop(0)
+    await server.stop(0)
     return found
 
 
 @pytest.mark.slow
-async def test_without_await(tmp_path: Path) -> None:
+async def test_sync_watch(tmp_path: Path) -> None:
     def use(seeds: str) -> None:
         with sync.connect(seeds) as db:
             table = db.table("cart")

@@ -1,11 +1,4 @@
-"""Items in the order of their keys, asked for page by page as they are needed.
-
-async for entry in table.query("alice", prefix="2024-"):
-    print(entry.sort_key, entry.value)
-
-A page is kept until its items are taken; nothing is asked ahead. `cursor` names the place behind
-the last item taken, so that another query, in this process or another, goes on there.
-"""
+"""The iterator that queries and scans return. It fetches one page at a time, on demand."""
 
 from collections import deque
 from collections.abc import Callable, Coroutine
@@ -18,36 +11,38 @@ from dynamo.model.ranges import KeyRange, RangeScan, encode_cursor
 from dynamo.model.types import ItemKey
 from dynamo_client.item import Entry
 
-ANY_NUMBER = 1 << 30
-"""As many items as a page holds, which the nodes know."""
+NO_LIMIT = 1 << 30
+"""Leaves the page size to the node."""
 
 Decode = Callable[[tuple[bytes, ...]], list[Any]]
-"""From what the store has of an item to its values. Raises CannotDecode."""
+"""Decodes an item's payloads. Raises CannotDecode."""
 ReadPage = Callable[[KeyRange, int], Coroutine[Any, Any, QueryResponse]]
-"""A span and how many items at most -> its first page. Raises DynamoError."""
+"""(key range, item limit) -> the range's first page. Raises DynamoError."""
 
 
 class Entries:
-    """An asynchronous iterator, for one reader. After an error it goes on where it was."""
+    """An asynchronous iterator for one consumer. It can be resumed after an error."""
 
-    def __init__(self, read: ReadPage, decode: Decode, walk: RangeScan, limit: object) -> None:
-        """`limit`: so many items at most; None: all. Raises InvalidRequest."""
+    def __init__(self, read: ReadPage, decode: Decode, scan: RangeScan, limit: object) -> None:
+        """Yield up to `limit` items, or all if it is None. Raises InvalidRequest."""
         if limit is not None and (type(limit) is not int or limit < 1):
-            raise InvalidRequest(f"a limit is a whole number above zero, not {limit!r}")
+            raise InvalidRequest(f"limit must be a positive integer or None, got {limit!r}")
         self._read, self._decode = read, decode
-        self._left: RangeScan | None = walk
-        self._wanted = limit or ANY_NUMBER
+        self._unread: RangeScan | None = scan
+        self._remaining = limit or NO_LIMIT
         self._is_limited = limit is not None
-        self._waiting: deque[tuple[ItemKey, tuple[bytes, ...], bytes]] = deque()
-        self._taken = walk.span.edge
+        self._buffer: deque[tuple[ItemKey, tuple[bytes, ...], bytes]] = deque()
+        self._last_key = scan.span.edge
 
     @property
     def cursor(self) -> bytes | None:
-        """Where to go on (`after=`) behind what was taken: opaque, valid for as long as the cluster
-        lives. None: nothing is left."""
-        if self._waiting:
-            return encode_cursor(self._taken)
-        return None if self._left is None else encode_cursor(self._left.span.edge)
+        """An opaque position after the last item taken, or None at the end.
+
+        Pass it as `after=`, in any process. It stays valid for the lifetime of the cluster.
+        """
+        if self._buffer:
+            return encode_cursor(self._last_key)
+        return None if self._unread is None else encode_cursor(self._unread.span.edge)
 
     def __aiter__(self) -> "Entries":
         return self
@@ -59,21 +54,21 @@ class Entries:
 
     @property
     def ready(self) -> bool:
-        """Whether an item can be taken without asking for it."""
-        return bool(self._waiting) and self._wanted > 0
+        """Whether an item is buffered for `take`."""
+        return bool(self._buffer) and self._remaining > 0
 
     async def more(self) -> bool:
-        """Whether there is another item; after that it is ready. Raises DynamoError."""
-        while self._wanted and not self._waiting and self._left is not None:
-            page = await self._read(self._left.span, self._wanted)
-            self._waiting.extend(page.items)
-            self._left = self._left.behind(page.upto)
+        """Buffer the next item; return False at the end. Raises DynamoError."""
+        while self._remaining and not self._buffer and self._unread is not None:
+            page = await self._read(self._unread.span, self._remaining)
+            self._buffer.extend(page.items)
+            self._unread = self._unread.behind(page.upto)
         return self.ready
 
     def take(self) -> Entry:
-        """The next item, which is ready. Raises CannotDecode, and then goes on behind it."""
-        self._taken, payloads, context = self._waiting.popleft()
+        """Return the next buffered item. Raises CannotDecode, which skips that item."""
+        self._last_key, payloads, context = self._buffer.popleft()
         if self._is_limited:
-            self._wanted -= 1
-        *_, key, sort_key = parse_item_key(self._taken)
+            self._remaining -= 1
+        *_, key, sort_key = parse_item_key(self._last_key)
         return Entry(key, sort_key, self._decode(payloads), context)

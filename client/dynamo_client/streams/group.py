@@ -1,15 +1,11 @@
-"""Several consumers share the changes of a table, and one that dies is replaced by the others.
+"""Consumer groups: several consumers share a table's changes, with failover (decision 033).
 
-async with orders.group("mailer", db.strong("ledger")) as changes:
-    async for change in changes:
-        ...
+    async with orders.group("mailer", db.strong("ledger")) as changes:
+        async for change in changes:
+            ...
 
-    beat ─▶ which slices are mine? (group_state) ─▶ a stream of each ─▶ the next change
-      ▲                                                                       │
-      └────── how far I have come: who asks for the next has dealt with it ◀──┘
-
-Every change reaches a consumer; some reach two, where one has died, stood still, or had to give a
-slice back before it said how far it was. Which member is at work is decided by a strong table.
+Requesting the next change acknowledges the previous one. Delivery is at least once: a change is
+repeated if its consumer crashes, stalls or loses the slice before it commits the cursor.
 """
 
 import asyncio
@@ -23,61 +19,66 @@ from dynamo.model.keys import partition_of_key
 from dynamo.model.types import ItemKey
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.errors import OutcomeUnknown
-from dynamo_client.streams.group_state import Sightings, Slice, State, beaten, founded
+from dynamo_client.streams.group_state import (
+    LeaseMonitor,
+    Slice,
+    State,
+    apply_heartbeat,
+    create_group,
+)
 
 SLICES, SLICES_MAX = 4, 64
-"""So many consumers may share the work. Each slice asks for the keys of all changes, and reads its
-own items."""
+"""The slice count limits the active consumers. Each slice polls for all changed keys and reads only
+its own items."""
 LEASE_MS, LEASE_MS_MIN = 10_000.0, 100.0
-"""After so long without a word a consumer is replaced. Raising it: later; lowering it: who takes
-long for one change loses its slices meanwhile."""
-BEATS = 4
-"""In the time of a lease: some may fail."""
-BEAT_MS_MIN = 1000.0
-"""One of them may take so long, however short the lease."""
-PATIENCE_MS = 30_000.0
-"""A group that cannot be reached for so long is an error."""
+"""A consumer is replaced after this long without a heartbeat. Raising it: slower failover; lowering
+it: a consumer that is slow on one change loses its slices."""
+HEARTBEATS_PER_LEASE = 4
+"""More than one, so that a lease survives a failed heartbeat."""
+HEARTBEAT_TIMEOUT_MS_MIN = 1000.0
+RETRY_MS = 30_000.0
+"""Iteration raises Unavailable once heartbeats have failed for this long."""
 
 T_co = TypeVar("T_co", covariant=True)
 T = TypeVar("T")
 
 
-Wanted = Callable[[ItemKey], bool]
+KeyFilter = Callable[[ItemKey], bool]
 
 
 class Stream(Protocol[T_co]):
-    """The changes of a table."""
+    """The part of `ChangeIterator` that a group uses."""
 
-    def only(self, wanted: Wanted) -> "Stream[T_co]":
-        """Leave all other items out."""
+    def only(self, key_filter: KeyFilter) -> "Stream[T_co]":
+        """Skip the items that the filter rejects."""
 
     async def begin(self) -> None:
-        """From here on none is missed."""
+        """Start the stream now."""
 
     @property
     def cursor(self) -> bytes | None:
-        """Behind what was taken."""
+        """The position after the changes taken."""
 
     @property
     def left(self) -> int:
-        """How many writes are still to be told."""
+        """The lag in writes."""
 
     @property
     def ready(self) -> bool:
-        """Whether one can be taken."""
+        """Whether a change is buffered."""
 
     async def more(self) -> None:
-        """Until one is ready."""
+        """Wait until a change is buffered."""
 
     def take(self) -> T_co:
-        """The next one."""
+        """Return the next buffered change."""
 
 
 class Leases(Protocol):
-    """A strong table."""
+    """The strong table that stores the group's state."""
 
     def with_codec(self, codec: Codec) -> "Leases":
-        """The same, for other values."""
+        """Return the same table with another codec."""
 
     def update(
         self,
@@ -87,37 +88,37 @@ class Leases(Protocol):
         sort_key: str,
         timeout_ms: float,
     ) -> Awaitable[Any]:
-        """Change an item step by step."""
+        """Read, modify and write an item atomically."""
 
 
 class Watch(Protocol[T_co]):
-    """How a table is followed."""
+    """A table's `watch` method."""
 
     def __call__(self, cursor: bytes | None = None, *, existing: bool = False) -> Stream[T_co]:
-        """What is written behind the cursor, or all that exists and what is written from now on."""
+        """Open a stream after the cursor, or one that starts with the existing items."""
 
 
 class Options(TypedDict, total=False):
-    """What may be said of a group; the number of slices by who begins it."""
+    """The options of `group`. The first consumer fixes the number of slices."""
 
     existing: bool
-    """First all that is there, also when a cursor has become too old."""
+    """Deliver the existing items first, and again if a cursor becomes too old."""
     slices: int
     lease_ms: float
 
 
-class _Reader(Generic[T]):
-    """One slice that is read here."""
+class _SliceReader(Generic[T]):
+    """The stream of one slice that this consumer holds."""
 
-    __slots__ = ("handled", "stream", "task")
+    __slots__ = ("acknowledged", "stream", "task")
 
     def __init__(self, stream: Stream[T], cursor: bytes | None) -> None:
-        self.stream, self.handled = stream, cursor
+        self.stream, self.acknowledged = stream, cursor
         self.task: asyncio.Task[None] | None = None
 
 
 class Group(Generic[T]):
-    """One consumer of a group: to be entered, then iterated, by one reader."""
+    """One consumer of a group. Enter it with `async with`, then iterate it from one task."""
 
     def __init__(
         self,
@@ -130,154 +131,161 @@ class Group(Generic[T]):
         slices: int = SLICES,
         lease_ms: float = LEASE_MS,
     ) -> None:
-        """`watch`: follows the table. Raises InvalidRequest."""
+        """Raises InvalidRequest if `slices` or `lease_ms` is out of range."""
         if type(slices) is not int or not 1 <= slices <= SLICES_MAX:
-            raise InvalidRequest(f"a group has 1 to {SLICES_MAX} slices, not {slices!r}")
+            raise InvalidRequest(
+                f"slices must be an integer from 1 to {SLICES_MAX}, got {slices!r}"
+            )
         if not lease_ms >= LEASE_MS_MIN:
-            raise InvalidRequest(f"a lease is at least {LEASE_MS_MIN:.0f} ms, not {lease_ms!r}")
+            raise InvalidRequest(f"lease_ms must be at least {LEASE_MS_MIN:.0f}, got {lease_ms!r}")
         self._key, self._name = groups_key(table), name
         self._leases = leases.with_codec(MSGPACK)
         self._watch, self._existing = watch, existing
         self._slices, self._lease_ms = slices, lease_ms
-        self._me, self._others = uuid4().hex, Sightings()
-        self._readers: dict[int, _Reader[T]] = {}
-        self._until_ms = self._due_ms = 0.0
-        """When this consumer's leases end unless it beats, and when it does."""
-        self._said = founded(0, None)
-        """The group as this consumer wrote it last, or tried to."""
+        self._me, self._monitor = uuid4().hex, LeaseMonitor()
+        self._readers: dict[int, _SliceReader[T]] = {}
+        self._lease_end_ms = self._next_heartbeat_ms = 0.0
+        self._proposed = create_group(0, None)
+        """The state that this consumer last wrote or tried to write."""
 
     @property
     def slices(self) -> tuple[int, ...]:
-        """Those that this consumer reads now; none while others do all the work."""
+        """The indexes of the slices that this consumer holds; empty while it is on standby."""
         return tuple(self._readers)
 
     @property
     def left(self) -> int:
-        """How many writes a node had still to tell, in the slice that is furthest behind."""
+        """The lag, in writes, of the slice that is furthest behind."""
         return max((reader.stream.left for reader in self._readers.values()), default=0)
 
     async def __aenter__(self) -> "Group[T]":
-        await self._beat()
+        await self._heartbeat()
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        """Give all back at once. After an error the last change counts as not dealt with."""
+        """Release all slices. After an exception, the last change stays unacknowledged."""
         if kind is None:
-            self._settle()
-        reached = self._reached()
-        await self._drop([*self._readers])
-        with suppress(Unavailable):  # then the others wait for the end of the lease
-            await self._update(reached, leaves=True)
+            self._acknowledge()
+        progress = self._collect_progress()
+        await self._close_slices([*self._readers])
+        with suppress(Unavailable):  # the others then wait for the lease to expire
+            await self._update(progress, leaves=True)
 
     def __aiter__(self) -> "Group[T]":
         return self
 
     async def __anext__(self) -> T:
-        """The next change; the one before is dealt with. Raises CursorTooOld, Unavailable,
-        CannotDecode, and then goes on."""
-        self._settle()
+        """Acknowledge the previous change and return the next.
+
+        Raises CursorTooOld, Unavailable or CannotDecode; iteration can continue afterwards.
+        """
+        self._acknowledge()
         failing_since_ms = _clock_ms()
         while True:
-            if _clock_ms() >= self._due_ms:
+            if _clock_ms() >= self._next_heartbeat_ms:
                 try:
-                    await self._beat()
+                    await self._heartbeat()
+                    failing_since_ms = _clock_ms()
                 except Unavailable:
-                    if _clock_ms() - failing_since_ms >= PATIENCE_MS:
+                    if _clock_ms() - failing_since_ms >= RETRY_MS:
                         raise
-                    self._due_ms = _clock_ms() + self._lease_ms / BEATS / BEATS
-            if _clock_ms() < self._until_ms:
-                for at, reader in self._readers.items():
+                    self._next_heartbeat_ms = _clock_ms() + self._lease_ms / HEARTBEATS_PER_LEASE**2
+            if _clock_ms() < self._lease_end_ms:
+                for index, reader in self._readers.items():
                     if reader.stream.ready:
-                        self._readers[at] = self._readers.pop(at)  # the others first, next time
+                        self._readers[index] = self._readers.pop(index)  # round robin
                         return reader.stream.take()
             await self._wait()
 
-    def _settle(self) -> None:
-        """All that was taken is dealt with."""
+    def _acknowledge(self) -> None:
         for reader in self._readers.values():
-            reader.handled = reader.stream.cursor or reader.handled
+            reader.acknowledged = reader.stream.cursor or reader.acknowledged
 
-    def _reached(self) -> dict[int, Slice]:
+    def _collect_progress(self) -> dict[int, Slice]:
         return {
-            at: Slice(self._me, reader.handled, reader.stream.left)
-            for at, reader in self._readers.items()
+            index: Slice(self._me, reader.acknowledged, reader.stream.left)
+            for index, reader in self._readers.items()
         }
 
-    async def _beat(self) -> None:
-        """Say how far the work is, and learn what is mine from now on. Where another one had it
-        meanwhile, it goes on where that one was."""
-        began_ms, reached = _clock_ms(), self._reached()
-        try:
-            state = await self._update(reached, leaves=False)
-        except OutcomeUnknown:  # what it was to give back may be another's by now
-            kept = self._said.held_by(self._me)
-            await self._drop([at for at in self._readers if at not in kept])
-            raise
-        mine, self._slices = state.held_by(self._me), len(state.slices)
-        self._until_ms = began_ms + self._lease_ms
-        self._due_ms = began_ms + self._lease_ms / BEATS
-        await self._drop([at for at, said in reached.items() if mine.get(at) != said])
-        for at, slice_ in mine.items():
-            if at not in self._readers:
-                self._read(at, slice_.cursor)
+    async def _heartbeat(self) -> None:
+        """Commit progress and adopt the new assignment.
 
-    async def _update(self, reached: dict[int, Slice], *, leaves: bool) -> State:
+        A slice that another consumer held in the meantime restarts at that consumer's cursor.
+        """
+        began_ms, progress = _clock_ms(), self._collect_progress()
+        try:
+            state = await self._update(progress, leaves=False)
+        except OutcomeUnknown:  # slices that it released may have a new holder
+            kept = self._proposed.held_by(self._me)
+            await self._close_slices([index for index in self._readers if index not in kept])
+            raise
+        assigned, self._slices = state.held_by(self._me), len(state.slices)
+        self._lease_end_ms = began_ms + self._lease_ms
+        self._next_heartbeat_ms = began_ms + self._lease_ms / HEARTBEATS_PER_LEASE
+        await self._close_slices(
+            [index for index, committed in progress.items() if assigned.get(index) != committed]
+        )
+        for index, slice_ in assigned.items():
+            if index not in self._readers:
+                self._open_slice(index, slice_.cursor)
+
+    async def _update(self, progress: dict[int, Slice], *, leaves: bool) -> State:
         lease_ms = self._lease_ms
 
-        async def changed(plain: dict[str, Any] | None) -> dict[str, Any]:
-            if plain is None:
-                state = founded(self._slices, await self._beginning())
+        async def propose(stored: dict[str, Any] | None) -> dict[str, Any]:
+            if stored is None:
+                state = create_group(self._slices, await self._fetch_initial_cursor())
             else:
-                state = State.read(plain)
-            gone = self._others.gone(state.members, _clock_ms())
-            self._said = beaten(state, self._me, reached, gone, 0 if leaves else lease_ms)
-            return self._said.plain()
+                state = State.read(stored)
+            expired = self._monitor.find_expired(state.members, _clock_ms())
+            self._proposed = apply_heartbeat(
+                state, self._me, progress, expired, 0 if leaves else lease_ms
+            )
+            return self._proposed.to_dict()
 
-        timeout_ms = max(BEAT_MS_MIN, lease_ms / BEATS)
+        timeout_ms = max(HEARTBEAT_TIMEOUT_MS_MIN, lease_ms / HEARTBEATS_PER_LEASE)
         item = await self._leases.update(
-            self._key, changed, sort_key=self._name, timeout_ms=timeout_ms
+            self._key, propose, sort_key=self._name, timeout_ms=timeout_ms
         )
         return State.read(item.value)
 
-    async def _beginning(self) -> bytes | None:
-        """The cursor of a new group."""
+    async def _fetch_initial_cursor(self) -> bytes | None:
         if self._existing:
             return None
         stream = self._watch()
         await stream.begin()
         return stream.cursor
 
-    def _read(self, at: int, cursor: bytes | None) -> None:
+    def _open_slice(self, index: int, cursor: bytes | None) -> None:
         slices = self._slices
 
-        def wanted(key: ItemKey) -> bool:
-            return partition_of_key(key) % slices == at
+        def key_filter(key: ItemKey) -> bool:
+            return partition_of_key(key) % slices == index
 
-        stream = self._watch(cursor, existing=cursor is None).only(wanted)
-        self._readers[at] = _Reader(stream, cursor)
+        stream = self._watch(cursor, existing=cursor is None).only(key_filter)
+        self._readers[index] = _SliceReader(stream, cursor)
 
-    async def _drop(self, numbers: list[int]) -> None:
-        """Read these slices no more."""
-        tasks = [self._readers.pop(at).task for at in numbers]
-        ended = [task for task in tasks if task is not None]
-        for task in ended:
+    async def _close_slices(self, indexes: list[int]) -> None:
+        tasks = [self._readers.pop(index).task for index in indexes]
+        running = [task for task in tasks if task is not None]
+        for task in running:
             task.cancel()
-        await asyncio.gather(*ended, return_exceptions=True)
+        await asyncio.gather(*running, return_exceptions=True)
 
     async def _wait(self) -> None:
-        """Until something is ready or the next beat is due."""
+        """Wait until a change is ready or the next heartbeat is due."""
         waiting = []
         for reader in self._readers.values():
             if reader.task is None and not reader.stream.ready:
                 reader.task = asyncio.create_task(reader.stream.more())
             if reader.task is not None:
                 waiting.append(reader.task)
-        left_s = max(0.0, self._due_ms - _clock_ms()) / 1000
+        left_s = max(0.0, self._next_heartbeat_ms - _clock_ms()) / 1000
         if not waiting:
             await asyncio.sleep(left_s)
             return
         await asyncio.wait(waiting, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
-        for at, reader in self._readers.items():
+        for index, reader in self._readers.items():
             if reader.task is not None and reader.task.done():
                 task, reader.task = reader.task, None
                 try:
@@ -285,11 +293,11 @@ class Group(Generic[T]):
                 except CursorTooOld:
                     if not self._existing:
                         raise
-                    self._read(at, None)
+                    self._open_slice(index, None)
 
 
 def groups_key(table: str) -> str:
-    """Under which key a strong table keeps the groups of a table; their names are sort keys."""
+    """Return the partition key that stores a table's groups. Group names are the sort keys."""
     return f"group of {table}"
 
 

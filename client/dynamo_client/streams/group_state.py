@@ -1,15 +1,14 @@
-"""Who of a consumer group reads which slice of a stream: one item of a strong table.
+"""The assignment of a consumer group's slices, stored as one strong item (decision 033).
 
-    members   a: 17, 10 s   b: 18, 10 s        the number of each one's last beat, and its lease
-    slices    a, cursor · b, cursor · nobody, cursor
+Invariant: a slice has one holder, and only the holder moves its cursor. Compare-and-set on the item
+enforces this.
 
-A member beats several times in the time of its lease: it says how far it has come, gives back what
-is more than its share, and takes what is free.
+Each heartbeat commits the member's cursors, releases slices beyond its share and claims free ones.
+An observer expires a member whose heartbeat number has not changed for one lease. The member counts
+the same lease from before it sent that heartbeat, so it stops first. Both use their own monotonic
+clocks, which are never compared.
 
-Law: a slice has one holder, and only who holds it moves its cursor: the table compares and sets.
-A member is gone when its number stands still for its lease, by the clock of who looks. It believes
-in its slices for so long since before its last beat, by its own clock. So two clocks are never
-compared, and none is asked for the date.
+The field names of these classes are the stored format.
 """
 
 from collections.abc import Collection, Mapping
@@ -17,94 +16,95 @@ from typing import Any, NamedTuple
 
 
 class Slice(NamedTuple):
-    """Some of the partitions."""
+    """A subset of the partitions, with its own cursor."""
 
     holder: str = ""
     cursor: bytes | None = None
-    """Behind what was dealt with; None: at the beginning of all that exists."""
+    """The position after the processed changes; None starts with the existing items."""
     left: int = 0
-    """How many writes were still to be told then."""
+    """The lag in writes when the cursor was committed."""
 
 
-class Beat(NamedTuple):
-    """The last one of a member."""
+class Heartbeat(NamedTuple):
+    """A member's latest heartbeat."""
 
     number: int
     lease_ms: float
-    """For so long it believes in what it holds."""
 
 
 class State(NamedTuple):
-    """A group."""
+    """A group's members and slices."""
 
     beats: int
-    """How many there were of all members, so that no number returns."""
-    members: dict[str, Beat]
+    """The heartbeat count of all members together, so that no number is reused."""
+    members: dict[str, Heartbeat]
     slices: tuple[Slice, ...]
 
-    def plain(self) -> dict[str, Any]:
-        """As it is written, for people to read as well."""
-        members = {name: beat._asdict() for name, beat in self.members.items()}
+    def to_dict(self) -> dict[str, Any]:
+        """Return the stored form."""
+        members = {name: heartbeat._asdict() for name, heartbeat in self.members.items()}
         slices = [each._asdict() for each in self.slices]
         return {"beats": self.beats, "members": members, "slices": slices}
 
     @staticmethod
-    def read(plain: dict[str, Any]) -> "State":
-        """The inverse."""
-        members = {name: Beat(**beat) for name, beat in plain["members"].items()}
-        return State(plain["beats"], members, tuple(Slice(**each) for each in plain["slices"]))
+    def read(stored: dict[str, Any]) -> "State":
+        """Parse the stored form."""
+        members = {name: Heartbeat(**heartbeat) for name, heartbeat in stored["members"].items()}
+        return State(stored["beats"], members, tuple(Slice(**each) for each in stored["slices"]))
 
     def held_by(self, member: str) -> dict[int, Slice]:
-        """By their numbers."""
-        return {at: each for at, each in enumerate(self.slices) if each.holder == member}
+        """Return the member's slices by index."""
+        return {index: each for index, each in enumerate(self.slices) if each.holder == member}
 
 
-def founded(slices: int, cursor: bytes | None) -> State:
-    """A new group, all of whose slices begin at a cursor."""
+def create_group(slices: int, cursor: bytes | None) -> State:
+    """Return a group without members whose slices all start at `cursor`."""
     return State(0, {}, (Slice(cursor=cursor),) * slices)
 
 
-def beaten(
-    state: State, me: str, reached: Mapping[int, Slice], gone: Collection[str], lease_ms: float
+def apply_heartbeat(
+    state: State, me: str, progress: Mapping[int, Slice], expired: Collection[str], lease_ms: float
 ) -> State:
-    """The group after a member's beat. `reached`: how far it has come in what it holds; `lease_ms`:
-    for how long it will believe in that, 0 if it leaves."""
+    """Commit a member's `progress` and rebalance its slices. A `lease_ms` of 0 leaves the group."""
     beats = state.beats + 1
-    members = {name: at for name, at in state.members.items() if name not in gone and name != me}
+    members = {name: last for name, last in state.members.items() if name not in (*expired, me)}
     if lease_ms:
-        members[me] = Beat(beats, lease_ms)
+        members[me] = Heartbeat(beats, lease_ms)
     slices = [
-        reached.get(at, each) if each.holder == me else each for at, each in enumerate(state.slices)
+        progress.get(index, each) if each.holder == me else each
+        for index, each in enumerate(state.slices)
     ]
-    share = share_of(me, members, len(slices)) if lease_ms else 0
-    held = [at for at, each in enumerate(slices) if each.holder == me]
-    free = [at for at, each in enumerate(slices) if each.holder not in (*members, me)]
-    for at in held[share:]:
-        slices[at] = slices[at]._replace(holder="")
-    for at in free[: max(0, share - len(held))]:
-        slices[at] = slices[at]._replace(holder=me)
+    share = compute_share(me, members, len(slices)) if lease_ms else 0
+    held = [index for index, each in enumerate(slices) if each.holder == me]
+    free = [index for index, each in enumerate(slices) if each.holder not in (*members, me)]
+    for index in held[share:]:
+        slices[index] = slices[index]._replace(holder="")
+    for index in free[: max(0, share - len(held))]:
+        slices[index] = slices[index]._replace(holder=me)
     return State(beats, members, tuple(slices))
 
 
-def share_of(me: str, members: Collection[str], slices: int) -> int:
-    """How many slices a member is to hold: as many as any other, or one more."""
-    whole, more = divmod(slices, len(members))
-    return whole + (sorted(members).index(me) < more)
+def compute_share(me: str, members: Collection[str], slices: int) -> int:
+    """Return how many slices a member should hold. Shares differ by at most one."""
+    base, remainder = divmod(slices, len(members))
+    return base + (sorted(members).index(me) < remainder)
 
 
-class Sightings:
-    """When one member first saw the last beat of each other one, by its own clock."""
+class LeaseMonitor:
+    """Records, on the local clock, when each member's latest heartbeat was first observed."""
 
     def __init__(self) -> None:
-        self._seen: dict[str, tuple[Beat, float]] = {}
+        self._seen: dict[str, tuple[Heartbeat, float]] = {}
 
-    def gone(self, members: Mapping[str, Beat], now_ms: float) -> set[str]:
-        """Who has not beaten for its lease. `members`: as they are now."""
+    def find_expired(self, members: Mapping[str, Heartbeat], now_ms: float) -> set[str]:
+        """Observe the current members and return those whose lease has run out."""
         seen = self._seen
         self._seen = {
-            name: seen[name] if name in seen and seen[name][0] == beat else (beat, now_ms)
-            for name, beat in members.items()
+            name: seen[name] if name in seen and seen[name][0] == heartbeat else (heartbeat, now_ms)
+            for name, heartbeat in members.items()
         }
         return {
-            name for name, (beat, since) in self._seen.items() if now_ms - since > beat.lease_ms
+            name
+            for name, (heartbeat, since) in self._seen.items()
+            if now_ms - since > heartbeat.lease_ms
         }

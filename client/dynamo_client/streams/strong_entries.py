@@ -5,18 +5,18 @@ from dynamo_client.streams.entries import Entries
 
 
 class StrongEntry(Entry):
-    """An item of a strong table that was found on the way through many."""
+    """An item from a query or scan of a strong table."""
 
     __slots__ = ()
 
     @property
     def version(self) -> int:
-        """For a change of just this one (`if_version`)."""
+        """The value to pass as `if_version`."""
         return int.from_bytes(self.context, "big")
 
 
 class StrongEntries(Entries):
-    """An asynchronous iterator, for one reader. After an error it goes on where it was."""
+    """`Entries` whose items have a version."""
 
     def __aiter__(self) -> "StrongEntries":
         return self
@@ -27,6 +27,6 @@ class StrongEntries(Entries):
         return self.take()
 
     def take(self) -> StrongEntry:
-        """The next item, which is ready. Raises CannotDecode, and then goes on behind it."""
+        """Return the next buffered item. Raises CannotDecode, which skips that item."""
         entry = super().take()
         return StrongEntry(entry.key, entry.sort_key, entry.values, entry.context)

@@ -1,13 +1,8 @@
-"""The door between the gRPC edge and its node: messages in, answers out, nothing of gRPC.
+"""The interface through which the API services reach their node."""
 
-The daemon implements it by acting as one of its own clients; a test may put anything behind it.
-"""
-
-from collections.abc import Awaitable, Callable
 from typing import Protocol, TypeAlias
 
 from dynamo.config import ClusterConfig, TableConfig
-from dynamo.errors import Failure
 from dynamo.messages.batch import BatchGet, BatchPut, BatchResponse
 from dynamo.messages.kv import (
     Failed,
@@ -41,7 +36,7 @@ Request: TypeAlias = (
     | StrongVersions
     | AdminRequest
 )
-Done: TypeAlias = (
+Success: TypeAlias = (
     PutResponse
     | GetResponse
     | OutcomeResponse
@@ -53,26 +48,23 @@ Done: TypeAlias = (
     | VersionsResponse
     | AdminResponse
 )
-Answer: TypeAlias = Done | Failed
-Ask: TypeAlias = Callable[[Request, int], Awaitable[Answer | Failure]]
-"""(message, deadline_ms) -> what the node says, or why the edge did not ask it."""
+Answer: TypeAlias = Success | Failed
 
 
 class NodeApi(Protocol):
-    """What an edge needs of a node."""
+    """Implemented by the node, which treats the API as one of its own clients."""
 
     config: ClusterConfig
 
     async def call(self, message: Request, deadline_ms: int) -> Answer:
-        """The node's answer, also where it is `Failed`; whoever implements it fills in the id.
+        """Return the node's response, which may be `Failed`. The node assigns the message id.
 
-        `deadline_ms` is the caller's remaining time, and stands in the message too. The edge gives
-        up a little after it. The call may be cancelled at any time, because its client left; what
-        the node has begun then goes on, and its answer is dropped.
+        `deadline_ms` is the caller's remaining time. If the call is cancelled, work that the node
+        has started continues and its response is dropped.
         """
 
     def table_by_name(self, name: str) -> TableConfig | None:
-        """The table called `name`, if any."""
+        """Return the table, or None if there is none."""
 
     def tables(self) -> tuple[TableConfig, ...]:
-        """All that are in force."""
+        """Return the current tables."""

@@ -20,26 +20,26 @@ from dynamo_node.api.node_api import Answer, Request
 RETRY_MS = 20
 """The pause after a ring change."""
 
-Ask = Callable[[Request, int], Awaitable[Answer]]
+SendRequest = Callable[[Request, int], Awaitable[Answer]]
 """(message, deadline_ms) -> the node's response."""
 
 _jitter_seeds = count()
 
 
-async def asked_through(ask: Ask, message: Request, deadline_ms: int) -> Answer:
+async def asked_through(send_once: SendRequest, message: Request, deadline_ms: int) -> Answer:
     """Return the node's response, retrying for up to `deadline_ms`."""
-    retries = _Retries(ask, deadline_ms)
-    answer = await retries.send(message)
-    if isinstance(message, BatchPut) and isinstance(answer, BatchResponse):
-        return await retries.complete_batch(message, answer)
-    return answer
+    retries = _Retries(send_once, deadline_ms)
+    response = await retries.send(message)
+    if isinstance(message, BatchPut) and isinstance(response, BatchResponse):
+        return await retries.complete_batch(message, response)
+    return response
 
 
 class _Retries:
     """The deadline and backoff of one request."""
 
-    def __init__(self, ask: Ask, deadline_ms: int) -> None:
-        self._ask = ask
+    def __init__(self, send_once: SendRequest, deadline_ms: int) -> None:
+        self._send_once = send_once
         self._now_s = asyncio.get_running_loop().time
         self._until_s = self._now_s() + deadline_ms / 1000
         self._backoff = Backoff(next(_jitter_seeds))
@@ -48,15 +48,15 @@ class _Retries:
         """Send the message until it succeeds, fails permanently or runs out of time."""
         unknown = False
         while True:
-            answer = await self._ask(message, max(self._left_ms(), 1))
-            if not isinstance(answer, Failed):
-                return answer
-            unknown |= answer.unknown
-            if answer.code == Code.WRONG_RING and self._left_ms() > RETRY_MS:
+            response = await self._send_once(message, max(self._left_ms(), 1))
+            if not isinstance(response, Failed):
+                return response
+            unknown |= response.unknown
+            if response.code == Code.WRONG_RING and self._left_ms() > RETRY_MS:
                 await asyncio.sleep(RETRY_MS / 1000)
             # Watches hold their slots indefinitely, so waiting for one is pointless.
-            elif isinstance(message, Watch) or not await self._back_off(answer):
-                return answer._replace(unknown=unknown)
+            elif isinstance(message, Watch) or not await self._back_off(response):
+                return response._replace(unknown=unknown)
             if unknown and isinstance(message, Put | StrongPut):
                 message = message._replace(retried=True)
 
@@ -68,19 +68,21 @@ class _Retries:
             if not pending or not await self._back_off(results[pending[0]]):
                 return done._replace(answers=tuple(results))
             writes = tuple(_mark_retry(batch.writes[index], results[index]) for index in pending)
-            answer = await self.send(batch._replace(writes=writes))
+            response = await self.send(batch._replace(writes=writes))
             latest = (
-                answer.answers if isinstance(answer, BatchResponse) else [answer] * len(pending)
+                response.answers
+                if isinstance(response, BatchResponse)
+                else [response] * len(pending)
             )
             for index, result in zip(pending, latest, strict=True):
                 if isinstance(result, Failed) and results[index].unknown:
                     result = result._replace(unknown=True)
                 results[index] = result
 
-    async def _back_off(self, answer: Failed) -> bool:
+    async def _back_off(self, response: Failed) -> bool:
         """Sleep before a retry; return False at once if a retry cannot help."""
-        pause_ms = self._backoff.next_pause_ms(answer.retry_after_ms, self._left_ms())
-        if pause_ms is None or not _is_overload(answer):
+        pause_ms = self._backoff.next_pause_ms(response.retry_after_ms, self._left_ms())
+        if pause_ms is None or not _is_overload(response):
             return False
         await asyncio.sleep(pause_ms / 1000)
         return True
@@ -89,8 +91,8 @@ class _Retries:
         return int((self._until_s - self._now_s()) * 1000)
 
 
-def _is_overload(answer: object) -> bool:
-    return isinstance(answer, Failed) and is_transient_overload(failure_of(answer))
+def _is_overload(response: object) -> bool:
+    return isinstance(response, Failed) and is_transient_overload(failure_of(response))
 
 
 def _mark_retry(write: WriteOfBatch, previous: Failed) -> WriteOfBatch:

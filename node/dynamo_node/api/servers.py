@@ -1,4 +1,4 @@
-"""The doors beside frames: gRPC for every language, metrics and health over HTTP."""
+"""Start and stop a node's gRPC server and its HTTP server for metrics and health."""
 
 import shutil
 from collections.abc import AsyncIterator, Iterator
@@ -23,10 +23,10 @@ GRPC_GRACE_S = 5.0
 
 @asynccontextmanager
 async def open_edges(node: Node, me: NodeConfig) -> AsyncIterator[None]:
-    """Both listen inside the context. Raises CannotStart if a port is taken."""
-    figures = Figures(node, me)
+    """Run both servers within the context. Raises CannotStart if a port is in use."""
+    gauges = NodeGauges(node, me)
     sources = Sources(
-        figures.node, figures.engine, figures.links, figures.members, lambda: node.journeys
+        gauges.node, gauges.engine, gauges.links, gauges.members, lambda: node.journeys
     )
     registry = registry_of(node.metrics, sources)
     budget = budget_of(node)
@@ -40,20 +40,20 @@ async def open_edges(node: Node, me: NodeConfig) -> AsyncIterator[None]:
         )
         stack.push_async_callback(http.stop)
         options = GrpcOptions(connections_max=budget.grpc)
-        edge = await start_grpc(node, me.listens_at, me.grpc_port, options=options)
-        stack.push_async_callback(edge.stop, GRPC_GRACE_S)
-        await edge.set_serving(True)
+        server = await start_grpc(node, me.listens_at, me.grpc_port, options=options)
+        stack.push_async_callback(server.stop, GRPC_GRACE_S)
+        await server.set_serving(True)
         yield
 
 
-class Figures:
-    """A running node's numbers, read at scrape time."""
+class NodeGauges:
+    """Reads a running node's gauges at scrape time."""
 
     def __init__(self, node: Node, me: NodeConfig) -> None:
         self._node, self._me = node, me
 
     def node(self) -> NodeState:
-        """From the kernel."""
+        """Return the kernel's gauges."""
         status = self._node.kernel.status()
         return NodeState(
             status["operations_in_flight"],
@@ -70,24 +70,24 @@ class Figures:
         )
 
     def engine(self) -> EngineState:
-        """From the engine and its driver."""
-        held, driver = self._node.engine.figures(), self._node.driver
-        assert driver is not None, "edges open after the store"
+        """Return the storage gauges."""
+        usage, driver = self._node.engine.figures(), self._node.driver
+        assert driver is not None, "the servers start after the store has opened"
         return EngineState(
-            held.memory_bytes,
-            held.memory_bytes_max,
-            held.log_bytes,
-            held.log_segments,
-            held.checkpoint_running,
+            usage.memory_bytes,
+            usage.memory_bytes_max,
+            usage.log_bytes,
+            usage.log_segments,
+            usage.checkpoint_running,
             self._free_bytes(),
             self._node.engine.refusal() is not None,
-            held.damaged_keys,
+            usage.damaged_keys,
             driver.checkpoints,
             driver.checkpoint_ms,
         )
 
     def links(self) -> Iterator[LinkState]:
-        """From the open links."""
+        """Yield the counters of each open connection."""
         for source, link in self._node.links().items():
             yield LinkState(
                 source if isinstance(source, str) else "",
@@ -99,12 +99,11 @@ class Figures:
             )
 
     def members(self) -> Iterator[MemberState]:
-        """What the kernel thinks of the others."""
+        """Yield this node's view of each other member."""
         for name, view in self._node.kernel.status()["members"].items():
             yield MemberState(name, view["state"], view["answers"], view["clock_ahead_ms"])
 
     def _free_bytes(self) -> int:
-        """0 for a node that keeps nothing on a disk."""
         if self._me.durability == "memory":
             return 0
         return shutil.disk_usage(self._me.data).free

@@ -1,23 +1,25 @@
-"""What a follower shows, remembers and goes on from, with the nodes played by the test."""
+"""Change streams against a scripted cluster: cursors, repeats, backfill and retries."""
 
 from functools import partial
 
 import pytest
 
 from dynamo.errors import Code, Failure
-from dynamo.messages.query import QUERY_RESPONSE, QueryResponse
+from dynamo.messages.query import QUERY_RESPONSE, PageItem, QueryResponse
 from dynamo.messages.stream import WATCH_RESPONSE, WatchResponse
+from dynamo.messages.versions import VERSIONS_RESPONSE, VersionsResponse
 from dynamo.model.causal_history import NO_GAPS, History
 from dynamo.model.keys import item_key
 from dynamo.model.ranges import KeyRange, RangeScan, scan_of
-from dynamo.model.types import Actor, ItemKey, NodeId, PartitionId, Stamp, TableId
+from dynamo.model.types import Actor, ItemKey, PartitionId, Stamp, TableId
+from dynamo.operations import changes
+from dynamo.operations.changes import Backfill, ChangeStream, read_history, read_latest
+from dynamo.operations.scheduler import ASYNCIO, Scheduler
 from dynamo.records.codec import encode_context
 from dynamo.records.record import CausalContext
 from dynamo_client import CannotDecode, Unavailable
 from dynamo_client.codecs import JSON, all_decoded
-from dynamo_client.item import Item
-from dynamo_client.streams import changes
-from dynamo_client.streams.changes import Asking, Changes
+from dynamo_client.streams.changes import Changes
 
 FAILURE = Failure(Code.NOT_SERVING, "away")
 
@@ -26,29 +28,29 @@ def key(name: bytes) -> ItemKey:
     return item_key(PartitionId(0), TableId(1), name, b"")
 
 
-class Nodes:
-    """One that tells prepared pages; its cursors are their numbers."""
+class ScriptedCluster:
+    """Reports prepared pages of keys. A cursor is a page number."""
 
     def __init__(self, *pages: list[bytes]) -> None:
         self.pages = pages
         self.values = {name: 1 for page in pages for name in page}
         self.existing: list[bytes] = []
         self.failures = 0
-        self.asked: list[bytes] = []
+        self.cursors: list[bytes] = []
 
-    async def changed(self, cursor: bytes, tried: list[NodeId], waits: bool) -> WatchResponse:
+    async def poll(self, cursor: bytes, wait: bool) -> WatchResponse:
         self._fail()
-        self.asked.append(cursor)
+        self.cursors.append(cursor)
         number = int(cursor or b"-1") + 1
-        told = self.pages[number - 1] if number else []
-        return WatchResponse(WATCH_RESPONSE, 1, tuple(map(key, told)), b"%d" % number, 7)
+        names = self.pages[number - 1] if number else []
+        return WatchResponse(WATCH_RESPONSE, 1, tuple(map(key, names)), b"%d" % number, 7)
 
-    async def current(self, place: ItemKey) -> Item:
+    async def current(self, place: ItemKey) -> PageItem:
         self._fail()
         name = place[6:-2]
         history = History({Actor("n1/a"): self.values[name] + 1}, NO_GAPS)
         value = b"%d" % self.values[name] if self.values[name] else b"no json"
-        return Item([value], encode_context(place, CausalContext(history, 0, ())))
+        return place, (value,), encode_context(place, CausalContext(history, 0, ()))
 
     async def page(self, span: KeyRange, limit: int) -> QueryResponse:
         self._fail()
@@ -61,67 +63,129 @@ class Nodes:
         if self.failures >= 0:
             raise FAILURE.error()
 
-    def follow(
+    def watch(
         self,
         cursor: bytes | None = b"0",
         existing: RangeScan | None = None,
-        patience_ms: float = 1000,
+        retry_ms: float = 1000,
+        scheduler: Scheduler = ASYNCIO,
     ) -> Changes:
-        asking = Asking(self.changed, changes.newest(self.current), self.page)
-        return Changes(asking, partial(all_decoded, JSON), cursor, existing, patience_ms)
+        stream = ChangeStream(
+            scheduler,
+            self.poll,
+            partial(read_latest, self.current),
+            cursor=cursor,
+            retry_ms=retry_ms,
+            backfill=None if existing is None else Backfill(existing, self.page),
+        )
+        return Changes(stream, partial(all_decoded, JSON))
 
 
-async def test_the_cursor_moves_when_a_page_was_taken() -> None:
-    nodes = Nodes([b"a", b"b"], [], [b"c"])
-    following = nodes.follow()
-    assert (await anext(following)).key == b"a"
-    assert following.cursor == b"0"
-    assert (await anext(following)).key == b"b"
-    assert following.cursor == b"1"
-    assert (await anext(following)).key == b"c"
-    assert (following.cursor, following.left) == (b"3", 7)
+class BlockingScheduler:
+    """Never suspends; pauses advance a fake clock."""
+
+    def __init__(self) -> None:
+        self.pauses_ms: list[float] = []
+
+    def now_ms(self) -> float:
+        return sum(self.pauses_ms)
+
+    async def back_off(self, pause_ms: float) -> None:
+        self.pauses_ms.append(pause_ms)
+
+    async def gather(self, calls):
+        return [await call for call in calls]
 
 
-async def test_what_was_just_shown_is_left_out() -> None:
-    nodes = Nodes([b"a"], [b"a", b"b"], [b"a"])
-    following = nodes.follow()
-    first = await anext(following)
-    assert (await anext(following)).key == b"b"
+def test_stream_runs_and_backs_off_without_an_event_loop() -> None:
+    nodes, scheduler = ScriptedCluster([b"a"]), BlockingScheduler()
+    nodes.failures = 8
+    with pytest.raises(StopIteration) as finished:
+        anext(nodes.watch(retry_ms=5000, scheduler=scheduler)).send(None)
+    assert finished.value.value.key == b"a"
+    assert scheduler.pauses_ms == [10, 20, 40, 80, 160, 320, 500, 500]
+
+
+async def test_failed_read_skips_no_existing_strong_item() -> None:
+    keys, failures = [key(b"a"), key(b"b")], [FAILURE]
+
+    async def page(span: KeyRange, limit: int) -> QueryResponse:
+        items = tuple((each, (), b"") for each in keys)
+        return QueryResponse(QUERY_RESPONSE, 1, items, ItemKey(b""), Stamp(0))
+
+    async def get(item: ItemKey) -> tuple[bytes, int]:
+        if item == keys[1] and failures:
+            raise failures.pop().error()
+        return b"value", 1
+
+    async def get_versions(*_: object) -> VersionsResponse:
+        return VersionsResponse(VERSIONS_RESPONSE, 1, (), (1, 0, "n1"), False)
+
+    stream = ChangeStream(
+        ASYNCIO,
+        ScriptedCluster([]).poll,
+        partial(read_history, get, get_versions),
+        cursor=None,
+        retry_ms=0,
+        backfill=Backfill(scan_of(TableId(1), 1), page),
+    )
+    with pytest.raises(Unavailable):
+        await stream.fill()
+    await stream.fill()
+    assert [item for item, _, _ in stream.ready] == keys
+
+
+async def test_cursor_moves_after_a_page_is_consumed() -> None:
+    nodes = ScriptedCluster([b"a", b"b"], [], [b"c"])
+    stream = nodes.watch()
+    assert (await anext(stream)).key == b"a"
+    assert stream.cursor == b"0"
+    assert (await anext(stream)).key == b"b"
+    assert stream.cursor == b"1"
+    assert (await anext(stream)).key == b"c"
+    assert (stream.cursor, stream.left) == (b"3", 7)
+
+
+async def test_repeated_versions_are_dropped() -> None:
+    nodes = ScriptedCluster([b"a"], [b"a", b"b"], [b"a"])
+    stream = nodes.watch()
+    first = await anext(stream)
+    assert (await anext(stream)).key == b"b"
     nodes.values[b"a"] = 2
-    second = await anext(following)
+    second = await anext(stream)
     assert (second.key, second.value) == (b"a", 2)
     assert first.version != second.version
 
 
-async def test_only_so_many_versions_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(changes, "SHOWN_MAX", 1)
-    following = Nodes([b"a", b"b"], [b"b", b"a"]).follow()
-    assert [(await anext(following)).key for _ in range(3)] == [b"a", b"b", b"a"]
+async def test_oldest_position_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(changes, "POSITIONS_MAX", 1)
+    stream = ScriptedCluster([b"a", b"b"], [b"b", b"a"]).watch()
+    assert [(await anext(stream)).key for _ in range(3)] == [b"a", b"b", b"a"]
 
 
-async def test_existing_items_come_first_and_nothing_is_missed_meanwhile() -> None:
-    """Changes are heard of after each page of them: a cursor that rested would grow too old."""
-    nodes = Nodes([b"new"], [b"newer"], [b"newest"])
+async def test_backfill_misses_no_concurrent_write() -> None:
+    """The stream polls after each backfill page, so that its cursor cannot expire."""
+    nodes = ScriptedCluster([b"new"], [b"newer"], [b"newest"])
     nodes.existing = [b"old", b"older"]
     nodes.values |= dict.fromkeys(nodes.existing, 1)
-    following = nodes.follow(None, scan_of(TableId(1), 1))
-    await following.begin()
-    shown = []
+    stream = nodes.watch(None, scan_of(TableId(1), 1))
+    await stream.begin()
+    delivered = []
     for _ in range(4):
-        assert following.cursor is None
-        shown.append((await anext(following)).key)
-    assert shown == [b"old", b"new", b"older", b"newer"]
-    assert following.cursor == b"2"
-    assert (await anext(following)).key == b"newest"
-    assert nodes.asked == [b"", b"0", b"1", b"2"]
+        assert stream.cursor is None
+        delivered.append((await anext(stream)).key)
+    assert delivered == [b"old", b"new", b"older", b"newer"]
+    assert stream.cursor == b"2"
+    assert (await anext(stream)).key == b"newest"
+    assert nodes.cursors == [b"", b"0", b"1", b"2"]
 
 
-async def test_what_fails_is_tried_again_for_a_time() -> None:
-    nodes = Nodes([b"a"], [b"b"])
+async def test_failures_are_retried_until_the_deadline() -> None:
+    nodes = ScriptedCluster([b"a"], [b"b"])
     nodes.failures = 3
-    following = nodes.follow()
-    assert (await anext(following)).key == b"a"
-    impatient = nodes.follow(patience_ms=1)
+    stream = nodes.watch()
+    assert (await anext(stream)).key == b"a"
+    impatient = nodes.watch(retry_ms=1)
     nodes.failures = 3
     with pytest.raises(Unavailable):
         await anext(impatient)
@@ -129,10 +193,10 @@ async def test_what_fails_is_tried_again_for_a_time() -> None:
     assert (await anext(impatient)).key == b"a"
 
 
-async def test_a_value_that_is_none_is_passed_over() -> None:
-    nodes = Nodes([b"a", b"b"])
+async def test_undecodable_value_is_skipped() -> None:
+    nodes = ScriptedCluster([b"a", b"b"])
     nodes.values[b"a"] = 0
-    following = nodes.follow()
+    stream = nodes.watch()
     with pytest.raises(CannotDecode):
-        await anext(following)
-    assert (await anext(following)).key == b"b"
+        await anext(stream)
+    assert (await anext(stream)).key == b"b"

@@ -1,4 +1,4 @@
-"""Consumers of one group over real sockets: work is shared, handed over, and never left out."""
+"""Consumer groups over real sockets: sharing, handover and failover."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -27,15 +27,15 @@ def consumer(db: Database, **options: Any) -> Any:
     return db.table("cart").group("mailer", db.strong("ledger"), **usual)
 
 
-class Seen:
-    """What consumers have taken."""
+class Deliveries:
+    """The keys that each consumer has received."""
 
     def __init__(self) -> None:
         self.by: dict[str, set[bytes]] = {}
         self._news = asyncio.Event()
 
     async def read(self, db: Database, name: str, count: int = 1 << 30) -> None:
-        """Take so many changes as a consumer of this name."""
+        """Consume `count` keys under this name."""
         async with consumer(db) as changes:
             mine = self.by[name] = set()
             self._news.set()
@@ -55,8 +55,8 @@ class Seen:
         await self.until(lambda: keys <= set[bytes]().union(*self.by.values()))
 
 
-async def test_who_goes_is_followed_by_who_goes_on_where_he_was(db: Database) -> None:
-    table, seen = db.table("cart"), Seen()
+async def test_successor_resumes_at_the_committed_cursor(db: Database) -> None:
+    table, seen = db.table("cart"), Deliveries()
     async with consumer(db) as changes:
         assert changes.slices == (0, 1, 2, 3)
         await table.put("a", 1)
@@ -70,13 +70,13 @@ async def test_who_goes_is_followed_by_who_goes_on_where_he_was(db: Database) ->
     assert state.value["members"] == {}
 
 
-async def test_what_the_dead_had_in_hand_is_told_again(db: Database) -> None:
-    table, seen = db.table("cart"), Seen()
+async def test_unacknowledged_change_is_redelivered_after_a_crash(db: Database) -> None:
+    table, seen = db.table("cart"), Deliveries()
     dead = await consumer(db).__aenter__()
     for key in ("a", "b", "c"):
         await table.put(key, 1)
     done = (await anext(dead)).key
-    await anext(dead)  # by which the first is dealt with, and this one is not
+    await anext(dead)  # acknowledges the first change but not this one
     task = asyncio.create_task(seen.read(db, "next"))
     await seen.until_all({b"a", b"b", b"c"} - {done})
     task.cancel()
@@ -84,8 +84,8 @@ async def test_what_the_dead_had_in_hand_is_told_again(db: Database) -> None:
 
 
 @pytest.mark.slow
-async def test_two_share_the_work_and_one_takes_over_when_the_other_dies(db: Database) -> None:
-    table, seen = db.table("cart"), Seen()
+async def test_two_consumers_share_slices_and_fail_over(db: Database) -> None:
+    table, seen = db.table("cart"), Deliveries()
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(seen.read(db, name)) for name in ("one", "two")]
         keys, number = set[bytes](), 0
@@ -97,7 +97,7 @@ async def test_two_share_the_work_and_one_takes_over_when_the_other_dies(db: Dat
                 keys.add(b"k%d" % number)
         await seen.until_all(keys)
         dead = consumer(db)
-        await dead.__aenter__()  # and never says a word again
+        await dead.__aenter__()  # sends no further heartbeat
         tasks[0].cancel()
         for number in range(50):
             await table.put(f"late{number}", 1)
@@ -107,7 +107,7 @@ async def test_two_share_the_work_and_one_takes_over_when_the_other_dies(db: Dat
         tasks[1].cancel()
 
 
-async def test_who_was_replaced_for_a_time_goes_on_where_the_others_were(db: Database) -> None:
+async def test_replaced_consumer_resumes_at_the_groups_cursor(db: Database) -> None:
     table, told = db.table("cart"), db.table("cart").watch()
     async with consumer(db) as late, asyncio.timeout(20):
         for key in ("a", "b", "c"):
@@ -125,7 +125,7 @@ async def test_who_was_replaced_for_a_time_goes_on_where_the_others_were(db: Dat
         assert (await anext(late)).key == b"d"
 
 
-async def test_what_exists_comes_first_if_that_is_asked_for(db: Database) -> None:
+async def test_existing_items_come_first(db: Database) -> None:
     table = db.table("cart")
     for number in range(10):
         await table.put(f"k{number}", number)
@@ -133,7 +133,7 @@ async def test_what_exists_comes_first_if_that_is_asked_for(db: Database) -> Non
         assert {(await anext(changes)).key for _ in range(10)} == {b"k%d" % n for n in range(10)}
 
 
-async def test_a_strong_table_has_groups_too(db: Database) -> None:
+async def test_group_on_a_strong_table(db: Database) -> None:
     ledger = db.strong("ledger")
     async with ledger.group("audit", ledger) as changes, asyncio.timeout(20):
         await ledger.put("visits", 7)
@@ -146,56 +146,74 @@ class Leases:
     """A strong table of one item; answers may be lost after the write."""
 
     def __init__(self) -> None:
-        self.plain: Any = None
+        self.stored: Any = None
         self.are_lost = False
 
     def with_codec(self, codec: Any) -> "Leases":
         return self
 
     async def update(self, key: str, fn: Any, *, sort_key: str, timeout_ms: float) -> Any:
-        self.plain = await fn(self.plain)
+        self.stored = await fn(self.stored)
         if self.are_lost:
             raise OutcomeUnknown(Failure(Code.DEADLINE_EXCEEDED, "lost", unknown=True), "")
-        return StrongItem(self.plain, 1)
+        return StrongItem(self.stored, 1)
 
 
-class Nothing:
-    """A stream in which nothing happens."""
+class IdleStream:
+    """A stream without changes."""
 
     cursor, left, ready = b"here", 0, False
 
-    def only(self, wanted: Any) -> "Nothing":
+    def only(self, key_filter: Any) -> "IdleStream":
         return self
 
     async def begin(self) -> None:
         pass
 
 
-async def test_a_slice_given_back_by_a_beat_without_an_answer_is_read_no_more() -> None:
+async def test_slice_released_by_an_unanswered_heartbeat_is_closed() -> None:
     def consumer() -> Group[Any]:
-        return Group("cart", "mailer", leases, lambda *_, **__: Nothing())  # type: ignore[arg-type]
+        return Group("cart", "mailer", leases, lambda *_, **__: IdleStream())  # type: ignore[arg-type]
 
     leases = Leases()
     one, two = consumer(), consumer()
-    await one._beat()
-    await two._beat()
+    await one._heartbeat()
+    await two._heartbeat()
     assert (len(one.slices), two.slices) == (4, ())
     leases.are_lost = True
     with pytest.raises(OutcomeUnknown):
-        await one._beat()
+        await one._heartbeat()
     leases.are_lost = False
-    await two._beat()
+    await two._heartbeat()
     assert len(two.slices) == 2
     assert not {*one.slices} & {*two.slices}
 
 
-async def test_what_cannot_be_is_refused(db: Database) -> None:
+async def test_idle_consumer_survives_one_failed_heartbeat(monkeypatch: pytest.MonkeyPatch) -> None:
+    class SlowStream(IdleStream):
+        polls = 0
+
+        async def more(self) -> None:
+            self.polls += 1
+            leases.are_lost = self.polls == 3
+            self.ready = self.polls == 4
+
+        def take(self) -> str:
+            return "change"
+
+    leases, stream = Leases(), SlowStream()
+    monkeypatch.setattr("dynamo_client.streams.group._clock_ms", lambda: stream.polls * 20_000)
+    async with Group("cart", "mailer", leases, lambda *_, **__: stream, slices=1) as changes:
+        assert await anext(changes) == "change"
+
+
+async def test_invalid_group_options_are_rejected(db: Database) -> None:
     for wrong in ({"slices": 0}, {"slices": 65}, {"lease_ms": 1.0}):
         with pytest.raises(InvalidRequest):
             consumer(db, **wrong)
 
 
-def test_without_await() -> None:
+def test_sync_group() -> None:
     with cluster_thread() as cluster, sync.connect(cluster.seeds) as db:
         cart = db.table("cart")
         with cart.group("mailer", db.strong("ledger")) as changes:

@@ -1,4 +1,4 @@
-"""Connections to the gRPC port are bounded, like all others."""
+"""The gRPC connection limit."""
 
 import asyncio
 
@@ -9,8 +9,8 @@ from dynamo_node.api.grpc.server import GrpcOptions, start_grpc
 from dynamo_node.api.node_api import Answer, Request
 
 
-class NoDoor:
-    """Nobody comes this far."""
+class UnusedNode:
+    """No request reaches the node in these tests."""
 
     async def call(self, message: Request, deadline_ms: int) -> Answer:
         raise AssertionError("no request was made")
@@ -33,16 +33,16 @@ async def is_greeted(port: int) -> tuple[bool, asyncio.StreamWriter]:
 @pytest.mark.slow
 async def test_one_connection_too_many_is_closed() -> None:
     options = GrpcOptions(connections_max=2)
-    edge = await start_grpc(NoDoor(), "127.0.0.1", 0, options=options)
+    server = await start_grpc(UnusedNode(), "127.0.0.1", 0, options=options)
     writers = []
     try:
         greeted = []
         for _ in range(3):
-            is_welcome, writer = await is_greeted(edge.port)
+            is_welcome, writer = await is_greeted(server.port)
             greeted.append(is_welcome)
             writers.append(writer)
         assert greeted == [True, True, False]
     finally:
         for writer in writers:
             writer.transport.abort()
-        await edge.stop(0)
+        await server.stop(0)

@@ -1,4 +1,4 @@
-"""Counters, sets and maps over gRPC: how a change becomes an entry, and what a read shows."""
+"""Translation of CRDT changes and values to and from protobuf."""
 
 from typing import Any
 
@@ -9,12 +9,12 @@ from dynamo.errors import InvalidRequest
 from dynamo.model.types import Actor, Stamp
 from dynamo.records.codec import payloads_of
 from dynamo.records.record import NOTHING, Value, operation_id
-from dynamo_node.api.grpc.documents import change_of, fields_of
+from dynamo_node.api.grpc.documents import pack_changes, render_fields
 from dynamo_protos import kv_pb2
 
 
 @pytest.mark.parametrize(
-    ("said", "meant"),
+    ("arguments", "expected"),
     [
         ({"count": -3}, Entry(("a", "b"), Kind.COUNTER, -3)),
         ({"add": b"red"}, Entry(("a", "b"), Kind.SET, b"red")),
@@ -26,24 +26,24 @@ from dynamo_protos import kv_pb2
         ({"clear": True, "context": b"c"}, Removal(("a", "b"))),
     ],
 )
-def test_a_request_says_a_change(said: dict[str, Any], meant: Entry | Removal) -> None:
-    assert unpacked(change_of(kv_pb2.ChangeRequest(path=["a", "b"], **said))) == meant
+def test_single_change_is_parsed(arguments: dict[str, Any], expected: Entry | Removal) -> None:
+    assert unpacked(pack_changes(kv_pb2.ChangeRequest(path=["a", "b"], **arguments))) == expected
 
 
-def test_a_request_says_several_changes() -> None:
+def test_multiple_changes_are_parsed() -> None:
     several = [
         kv_pb2.PartChange(path=["lines"], clear=True),
         kv_pb2.PartChange(path=["orders"], count=1),
     ]
-    meant = (Removal(("lines",)), Entry(("orders",), Kind.COUNTER, 1))
-    assert changes_of(change_of(kv_pb2.ChangeRequest(changes=several, context=b"c"))) == meant
+    expected = (Removal(("lines",)), Entry(("orders",), Kind.COUNTER, 1))
+    assert changes_of(pack_changes(kv_pb2.ChangeRequest(changes=several, context=b"c"))) == expected
     for wrong in ({}, {"context": b"c", "count": 1}, {"context": b"c", "path": ["lines"]}):
         with pytest.raises(InvalidRequest):
-            change_of(kv_pb2.ChangeRequest(changes=several, **wrong))  # type: ignore[arg-type]
+            pack_changes(kv_pb2.ChangeRequest(changes=several, **wrong))  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
-    "said",
+    "arguments",
     [
         {},
         {"changes": [kv_pb2.PartChange(path=["a"])]},
@@ -58,12 +58,12 @@ def test_a_request_says_several_changes() -> None:
     ],
     ids=str,
 )
-def test_what_says_none_is_refused(said: dict[str, Any]) -> None:
+def test_invalid_change_is_rejected(arguments: dict[str, Any]) -> None:
     with pytest.raises(InvalidRequest):
-        change_of(kv_pb2.ChangeRequest(**said))
+        pack_changes(kv_pb2.ChangeRequest(**arguments))
 
 
-def test_a_read_shows_every_part() -> None:
+def test_every_field_is_rendered() -> None:
     changes = [
         {"path": ["visits"], "count": 3},
         {"path": ["visits"], "count": 4},
@@ -80,12 +80,12 @@ def test_a_read_shows_every_part() -> None:
             1,
             Stamp(number),
             operation_id(number, 1, number),
-            change_of(kv_pb2.ChangeRequest(**said)),  # type: ignore[arg-type]
+            pack_changes(kv_pb2.ChangeRequest(**arguments)),  # type: ignore[arg-type]
         )
-        for number, said in enumerate(changes, 1)
+        for number, arguments in enumerate(changes, 1)
     )
     record = NOTHING._replace(values=values)
-    fields = fields_of(payloads_of(record, "crdt"))
+    fields = render_fields(payloads_of(record, "crdt"))
     assert fields == [
         kv_pb2.Field(path=["author", "name"], register=b"Zo"),
         kv_pb2.Field(path=["best"], maximum=3),
@@ -97,11 +97,11 @@ def test_a_read_shows_every_part() -> None:
 
 
 @pytest.mark.parametrize("sign", [1, -1])
-def test_a_sum_beyond_64_bits_is_shown_as_the_nearest(sign: int) -> None:
-    """Each node's share is within them."""
-    share = change_of(kv_pb2.ChangeRequest(count=sign * INTEGER_MAX))
+def test_counter_is_clamped_to_64_bits(sign: int) -> None:
+    """Each node's share fits in 64 bits, but their sum does not."""
+    share = pack_changes(kv_pb2.ChangeRequest(count=sign * INTEGER_MAX))
     values = tuple(
         Value(Actor(f"n{node}/x"), 1, Stamp(1), operation_id(node, 1, 1), share) for node in (1, 2)
     )
-    fields = fields_of(payloads_of(NOTHING._replace(values=values), "crdt"))
+    fields = render_fields(payloads_of(NOTHING._replace(values=values), "crdt"))
     assert fields == [kv_pb2.Field(counter=sign * INTEGER_MAX)]

@@ -1,6 +1,7 @@
-"""The gRPC edge parses, asks the door and renders; and it is bounded, healthy and drained."""
+"""The gRPC server on a scripted node: translation, errors, limits, health and shutdown."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -15,6 +16,7 @@ from grpc_status import rpc_status
 
 from dynamo.config import TableConfig
 from dynamo.errors import GRPC_STATUS, Code, Failure
+from dynamo.messages.batch import BATCH_RESPONSE, BatchResponse
 from dynamo.messages.kv import (
     GET_RESPONSE,
     OUTCOME_RESPONSE,
@@ -32,30 +34,31 @@ from dynamo.model.types import Stamp, TableId
 from dynamo.records.operation_token import decode_operation, encode_operation
 from dynamo.records.record import operation_id, operation_stamp
 from dynamo_client import NoNodeAnswered, connect
-from dynamo_node.api.grpc.kv import DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, OperationIds
 from dynamo_node.api.grpc.server import SERVICE, GrpcOptions, GrpcServer, start_grpc
 from dynamo_node.api.node_api import Answer, Request
+from dynamo_node.api.operation_ids import OperationIds
+from dynamo_node.api.service import DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX
 from dynamo_node.runtime.directory import CannotStart
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 CART = TableConfig("cart", TableId(7))
-MINE = encode_operation(7, b"k", b"s", operation_id(5 << 16, 1, 1))
+PACKED_ID = encode_operation(7, b"k", b"s", operation_id(5 << 16, 1, 1))
 STORED = PutResponse(PUT_RESPONSE, 0, b"seen", Stamp(9 << 16))
 NOTHING_FOUND = GetResponse(GET_RESPONSE, 0, (), b"none", Stamp(0))
 
 
-class ScriptedDoor:
-    """Answers what the test says, and remembers what it was asked."""
+class ScriptedNode:
+    """Records requests and returns the response that the test has set."""
 
     def __init__(self) -> None:
-        self.asked: list[tuple[Request, int]] = []
+        self.requests: list[tuple[Request, int]] = []
         self.answer: Answer = NOTHING_FOUND
         self.entered = asyncio.Event()
         self.may_answer = asyncio.Event()
         self.may_answer.set()
 
     async def call(self, message: Request, deadline_ms: int) -> Answer:
-        self.asked.append((message, deadline_ms))
+        self.requests.append((message, deadline_ms))
         self.entered.set()
         await self.may_answer.wait()
         return self.answer
@@ -65,37 +68,37 @@ class ScriptedDoor:
 
 
 class Client:
-    """Stubs of one channel to an edge."""
+    """The stubs of one channel."""
 
-    def __init__(self, edge: GrpcServer) -> None:
+    def __init__(self, server: GrpcServer) -> None:
         options = [("grpc.max_send_message_length", -1), ("grpc.max_receive_message_length", -1)]
-        self.channel = grpc.aio.insecure_channel(f"127.0.0.1:{edge.port}", options=options)
+        self.channel = grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", options=options)
         self.kv: Any = kv_pb2_grpc.KVStub(self.channel)
         self.health: Any = health_pb2_grpc.HealthStub(self.channel)
 
 
 @pytest.fixture
-def door() -> ScriptedDoor:
-    return ScriptedDoor()
+def node() -> ScriptedNode:
+    return ScriptedNode()
 
 
 @pytest_asyncio.fixture
-async def edge(door: ScriptedDoor) -> AsyncIterator[GrpcServer]:
-    edge = await start_grpc(door, "127.0.0.1", 0, options=GrpcOptions(calls_max=2))
-    await edge.set_serving(True)
-    yield edge
-    await edge.stop(0)
+async def server(node: ScriptedNode) -> AsyncIterator[GrpcServer]:
+    server = await start_grpc(node, "127.0.0.1", 0, options=GrpcOptions(calls_max=2))
+    await server.set_serving(True)
+    yield server
+    await server.stop(0)
 
 
 @pytest_asyncio.fixture
-async def client(edge: GrpcServer) -> AsyncIterator[Client]:
-    client = Client(edge)
+async def client(server: GrpcServer) -> AsyncIterator[Client]:
+    client = Client(server)
     yield client
     await client.channel.close()
 
 
 async def failure_of(call: Any) -> tuple[grpc.StatusCode, kv_pb2.FailureInfo, list[Any]]:
-    """(status, our details, other details) of a call that must fail."""
+    """Return (status, FailureInfo, other details) of a call that must fail."""
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await call
     status = rpc_status.from_call(caught.value)
@@ -105,8 +108,8 @@ async def failure_of(call: Any) -> tuple[grpc.StatusCode, kv_pb2.FailureInfo, li
     return caught.value.code(), info, list(status.details[1:])
 
 
-async def test_get_asks_the_door_and_renders_siblings(door: ScriptedDoor, client: Client) -> None:
-    door.answer = GetResponse(GET_RESPONSE, 0, (b"one", b""), b"seen", Stamp(0))
+async def test_get_returns_siblings(node: ScriptedNode, client: Client) -> None:
+    node.answer = GetResponse(GET_RESPONSE, 0, (b"one", b""), b"seen", Stamp(0))
     request = kv_pb2.GetRequest(table="cart", key=b"k", sort_key=b"s", r=3)
     response = await client.kv.Get(request)
     assert (response.found, list(response.values), response.context) == (
@@ -114,7 +117,7 @@ async def test_get_asks_the_door_and_renders_siblings(door: ScriptedDoor, client
         [b"one", b""],
         b"seen",
     )
-    (message, deadline_ms), *_ = door.asked
+    (message, deadline_ms), *_ = node.requests
     assert isinstance(message, Get)
     assert (message.table, message.key, message.sort_key, message.r) == (7, b"k", b"s", 3)
     assert message.deadline_ms == deadline_ms == DEADLINE_MS_DEFAULT
@@ -126,41 +129,41 @@ async def test_not_found_is_no_error(client: Client) -> None:
 
 
 async def test_put_carries_context_value_and_the_clients_id(
-    door: ScriptedDoor, client: Client
+    node: ScriptedNode, client: Client
 ) -> None:
-    door.answer = STORED
+    node.answer = STORED
     item = {"table": "cart", "key": b"k", "sort_key": b"s"}
-    request = kv_pb2.PutRequest(**item, value=b"", context=b"c", w=1, operation_id=MINE)  # type: ignore[arg-type]
+    request = kv_pb2.PutRequest(**item, value=b"", context=b"c", w=1, operation_id=PACKED_ID)  # type: ignore[arg-type]
     response = await client.kv.Put(request)
-    assert (response.context, response.operation_id) == (b"seen", MINE)
-    message = door.asked[0][0]
+    assert (response.context, response.operation_id) == (b"seen", PACKED_ID)
+    message = node.requests[0][0]
     assert isinstance(message, Put)
     assert (message.payload, message.context, message.w) == (b"", b"c", 1)
     assert not message.strict
-    assert message.operation == decode_operation(MINE).operation
+    assert message.operation == decode_operation(PACKED_ID).operation
 
 
-async def test_a_call_may_be_strict(door: ScriptedDoor, client: Client) -> None:
-    door.answer = STORED
+async def test_a_call_may_be_strict(node: ScriptedNode, client: Client) -> None:
+    node.answer = STORED
     item = {"table": "cart", "key": b"k", "strict": True}
     await client.kv.Put(kv_pb2.PutRequest(**item))  # type: ignore[arg-type]
     await client.kv.Delete(kv_pb2.DeleteRequest(**item))  # type: ignore[arg-type]
-    door.answer = NOTHING_FOUND
+    node.answer = NOTHING_FOUND
     await client.kv.Get(kv_pb2.GetRequest(**item))  # type: ignore[arg-type]
-    messages = [message for message, _ in door.asked]
+    messages = [message for message, _ in node.requests]
     assert all(isinstance(message, Put | Get) and message.strict for message in messages)
     assert len(messages) == 3
 
 
-async def test_values_may_end_and_be_touched(door: ScriptedDoor, client: Client) -> None:
+async def test_ttl_of_put_and_touch(node: ScriptedNode, client: Client) -> None:
     item: dict[str, Any] = {"table": "cart", "key": b"k"}
     for named, ttl_ms in (({}, 0), ({"ttl_ms": 0}, FOREVER_MS), ({"ttl_ms": 60_000}, 60_000)):
-        door.answer = STORED
+        node.answer = STORED
         await client.kv.Put(kv_pb2.PutRequest(**item, **named))
-        door.answer = TouchResponse(TOUCH_RESPONSE, 0, bool(ttl_ms))
+        node.answer = TouchResponse(TOUCH_RESPONSE, 0, bool(ttl_ms))
         touched = await client.kv.Touch(kv_pb2.TouchRequest(**item, **named))
         assert touched.found == bool(ttl_ms)
-        put, touch = (message for message, _ in door.asked[-2:])
+        put, touch = (message for message, _ in node.requests[-2:])
         assert isinstance(put, Put)
         assert isinstance(touch, Touch)
         assert put.ttl_ms == touch.ttl_ms == ttl_ms
@@ -170,37 +173,46 @@ async def test_values_may_end_and_be_touched(door: ScriptedDoor, client: Client)
         await client.kv.Touch(kv_pb2.TouchRequest(**item, w=0))
 
 
-async def test_a_get_may_have_blocking_repair(door: ScriptedDoor, client: Client) -> None:
-    for wanted in (False, True):
-        await client.kv.Get(kv_pb2.GetRequest(table="cart", key=b"k", blocking_repair=wanted))
-        message = door.asked.pop()[0]
+async def test_a_get_may_have_blocking_repair(node: ScriptedNode, client: Client) -> None:
+    for enabled in (False, True):
+        await client.kv.Get(kv_pb2.GetRequest(table="cart", key=b"k", blocking_repair=enabled))
+        message = node.requests.pop()[0]
         assert isinstance(message, Get)
-        assert message.blocking_repair is wanted
+        assert message.blocking_repair is enabled
 
 
-async def test_delete_is_a_put_of_nothing(door: ScriptedDoor, client: Client) -> None:
-    door.answer = STORED
+async def test_delete_is_a_put_without_a_payload(node: ScriptedNode, client: Client) -> None:
+    node.answer = STORED
     response = await client.kv.Delete(kv_pb2.DeleteRequest(table="cart", key=b"k"))
-    message = door.asked[0][0]
+    message = node.requests[0][0]
     assert isinstance(message, Put)
     assert (message.payload, message.context, message.w) == (None, None, 0)
     assert decode_operation(response.operation_id)[:3] == (7, b"k", b"")
 
 
-async def test_every_write_without_an_id_gets_its_own(door: ScriptedDoor, client: Client) -> None:
-    door.answer = STORED
+async def test_every_write_without_an_id_gets_its_own(node: ScriptedNode, client: Client) -> None:
+    node.answer = STORED
     request = kv_pb2.PutRequest(table="cart", key=b"k", value=b"v")
     ids = [(await client.kv.Put(request)).operation_id for _ in range(3)]
     operations = [decode_operation(id).operation for id in ids]
     assert operations == sorted(set(operations))
 
 
+async def test_put_is_stamped_after_a_batch_read(node: ScriptedNode, client: Client) -> None:
+    ahead = Stamp((time.time_ns() // 1_000_000 + 400) << 16)
+    node.answer = BatchResponse(BATCH_RESPONSE, 0, (NOTHING_FOUND._replace(stamp=ahead),))
+    await client.kv.BatchGet(kv_pb2.BatchGetRequest(table="cart", items=[{"key": b"k"}]))
+    node.answer = STORED
+    response = await client.kv.Put(kv_pb2.PutRequest(table="cart", key=b"k"))
+    assert operation_stamp(decode_operation(response.operation_id).operation) > ahead
+
+
 def test_ids_stay_above_the_stamps_that_were_seen() -> None:
     ids = OperationIds(session=1, skew_ms_max=500, wall_ms=lambda: 1000)
-    ids.learn(1400 << 16)
-    assert operation_stamp(ids.next()) > 1400 << 16
-    ids.learn(9000 << 16)
-    assert operation_stamp(ids.next()) < 1500 << 16, "an absurd stamp is not followed"
+    ids.observe(1400 << 16)
+    assert operation_stamp(ids.generate()) > 1400 << 16
+    ids.observe(9000 << 16)
+    assert operation_stamp(ids.generate()) < 1500 << 16, "an absurd stamp is not followed"
 
 
 @pytest.mark.parametrize(
@@ -212,38 +224,40 @@ def test_ids_stay_above_the_stamps_that_were_seen() -> None:
     ],
 )
 async def test_outcome_finds_the_item_in_the_id(
-    door: ScriptedDoor, client: Client, state: str, outcome: int
+    node: ScriptedNode, client: Client, state: str, outcome: int
 ) -> None:
-    door.answer = OutcomeResponse(OUTCOME_RESPONSE, 0, state)
-    response = await client.kv.GetOutcome(kv_pb2.GetOutcomeRequest(operation_id=MINE))
+    node.answer = OutcomeResponse(OUTCOME_RESPONSE, 0, state)
+    response = await client.kv.GetOutcome(kv_pb2.GetOutcomeRequest(operation_id=PACKED_ID))
     assert response.outcome == outcome
-    message = door.asked[0][0]
+    message = node.requests[0][0]
     assert isinstance(message, OutcomeRequest)
     assert (message.table, message.key, message.sort_key) == (7, b"k", b"s")
 
 
 @pytest.mark.parametrize("code", Code)
 async def test_each_failure_has_its_status_and_details(
-    door: ScriptedDoor, client: Client, code: Code
+    node: ScriptedNode, client: Client, code: Code
 ) -> None:
     causes = (("n2", "unreachable"), ("n3", "rebuilding"))
-    door.answer = failed(0, Failure(code, "so it is", 2, 1, 3, causes, True, 70))
+    node.answer = failed(0, Failure(code, "so it is", 2, 1, 3, causes, True, 70))
     status, info, others = await failure_of(
-        client.kv.Put(kv_pb2.PutRequest(table="cart", key=b"k", sort_key=b"s", operation_id=MINE))
+        client.kv.Put(
+            kv_pb2.PutRequest(table="cart", key=b"k", sort_key=b"s", operation_id=PACKED_ID)
+        )
     )
     assert status.name == GRPC_STATUS[code]
     assert (Code(info.code), info.needed, info.got, info.asked) == (code, 2, 1, 3)
     assert kv_pb2.FailureCode.Name(info.code) == f"FAILURE_CODE_{code.name}"
     assert [(each.node, each.cause) for each in info.causes] == list(causes)
-    assert (info.outcome, info.operation_id) == (kv_pb2.OUTCOME_UNKNOWN, MINE)
+    assert (info.outcome, info.operation_id) == (kv_pb2.OUTCOME_UNKNOWN, PACKED_ID)
     assert info.kind
     wait = error_details_pb2.RetryInfo()
     assert others[0].Unpack(wait)
     assert wait.retry_delay.ToMilliseconds() == info.retry_after_ms == 70
 
 
-async def test_a_write_that_changed_nothing_says_so(door: ScriptedDoor, client: Client) -> None:
-    door.answer = failed(0, Failure(Code.QUORUM_NOT_REACHED, "", 2, 0, 1))
+async def test_rejected_write_reports_not_applied(node: ScriptedNode, client: Client) -> None:
+    node.answer = failed(0, Failure(Code.QUORUM_NOT_REACHED, "", 2, 0, 1))
     request = kv_pb2.DeleteRequest(table="cart", key=b"k")
     _, info, others = await failure_of(client.kv.Delete(request))
     assert info.outcome == kv_pb2.OUTCOME_NOT_APPLIED
@@ -251,14 +265,14 @@ async def test_a_write_that_changed_nothing_says_so(door: ScriptedDoor, client: 
     assert not others
 
 
-async def test_a_read_has_no_outcome(door: ScriptedDoor, client: Client) -> None:
-    door.answer = failed(0, Failure(Code.QUORUM_NOT_REACHED, "", 2, 0, 1))
+async def test_a_read_has_no_outcome(node: ScriptedNode, client: Client) -> None:
+    node.answer = failed(0, Failure(Code.QUORUM_NOT_REACHED, "", 2, 0, 1))
     _, info, _ = await failure_of(client.kv.Get(kv_pb2.GetRequest(table="cart", key=b"k")))
     assert (info.outcome, info.operation_id) == (kv_pb2.OUTCOME_UNSPECIFIED, "")
 
 
 OTHER_TABLE = encode_operation(8, b"k", b"", bytes(20))
-WRONG: list[tuple[str, Any, Code]] = [
+INVALID_REQUESTS: list[tuple[str, Any, Code]] = [
     ("Get", kv_pb2.GetRequest(table="no" * 9999, key=b"k"), Code.UNKNOWN_TABLE),
     ("Get", kv_pb2.GetRequest(table="cart", key=b"k", r=0), Code.INVALID_QUORUM),
     ("Put", kv_pb2.PutRequest(table="nope", key=b"k"), Code.UNKNOWN_TABLE),
@@ -268,7 +282,16 @@ WRONG: list[tuple[str, Any, Code]] = [
         kv_pb2.PutRequest(table="cart", key=b"k", operation_id="%" * 1025),
         Code.INVALID_REQUEST,
     ),
-    ("Put", kv_pb2.PutRequest(table="cart", key=b"x", operation_id=MINE), Code.INVALID_REQUEST),
+    (
+        "Put",
+        kv_pb2.PutRequest(table="cart", key=b"k", operation_id="\U0001f511" * 4096),
+        Code.INVALID_REQUEST,
+    ),
+    (
+        "Put",
+        kv_pb2.PutRequest(table="cart", key=b"x", operation_id=PACKED_ID),
+        Code.INVALID_REQUEST,
+    ),
     (
         "Put",
         kv_pb2.PutRequest(table="cart", key=b"k", operation_id=OTHER_TABLE),
@@ -281,19 +304,19 @@ WRONG: list[tuple[str, Any, Code]] = [
 ]
 
 
-@pytest.mark.parametrize(("method", "request_", "code"), WRONG)
-async def test_what_cannot_be_is_refused_before_the_node(
-    door: ScriptedDoor, client: Client, method: str, request_: Any, code: Code
+@pytest.mark.parametrize(("method", "request_", "code"), INVALID_REQUESTS)
+async def test_invalid_request_never_reaches_the_node(
+    node: ScriptedNode, client: Client, method: str, request_: Any, code: Code
 ) -> None:
     status, info, _ = await failure_of(getattr(client.kv, method)(request_))
     assert (Code(info.code), status.name) == (code, GRPC_STATUS[code])
     writes = method in ("Put", "Delete")
     assert info.outcome == (kv_pb2.OUTCOME_NOT_APPLIED if writes else kv_pb2.OUTCOME_UNSPECIFIED)
-    assert not door.asked
+    assert not node.requests
 
 
-async def test_an_id_too_long_for_trailers_is_left_out(door: ScriptedDoor, client: Client) -> None:
-    door.answer = failed(0, Failure(Code.KEY_TOO_LARGE, "too large"))
+async def test_an_id_too_long_for_trailers_is_left_out(node: ScriptedNode, client: Client) -> None:
+    node.answer = failed(0, Failure(Code.KEY_TOO_LARGE, "too large"))
     request = kv_pb2.PutRequest(table="cart", key=bytes(16_000))
     status, info, _ = await failure_of(client.kv.Put(request))
     assert (status, info.operation_id) == (grpc.StatusCode.INVALID_ARGUMENT, "")
@@ -301,18 +324,18 @@ async def test_an_id_too_long_for_trailers_is_left_out(door: ScriptedDoor, clien
 
 @pytest.mark.parametrize("seconds", [5.0, 3600.0])
 async def test_the_node_gets_a_little_less_time_than_the_caller_has(
-    door: ScriptedDoor, client: Client, seconds: float
+    node: ScriptedNode, client: Client, seconds: float
 ) -> None:
     await client.kv.Get(kv_pb2.GetRequest(table="cart", key=b"k"), timeout=seconds)
     most = min(seconds * 1000, DEADLINE_MS_MAX)
-    assert most * 0.8 < door.asked[0][1] < most
+    assert most * 0.8 < node.requests[0][1] < most
 
 
 @pytest.mark.slow
 async def test_a_node_that_does_not_answer_leaves_a_write_unknown(
-    door: ScriptedDoor, client: Client
+    node: ScriptedNode, client: Client
 ) -> None:
-    door.may_answer.clear()
+    node.may_answer.clear()
     request = kv_pb2.PutRequest(table="cart", key=b"k")
     status, info, _ = await failure_of(client.kv.Put(request, timeout=0.4))
     assert status == grpc.StatusCode.DEADLINE_EXCEEDED
@@ -322,9 +345,9 @@ async def test_a_node_that_does_not_answer_leaves_a_write_unknown(
 
 @pytest.mark.slow
 async def test_the_largest_record_passes_and_more_is_refused(
-    door: ScriptedDoor, client: Client
+    node: ScriptedNode, client: Client
 ) -> None:
-    door.answer = GetResponse(GET_RESPONSE, 0, (bytes(9 << 20),), b"", Stamp(0))
+    node.answer = GetResponse(GET_RESPONSE, 0, (bytes(9 << 20),), b"", Stamp(0))
     response = await client.kv.Get(kv_pb2.GetRequest(table="cart", key=b"k"))
     assert len(response.values[0]) == 9 << 20
     huge = kv_pb2.PutRequest(table="cart", key=b"k", value=bytes(25 << 20))
@@ -332,18 +355,18 @@ async def test_the_largest_record_passes_and_more_is_refused(
         await client.kv.Put(huge)
 
 
-async def test_calls_over_the_bound_are_refused_at_once(door: ScriptedDoor, client: Client) -> None:
-    door.may_answer.clear()
+async def test_calls_over_the_bound_are_refused_at_once(node: ScriptedNode, client: Client) -> None:
+    node.may_answer.clear()
     request = kv_pb2.GetRequest(table="cart", key=b"k")
     held = [asyncio.ensure_future(_get(client, request)) for _ in range(2)]
-    while len(door.asked) < 2:
-        door.entered.clear()
-        await door.entered.wait()
+    while len(node.requests) < 2:
+        node.entered.clear()
+        await node.entered.wait()
     status, info, others = await failure_of(client.kv.Get(request))
     assert (status, Code(info.code)) == (grpc.StatusCode.RESOURCE_EXHAUSTED, Code.OVERLOADED)
     assert info.retry_after_ms
     assert others
-    door.may_answer.set()
+    node.may_answer.set()
     await asyncio.gather(*held)
 
 
@@ -352,10 +375,10 @@ async def _get(client: Client, request: kv_pb2.GetRequest) -> Any:
 
 
 @pytest.mark.parametrize("name", ["", SERVICE])
-async def test_health_follows_the_node(edge: GrpcServer, client: Client, name: str) -> None:
+async def test_health_follows_the_node(server: GrpcServer, client: Client, name: str) -> None:
     ask = health_pb2.HealthCheckRequest(service=name)
     seen = [(await client.health.Check(ask)).status]
-    await edge.set_serving(False)
+    await server.set_serving(False)
     seen.append((await client.health.Check(ask)).status)
     known = health_pb2.HealthCheckResponse
     assert seen == [known.SERVING, known.NOT_SERVING]
@@ -372,58 +395,58 @@ async def test_reflection_lists_the_services(client: Client) -> None:
 
 
 async def test_stop_lets_a_call_finish_and_does_not_wait_for_watchers(
-    door: ScriptedDoor, edge: GrpcServer, client: Client
+    node: ScriptedNode, server: GrpcServer, client: Client
 ) -> None:
     watcher = client.health.Watch(health_pb2.HealthCheckRequest(service=""))
     await watcher.read()
-    door.may_answer.clear()
+    node.may_answer.clear()
     call = asyncio.ensure_future(_get(client, kv_pb2.GetRequest(table="cart", key=b"k")))
-    await door.entered.wait()
-    stopping = asyncio.ensure_future(edge.stop(60))
-    said = await watcher.read()
-    assert said.status == health_pb2.HealthCheckResponse.NOT_SERVING
+    await node.entered.wait()
+    stopping = asyncio.ensure_future(server.stop(60))
+    update = await watcher.read()
+    assert update.status == health_pb2.HealthCheckResponse.NOT_SERVING
     _, info, _ = await failure_of(client.kv.Put(kv_pb2.PutRequest(table="cart", key=b"k")))
     assert (Code(info.code), info.outcome) == (Code.NOT_SERVING, kv_pb2.OUTCOME_NOT_APPLIED)
-    door.may_answer.set()
+    node.may_answer.set()
     async with asyncio.timeout(5):
         assert (await call).context == b"none"
         await stopping
 
 
-async def test_two_may_stop_an_edge_at_once(edge: GrpcServer, client: Client) -> None:
+async def test_concurrent_stops_are_safe(server: GrpcServer, client: Client) -> None:
     await client.kv.Get(kv_pb2.GetRequest(table="cart", key=b"k"))
-    await asyncio.gather(edge.stop(0), edge.stop(0), edge.stop(1))
+    await asyncio.gather(server.stop(0), server.stop(0), server.stop(1))
     with pytest.raises(grpc.aio.AioRpcError, match="UNAVAILABLE"):
         await client.kv.Get(kv_pb2.GetRequest(table="cart", key=b"k"))
 
 
 async def test_a_call_beyond_the_grace_is_cut_off(
-    door: ScriptedDoor, edge: GrpcServer, client: Client
+    node: ScriptedNode, server: GrpcServer, client: Client
 ) -> None:
-    door.may_answer.clear()
+    node.may_answer.clear()
     call = asyncio.ensure_future(_get(client, kv_pb2.GetRequest(table="cart", key=b"k")))
-    await door.entered.wait()
-    await edge.stop(0)
+    await node.entered.wait()
+    await server.stop(0)
     with pytest.raises(grpc.aio.AioRpcError):
         await call
 
 
 async def test_a_port_in_use_is_refused_and_not_shared(
-    edge: GrpcServer, door: ScriptedDoor
+    server: GrpcServer, node: ScriptedNode
 ) -> None:
-    with pytest.raises(CannotStart, match=f"127.0.0.1:{edge.port}"):
-        await start_grpc(door, "127.0.0.1", edge.port)
+    with pytest.raises(CannotStart, match=f"127.0.0.1:{server.port}"):
+        await start_grpc(node, "127.0.0.1", server.port)
 
 
-def test_the_failure_codes_of_the_api_are_those_of_the_product() -> None:
+def test_proto_failure_codes_match_the_store() -> None:
     published = dict(kv_pb2.FailureCode.items())
     assert published.pop("FAILURE_CODE_UNSPECIFIED") == 0
     assert published == {f"FAILURE_CODE_{code.name}": code.value for code in Code}
 
 
-async def test_a_client_of_the_store_is_told_at_once_where_it_is(edge: GrpcServer) -> None:
+async def test_native_client_gets_a_wrong_port_error(server: GrpcServer) -> None:
     with pytest.raises(
-        NoNodeAnswered, match=f"speaks HTTP/2.* frames are on port {edge.port - 100}"
+        NoNodeAnswered, match=f"speaks HTTP/2.* frames are on port {server.port - 100}"
     ):
-        async with asyncio.timeout(1), connect(f"127.0.0.1:{edge.port}"):
+        async with asyncio.timeout(1), connect(f"127.0.0.1:{server.port}"):
             pass

@@ -1,4 +1,4 @@
-"""Queries and scans over gRPC: streams of pages that end with their time and go on later."""
+"""Query and Scan over gRPC: paging, limits, deadlines and cursors."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -11,15 +11,17 @@ import pytest_asyncio
 from grpc_status import rpc_status
 
 from dynamo.config import ClusterConfig, TableConfig, builtin
-from dynamo.errors import Code, Failure
+from dynamo.errors import Code, DeadlineExceeded, Failure
 from dynamo.messages.kv import failed
 from dynamo.messages.query import QUERY_RESPONSE, Query, QueryResponse
 from dynamo.model.keys import item_key
 from dynamo.model.types import ItemKey, Stamp
 from dynamo.ring.hashing import partition_of, token_of
-from dynamo_node.api.grpc.pages import Pages, query_walk
 from dynamo_node.api.grpc.server import GrpcOptions, start_grpc
 from dynamo_node.api.node_api import Answer, Request
+from dynamo_node.api.operation_ids import OperationIds
+from dynamo_node.api.service import ApiService
+from dynamo_node.api.streams import Page, TableStream, deliver
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 CONFIG: ClusterConfig = builtin(3)
@@ -27,21 +29,21 @@ CONFIG: ClusterConfig = builtin(3)
 NAMES = [b"a", b"b", b"c", b"d", b"e"]
 
 
-class Shelf:
-    """A node that holds five items of one key and tells two of them at a time."""
+class PagingNode:
+    """Holds five items of one partition key and returns two per page."""
 
     config = CONFIG
 
     def __init__(self) -> None:
         partition = partition_of(token_of(CART.id, b"shelf"), CONFIG.partitions)
         self.keys = [item_key(partition, CART.id, b"shelf", name) for name in NAMES]
-        self.asked: list[Query] = []
+        self.requests: list[Query] = []
         self.failure: Failure | None = None
 
     async def call(self, message: Request, deadline_ms: int) -> Answer:
         assert isinstance(message, Query)
-        self.asked.append(message)
-        if self.failure is not None and len(self.asked) > 1:
+        self.requests.append(message)
+        if self.failure is not None and len(self.requests) > 1:
             return failed(message.id, self.failure)
         inside = [key for key in self.keys if message.after < key < message.until]
         inside.sort(reverse=message.reverse)
@@ -55,20 +57,20 @@ class Shelf:
 
 
 @pytest.fixture
-def shelf() -> Shelf:
-    return Shelf()
+def node() -> PagingNode:
+    return PagingNode()
 
 
 @pytest_asyncio.fixture
-async def kv(shelf: Shelf) -> AsyncIterator[Any]:
-    edge = await start_grpc(shelf, "127.0.0.1", 0, options=GrpcOptions())
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{edge.port}") as channel:
+async def kv(node: PagingNode) -> AsyncIterator[Any]:
+    server = await start_grpc(node, "127.0.0.1", 0, options=GrpcOptions())
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         yield kv_pb2_grpc.KVStub(channel)
-    await edge.stop(0)
+    await server.stop(0)
 
 
-async def told(call: Any) -> tuple[list[bytes], bytes]:
-    """All sort keys of a stream, and its last cursor."""
+async def collect(call: Any) -> tuple[list[bytes], bytes]:
+    """Return a stream's sort keys and its last cursor."""
     names: list[bytes] = []
     cursor = b""
     async for page in call:
@@ -81,52 +83,52 @@ async def told(call: Any) -> tuple[list[bytes], bytes]:
     return names, cursor
 
 
-async def test_a_query_streams_its_pages(shelf: Shelf, kv: Any) -> None:
+async def test_a_query_streams_its_pages(node: PagingNode, kv: Any) -> None:
     everything = kv_pb2.QueryRequest(table="cart", key=b"shelf")
-    assert await told(kv.Query(everything)) == (NAMES, b"")
-    assert len(shelf.asked) == 3
+    assert await collect(kv.Query(everything)) == (NAMES, b"")
+    assert len(node.requests) == 3
     some = kv_pb2.QueryRequest(table="cart", key=b"shelf", start=b"b", stop=b"e", reverse=True)
-    assert await told(kv.Query(some)) == (NAMES[3:0:-1], b"")
+    assert await collect(kv.Query(some)) == (NAMES[3:0:-1], b"")
     none = kv_pb2.QueryRequest(table="cart", key=b"shelf", stop=b"")
-    assert await told(kv.Query(none)) == ([], b"")
+    assert await collect(kv.Query(none)) == ([], b"")
 
 
 async def test_a_limit_leaves_a_cursor(kv: Any) -> None:
-    names, cursor = await told(kv.Query(kv_pb2.QueryRequest(table="cart", key=b"shelf", limit=3)))
+    names, cursor = await collect(
+        kv.Query(kv_pb2.QueryRequest(table="cart", key=b"shelf", limit=3))
+    )
     assert names == NAMES[:3]
     rest = kv_pb2.QueryRequest(table="cart", key=b"shelf", after=cursor)
-    assert await told(kv.Query(rest)) == (NAMES[3:], b"")
+    assert await collect(kv.Query(rest)) == (NAMES[3:], b"")
 
 
-async def test_a_scan_goes_through_all_partitions(shelf: Shelf, kv: Any) -> None:
-    assert await told(kv.Scan(kv_pb2.ScanRequest(table="cart"))) == (NAMES, b"")
-    assert len(shelf.asked) == CONFIG.partitions + 2
+async def test_a_scan_goes_through_all_partitions(node: PagingNode, kv: Any) -> None:
+    assert await collect(kv.Scan(kv_pb2.ScanRequest(table="cart"))) == (NAMES, b"")
+    assert len(node.requests) == CONFIG.partitions + 2
 
 
-async def test_a_stream_whose_time_is_over_ends_with_a_cursor(shelf: Shelf, kv: Any) -> None:
-    shelf.failure = Failure(Code.DEADLINE_EXCEEDED)
-    names, cursor = await told(kv.Query(kv_pb2.QueryRequest(table="cart", key=b"shelf")))
+async def test_timeout_ends_the_stream_with_a_cursor(node: PagingNode, kv: Any) -> None:
+    node.failure = Failure(Code.DEADLINE_EXCEEDED)
+    names, cursor = await collect(kv.Query(kv_pb2.QueryRequest(table="cart", key=b"shelf")))
     assert names == NAMES[:2]
-    shelf.failure = None
+    node.failure = None
     rest = kv_pb2.QueryRequest(table="cart", key=b"shelf", after=cursor)
-    assert await told(kv.Query(rest)) == (NAMES[2:], b"")
+    assert await collect(kv.Query(rest)) == (NAMES[2:], b"")
 
 
-async def test_a_reader_that_takes_nothing_is_given_up(shelf: Shelf) -> None:
+async def test_stalled_reader_times_out(node: PagingNode) -> None:
     never = asyncio.Event()
 
-    async def write(page: kv_pb2.ItemsPage) -> None:
+    async def write(page: Page) -> None:
         await never.wait()
 
-    request = kv_pb2.QueryRequest(table="cart", key=b"shelf")
-    walk = query_walk(CONFIG, CART, request)
-    answer = await Pages(CART, 50, 0, 0).tell(walk, shelf.call, write)
-    assert isinstance(answer, Failure)
-    assert answer.code is Code.DEADLINE_EXCEEDED
+    stream = TableStream(ApiService(node, OperationIds(1, 500, lambda: 0), 1), "cart", 60_000)
+    with pytest.raises(DeadlineExceeded):
+        await deliver(stream.read_range(stream.plan_scan(), b"", 0, None), write, 50)
 
 
 @pytest.mark.parametrize(
-    ("wanted", "code"),
+    ("fields", "code"),
     [
         ({"table": "nowhere", "key": b"k"}, Code.UNKNOWN_TABLE),
         ({"table": "cart"}, Code.KEY_TOO_LARGE),
@@ -134,9 +136,9 @@ async def test_a_reader_that_takes_nothing_is_given_up(shelf: Shelf) -> None:
         ({"table": "cart", "key": b"k", "after": b"nonsense"}, Code.INVALID_REQUEST),
     ],
 )
-async def test_what_cannot_be_is_refused(kv: Any, wanted: dict[str, Any], code: Code) -> None:
+async def test_invalid_query_is_rejected(kv: Any, fields: dict[str, Any], code: Code) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await told(kv.Query(kv_pb2.QueryRequest(**wanted)))
+        await collect(kv.Query(kv_pb2.QueryRequest(**fields)))
     status = rpc_status.from_call(caught.value)
     assert status is not None
     info = kv_pb2.FailureInfo()

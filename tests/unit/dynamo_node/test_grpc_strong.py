@@ -1,4 +1,4 @@
-"""`StrongKV`: what it asks of the node, and how it renders the answers."""
+"""`StrongKV` on a scripted node: request parsing and response rendering."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -22,13 +22,13 @@ from dynamo_protos import kv_pb2, strong_pb2, strong_pb2_grpc
 LEDGER = TableConfig("ledger", TableId(7), conflict_rule="strong")
 
 
-class ScriptedDoor:
+class ScriptedNode:
     def __init__(self) -> None:
-        self.asked: list[Any] = []
+        self.requests: list[Any] = []
         self.answer: Answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.APPLIED, 3, None, True)
 
     async def call(self, message: Request, deadline_ms: int) -> Answer:
-        self.asked.append(message)
+        self.requests.append(message)
         return self.answer
 
     def table_by_name(self, name: str) -> TableConfig | None:
@@ -36,23 +36,23 @@ class ScriptedDoor:
 
 
 @pytest.fixture
-def door() -> ScriptedDoor:
-    return ScriptedDoor()
+def node() -> ScriptedNode:
+    return ScriptedNode()
 
 
 @pytest_asyncio.fixture
-async def stub(door: ScriptedDoor) -> AsyncIterator[Any]:
-    edge = await start_grpc(door, "127.0.0.1", 0)
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{edge.port}") as channel:
+async def stub(node: ScriptedNode) -> AsyncIterator[Any]:
+    server = await start_grpc(node, "127.0.0.1", 0)
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         yield strong_pb2_grpc.StrongKVStub(channel)
-    await edge.stop(0)
+    await server.stop(0)
 
 
-async def test_get_shows_value_and_version(door: ScriptedDoor, stub: Any) -> None:
-    door.answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.READ, 3, b"", True)
+async def test_get_returns_value_and_version(node: ScriptedNode, stub: Any) -> None:
+    node.answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.READ, 3, b"", True)
     item = await stub.Get(strong_pb2.StrongGetRequest(table="ledger", key=b"k"))
     assert (item.HasField("value"), item.value, item.version) == (True, b"", 3)
-    door.answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.READ, 0, None, True)
+    node.answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.READ, 0, None, True)
     item = await stub.Get(strong_pb2.StrongGetRequest(table="ledger", key=b"k"))
     assert (item.HasField("value"), item.version) == (False, 0)
 
@@ -66,48 +66,50 @@ async def test_get_shows_value_and_version(door: ScriptedDoor, stub: Any) -> Non
         ({"value": b"v", "ttl_ms": 9000}, ANY_VERSION, b"v"),
     ],
 )
-async def test_put_asks_for_what_was_said(
-    door: ScriptedDoor, stub: Any, fields: dict[str, Any], expected: int, payload: bytes | None
+async def test_put_fields_reach_the_node(
+    node: ScriptedNode, stub: Any, fields: dict[str, Any], expected: int, payload: bytes | None
 ) -> None:
     done = await stub.Put(strong_pb2.StrongPutRequest(table="ledger", key=b"k", **fields))
     assert (done.applied, done.version, bool(done.operation_id)) == (True, 3, True)
-    (asked,) = door.asked
-    assert (asked.expected, asked.payload, asked.retried) == (expected, payload, False)
-    assert asked.ttl_ms == fields.get("ttl_ms", 0)
+    (requests,) = node.requests
+    assert (requests.expected, requests.payload, requests.retried) == (expected, payload, False)
+    assert requests.ttl_ms == fields.get("ttl_ms", 0)
 
 
-async def test_a_conflict_is_no_error_and_shows_what_is_there(
-    door: ScriptedDoor, stub: Any
-) -> None:
-    door.answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.CONFLICT, 4, b"there", True)
+async def test_conflict_returns_the_current_item(node: ScriptedNode, stub: Any) -> None:
+    node.answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.CONFLICT, 4, b"there", True)
     done = await stub.Put(strong_pb2.StrongPutRequest(table="ledger", key=b"k", if_version=3))
     assert (done.applied, done.there.version, done.there.value) == (False, 4, b"there")
 
 
-async def test_touch_asks_for_what_was_said(door: ScriptedDoor, stub: Any) -> None:
+async def test_touch_fields_reach_the_node(node: ScriptedNode, stub: Any) -> None:
     request = strong_pb2.StrongTouchRequest(table="ledger", key=b"k", if_version=3, ttl_ms=9000)
     assert (await stub.Touch(request)).applied
-    (asked,) = door.asked
-    assert isinstance(asked, StrongTouch)
-    assert (asked.expected, asked.ttl_ms) == (3, 9000)
-    door.answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.CONFLICT, 4, b"there", True)
+    (requests,) = node.requests
+    assert isinstance(requests, StrongTouch)
+    assert (requests.expected, requests.ttl_ms) == (3, 9000)
+    node.answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.CONFLICT, 4, b"there", True)
     done = await stub.Touch(request)
     assert (done.applied, done.there.version, done.there.value) == (False, 4, b"there")
 
 
-async def test_outcome_settles_a_change(door: ScriptedDoor, stub: Any) -> None:
+async def test_outcome_lookup_fences_the_write(node: ScriptedNode, stub: Any) -> None:
     put = strong_pb2.StrongPutRequest(table="ledger", key=b"k", value=b"v")
     token = (await stub.Put(put)).operation_id
     question = kv_pb2.GetOutcomeRequest(operation_id=token)
     assert (await stub.GetOutcome(question)).outcome == kv_pb2.OUTCOME_APPLIED
-    first, asked = door.asked
-    assert isinstance(asked, StrongPut)
-    assert (asked.operation, asked.expected, asked.retried) == (first.operation, NEVER, True)
-    door.answer = failed(0, Failure(Code.WRITE_TOO_OLD))
+    first, requests = node.requests
+    assert isinstance(requests, StrongPut)
+    assert (requests.operation, requests.expected, requests.retried) == (
+        first.operation,
+        NEVER,
+        True,
+    )
+    node.answer = failed(0, Failure(Code.WRITE_TOO_OLD))
     assert (await stub.GetOutcome(question)).outcome == kv_pb2.OUTCOME_UNKNOWN
 
 
-async def test_what_cannot_be_is_refused_with_a_status(stub: Any) -> None:
+async def test_invalid_request_is_rejected(stub: Any) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as unknown:
         await stub.Get(strong_pb2.StrongGetRequest(table="cart", key=b"k"))
     assert unknown.value.code() is grpc.StatusCode.NOT_FOUND
