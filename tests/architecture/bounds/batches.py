@@ -31,7 +31,7 @@ BATCHES: tuple[Bound, ...] = (
         "items of batches that a client, or gRPC's callers together, have coordinators work on",
         (
             "dynamo_client._requests.batch.sub_batch:IN_FLIGHT_ITEMS_MAX",
-            "dynamo_node.api.grpc.batches:IN_FLIGHT_MAX",
+            "dynamo_node.api.batches:IN_FLIGHT_MAX",
         ),
         "batches wait, first come first served, until their deadline",
         "",
@@ -53,11 +53,11 @@ BATCHES: tuple[Bound, ...] = (
         "::test_a_full_queue_rejects_and_a_disconnect_empties_it",
     ),
     Bound(
-        "items of a session's batch over gRPC that are read again at a time",
-        ("dynamo_node.api.grpc.sessions:READS_AGAIN_MAX",),
+        "items of a session's batch that are reread concurrently",
+        ("dynamo.operations.session_reads:REREADS_MAX",),
         "the others wait, until the call's deadline",
         "",
-        "integration/test_grpc_sessions.py::test_so_many_items_of_a_batch_are_read_again_at_once",
+        "integration/test_grpc_sessions.py::test_batch_rereads_are_bounded",
     ),
 )
 """At a node and in a client."""

@@ -115,7 +115,7 @@ OPERATIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "timers of requests",
-        ("dynamo.coordination.state:DEADLINE_MS_MAX", "dynamo_node.api.grpc.kv:DEADLINE_MS_MAX"),
+        ("dynamo.coordination.state:DEADLINE_MS_MAX", "dynamo_node.api.service:DEADLINE_MS_MAX"),
         "a longer deadline is cut to this, so timers are at most so old",
         "",
         "unit/dynamo/test_kernel_input.py::test_an_endless_deadline_has_an_end",
@@ -340,7 +340,7 @@ ITEMS: tuple[Bound, ...] = (
         ("dynamo_node.api.operation_ids:IDEMPOTENCY_KEY_BYTES_MAX",),
         "the request is refused",
         "",
-        "unit/dynamo_node/test_grpc_edge.py::test_what_cannot_be_is_refused_before_the_node",
+        "unit/dynamo_node/test_grpc_edge.py::test_invalid_request_never_reaches_the_node",
     ),
     Bound(
         "gaps of one writer in a record",
@@ -504,7 +504,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo_client.backups.manifest:BUFFER_BYTES_MAX": "one record of a file that was checked",
     "dynamo_client._cluster.router:EAGER_MAX": "below it all members are linked at once",
     "dynamo_node.api.grpc.errors:MESSAGE_CHARS_MAX": "one text, cut",
-    "dynamo_node.api.grpc.errors:OPERATION_CHARS_MAX": "one text, left out",
+    "dynamo_node.api.grpc.errors:OPERATION_BYTES_MAX": "one text, left out",
     "dynamo_node.observability.metrics:EngineState.memory_table_bytes_max": "a figure that is shown",
     "dynamo.storage.port:EngineFigures.memory_bytes_max": "a figure that is shown",
     "dynamo_node.local.restarts:ATTEMPTS_MAX": "deaths before `up` gives up",

@@ -82,23 +82,16 @@ STREAMS: tuple[Bound, ...] = (
     ),
     Bound(
         "versions that a follower has just shown",
-        ("dynamo_client.streams.changes:SHOWN_MAX",),
-        "the oldest is forgotten, and may be shown again",
+        ("dynamo.operations.changes:POSITIONS_MAX",),
+        "the oldest is evicted and may be repeated; a strong gRPC stream ends with a cursor",
         "",
-        "unit/dynamo_client/test_changes.py::test_only_so_many_versions_are_remembered",
-    ),
-    Bound(
-        "strong items of which a Watch over gRPC remembers the last version",
-        ("dynamo_node.api.grpc.changes:ITEMS_MAX",),
-        "the stream ends well behind that page; its reader goes on from the cursor",
-        "",
-        "integration/test_grpc_strong_pages.py::test_a_watch_tells_every_version_until_full",
+        "unit/dynamo_client/test_changes.py::test_oldest_position_is_evicted",
     ),
     Bound(
         "slices of a consumer group",
         ("dynamo_client.streams.group:SLICES_MAX",),
         "a group with more is refused; more consumers than slices stand by",
         "",
-        "unit/dynamo_client/test_group.py::test_what_cannot_be_is_refused",
+        "unit/dynamo_client/test_group.py::test_invalid_group_options_are_rejected",
     ),
 )

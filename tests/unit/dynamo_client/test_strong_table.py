@@ -30,7 +30,6 @@ from dynamo_client import (
     sync,
 )
 from dynamo_client._cluster import calls
-from dynamo_client.streams import changes
 
 LEDGER = 8
 
@@ -245,7 +244,7 @@ async def test_what_existed_is_told_in_all_its_versions_from_then_on(
     ledger: StrongTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also after so many others that it is no longer remembered as shown."""
-    monkeypatch.setattr(changes, "SHOWN_MAX", 1)
+    monkeypatch.setattr("dynamo.operations.changes.POSITIONS_MAX", 1)
     await ledger.put("old", "first")
     following = ledger.watch(existing=True)
     assert (await anext(following)).value == "first"
