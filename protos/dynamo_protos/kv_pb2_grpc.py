@@ -95,93 +95,91 @@ class KVServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Get(self, request, context):
-        """Reads an item: all its siblings, and the context that covers them. Not found is no error.
+        """Reads an item's siblings and the context that covers them. A missing item is not an error.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Put(self, request, context):
-        """Writes a value in place of those that `context` covers. Acknowledged once W nodes hold it
-        durably.
+        """Replaces the values that `context` covers. Acknowledged once it is durable on W nodes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
-        """Deletes the values that `context` covers. Read first: in a table that keeps siblings, values
-        the context does not cover stay.
+        """Deletes the values that `context` covers. Read first: in a `siblings` table, other values
+        remain.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Query(self, request, context):
-        """Reads the items of one partition key in the order of their sort keys, a page at a time, each item
-        as a Get of it would. The stream ends at `limit`, with the last item, or with the time (a minute
-        at most, also without a deadline): unless nothing is left, its last page has a cursor to go on
-        from. After an error, go on from the last cursor that came. Strong tables are read so as well,
-        like all tables by Scan and Watch.
+        """Streams the items of one partition key in sort key order, each as consistent as a Get. The
+        stream ends at `limit`, after the last item, or at the deadline. If items remain, also after an
+        error, resume from the last cursor received. Query, Scan and Watch also serve strong tables.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Scan(self, request, context):
-        """Reads all items of a table in the same way, those of one partition key together. Any number of
-        writes may go on beside it: an item that is there all the time is in it once.
+        """Streams all items of a table like Query, grouped by partition key. An item that exists
+        throughout the scan appears exactly once, regardless of concurrent writes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Change(self, request, context):
-        """Changes an item that merges by itself: a counter, a set, a map … (tables of the rule `crdt`).
-        With an `operation_id` it may be retried or hedged like any other write.
+        """Updates a CRDT, such as a counter, set or map, in a `crdt` table. With an `operation_id` it may
+        be retried or hedged like any other write.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Watch(self, request, context):
-        """Follows the changes of a table: every acknowledged write, or one that replaced it, at least once,
-        and of no item an older version after a newer one. Without a cursor it begins now, and says so at
-        once with a page without items. The stream ends with its time, a minute at most, and after five
-        seconds in which nothing was told, for its node may be cut off: go on from the last cursor that
-        came, at another node. A cursor that is too old is refused with CURSOR_TOO_OLD. Of a strong table
-        every version of each item is told, in order; a new stream may begin with some that were told.
+        """Streams a table's changes. Every acknowledged write, or a later version, is delivered at least
+        once, and an item never goes backwards. For a strong table, every version is delivered in
+        order. Without a cursor, the stream starts now and sends an empty page at once.
+
+        The stream ends at the deadline, or after five seconds without a change because its node may be
+        partitioned. Resume from the last cursor at another node; the new stream may repeat changes. An
+        expired cursor fails with CURSOR_TOO_OLD.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BatchGet(self, request, context):
-        """Reads many items of one table, at most 1,000; each has an outcome of its own. Of an answer that
-        would have over 16 MiB of values, the items beyond fail with VALUE_TOO_LARGE: read them alone.
+        """Reads up to 1,000 items of one table, each with its own result. Items that would take the
+        response above 16 MiB of values fail with VALUE_TOO_LARGE; read those individually.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BatchPut(self, request, context):
-        """Writes many items of one table, at most 1,000 and 16 MiB; each has a fate of its own, as if it
-        were written alone. An item that stands twice is refused with the whole batch.
+        """Writes up to 1,000 items and 16 MiB to one table. Each write succeeds or fails independently. A
+        batch that names an item twice is rejected.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Touch(self, request, context):
-        """Lets the values that are there live on, without writing them again. It never shortens a life,
-        and never brings back what has ended. After an error it may have been done or not; repeat it.
+        """Extends an item's TTL without rewriting it. It never shortens a TTL or restores an expired
+        value. After an error the outcome is unknown, and a retry is safe.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetOutcome(self, request, context):
-        """Says what became of a Put, Delete or Change whose answer was lost.
+        """Reports whether a Put, Delete or Change was applied, after its response was lost.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -71,43 +71,42 @@ class StrongKVServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Get(self, request, context):
-        """Reads an item as every change before left it. Not found is no error.
+        """Reads an item linearizably. A missing item is not an error.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Put(self, request, context):
-        """Writes or removes a value, if the item has the version that is asked for.
+        """Writes or deletes an item, optionally only if it has a given version.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BatchGet(self, request, context):
-        """Many Gets side by side, not all at one time; bounds as of BatchGet of KV.
+        """Runs Gets concurrently; the results are not a snapshot. Limits as for KV.BatchGet.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BatchPut(self, request, context):
-        """Many Puts side by side, and no transaction: each has a fate of its own. Bounds as of BatchPut
-        of KV.
+        """Runs Puts concurrently; each succeeds or fails independently. Limits as for KV.BatchPut.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Touch(self, request, context):
-        """Lets a value live on without a new version. May be repeated after any error.
+        """Extends an item's TTL without changing its version. Safe to retry after any error.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetOutcome(self, request, context):
-        """Says what became of a Put whose answer was lost. One that has not happened yet never will.
+        """Reports whether a Put was applied. If it was not, later attempts of it are rejected.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -65,36 +65,36 @@ class TablesServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Create(self, request, context):
-        """Makes a table. By default N is 3 and R and W are 2, or as many as there are nodes.
+        """Creates a table. The defaults are N=3, R=2 and W=2, capped at the number of nodes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Alter(self, request, context):
-        """Changes the fields that are set. Until all owners are in sync the stricter N, R, W and `sloppy`
-        of before and after hold.
+        """Changes the settings that are set. Until all owners are in sync, the stricter of the old and
+        new N, R, W and `sloppy` apply.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Drop(self, request, context):
-        """Removes a table and, in the background, all it holds.
+        """Removes a table. Its data is deleted in the background.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """All tables, as this node knows them now.
+        """Returns the tables that this node knows.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Describe(self, request, context):
-        """One of them.
+        """Returns one table.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
