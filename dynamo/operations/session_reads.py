@@ -77,6 +77,6 @@ async def catch_up_batch(
                     scheduler, result, checks[index], partial(reread, index), left_ms
                 )
             except DynamoError as error:
-                results[index] = error
+                results[index] = error.with_traceback(None)  # its frames would retain the values
 
     await scheduler.gather(work() for _ in range(min(REREADS_MAX, len(results))))

@@ -137,6 +137,6 @@ class StrongService:
                 async with self._slots:
                     return await request(left_ms())
             except DynamoError as error:
-                return error
+                return error.with_traceback(None)  # its frames would retain a rejected value
 
         return await asyncio.gather(*map(run, requests))

@@ -1,6 +1,6 @@
 """The node retries gRPC writes that meet a transient overload."""
 
-from test_interrupted_calls import FULL, OPERATION, PUT_ONE, Asked
+from test_interrupted_calls import FULL, OPERATION, PUT_ONE, ScriptedNode
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE, BatchPut, BatchResponse
@@ -16,18 +16,18 @@ DONE = PutResponse(PUT_RESPONSE, 0, b"context", 1)
 
 
 async def test_a_write_is_marked_as_a_retry_once_it_may_be_applied() -> None:
-    node = Asked(BUSY, REPLICA_BUSY, DONE)
+    node = ScriptedNode(BUSY, REPLICA_BUSY, DONE)
     assert await asked_through(node, PUT_ONE, 30_000) == DONE
     assert node.messages == [PUT_ONE, PUT_ONE, PUT_ONE._replace(retried=True)]
 
 
 async def test_the_overload_is_reported_at_the_deadline() -> None:
-    assert await asked_through(Asked(*[BUSY] * 10), PUT_ONE, 100) == BUSY
+    assert await asked_through(ScriptedNode(*[BUSY] * 10), PUT_ONE, 100) == BUSY
 
 
 async def test_only_the_overloaded_items_of_a_batch_are_sent_again() -> None:
     writes = tuple((key, b"", None, b"v", OPERATION, False, 0) for key in (b"a", b"b", b"c"))
-    node = Asked(
+    node = ScriptedNode(
         BatchResponse(BATCH_RESPONSE, 0, (BUSY, DONE, REPLICA_BUSY)),
         BUSY,
         BatchResponse(BATCH_RESPONSE, 0, (DONE, FULL)),
