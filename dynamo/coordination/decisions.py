@@ -11,6 +11,9 @@ from dynamo.messages.events import Effect
 from dynamo.model.types import ItemKey
 from dynamo.ports import BEHIND, UNKNOWN_TABLE
 
+EPOCH_MISMATCH: Final = (BEHIND, UNKNOWN_TABLE)
+"""Causes with which a healthy replica rejects requests while a new epoch propagates."""
+
 PUTS, GETS, OUTCOMES, REPAIRS, HANDOFF, STRAYS, CLOSING, DURABLE_GETS, QUERIES = range(9)
 BATCHES, STRONG, STREAMS, EXPIRY = 9, 10, 11, 12
 KEYED_PUTS: Final = 14
@@ -44,7 +47,7 @@ Decision = Effect | NeedsRepair | AllAgree
 def short_of_quorum(causes: Iterable[tuple[str, str]]) -> Code:
     """What it means that a quorum is out of reach. Who refuses as by an older ring knows a newer
     one, and who does not know the table will soon: the client is to ask again, by that."""
-    behind = any(cause in (BEHIND, UNKNOWN_TABLE) for _, cause in causes)
+    behind = any(cause in EPOCH_MISMATCH for _, cause in causes)
     return Code.WRONG_RING if behind else Code.QUORUM_NOT_REACHED
 
 

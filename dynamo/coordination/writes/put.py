@@ -16,6 +16,7 @@ dot whose gap owners could agree to close while this node is one of them (decisi
 from typing import Final
 
 from dynamo.coordination.decisions import (
+    EPOCH_MISMATCH,
     PUTS,
     TIMER_GRAIN_MS,
     AllAgree,
@@ -169,7 +170,10 @@ class PutCoordinator:
             return self.acknowledge(node, id, now_ms, whole=False)
         put.pending.remove(node)
         put.causes.append((node, cause))
-        hinted = self._replaced(id, put, node)
+        # A node on another epoch is about to serve reads, so a hint for it must not count toward W.
+        hinted = (
+            [] if cause in EPOCH_MISMATCH and not put.answered else self._replaced(id, put, node)
+        )
         if not put.answered:
             return hinted + self._given_up(id, put, now_ms)
         return hinted if put.pending else hinted + self._settle(id, put)
@@ -423,6 +427,9 @@ class PutCoordinator:
         self._scope.metrics.put_ok.observe(now_ms - put.started_ms)
         done = put_done(put.request_id, put.composed.context, put.composed.stamp)
         decisions: list[Decision] = [send(put.source, done)]
+        for node, cause in put.causes:
+            if cause in EPOCH_MISMATCH:  # send the hints that `refuse` deferred
+                decisions += self._replaced(id, put, node)
         if not put.pending:
             return decisions + self._settle(id, put)
         if len(self._settling) >= SETTLING_MAX:
