@@ -44,7 +44,7 @@ async def test_many_items_are_written_and_read(kv: Any) -> None:
 
 async def test_an_item_fails_alone(kv: Any) -> None:
     good = kv_pb2.BatchWrite(key=b"good", value=b"v")
-    bad = kv_pb2.BatchWrite(key=b"bad", value=b"v", operation_id="nonsense")
+    bad = kv_pb2.BatchWrite(key=b"bad", value=b"v", operation_id="x" * 1025)
     large = kv_pb2.BatchWrite(key=b"large", value=bytes(2 << 20))
     written, wrong, too_large = (await kv.BatchPut(puts(good, bad, large))).results
     assert written.written.operation_id

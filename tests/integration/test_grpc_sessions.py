@@ -98,25 +98,26 @@ async def test_every_call_carries_the_session(node: LaggingNode) -> None:
     assert last.fields[0].counter == 2
 
 
-async def read_stale_batch(node: LaggingNode, count: int) -> Any:
-    """Return the results of a batch of 10-byte items that are all stale at first."""
+async def prepare_stale_batch(node: LaggingNode, count: int) -> Any:
+    """Write 10-byte items and return a BatchGet request whose first attempt will be stale."""
     items = [{"key": b"%d" % number} for number in range(count)]
     writes = [{**item, "value": bytes(10)} for item in items]
     put = await node.kv.BatchPut(kv_pb2.BatchPutRequest(table="cart", writes=writes, session=b""))
     node.stale = 1
-    request = kv_pb2.BatchGetRequest(table="cart", items=items, r=1, session=put.session)
-    return (await node.kv.BatchGet(request)).results
+    return kv_pb2.BatchGetRequest(table="cart", items=items, r=1, session=put.session)
 
 
 async def test_batch_rereads_are_bounded(node: LaggingNode) -> None:
-    assert all(each.item.found for each in await read_stale_batch(node, 20))
+    response = await node.kv.BatchGet(await prepare_stale_batch(node, 20))
+    assert [each.item.found for each in response.results] == [True] * 20
     assert 1 < node.most_reading == REREADS_MAX
 
 
 async def test_rereads_count_against_the_batch_size(
     node: LaggingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    request = await prepare_stale_batch(node, 3)
     monkeypatch.setattr(batches, "BATCH_BYTES_MAX", 20)
-    results = await read_stale_batch(node, 3)
+    results = (await node.kv.BatchGet(request)).results
     assert [each.item.found for each in results] == [True, True, False]
     assert results[2].failure.code == kv_pb2.FAILURE_CODE_VALUE_TOO_LARGE

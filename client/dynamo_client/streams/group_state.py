@@ -12,7 +12,7 @@ The field names of these classes are the stored format.
 """
 
 from collections.abc import Collection, Mapping
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Self
 
 
 class Slice(NamedTuple):
@@ -46,11 +46,11 @@ class State(NamedTuple):
         slices = [each._asdict() for each in self.slices]
         return {"beats": self.beats, "members": members, "slices": slices}
 
-    @staticmethod
-    def read(stored: dict[str, Any]) -> "State":
+    @classmethod
+    def read(cls, stored: dict[str, Any]) -> Self:
         """Parse the stored form."""
         members = {name: Heartbeat(**heartbeat) for name, heartbeat in stored["members"].items()}
-        return State(stored["beats"], members, tuple(Slice(**each) for each in stored["slices"]))
+        return cls(stored["beats"], members, tuple(Slice(**each) for each in stored["slices"]))
 
     def held_by(self, member: str) -> dict[int, Slice]:
         """Return the member's slices by index."""

@@ -80,7 +80,7 @@ async def test_unacknowledged_change_is_redelivered_after_a_crash(db: Database) 
     task = asyncio.create_task(seen.read(db, "next"))
     await seen.until_all({b"a", b"b", b"c"} - {done})
     task.cancel()
-    await dead._drop([*dead._readers])
+    await dead._close_slices([*dead._readers])
 
 
 @pytest.mark.slow
@@ -103,24 +103,24 @@ async def test_two_consumers_share_slices_and_fail_over(db: Database) -> None:
             await table.put(f"late{number}", 1)
             keys.add(b"late%d" % number)
         await seen.until_all(keys)
-        await dead._drop([*dead._readers])
+        await dead._close_slices([*dead._readers])
         tasks[1].cancel()
 
 
 async def test_replaced_consumer_resumes_at_the_groups_cursor(db: Database) -> None:
-    table, told = db.table("cart"), db.table("cart").watch()
+    table, stream = db.table("cart"), db.table("cart").watch()
     async with consumer(db) as late, asyncio.timeout(20):
         for key in ("a", "b", "c"):
             await table.put(key, 1, w=3)
         await anext(late)
-        await told.begin()
+        await stream.begin()
 
         def without_late(state: dict[str, Any]) -> dict[str, Any]:
-            slices = [{**each, "holder": "", "cursor": told.cursor} for each in state["slices"]]
+            slices = [{**each, "holder": "", "cursor": stream.cursor} for each in state["slices"]]
             return {**state, "members": {}, "slices": slices}
 
         await db.strong("ledger").update("group of cart", without_late, sort_key="mailer")
-        late._due_ms = 0.0
+        late._next_heartbeat_ms = 0.0
         await table.put("d", 1)
         assert (await anext(late)).key == b"d"
 
