@@ -35,9 +35,10 @@ from dynamo.storage.engine import LogEngine
 from dynamo.storage.port import EngineOptions
 from dynamo.storage.table.port import MemoryTable
 from dynamo.testing.cluster.disk import SimulatedFiles
-from dynamo.testing.cluster.in_memory import CART, CLIENT, WALL_MS, Envelope, InMemoryCluster
+from dynamo.testing.cluster.in_memory import CART, CLIENT, Envelope, InMemoryCluster
 from dynamo.testing.cluster.in_memory import CATALOG as CATALOG
 from dynamo.testing.cluster.in_memory import SESSION as SESSION
+from dynamo.testing.cluster.in_memory import WALL_MS as WALL_MS
 
 BIRTH_MS = WALL_MS
 OPTIONS = EngineOptions(segment_bytes=64 << 10, log_bytes_max=48 << 10, disk_reserve_bytes=0)
