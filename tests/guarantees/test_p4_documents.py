@@ -4,13 +4,13 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from dynamo.crdt.start_cluster import plain, read
 from kernel_cluster import CART, KernelCluster, done, small
 
 from dynamo.config import Limits
 from dynamo.coordination.writes import record_builder as composing
 from dynamo.coordination.writes.documents import ENTRIES_MAX
 from dynamo.coordination.writes.put import GAPS_MAX
+from dynamo.crdt.documents import plain, read
 from dynamo.crdt.entries import Change, Entry, Kind, Removal, packed, packed_as_one
 from dynamo.errors import Code
 from dynamo.messages.kv import PUT, Failed, Put, ReplicaPut
