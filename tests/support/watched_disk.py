@@ -15,7 +15,7 @@ class WatchedFiles(OsFiles):
 
     def __init__(self, path: str) -> None:
         super().__init__(path)
-        self._lock = Lock()
+        self._tracking_lock = Lock()
         self._written: dict[int, list[bytes]] = {}
         self._syncing: list[bytes] = []
         self._durable: list[bytes] = []
@@ -25,17 +25,17 @@ class WatchedFiles(OsFiles):
 
     def pwrite(self, handle: int, data: bytes, offset: int) -> None:
         super().pwrite(handle, data, offset)
-        with self._lock:
+        with self._tracking_lock:
             self._written.setdefault(handle, []).append(data)
 
     def fdatasync(self, handle: int) -> None:
-        with self._lock:
+        with self._tracking_lock:
             covered = self._written.pop(handle, [])
             self._syncing += covered
         with self._gate:
             assert self._gate.wait_for(lambda: not self._held, HELD_S_MAX), "held for too long"
         super().fdatasync(handle)
-        with self._lock:
+        with self._tracking_lock:
             self._durable += covered
             self.syncs += 1
 
@@ -47,10 +47,10 @@ class WatchedFiles(OsFiles):
 
     def has_begun(self, content: bytes) -> bool:
         """Return whether a sync covering these bytes has started; it may be blocked."""
-        with self._lock:
+        with self._tracking_lock:
             return any(content in data for data in self._syncing)
 
     def has_durably(self, content: bytes) -> bool:
         """Return whether a completed sync covers these bytes."""
-        with self._lock:
+        with self._tracking_lock:
             return any(content in data for data in self._durable)
