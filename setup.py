@@ -29,6 +29,7 @@ HOT_MODULES = [
     "dynamo/metrics.py",
     "dynamo/util/timers.py",
     "dynamo/kernel/responses.py",
+    "dynamo/kernel/replica_service.py",
     "dynamo/coordination/batch.py",
     "dynamo/coordination/writes/grouped.py",
     "dynamo/coordination/writes/record_builder.py",

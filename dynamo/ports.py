@@ -1,7 +1,9 @@
-"""What the core asks of the outside, as protocols: today only the store of records.
+"""The storage interface that the core depends on, and the refusal causes of stores and replicas.
 
-A store is memory first: `put` is visible to `get` at once and durable later; the owner of the
-store (a shell or the simulator) then hands the tokens back to the kernel as `Persisted`.
+A `put` is visible to `get` immediately and durable later. The runtime or simulator then returns its
+token to the kernel in a `Persisted` event.
+
+The string constants here are wire or disk values: do not reword them.
 """
 
 from collections.abc import Collection, Hashable
@@ -10,126 +12,128 @@ from typing import Any, NamedTuple, Protocol
 from dynamo.model.types import ItemKey
 
 MEMORY_FULL = "memory full"
-"""A store's refusal of everything, deletes as well: only a checkpoint makes room."""
+"""The store refuses all writes, including deletes, until a checkpoint frees memory."""
 DISK_FULL = "disk full"
-"""A store's refusal of what needs more room; there is a reserve for deletes."""
+"""The store refuses writes that need more space; deletes use a reserve."""
 
 BARRIER = "barrier"
-"""Node state that says nothing: when it is durable, so is all that was written before."""
+"""An empty metadata entry. Once it is durable, so is every earlier write."""
 
 BEHIND = "asks by an older ring"
-"""Why a replica refuses who has not heard of a ring change; the newer ring is on its way there."""
+"""The sender has not seen the latest ring, which is being sent to it."""
 UNKNOWN_TABLE = "unknown table"
-"""Why a replica refuses an item: one side has not heard yet that a table was created or dropped."""
+"""The sender or the replica has not yet seen that the table was created or dropped."""
 UNSURE = "not sure yet which ring is in force"
-"""Why a node that lost its disk stands in no strict quorum; what it is sent it keeps."""
-
-BARRIER = "barrier"
-"""Node state that says nothing: when it is durable, so is all that was written before."""
+"""The replica lost its disk and counts for no strict quorum, though it stores what it is sent."""
 
 DAMAGED_KEYS_MAX = 1000
-"""Damaged keys that a store notes; those beyond are found again when they are read."""
+"""Corrupt keys that a store tracks; further ones are detected again when read."""
 
 CORRUPT = "corrupt data"
-"""Why a replica whose record is damaged refuses; its node repairs it from the others."""
+"""The replica's record is corrupt and will be repaired from the other owners."""
 OTHER_BASE = "it holds another record than the one before"
-"""Why a replica refuses a patch (dynamo.records.patch): it wants the whole record."""
+"""The replica cannot apply a patch (dynamo.records.patch) and needs the whole record."""
 NO_HINT = "not an owner, and no hint"
-"""Why a node refuses that neither owns the item nor keeps anything of it for an owner."""
+"""The node neither owns the item nor holds a hint for it."""
 
 
 class Pinned(Protocol):
-    """All records of a store as they were at one moment. It costs memory and disk until closed."""
+    """A point-in-time view of a store, which holds memory and disk space until closed."""
 
     @property
     def damaged(self) -> int:
-        """How many were left out so far because they cannot be read."""
+        """The number of corrupt records skipped so far."""
 
     def scan(self, after: ItemKey, until: ItemKey, limit: int) -> list[tuple[ItemKey, bytes]]:
-        """At most `limit` records with after < key < until, in key order. Raises CorruptData."""
+        """Return up to `limit` records with after < key < until, in order. Raises CorruptData."""
 
     def close(self) -> None:
-        """Let go of it; nothing is read from it any more."""
+        """Release the view."""
 
 
 class Copied:
-    """The token of a record that another owner has and that is only copied here."""
+    """The store token for a record copied from another owner."""
 
     def __repr__(self) -> str:
         return "Copied"
 
 
 COPIED = Copied()
-"""Is not handed back, and what is written under it is no change."""
+"""Writes with this token produce no `Persisted` token and no change log entry."""
 
 
 class Changed(NamedTuple):
-    """Items that were written, in the order in which that became durable."""
+    """A page of the change log, in the order in which the writes became durable."""
 
     keys: tuple[ItemKey, ...]
-    """An item is in it once for each write."""
+    """One entry per write, so a key may repeat."""
     upto: int
-    """Where they end; what follows lies behind this position."""
+    """The position from which to continue."""
     left: int
-    """How many there are behind it."""
+    """The number of entries after `upto`."""
     reaches: bool
-    """Whether it is still known what followed the position that was asked for. If not, `upto` is
-    the end."""
+    """Whether the log still covers the requested position. If not, `upto` is the log's end."""
 
 
 class Written(NamedTuple):
-    """What was written under one key, in the order in which it became durable."""
+    """The records written under one key, in the order in which they became durable."""
 
     records: tuple[bytes, ...]
     reaches: bool
-    """Whether these are all since the position that was asked for."""
+    """Whether the list is complete from the requested position."""
 
 
 class RecordStore(Protocol):
-    """Records by item key, as the core sees them."""
+    """Encoded records by item key."""
 
     @property
     def damaged_keys(self) -> Collection[bytes]:
-        """Keys whose records were found damaged and not replaced since, up to some number."""
+        """Keys of corrupt records that have not been replaced, up to DAMAGED_KEYS_MAX."""
 
     def get(self, key: ItemKey) -> bytes | None:
-        """The newest record under `key`, durable or not yet. Raises CorruptData."""
+        """Return the latest record, even if it is not yet durable. Raises CorruptData."""
 
     def head(self, key: ItemKey, size: int) -> bytes | None:
-        """The first `size` bytes of the newest record, which is not looked at whether it is whole;
-        None if there is none. Raises CorruptData."""
+        """Return the first `size` bytes of the latest record without verifying its checksum, or
+        None. Raises CorruptData."""
 
     def put(self, key: ItemKey, record: bytes, token: Hashable) -> None:
-        """Make `record` the newest; hand `token` back once it is durable."""
+        """Write a record; `token` is returned in `Persisted` once it is durable."""
 
     def is_durable(self, key: ItemKey) -> bool:
-        """Whether what `get` answers under `key` would outlive a crash."""
+        """Return whether the result of `get` would survive a crash."""
 
     def delete(self, key: ItemKey, token: Hashable) -> None:
-        """Remove the record, in the same log and the same order; visible at once."""
+        """Remove a record. Visibility and log order are as for `put`."""
 
     def put_meta(self, name: str, value: bytes, token: Hashable = None) -> None:
-        """Node state of a few bytes, in the same log and the same order as the records."""
+        """Write a small piece of node state, in log order with the records."""
 
     def get_meta(self, name: str) -> bytes | None:
-        """The newest state of that name. Raises CorruptData."""
+        """Return the latest node state under `name`. Raises CorruptData."""
 
     def scan(
         self, after: ItemKey, until: ItemKey, limit: int, *, reverse: bool = False
     ) -> list[tuple[ItemKey, bytes]]:
-        """At most `limit` records with after < key < until, in key order or from the last one down.
-        What is damaged is left out, and noted in `damaged_keys`."""
+        """Return up to `limit` records with after < key < until, in key order or reversed.
+
+        Corrupt records are skipped and added to `damaged_keys`.
+        """
 
     def pinned(self) -> Pinned:
-        """All records as they are now."""
+        """Open a point-in-time view of all records."""
 
     def changed(self, position: int, limit: int) -> Changed:
-        """At most `limit` items written behind a position that an earlier answer has given, in this
-        start or another over the same disk. Removals are left out, and what was COPIED."""
+        """Return up to `limit` keys written after `position`, excluding deletes and COPIED writes.
+
+        Positions come from earlier results and stay valid across restarts on the same disk.
+        """
 
     def written(self, key: ItemKey, position: int) -> Written:
-        """The same of one register (`dynamo.model.keys.register_key`), with each record that was durable
-        there, as far as they are remembered. Behind position 0 lies all that was ever written."""
+        """Return the retained durable records of one strong register after `position`.
+
+        Position 0 precedes all writes. `key` comes from `dynamo.model.keys.register_key`.
+        """
 
     def compact(self) -> None:
         """Start returning all unused disk space to the file system."""
@@ -138,4 +142,4 @@ class RecordStore(Protocol):
         """Return `full` and, for a store on disk, its sizes and the progress of compaction."""
 
     def refusal(self) -> str | None:
-        """Why no write that can be refused is accepted now (MEMORY_FULL, DISK_FULL), or None."""
+        """Return MEMORY_FULL or DISK_FULL if new writes must be refused, else None."""

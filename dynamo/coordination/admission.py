@@ -1,4 +1,4 @@
-"""Admission: how many client operations a node works on at once, in all and per client."""
+"""Admission control: limits on client operations in flight, per node and per client."""
 
 from typing import Final
 
@@ -9,45 +9,46 @@ RETRY_AFTER_MS: Final = 50
 
 
 class AdmissionControl:
-    """Counts operations in; at a bound the answer is `Overloaded`, at once. A shut gate lets
-    nobody in any more: the node is stopping, another may be asked."""
+    """Counts operations in flight and rejects those over a limit without queueing."""
 
-    __slots__ = ("_is_shut", "_me", "_most", "_most_each", "_of", "inside")
+    __slots__ = ("_is_shut", "_me", "_most", "_most_each", "_by_source", "inside")
 
-    def __init__(self, most: int, most_each: int, me: Source = "") -> None:  # type: ignore[assignment]
-        """`me`: who asks for the items of all clients' batches, which are counted there by client
-        (dynamo.coordination.batch)."""
-        self._most, self._most_each, self._me = most, most_each, me
-        self._of: dict[Source, int] = {}
+    def __init__(self, limit: int, client_limit: int, me: Source = "") -> None:  # type: ignore[assignment]
+        """`me` is exempt from the per-client limit: it is the source of all batch items, which
+        `dynamo.coordination.batch` limits per client."""
+        self._most, self._most_each, self._me = limit, client_limit, me
+        self._by_source: dict[Source, int] = {}
         self._is_shut = False
         self.inside = 0
 
     def enter(self, source: Source) -> Failure | None:
-        """Let an operation of `source` in, or say why not."""
-        mine = self._of.get(source, 0)
+        """Admit one operation, or return the failure to send."""
+        count = self._by_source.get(source, 0)
         if self.inside >= self._most:
             if self._is_shut:
-                return Failure(Code.NOT_SERVING, "this node is stopping")
-            return _full(f"{self.inside} operations in flight at this node")
-        if mine >= self._most_each and source != self._me:
-            return _full(f"{mine} operations in flight from this client")
-        self._of[source] = mine + 1
+                return Failure(Code.NOT_SERVING, "this node is stopping; use another node")
+            return overloaded(f"{self.inside} operations in flight at this node")
+        if count >= self._most_each and source != self._me:
+            return overloaded(f"{count} operations in flight from this client")
+        self._by_source[source] = count + 1
         self.inside += 1
         return None
 
     def shut(self) -> None:
-        """Let nobody in from now on."""
+        """Reject all further operations, because the node is stopping."""
         self._is_shut, self._most = True, 0
 
     def leave(self, source: Source, operations: int = 1) -> None:
-        """So many operations that were let in have been answered."""
+        """Release admitted operations once they are answered."""
         self.inside -= operations
-        mine = self._of[source] - operations
-        if mine:
-            self._of[source] = mine
+        count = self._by_source[source] - operations
+        if count:
+            self._by_source[source] = count
         else:
-            del self._of[source]
+            del self._by_source[source]
 
 
-def _full(message: str) -> Failure:
+def overloaded(problem: str) -> Failure:
+    """Return an OVERLOADED failure that tells the client when to retry."""
+    message = f"{problem}; retry in {RETRY_AFTER_MS} ms"
     return Failure(Code.OVERLOADED, message, retry_after_ms=RETRY_AFTER_MS)

@@ -1,18 +1,19 @@
-"""Many requests of a client in one message, answered together.
+"""Coordination of batches: many items in one request and one response (decision 027).
 
-    BatchPut ─┬▶ items with the same owners, composed and counted together (`grouped`)
-              └▶ others: Put, Put … ─▶ this node itself ─▶ puts · forwards
-    BatchGet ──▶ Get, Get, Get …    ─▶ this node itself ─▶ gets · forwards
-    BatchResponse ◀─ PutResponse, Failed, PutResponse …, when all are there
+    BatchPut ─┬▶ items with the same owners: replicated as a group (`writes.grouped`)
+              └▶ other items: single Puts, sent to this node
+    BatchGet ──▶ single Gets, sent to this node
+    BatchResponse ◀─ the items' responses, once all have arrived
 
-Law: a batch is its single operations. Whatever is amiss with an item is dealt with by the machines
-that serve single ones: then this node is the client, and the answers come back here. What a batch
-shares is what a single operation spends most on (decision 027).
+Invariant: a batch behaves like its single operations. Any item with a problem is passed to the
+single-item coordinators with this node as the client, so failure handling exists only once.
 """
 
 from collections.abc import Callable
 from typing import Any, Final, Protocol, TypeAlias
 
+from dynamo.component import Component, Decision, Handler
+from dynamo.coordination.admission import overloaded
 from dynamo.coordination.decisions import BATCHES, RequestIds
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.grouped import Alone, Batch, GroupedPuts, Outcome
@@ -47,207 +48,152 @@ from dynamo.messages.registry import Message
 from dynamo.model.keys import table_of_key
 from dynamo.model.types import Instant, NodeId
 
-RETRY_AFTER_MS: Final = 50
+_RESPONSE_TOO_LARGE: Final = Failure(
+    Code.VALUE_TOO_LARGE,
+    f"the batch's values exceed {ANSWERS_BYTES_MAX} bytes; read this item alone",
+)
 
 
-class Copies(Protocol):
-    """What this node says as a replica."""
+class BatchCoordinator(Component):
+    """Coordinates batch puts and gets."""
 
-    def __call__(self, source: Source, message: ReplicaGet) -> Message:
-        """Its answer to a reader."""
+    tag = BATCHES
 
-
-Owned: TypeAlias = Callable[[ReplicaGets], list[bytes | None] | None]
-"""What it says of many items that it owns; None if it has to be asked for each."""
-
-
-class BatchCoordinator:
-    """All batches that this node works on."""
-
-    def __init__(self, scope: CoordinatorState, copies: Copies, owned: Owned) -> None:
-        self._scope, self._copies, self._owned = scope, copies, owned
-        self._narrow = {id for id, table in scope.tables.items() if table.n < scope.ring.n_max}
-        """Tables of which this node may be no owner in a partition that it holds."""
-        self._groups = GroupedPuts(scope, self._decided)
+    def __init__(self, scope: CoordinatorState, is_recovering: Callable[[], bool]) -> None:
+        """While `is_recovering()` after a restart or disk loss, puts are not grouped."""
+        self._scope, self._is_recovering = scope, is_recovering
+        self._groups = GroupedPuts(scope, self._resolve)
         self._ids = RequestIds(BATCHES, scope.identity.first_request())
         self._open: dict[tuple[Source, int], Batch] = {}
         self._items: dict[int, tuple[Batch, int]] = {}
-        """By the id of an item that goes alone: its batch, and where in that it stands."""
-        self._doubtful: set[int] = set()
-        """Items that replicas may hold whatever their own request is told."""
-        self._of: dict[Source, int] = {}
-        """How many items of each client are not answered."""
+        """Maps the id of an item's single request to its batch and index."""
+        self._maybe_applied: set[int] = set()
+        """Items that replicas may hold even if their single put is rejected."""
+        self._items_by_client: dict[Source, int] = {}
+        """Items in open batches, by client."""
+
+    def handlers(self) -> dict[type[Any], Handler]:
+        return {BatchPut: self._put, BatchGet: self._get, ReplicaPutsStored: self._count_stored}
 
     def settled(self, answer: Any) -> list[Send]:
-        """An item's own request is answered; with the last one the client is."""
+        """Record the response to an item's single request; the last one completes the batch."""
         id = answer[1]
         found = self._items.pop(id, None)
         if found is None:
-            return []  # it went on after its client had been told
-        batch, place = found
-        if self._doubtful and id in self._doubtful:
-            self._doubtful.discard(id)
+            return []  # The item was already acknowledged as part of its group.
+        batch, index = found
+        if self._maybe_applied and id in self._maybe_applied:
+            self._maybe_applied.discard(id)
             if type(answer) is Failed:
                 answer = answer._replace(unknown=True)
         if type(answer) is GetResponse:
             size = sum(map(len, answer.payloads))
             if batch.bytes + size > ANSWERS_BYTES_MAX:
-                answer = failed(id, _TOO_MUCH)
+                answer = failed(id, _RESPONSE_TOO_LARGE)
             else:
                 batch.bytes += size
-        return [self._done(batch)] if batch.take(place, answer) else []
+        return [self._respond(batch)] if batch.take(index, answer) else []
 
     def validate(self) -> None:
-        """Assert that every batch waits for as many items as it lacks answers."""
         left = sum(batch.left for batch in self._open.values())
-        assert left == len(self._items) + self.in_flight(), "an item's answer has no place"
+        assert left == len(self._items) + self.admitted(), "an unanswered item is not tracked"
         assert all(batch.left for batch in self._open.values()), "an answered batch still waits"
-        assert self._doubtful <= self._items.keys(), "an answered item is still in doubt"
+        assert self._maybe_applied <= self._items.keys(), "an answered item is still in doubt"
         self._groups.validate()
 
-    def put(self, source: Source, message: BatchPut, now: Instant, alone: bool) -> list[Any]:
-        """A client's puts; `alone`: each by itself."""
-        writes = message.writes
-        batch = self._begun(source, message.id, len(writes))
-        if batch is None or isinstance(batch, Send):
-            return [] if batch is None else [batch]
-        puts = [put_of(message, place, write) for place, write in enumerate(writes)]
-        if alone:
-            return [self._alone(Alone(batch, put, False, True)) for put in puts]
-        return self._decided(self._groups.begin(batch, puts, now))
+    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
+        return self._resolve(self._groups.missed(node, id, now_ms))
 
-    def stored(self, node: NodeId, message: ReplicaPutsStored, now: Instant) -> list[Any]:
-        """A replica has a group durably."""
-        _, id, whole, merged, refused = message
-        now_ms = now.monotonic_ms
-        return self._decided(self._groups.stored(node, id, whole, merged, refused, now_ms))
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
+        return self._resolve(self._groups.lost(node, now_ms))
 
-    def missed(self, node: NodeId, id: int, now_ms: float) -> list[Any]:
-        """A replica refuses a whole group."""
-        return self._decided(self._groups.missed(node, id, now_ms))
+    def give_up(self, now_ms: float) -> list[Decision]:
+        return self._resolve(self._groups.give_up(now_ms))
 
-    def lost(self, node: NodeId, now_ms: float) -> list[Any]:
-        """The link to a replica is gone."""
-        return self._decided(self._groups.lost(node, now_ms))
-
-    def give_up(self, now_ms: float) -> list[Any]:
-        """Another ring is in force."""
-        return self._decided(self._groups.give_up(now_ms))
-
-    def expire(self, now_ms: float) -> list[Any]:
-        """Go on where somebody is silent, end what is over."""
-        return self._decided(self._groups.expire(now_ms))
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
+        return self._resolve(self._groups.expire(now_ms))
 
     def deadline(self) -> float | None:
-        """When `expire` has something to do."""
         return self._groups.deadline()
 
-    def in_flight(self) -> int:
-        """Items that no other machine counts."""
+    def admitted(self) -> int:
+        """Count grouped items only; single ones are counted by their own coordinators."""
         return self._groups.in_flight()
 
-    def _decided(self, outcomes: list[Outcome]) -> list[Any]:
-        """Answers to their clients, items to the machines of single puts, the rest as it is."""
-        decisions: list[Any] = []
-        for outcome in outcomes:
-            if isinstance(outcome, Batch):
-                decisions.append(self._done(outcome))
-            elif isinstance(outcome, Alone):
-                decisions.append(self._alone(outcome))
-            else:
-                decisions.append(outcome)
+    def _put(self, source: Source, message: BatchPut, now: Instant) -> list[Decision]:
+        batch = self._open_batch(source, message.id, len(message.writes))
+        if not isinstance(batch, PendingBatch):
+            return batch
+        puts = [put_of(message, index, write) for index, write in enumerate(message.writes)]
+        if self._is_recovering():
+            return [self._send_single(SinglePut(batch, put)) for put in puts]
+        return self._resolve(self._groups.begin(batch, puts, now))
+
+    def _get(self, source: Source, message: BatchGet, now: Instant) -> list[Decision]:
+        _, id, deadline_ms, epoch, table, items, r, strict, repair = message
+        batch = self._open_batch(source, id, len(items))
+        if not isinstance(batch, PendingBatch):
+            return batch
+        decisions: list[Decision] = []
+        for index, (key, sort_key) in enumerate(items):
+            item_id = self._track_item(batch, index)
+            get = Get(GET, item_id, deadline_ms, epoch, table, key, sort_key, r, strict, repair)
+            decisions.append(Send(self._scope.me, get))
         return decisions
 
-    def _alone(self, alone: Alone) -> Send:
-        """An item as a request of its own."""
-        batch, put, is_open, is_awaited = alone
-        id = self._item(batch, put.id) if is_awaited else self._ids.next()
-        if is_open and is_awaited:
-            self._doubtful.add(id)
+    def _count_stored(
+        self, node: NodeId, message: ReplicaPutsStored, now: Instant
+    ) -> list[Decision]:
+        _, id, whole, merged, refused = message
+        now_ms = now.monotonic_ms
+        return self._resolve(self._groups.stored(node, id, whole, merged, refused, now_ms))
+
+    def _resolve(self, results: list[GroupResult]) -> list[Decision]:
+        """Turn completed batches into responses and detached items into single puts."""
+        decisions: list[Decision] = []
+        for result in results:
+            if isinstance(result, PendingBatch):
+                decisions.append(self._respond(result))
+            elif isinstance(result, SinglePut):
+                decisions.append(self._send_single(result))
+            else:
+                decisions.append(result)
+        return decisions
+
+    def _send_single(self, single: SinglePut) -> Send:
+        batch, put, maybe_applied, is_awaited = single
+        id = self._track_item(batch, put.id) if is_awaited else self._ids.next()
+        if maybe_applied and is_awaited:
+            self._maybe_applied.add(id)
         return Send(self._scope.me, put._replace(id=id))
 
-    def get(self, source: Source, message: BatchGet) -> list[Send]:
-        """A client's gets."""
-        _, id, deadline_ms, epoch, table, items, r, strict, repair = message
-        batch = self._begun(source, id, len(items))
-        if batch is None or isinstance(batch, Send):
-            return [] if batch is None else [batch]
-        me, decisions = self._scope.me, []
-        for place, item in enumerate(items):
-            asked = (table, *item, r, strict, repair)
-            decisions.append(
-                Send(me, Get(GET, self._item(batch, place), deadline_ms, epoch, *asked))
-            )
-        return decisions
-
-    def read(self, source: Source, message: ReplicaGets) -> list[Send]:
-        """What this replica has of many items, as far as one message goes."""
-        narrow, scope = self._narrow, self._scope
-        doubtful = [key for key in message.keys if table_of_key(key) in narrow] if narrow else []
-        found = self._owned(message) if all(scope.owns(key) for key in doubtful) else None
-        if found is None:
-            return self._read_each(source, message)
-        return [Send(source, ReplicaRecords(REPLICA_RECORDS, message.id, tuple(found), ()))]
-
-    def _read_each(self, source: Source, message: ReplicaGets) -> list[Send]:
-        """The same where some are damaged, not rebuilt yet, or kept for others."""
-        _, id, brief, keys = message
-        found: list[bytes | None] = []
-        refused: list[int] = []
-        size = 0
-        for place, key in enumerate(keys):
-            known = DIGEST_ONLY if place < brief else None
-            asked = ReplicaGet(REPLICA_GET, id, key, known)
-            answer = self._copies(source, asked)
-            if type(answer) is ReplicaRecord:
-                found.append(answer.record)
-                size += len(answer.record or b"")
-            elif type(answer) is ReplicaDigest:
-                found.append(answer.digest)
-            else:
-                found.append(None)
-                refused.append(place)
-            if size > BYTES_AT_ONCE_TARGET:
-                break
-        records = ReplicaRecords(REPLICA_RECORDS, id, tuple(found), tuple(refused))
-        return [Send(source, records)]
-
-    def _begun(self, source: Source, id: int, items: int) -> Batch | Send | None:
-        """A new batch, why it is refused, or None: it came twice, and one answer will do."""
+    def _open_batch(self, source: Source, id: int, items: int) -> PendingBatch | list[Decision]:
+        """Return a new batch, or the decisions that dispose of the request immediately."""
         if (source, id) in self._open:
-            return None
-        most = self._scope.config.node(self._scope.me).limits.operations_per_client_max
-        held = self._of.get(source, 0)
-        if held + items > most:
-            message = f"{held} items of batches in flight from this client, at most {most}"
-            full = Failure(Code.OVERLOADED, message, retry_after_ms=RETRY_AFTER_MS)
-            self._scope.count_refusal(full)
-            return Send(source, failed(id, full))
-        batch = Batch(source, id, items)
+            return []  # A duplicate: the response to the original answers both.
+        limit = self._scope.config.node(self._scope.me).limits.operations_per_client_max
+        held = self._items_by_client.get(source, 0)
+        if held + items > limit:
+            failure = overloaded(f"{held} batch items in flight from this client, at most {limit}")
+            self._scope.count_refusal(failure)
+            return [Send(source, failed(id, failure))]
         if not items:
-            return Send(source, BatchResponse(BATCH_RESPONSE, id, ()))
+            return [Send(source, BatchResponse(BATCH_RESPONSE, id, ()))]
+        batch = PendingBatch(source, id, items)
         self._open[source, id] = batch
-        self._of[source] = held + items
+        self._items_by_client[source] = held + items
         return batch
 
-    def _item(self, batch: Batch, place: int) -> int:
-        """The id of an item's own request."""
+    def _track_item(self, batch: Batch, index: int) -> int:
+        """Allocate the id of an item's single request."""
         id = self._ids.next()
-        self._items[id] = batch, place
+        self._items[id] = batch, index
         return id
 
-    def _done(self, batch: Batch) -> Send:
-        """All that the client is told."""
+    def _respond(self, batch: Batch) -> Send:
         source = batch.source
         del self._open[source, batch.id]
-        self._of[source] -= len(batch.answers)
-        if not self._of[source]:
-            del self._of[source]
+        self._items_by_client[source] -= len(batch.answers)
+        if not self._items_by_client[source]:
+            del self._items_by_client[source]
         return Send(source, BatchResponse(BATCH_RESPONSE, batch.id, tuple(batch.answers)))  # type: ignore[arg-type]
-
-
-_TOO_MUCH: Final = Failure(
-    Code.VALUE_TOO_LARGE,
-    f"the values of one batch have more than {ANSWERS_BYTES_MAX} bytes; read this item alone",
-)
-"""So that an answer fits in a frame."""

@@ -1,63 +1,47 @@
-"""What coordination machines ask of the kernel beside effects, and how answers find them.
+"""Request ids and their routing tags.
 
-Requests to replicas carry an id whose lowest bits name the machine that waits for the answer.
+The low four bits of a replica request's id tell the sender which component gets the response. Some
+tags also change how the replica serves the request, so their values are part of the wire protocol.
+
+A new component needs no tag of its own: any number of them can use `SHARED`.
 """
 
-from collections.abc import Iterable
-from typing import Final, NamedTuple
+from typing import Final
 
-from dynamo.errors import Code
-from dynamo.messages.events import Effect
-from dynamo.model.types import ItemKey
-from dynamo.ports import BEHIND, UNKNOWN_TABLE
+PUTS: Final = 0
+GETS: Final = 1
+OUTCOMES: Final = 2
+"""Outcome lookups. The replica includes its hints and records the lookup."""
+REPAIRS: Final = 3
+HANDOFF: Final = 4
+STRAYS: Final = 5
+"""Handoff from a former owner."""
+CLOSING: Final = 6
+"""History gap compaction. The replica includes its hints."""
+DURABLE_GETS: Final = 7
+"""Gets with blocking repair. The replica responds once its record is durable."""
+QUERIES: Final = 8
+BATCHES: Final = 9
+STRONG: Final = 10
+STREAMS: Final = 11
+EXPIRY: Final = 12
+SHARED: Final = 14
+"""Components with this tag draw ids from `CoordinatorState.shared_ids`. Each is offered every
+response and ignores ids that it is not waiting for."""
 
-PUTS, GETS, OUTCOMES, REPAIRS, HANDOFF, STRAYS, CLOSING, DURABLE_GETS, QUERIES = range(9)
-BATCHES, STRONG, STREAMS, EXPIRY = 9, 10, 11, 12
-KEYED_PUTS: Final = 14
-READS: Final = (GETS, DURABLE_GETS)
-"""Gets, and those with blocking repair: these want to be told only what is durable."""
-WANT_MORE: Final = (OUTCOMES, CLOSING, DURABLE_GETS)
-"""Whose questions are not answered like a reader's. The first two want to know of everything that a
-node keeps of an item, not only what readers are shown."""
 TAG_BITS: Final = 4
 TAG_MASK: Final = (1 << TAG_BITS) - 1
 
-TIMER_GRAIN_MS: Final = 5.0
-
-
-class NeedsRepair(NamedTuple):
-    """The owners of this item differ."""
-
-    key: ItemKey
-
-
-class AllAgree(NamedTuple):
-    """Every owner holds exactly this record durably, so its gaps may be closed."""
-
-    key: ItemKey
-    record: bytes
-
-
-Decision = Effect | NeedsRepair | AllAgree
-
-
-def short_of_quorum(causes: Iterable[tuple[str, str]]) -> Code:
-    """What it means that a quorum is out of reach. Who refuses as by an older ring knows a newer
-    one, and who does not know the table will soon: the client is to ask again, by that."""
-    behind = any(cause in (BEHIND, UNKNOWN_TABLE) for _, cause in causes)
-    return Code.WRONG_RING if behind else Code.QUORUM_NOT_REACHED
-
 
 class RequestIds:
-    """Request ids of one machine, from those of its node's start on (`Identity.first_request`)."""
+    """A sequence of ids with one tag, starting from `Identity.first_request`."""
 
     __slots__ = ("last",)
 
     def __init__(self, tag: int, first: int) -> None:
         self.last = first + tag
-        """The newest."""
 
     def next(self) -> int:
-        """An id that no request of this node has had."""
+        """Return an unused id."""
         self.last += 1 << TAG_BITS
         return self.last

@@ -1,13 +1,14 @@
-"""Requests for items of which this node holds no copy go to an owner, and the answer comes back.
+"""Forwarding of requests to an owner when this node holds no replica of the item.
 
-Clients that know the ring never need it; a gRPC client may ask any node. Bounded in number and in
-time: a lost owner or a late answer ends the request as `unknown` for a write.
+Ring-aware clients do not need it, but a gRPC client may contact any node. Forwards are bounded in
+number and time. If the owner disconnects or times out, a write's outcome is `unknown`.
 """
 
 from typing import NamedTuple
 
 from dynamo.config import TableConfig
-from dynamo.coordination.decisions import TIMER_GRAIN_MS
+from dynamo.component import Component
+from dynamo.coordination.failures import NO_OWNER, UNREACHABLE
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Effect, Send, Source
@@ -24,10 +25,10 @@ from dynamo.messages.kv import (
 from dynamo.model.types import NodeId
 from dynamo.util.timers import TimerWheel
 
-Answer = PutResponse | GetResponse | OutcomeResponse | Failed
+ForwardedResponse = PutResponse | GetResponse | OutcomeResponse | Failed
 
 GRACE_MS = 100
-"""An owner's own verdict is awaited a little beyond the request's deadline."""
+"""Extra wait beyond the deadline, so that the owner's more precise error can arrive."""
 
 
 class _Forward(NamedTuple):
@@ -37,15 +38,15 @@ class _Forward(NamedTuple):
     write: bool
 
 
-class Forwarder:
-    """Requests that an owner works on for this node."""
+class Forwarder(Component):
+    """Relays requests to owners and their responses back."""
 
     def __init__(self, scope: CoordinatorState) -> None:
         self._scope = scope
         self._last = scope.identity.first_request()
         self._open: dict[int, _Forward] = {}
         self._requests: set[tuple[Source, int]] = set()
-        """Whose and which, of those that are open."""
+        """The source and original id of each open request, to detect duplicates."""
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
 
     def none_reached(
@@ -55,12 +56,13 @@ class Forwarder:
         owners: tuple[NodeId, ...],
         table: TableConfig,
     ) -> bool:
-        """Whether no owner is there to pass a client's request on to, and others may do it: a put
-        or a get that is sloppy (`dynamo.coordination.writes.non_owner`). Nobody would hear of what a node keeps
-        that is no member."""
+        """Return whether to coordinate a sloppy put or get here because no owner is reachable.
+
+        Only a member may: hints on any other node would never be found (`writes.non_owner`).
+        """
         if self._scope.me not in self._scope.rings.members:
             return False
-        if not self._asks_here(source) or not self._scope.peers.up.isdisjoint(owners):
+        if not self._is_first_hop(source) or not self._scope.peers.up.isdisjoint(owners):
             return False
         return not isinstance(request, OutcomeRequest) and table.sloppy and not request.strict
 
@@ -72,19 +74,24 @@ class Forwarder:
         now_ms: float,
         *,
         relay: bool = False,
+        rejection: Failure | None = None,
     ) -> list[Effect]:
-        """Hand the request to the best linked owner; with `relay`, even if a peer forwarded it."""
+        """Forward the request to the best reachable owner.
+
+        A request from a peer is forwarded again only with `relay`. `rejection` replaces the default
+        failure for a request that cannot be forwarded.
+        """
         scope = self._scope
         if (source, request.id) in self._requests:
-            return []  # it came twice; the answer to one is the answer
+            return []  # A duplicate: the response to the original answers both.
         linked = scope.peers.by_preference(list(owners), now_ms)
-        if not linked or not (relay or self._asks_here(source)):
+        if not linked or not (relay or self._is_first_hop(source)):
             causes = tuple((node, "unreachable") for node in owners)
-            failure = Failure(Code.NOT_SERVING, "no owner of the key is reachable", causes=causes)
+            failure = rejection or Failure(Code.NOT_SERVING, NO_OWNER, causes=causes)
             return [Send(source, failed(request.id, failure))]
         most = scope.config.node(scope.me).limits.forwards_max
         if len(self._open) >= most:
-            full = Failure(Code.OVERLOADED, f"{most} requests are being forwarded")
+            full = Failure(Code.OVERLOADED, f"{limit} requests are being forwarded; retry later")
             scope.count_refusal(full)
             return [Send(source, failed(request.id, full))]
         self._last = id = self._last + 1
@@ -95,8 +102,8 @@ class Forwarder:
         scope.metrics.forwards += 1
         return [Send(linked[0], request._replace(id=id))]
 
-    def answer(self, node: NodeId, answer: Answer) -> list[Effect]:
-        """The owner's answer goes back under the client's own request id."""
+    def answer(self, node: NodeId, answer: ForwardedResponse) -> list[Effect]:
+        """Relay the owner's response under the client's original request id."""
         id = answer.id
         forward = self._open.get(id)
         if forward is None or forward.owner != node:
@@ -104,36 +111,30 @@ class Forwarder:
         self._close(id)
         return [Send(forward.source, answer._replace(id=forward.request_id))]
 
-    def lost(self, node: NodeId) -> list[Effect]:
-        """The link to an owner is gone."""
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         gone = [id for id, forward in self._open.items() if forward.owner == node]
         return [made for id in gone for made in self._fail(id, Code.NOT_SERVING)]
 
-    def give_up(self) -> list[Effect]:
-        """Another ring is in force: who asked asks again, by that one."""
+    def give_up(self, now_ms: float) -> list[Effect]:
         return [made for id in list(self._open) for made in self._fail(id, Code.WRONG_RING)]
 
-    def expire(self, now_ms: float) -> list[Effect]:
-        """Give up where the time is over."""
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         due = [id for id in self._timers.due(now_ms) if id in self._open]
         return [made for id in due for made in self._fail(id, Code.DEADLINE_EXCEEDED)]
 
     def deadline(self) -> float | None:
-        """When `expire` has something to do."""
         return self._timers.deadline()
 
     def in_flight(self) -> int:
-        """Requests that wait for an owner."""
+        """Return the number of open forwards, which admission control does not count."""
         return len(self._open)
 
     def validate(self) -> None:
-        """Assert that no more is passed on than may be."""
         most = self._scope.config.node(self._scope.me).limits.forwards_max
         assert len(self._open) <= most, "too many requests are being forwarded"
 
-    def _asks_here(self, source: Source) -> bool:
-        """Whether it is a client, or one of the items of a client's batch: for those this node asks
-        itself. What another node has passed on goes no further."""
+    def _is_first_hop(self, source: Source) -> bool:
+        """Return whether the source is a client, or this node on behalf of a client's batch."""
         return isinstance(source, int) or source == self._scope.me
 
     def _close(self, id: int) -> _Forward:

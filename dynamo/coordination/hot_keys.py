@@ -1,17 +1,14 @@
-"""The items that a node is asked for most, found by looking at one message in 64.
+"""Hot key detection for `dynamo status` and metrics, from a sample of one message in 64.
 
-    frames ──▶ every 64th message, about ──▶ 64 counters ──▶ `dynamo status`, a metric
+Uses Space-Saving (Metwally, Agrawal and El Abbadi, "Efficient computation of frequent and top-k
+elements in data streams", 2005): an untracked key takes over the smallest counter and its count.
+Invariants, for K counters and total weight W:
 
-Space-Saving (Metwally, Agrawal and El Abbadi, "Efficient computation of frequent and top-k elements
-in data streams", 2005): whoever has no counter takes over the smallest one, with its count. Law, of
-all weight W that K counters have seen:
+    every key heavier than W / K has a counter
+    counted - error <= true weight <= counted,   error <= W / K
 
-    a key of more than W / K has a counter;   counted - error <= its weight <= counted
-    error <= W / K
-
-What is old fades: a sample at time t weighs 2 ** (t / HALF_LIFE), so that newer ones outgrow it and
-no counter is touched for it (forward decay; Cormode and others, 2009). The law holds for these
-weights as for any.
+A sample at time t weighs 2 ** (t / HALF_LIFE), so old samples fade without any counter update
+(forward decay; Cormode and others, 2009). The invariants hold for any weights.
 """
 
 from collections.abc import Iterator, Sequence
@@ -27,17 +24,17 @@ from dynamo.model.types import ItemKey
 COUNTERS_MAX: Final = 64
 """Raising it: keys with a smaller share are found; lowering it: a sample costs less."""
 SAMPLED: Final = 64
-"""One message in so many. Raising it: less work; lowering it: what is hot shows sooner."""
+"""Mean messages per sample. Raising it: less CPU; lowering it: hot keys appear sooner."""
 HALF_LIFE_MS: Final = 30_000.0
-"""Raising it: what was hot is shown for longer; lowering it: quiet nodes show nothing."""
+"""Raising it: hot keys stay listed longer; lowering it: quiet nodes list nothing."""
 SHARE_MIN: Final = 0.02
-"""A key is shown that has this share at least."""
+"""Minimum share of the traffic for a key to be listed."""
 SAMPLES_MIN: Final = 8.0
-"""And was met so often lately: less is chance."""
+"""Minimum number of recent samples for a key to be listed; fewer is noise."""
 SHOWN_MAX: Final = 5
 
 HALF_LIVES: Final = 64.0
-"""After so many, all weights are taken down, that none grows out of a float."""
+"""Weights are rescaled after this many half-lives, to avoid float overflow."""
 
 
 class Counter(NamedTuple):
@@ -48,21 +45,20 @@ class Counter(NamedTuple):
 
 
 class HeavyHitters:
-    """Weights of the heaviest keys, in bounded room."""
+    """A Space-Saving sketch."""
 
-    __slots__ = ("_most", "counters", "total")
+    __slots__ = ("_capacity", "counters", "total")
 
-    def __init__(self, most: int = COUNTERS_MAX) -> None:
-        self._most = most
+    def __init__(self, capacity: int = COUNTERS_MAX) -> None:
+        self._capacity = capacity
         self.counters: dict[ItemKey, Counter] = {}
         self.total = 0.0
 
     def add(self, key: ItemKey, weight: float = 1.0) -> None:
-        """The key was met."""
         counters = self.counters
         self.total += weight
         found = counters.get(key)
-        if found is None and len(counters) >= self._most:
+        if found is None and len(counters) >= self._capacity:
             least = min(counters, key=counters.__getitem__)
             taken = counters.pop(least).counted
             found = Counter(taken, taken)
@@ -70,49 +66,47 @@ class HeavyHitters:
         counters[key] = Counter(counted + weight, error)
 
     def scale(self, factor: float) -> None:
-        """Every weight so far counts for `factor` of itself."""
+        """Multiply all weights by `factor`."""
         self.total *= factor
         for key, (counted, error) in self.counters.items():
             self.counters[key] = Counter(counted * factor, error * factor)
 
     def surest(self) -> list[tuple[float, ItemKey]]:
-        """(weight that it has at least, key), the heaviest first."""
-        sure = [(counted - error, key) for key, (counted, error) in self.counters.items()]
-        return sorted(sure, reverse=True)
+        """Return (minimum weight, key) pairs, heaviest first."""
+        bounds = [(counted - error, key) for key, (counted, error) in self.counters.items()]
+        return sorted(bounds, reverse=True)
 
 
 class HotKeys:
-    """What one node is asked for most."""
+    """Samples a node's requests and reports its most requested items."""
 
     def __init__(self, scope: CoordinatorState) -> None:
         self._scope = scope
         self._key_bytes_max = item_key_bytes_max(scope.limits)
         self._hitters = HeavyHitters()
-        self._since_ms, self._chance = 0.0, 1
+        self._since_ms, self._random = 0.0, 1
         self.ahead = SAMPLED
-        """Messages to pass before the next sample: the kernel takes off those of each frame, and
-        calls `look` when it falls below zero."""
+        """Messages until the next sample. The kernel subtracts each frame's count and calls
+        `sample` when this becomes negative."""
 
-    def look(self, messages: Sequence[tuple[Any, ...]], now_ms: float) -> None:
-        """One or more samples are in this frame, whose messages were all understood."""
+    def sample(self, messages: Sequence[tuple[Any, ...]], now_ms: float) -> None:
+        """Take the samples that fall in this frame, whose messages must all be valid."""
         while self.ahead < 0:
-            key = self._asked_for(messages[self.ahead])
+            key = self._extract_key(messages[self.ahead])
             if key is not None:
                 self._hitters.add(key, self._weight(now_ms))
-            # Not every 64th exactly, for clients may ask in a rhythm: 1 to 127, by Knuth's MMIX.
-            self._chance = (self._chance * 6364136223846793005 + 1442695040888963407) % (1 << 64)
-            self.ahead += 1 + (self._chance >> 33) % (2 * SAMPLED - 1)
+            # Skip 1 to 127 messages (Knuth's MMIX generator), since workloads may be periodic.
+            self._random = (self._random * 6364136223846793005 + 1442695040888963407) % (1 << 64)
+            self.ahead += 1 + (self._random >> 33) % (2 * SAMPLED - 1)
 
     def status(self, now_ms: float) -> list[dict[str, Any]]:
-        """The hottest items, each with its share of what this node is asked for and how often that
-        is in a second, both at least."""
-        return list(self._shown(self._weight(now_ms)))
+        """Return the hottest items with lower bounds on their traffic share and request rate."""
+        return list(self._describe(self._weight(now_ms)))
 
-    def _shown(self, one: float) -> Iterator[dict[str, Any]]:
-        """`one`: the weight of one sample now."""
+    def _describe(self, sample_weight: float) -> Iterator[dict[str, Any]]:
         hitters, tables = self._hitters, self._scope.tables
         for weight, key in hitters.surest()[:SHOWN_MAX]:
-            if weight < max(SAMPLES_MIN * one, SHARE_MIN * hitters.total):
+            if weight < max(SAMPLES_MIN * sample_weight, SHARE_MIN * hitters.total):
                 return
             _, table, partition_key, sort_key = parse_item_key(key)
             yield {
@@ -120,19 +114,21 @@ class HotKeys:
                 "key": partition_key,
                 "sort_key": sort_key,
                 "share": round(weight / hitters.total, 3),
-                "per_second": round(weight / one * SAMPLED * log(2) * 1000 / HALF_LIFE_MS),
+                "per_second": round(
+                    weight / sample_weight * SAMPLED * log(2) * 1000 / HALF_LIFE_MS
+                ),
             }
 
     def _weight(self, now_ms: float) -> float:
-        """What a sample counts for now."""
+        """Return the weight of a sample taken now."""
         exponent = (now_ms - self._since_ms) / HALF_LIFE_MS
         if exponent > HALF_LIVES:
             self._hitters.scale(2.0**-exponent)
             self._since_ms, exponent = now_ms, 0.0
         return float(2.0**exponent)
 
-    def _asked_for(self, raw: tuple[Any, ...]) -> ItemKey | None:
-        """The item that a message makes this node read or write, if it is one that can be."""
+    def _extract_key(self, raw: tuple[Any, ...]) -> ItemKey | None:
+        """Return the valid item key that a message reads or writes, if any."""
         message, tables = parse(raw), self._scope.tables
         if isinstance(message, Get | Put):
             if message.table not in tables:
@@ -144,6 +140,6 @@ class HotKeys:
             return None
         try:
             known = len(key) <= self._key_bytes_max and parse_item_key(key)[1] in tables
-        except ValueError:  # no item has such a key, but a client may ask for it
+        except ValueError:  # A client may send a malformed key.
             return None
         return key if known else None

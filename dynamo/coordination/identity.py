@@ -1,4 +1,4 @@
-"""Who writes: a node's name, the life of its disk, and the dots it issues (never twice)."""
+"""A node's identity as a writer, and the dots and request ids it issues."""
 
 from typing import Final
 from zlib import crc32
@@ -8,25 +8,25 @@ from dynamo.model.types import Actor, NodeId, PartitionId
 from dynamo.util.tuples import made
 
 EPOCH_BITS: Final = 32
-"""A counter is epoch << 32 | count; the epoch rises at every start, so no dot returns."""
+"""A counter is boot count << 32 | sequence number, so a restart never reuses a dot."""
 
 _SLOT_MASK: Final = (1 << 30) - 1
 
 
 class Identity:
-    """A node's name and life, and its dots.
+    """A node's name, disk incarnation and boot count (`epoch`), and its dot counters.
 
-    A dot's counter belongs to (node, incarnation, partition). It starts each epoch (each start of
-    the daemon, numbered durably before serving) above all earlier ones, so nothing is written to
-    issue one. What this node may have shipped and forgotten (dynamo.model.causal_history): the dots below the
-    counter at which its newest unclean start began, and in a partition whose records it has handed
-    over and dropped, all that it had issued there by then. What it wrote as a stand-in for owners
-    (dynamo.coordination.writes.non_owner) is in hints, so its own records do not know of it; other hints do, as
-    long as none of them is dropped.
+    Invariant: no dot is issued twice. Counters are per (node, incarnation, partition). The boot
+    count is durable before the node serves, so issuing a dot needs no disk write.
+
+    Some issued dots may exist elsewhere but not in local records, and must not count as seen
+    (dynamo.model.causal_history): those from before the last unclean start; those of a partition
+    that was handed off and dropped; and those issued as a non-owner, which local hints cover only
+    until one of them is dropped.
     """
 
     __slots__ = (
-        "_away",
+        "_hinted",
         "_counters",
         "_forgotten",
         "_renewals",
@@ -47,7 +47,7 @@ class Identity:
         partitions: int,
         started_ms: int = 0,
     ) -> None:
-        assert 0 <= unclean_epoch <= epoch, "an unclean start is one of the starts"
+        assert 0 <= unclean_epoch <= epoch, "the unclean boot is later than the current one"
         self.node, self.incarnation = node, incarnation
         self.actor = Actor(f"{node}/{incarnation}")
         self.epoch = epoch
@@ -55,62 +55,66 @@ class Identity:
         """Wall-clock time at which this process started."""
         self._unclean = unclean_epoch << EPOCH_BITS
         self._forgotten: dict[PartitionId, int] = {}
-        self._away: dict[PartitionId, int] = {}
-        """The newest dot that it issued as a stand-in."""
+        self._hinted: dict[PartitionId, int] = {}
+        """The latest counter issued as a non-owner, by partition."""
         self._counters = [epoch << EPOCH_BITS] * partitions
         self._renewals = 0
 
     def next_dot(self, partition: PartitionId, above: int = 0) -> Dot:
-        """A dot that was never issued before.
+        """Issue a new dot.
 
-        `above`: the highest counter that the item's record has seen of this node. Only a forged
-        context can have brought one that was never issued; then this item goes on above it.
+        `above` is this node's highest counter in the item's record. It exceeds the issued counters
+        only after a forged context, in which case the item continues above it.
         """
         return made(Dot, (self.actor, self.next_counter(partition, above)))
 
     def next_counter(self, partition: PartitionId, above: int) -> int:
-        """The same without this node's name."""
+        """Like `next_dot`, but return only the counter."""
         counter = self._counters[partition] + 1
         self._counters[partition] = counter
         return max(counter, above + 1)
 
     def first_request(self) -> int:
-        """Where this start's request ids begin, apart from those of all other starts: a replica
-        may acknowledge late what an earlier start had asked, over the link of this one."""
+        """Return the base of this run's request ids.
+
+        It differs between runs, since a late response to an earlier run can arrive on a new link.
+        """
         slot = crc32(f"{self.actor} {self.epoch}".encode()) + self._renewals
         return (slot & _SLOT_MASK) << 32
 
     def renew(self) -> None:
-        """Other request ids from now on: what was asked before is not waited for any more."""
+        """Switch to a new range of request ids, so responses to earlier requests are ignored."""
         self._renewals += 1
 
     def forgetting(self, partition: PartitionId, history: History) -> History:
-        """The history of a record that takes the place of one that was damaged here: this node's
-        dots that it does not cover are a gap under a new dot, not taken as seen."""
+        """Return the history for a record that replaces a corrupt local one.
+
+        This node's dots that `history` does not cover become a gap under a new dot.
+        """
         forgotten = self._counters[partition]
         self._counters[partition] = forgotten + 1
         counter = max(forgotten, history.vector.get(self.actor, 0)) + 1
         return history.with_dot(self.actor, counter, forgotten)
 
     def forget(self, partition: PartitionId) -> None:
-        """Records of the partition leave this node: it knows no more what its dots were."""
+        """Record that the partition's dots so far may no longer be in local records."""
         self._forgotten[partition] = self._counters[partition]
 
     def went_away(self, partition: PartitionId) -> None:
-        """The last dot is in a hint, and not in a record of its own."""
-        self._away[partition] = self._counters[partition]
+        """Record that the latest dot is stored in a hint rather than a local record."""
+        self._hinted[partition] = self._counters[partition]
 
     def hint_dropped(self, partition: PartitionId) -> None:
-        """And now that may be in no hint either."""
-        if partition in self._away:
+        """Record that a hint was dropped, possibly with dots that this node issued."""
+        if partition in self._hinted:
             self.forget(partition)
 
     def forgotten_up_to(self, partition: PartitionId, *, away: bool = False) -> int:
-        """The counter up to which dots of this node in the partition may be unknown to its records;
-        `away`: to its records and hints together."""
+        """Return the counter up to which this node's dots may be missing from its records, or with
+        `away`, from both its records and its hints."""
         known = max(self._unclean, self._forgotten.get(partition, 0))
-        return known if away else max(known, self._away.get(partition, 0))
+        return known if away else max(known, self._hinted.get(partition, 0))
 
     def issued(self, partition: PartitionId) -> int:
-        """The highest counter issued so far in the partition."""
+        """Return the highest counter issued in the partition."""
         return self._counters[partition]

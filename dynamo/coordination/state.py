@@ -1,10 +1,12 @@
-"""What all coordination machines of one node share: who I am, the ring, the tables, the store."""
+"""State and request validation shared by all coordinators of a node."""
 
 from dataclasses import astuple
 from typing import Final, Protocol
 
 from dynamo.config import ClusterConfig, TableConfig
 from dynamo.coordination.admission import AdmissionControl
+from dynamo.coordination.decisions import SHARED, RequestIds
+from dynamo.coordination.failures import ARRIVED_LATE
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.peers import Peers
 from dynamo.coordination.writes.counters import CounterConfirmations
@@ -22,23 +24,24 @@ from dynamo.records.record import NOTHING, Record, RetryWindow
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.joint import Rings
 
+TIMER_GRAIN_MS: Final = 5.0
 DEADLINE_MS_MAX: Final = 60_000
-"""A request that asks for more time gets this much. Raising it: timers of requests long answered
-are kept for longer (about 40 bytes each); lowering it: patient callers hear of failure sooner."""
+"""Cap on request timeouts. Raising it: timers of finished requests are kept longer (about 40 bytes
+each); lowering it: requests with long deadlines fail sooner."""
 
 
-class Removed(Protocol):
-    """The tombstones that this node has removed (dynamo.repair.gc.stable_vectors)."""
+class GcWatermarks(Protocol):
+    """The record of collected tombstones (dynamo.repair.gc.stable_vectors)."""
 
     def floor(self, key: ItemKey) -> int:
-        """The stamp of the newest operation that went with one of the item's partition."""
+        """Return the latest operation stamp collected in the item's partition."""
 
 
 class CoordinatorState:
-    """The surroundings of one coordinator; mutable only in `peers` and `identity`."""
+    """The ring, tables, store and peer state of one node during one ring epoch."""
 
     __slots__ = (
-        "_removed",
+        "_watermarks",
         "config",
         "confirmations",
         "denied",
@@ -51,6 +54,7 @@ class CoordinatorState:
         "recent",
         "ring",
         "rings",
+        "shared_ids",
         "store",
         "tables",
         "timing",
@@ -65,28 +69,28 @@ class CoordinatorState:
         identity: Identity,
         store: RecordStore,
         metrics: Metrics,
-        removed: Removed,
-        before: "CoordinatorState | None" = None,
+        watermarks: GcWatermarks,
+        previous: "CoordinatorState | None" = None,
     ) -> None:
-        """`removed` knows what went with removed tombstones. `before`: that of the ring before,
-        whose links and gate this one takes over."""
+        """Peer state, admission counts and fenced keys carry over from the `previous` epoch."""
         self.config, self.identity, self.store = config, identity, store
         self.rings, self.ring = rings, rings.ring
-        self.me, self.metrics, self._removed = identity.node, metrics, removed
+        self.me, self.metrics, self._watermarks = identity.node, metrics, watermarks
         limits, timing = config.node(self.me).limits, config.timing
         self.peers: Peers = (
             Peers(timing.hedge_delay_ms_min, timing.hedge_delay_ms_max, timing.hedge_budget)
-            if before is None
-            else before.peers
+            if previous is None
+            else previous.peers
         )
         self.gate: AdmissionControl = (
             AdmissionControl(
                 limits.operations_in_flight_max, limits.operations_per_client_max, self.me
             )
-            if before is None
-            else before.gate
+            if previous is None
+            else previous.gate
         )
-        self.denied: FencedKeys = FencedKeys() if before is None else before.denied
+        self.denied: FencedKeys = FencedKeys() if previous is None else previous.denied
+        self.shared_ids = RequestIds(SHARED, identity.first_request())
         self.recent = RecordCache()
         self.confirmations = CounterConfirmations()
         self.versions = ProtocolVersions()
@@ -100,27 +104,26 @@ class CoordinatorState:
         return self.versions.active
 
     def place(self, table: TableId, key: bytes, sort_key: bytes) -> tuple[PartitionId, ItemKey]:
-        """Where an item lives."""
+        """Return an item's partition and storage key."""
         partition = partition_of(token_of(table, key), self.ring.partitions)
         return partition, item_key(partition, table, key, sort_key)
 
     def nothing(self, key: ItemKey) -> Record:
-        """The record of an item of which this node holds none: it was never written, or removed
-        after operations of which nobody can tell any more."""
-        floor = self._removed.floor(key)
+        """Return the empty record for an absent item, with its partition's GC watermark."""
+        floor = self._watermarks.floor(key)
         return NOTHING._replace(floor=floor) if floor else NOTHING
 
     def owners(self, partition: PartitionId, table: TableConfig) -> tuple[NodeId, ...]:
-        """The preference list's first N; while the partition moves, those before and after."""
+        """Return the partition's N owners; during a ring change, both old and new ones."""
         return self.rings.owners(partition, table.n)
 
     def owns(self, key: ItemKey) -> bool:
-        """Whether this node is one of the owners of an item key's table and partition."""
+        """Return whether this node owns a replica of the item."""
         table = self.tables.get(table_of_key(key))
         return table is not None and self.me in self.owners(partition_of_key(key), table)
 
     def is_mine(self, key: ItemKey) -> bool:
-        """The same of bytes that somebody says to be an item's key."""
+        """Like `owns`, for an untrusted key: also check its encoding and partition."""
         try:
             _, table, partition_key, sort_key = parse_item_key(key)
         except ValueError:
@@ -128,13 +131,13 @@ class CoordinatorState:
         return self.place(table, partition_key, sort_key)[1] == key and self.owns(key)
 
     def needed(self, partition: PartitionId, table: TableConfig, quorum: int) -> int:
-        """How many of the owners must answer so that `quorum` do, before and after a change."""
+        """Return how many owners must respond to meet `quorum` before and after a change."""
         return quorum + self.rings.extra(partition, table.n) + table.extra
 
-    def cluster(
+    def describe_cluster(
         self, id: int, addresses: dict[NodeId, tuple[str, int]], wall_ms: int
     ) -> ClusterResponse:
-        """The answer to who asks which cluster this is."""
+        """Build the response to a ClusterRequest."""
         target = self.rings.target
         return ClusterResponse(
             CLUSTER_RESPONSE,
@@ -148,23 +151,24 @@ class CoordinatorState:
         )
 
     def stand_ins(self, partition: PartitionId, table: TableConfig) -> tuple[NodeId, ...]:
-        """All other members, in the order in which they stand in for an owner."""
+        """Return the non-owner members in fallback order."""
         return self.rings.fallbacks(partition, table.n)
 
     def timeout_ms(self, deadline_ms: int) -> int:
-        """How long a request may take that came with `deadline_ms` (0: the configured time)."""
+        """Return a request's effective timeout; 0 selects the configured default."""
         return min(deadline_ms, DEADLINE_MS_MAX) or self.timing.request_timeout_ms
 
     def misses(self, deadline_ms: int, epoch: int) -> Failure | None:
-        """Why a request that came with these is not begun: too late, or by another ring."""
+        """Return a failure if the request is late or was routed by another ring."""
         if deadline_ms < 0:
-            return Failure(Code.DEADLINE_EXCEEDED, "its time was over when it arrived")
+            return ARRIVED_LATE
         if epoch and epoch != self.ring.epoch:
-            return Failure(Code.WRONG_RING, f"the ring has epoch {self.ring.epoch}")
+            message = f"the ring has epoch {self.ring.epoch}, not {epoch}; refresh it and retry"
+            return Failure(Code.WRONG_RING, message)
         return None
 
     def count_refusal(self, failure: Failure) -> None:
-        """Note a refusal at a bound in its own meter."""
+        """Count a rejection at a limit in its metric."""
         if failure.code is Code.OVERLOADED:
             self.metrics.overloaded += 1
         elif failure.code is Code.TOO_MANY_SIBLINGS:
@@ -173,8 +177,7 @@ class CoordinatorState:
     def refusal(
         self, table: TableId, key: bytes, sort_key: bytes, quorum: int, *, strong: bool = False
     ) -> Failure | None:
-        """Why a request for an item is wrong by itself, or None. `strong`: it is one for strong
-        tables."""
+        """Validate a request's keys, table and quorum. `strong`: it is a strong-table request."""
         limits = self.limits
         if not key or len(key) > limits.key_bytes_max:
             return Failure(
@@ -189,15 +192,15 @@ class CoordinatorState:
         return self.no_quorum(table, quorum, strong=strong)
 
     def no_quorum(self, table: TableId, quorum: int, *, strong: bool = False) -> Failure | None:
-        """Why there is no such table, or no such R or W (0: its own) of it; None if there is."""
+        """Validate a request's table and its R or W (0 selects the table's)."""
         config = self.tables.get(table)
         if config is None:
             known = ", ".join(f"{table.name} ({table.id})" for table in self.config.tables)
-            return Failure(Code.UNKNOWN_TABLE, f"no table has id {table}; there are {known}")
+            return Failure(Code.UNKNOWN_TABLE, f"no table has id {table}; known tables: {known}")
         if config.is_strong != strong:
-            rule = "is" if config.is_strong else "is not"
-            wrong = f"the table {config.name} {rule} strong; ask accordingly"
-            return Failure(Code.INVALID_REQUEST, wrong)
+            verb, api = ("is", "strong") if config.is_strong else ("is not", "key-value")
+            message = f"the table {config.name} {verb} strong; use the {api} API"
+            return Failure(Code.INVALID_REQUEST, message)
         n = config.n - config.extra
         if not 0 <= quorum <= n:
             return Failure(Code.INVALID_QUORUM, f"a quorum of {quorum} is not within 1 to N={n}")

@@ -1,0 +1,1 @@
+"""The I/O-free core of a node: component wiring, event dispatch and epoch changes."""

@@ -1,14 +1,12 @@
-"""Pages of other owners' records come to whoever asked for them.
+"""Routing of ReplicaPage responses to anti-entropy, a ring change's transfers, or a rebuild.
 
-ReplicaPage ─▶ asked by ─┬─ an exchange ──────▶ compared there
-                         ├─ a change of members ─┬─▶ merged here · the next page is asked for
-                         └─ a rebuild ───────────┘
-Its floors (dynamo.repair.gc.stable_vectors) are in the log before the partition can count here.
+Invariant: a copied page's GC watermarks are logged before its partition can count for reads.
 """
 
-from typing import Any
+from collections.abc import Sequence
 
-from dynamo.component import ComponentSet
+from dynamo.component import Decision
+from dynamo.kernel.scheduler import Scheduler
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import CorruptData
 from dynamo.messages.events import Disconnect
@@ -25,47 +23,49 @@ from dynamo.strong.acceptor_store import Acceptors
 
 
 class PageRouter:
-    """Takes them in."""
 
     def __init__(
         self,
         scope: CoordinatorState,
-        settled: StableVectors,
+        vectors: StableVectors,
         replica: Replica,
         acceptors: Acceptors,
-        background: ComponentSet,
-        exchange: AntiEntropy,
+        scheduler: Scheduler,
+        anti_entropy: AntiEntropy,
         rebuild: Rebuild,
         transfers: Transfers | None,
         dropped: DroppedTableCleanup,
     ) -> None:
-        self._scope, self._settled = scope, settled
+        self._scope, self._vectors = scope, vectors
         self._replica, self._acceptors = replica, acceptors
-        self._background = background
-        self._exchange, self._rebuild, self._transfers = exchange, rebuild, transfers
+        self._scheduler = scheduler
+        self._anti_entropy, self._rebuild, self._transfers = anti_entropy, rebuild, transfers
         self._dropped = dropped
 
-    def take(self, source: NodeId, message: ReplicaPage, now: Instant) -> list[Any]:
-        """The next records of a partition, from one of its owners."""
-        if self._exchange.waits_for(source, message.id):
-            return self._background.telling(self._exchange).answer(source, message, now)
-        copying: Rebuild = self._background.telling(self._rebuild)
+    def route(self, source: NodeId, message: ReplicaPage, now: Instant) -> Sequence[Decision]:
+        """Pass a page to the component that requested it, merging its records if it is a copy."""
+        if self._anti_entropy.waits_for(source, message.id):
+            return self._scheduler.wake(self._anti_entropy).answer(source, message, now)
+        copying: Rebuild = self._scheduler.wake(self._rebuild)
         if self._transfers is not None and self._transfers.waits_for(source, message.id):
             copying = self._transfers
         if copying.waits_for(source, message.id):
-            self._settled.learn(message.floors)
+            self._vectors.learn(message.floors)
             try:
                 for key, record in message.items:
                     if not self._dropped.covers(key):
-                        self._scope.metrics.rebuilt_records += self._copied(key, record)
+                        self._scope.metrics.rebuilt_records += self._merge(key, record)
             except CorruptData as error:
                 return [Disconnect(source, str(error))]
         now_ms, up = now.monotonic_ms, self._scope.peers.up
         return copying.page(source, message, now_ms) + copying.advance(up, now_ms)
 
-    def _copied(self, key: ItemKey, record: bytes) -> bool:
-        """Another owner's record, or register; whether it said anything new. A page has all
-        tables, also those whose N leaves this node out: no delete would ever reach such a copy."""
+    def _merge(self, key: ItemKey, record: bytes) -> bool:
+        """Merge a record or register; return whether it changed anything.
+
+        A page includes tables whose N excludes this node. Those are skipped, because no delete
+        would ever reach the copy.
+        """
         if is_register_key(key):
             return self._acceptors.copy(item_of_register(key), record)
         if table_of_key(key) in self._scope.tables and not self._scope.owns(key):

@@ -1,88 +1,67 @@
-"""What may be asked of a node that has lost its disk, until it knows what went with it.
+"""Restrictions on a node that lost its disk, until it has confirmed the current epoch.
 
-Its former life may have held a later epoch than anybody whom it reaches now, and a change may have
-ended because of that: so that no quorum of the owners before was left (`dynamo.membership.reconfiguration.change`).
-Until half of the voters have said that nothing later is decided (`Epochs.is_sure`), it stands in no
-quorum of who wants to be sure:
+Its previous incarnation may have held a later epoch than any peer it can reach now, and a ring
+change may have completed on the assumption that no quorum of the old owners remains.
 
-    a client's strict put or get, a get with
-    blocking repair, a touch, a query, any
-    question, and batches of these              ─▶ declined, so that another owner coordinates
-    ReplicaGet, ReplicaGets, ReplicaQuery       ─▶ refused
-    ReplicaPut, ReplicaPuts, HintPut            ─▶ kept, and acknowledged as UNSURE: a sloppy write
-                                                   counts that (promise P2), a strict one not (P5)
+Invariant: until half of the voters confirm that no later epoch is decided, the node counts towards
+no strict quorum. It refuses requests according to their declared `Recovery` policy. It stores
+replica writes but acknowledges them as UNSURE, which only a sloppy write counts.
 """
 
-from collections.abc import Iterator
 from typing import Any
 
-from dynamo.coordination.decisions import DURABLE_GETS, EXPIRY, OUTCOMES, PUTS, TAG_MASK
+from dynamo.coordination.decisions import DURABLE_GETS, EXPIRY, OUTCOMES, PUTS, SHARED, TAG_MASK
 from dynamo.errors import Code, Failure, ProtocolViolation
-from dynamo.messages.batch import BatchGet, BatchPut, ReplicaGets, ReplicaPutsStored
+from dynamo.messages.batch import ReplicaPutsStored
 from dynamo.messages.events import Effect, Send
-from dynamo.messages.kv import (
-    REPLICA_REFUSED,
-    Failed,
-    Get,
-    OutcomeRequest,
-    Put,
-    ReplicaGet,
-    ReplicaMerged,
-    ReplicaRefused,
-    ReplicaStored,
-    failed,
-)
-from dynamo.messages.query import Query, ReplicaQuery
-from dynamo.messages.registry import parse
-from dynamo.messages.ttl import Touch
+from dynamo.messages.kv import REPLICA_REFUSED, Failed, ReplicaMerged, ReplicaRefused, ReplicaStored, failed
+from dynamo.messages.registry import SPECS, Recovery, parse
 from dynamo.model.types import TableId
 from dynamo.ports import UNSURE
 
-_COUNTED = (PUTS, OUTCOMES, DURABLE_GETS, EXPIRY)
-"""Who waits for so many durable copies."""
+_QUORUM_TAGS = (PUTS, OUTCOMES, DURABLE_GETS, EXPIRY, SHARED)
+"""Tags of the writes whose acknowledgements may count towards a quorum."""
+_RECOVERING = Failure(Code.NOT_SERVING, f"this node lost its disk and is {UNSURE}; use another node")
 
 
-def declined(raw: tuple[Any, ...], sloppy: frozenset[TableId]) -> Failed | ReplicaRefused | None:
-    """The answer to a message that is not taken in now; None for one that is. `sloppy`: the tables
-    whose writes need no owner."""
+def check_request(raw: tuple[Any, ...], sloppy_tables: frozenset[TableId]) -> Failed | ReplicaRefused | None:
+    """Return the refusal of a message that cannot be served during recovery, or None."""
     try:
-        message = parse(raw)
+        message: Any = parse(raw)
     except ProtocolViolation:
-        return None  # the kernel says what is wrong with it
-    if isinstance(message, ReplicaGet | ReplicaGets | ReplicaQuery):
-        return ReplicaRefused(REPLICA_REFUSED, message.id, UNSURE)
-    if isinstance(message, Put | Get | BatchPut | BatchGet):
-        if message.table in sloppy and not _wants_owners(message):
-            return None
-    elif not isinstance(message, OutcomeRequest | Query | Touch):
+        return None  # The kernel reports it.
+    spec = SPECS[message.kind]
+    if spec.recovery is Recovery.SERVE:
         return None
-    return failed(message.id, Failure(Code.NOT_SERVING, f"after a lost disk this node is {UNSURE}"))
+    if spec.recovery is Recovery.SLOPPY_ONLY:
+        needs_owners = message.strict or getattr(message, "blocking_repair", False)
+        if message.table in sloppy_tables and not needs_owners:
+            return None
+    if spec.epoch_check:  # a request to a replica rather than a coordinator
+        return ReplicaRefused(REPLICA_REFUSED, message.id, UNSURE)
+    return failed(message.id, _RECOVERING)
 
 
-def _wants_owners(message: Put | Get | BatchPut | BatchGet) -> bool:
-    """Whether only owners count, also where the table is sloppy."""
-    return message.strict or (isinstance(message, Get | BatchGet) and message.blocking_repair)
+def downgrade_acks(effects: list[Effect]) -> list[Effect]:
+    """Replace acknowledgements that count towards a quorum with UNSURE refusals."""
+    downgraded: list[Effect] = []
+    for effect in effects:
+        downgraded += _downgrade(effect) if isinstance(effect, Send) else [effect]
+    return downgraded
 
 
-def unsure(effects: list[Effect]) -> list[Effect]:
-    """The same effects, with copies acknowledged as what they are."""
-    return [made for effect in effects for made in _qualified(effect)]
-
-
-def _qualified(effect: Effect) -> Iterator[Effect]:
-    message = effect.message if isinstance(effect, Send) else None
-    if isinstance(effect, Send) and isinstance(message, ReplicaPutsStored):
-        yield Send(effect.to, ReplicaRefused(REPLICA_REFUSED, message.id, UNSURE))
-        return
-    if not isinstance(effect, Send) or not isinstance(message, ReplicaStored | ReplicaMerged):
-        yield effect
-        return
+def _downgrade(effect: Send) -> list[Effect]:
+    to, message = effect
+    if isinstance(message, ReplicaPutsStored):
+        return [Send(to, ReplicaRefused(REPLICA_REFUSED, message.id, UNSURE))]
+    if not isinstance(message, ReplicaStored | ReplicaMerged):
+        return [effect]
     ids = message.ids if isinstance(message, ReplicaStored) else (message.id,)
-    counted = [id for id in ids if id & TAG_MASK in _COUNTED]
-    for id in counted:
-        yield Send(effect.to, ReplicaRefused(REPLICA_REFUSED, id, UNSURE))
+    counted = [id for id in ids if id & TAG_MASK in _QUORUM_TAGS]
     if not counted:
-        yield effect
-    elif isinstance(message, ReplicaStored) and len(counted) < len(ids):
+        return [effect]
+    effects: list[Effect] = [Send(to, ReplicaRefused(REPLICA_REFUSED, id, UNSURE)) for id in counted]
+    if isinstance(message, ReplicaStored) and len(counted) < len(ids):
         others = tuple(id for id in ids if id not in counted)
-        yield Send(effect.to, message._replace(ids=others))
+        effects.append(Send(to, message._replace(ids=others)))
+    return effects

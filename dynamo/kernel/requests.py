@@ -1,17 +1,18 @@
-"""What clients ask of a node: refused at once, begun here, or passed on to an owner.
+"""Routing of single-item client requests (Put, Get, OutcomeRequest).
 
-Put · Get · OutcomeRequest ─▶ in time, by this ring? ─┬─ an owner is asked ─▶ puts · gets · outcomes
-                                                  ├─ others own it ─────▶ forwards
-                                                  └─ none is reached ───▶ puts · gets, as away
+    late, or routed by another ring  -> reject
+    this node is an owner            -> coordinate
+    an owner is reachable            -> forward to it
+    none is, and the table is sloppy -> coordinate as a fallback
 """
 
 from typing import Any, Final
 
-from dynamo.coordination.decisions import Decision
+from dynamo.component import Decision, Handler
 from dynamo.coordination.forwarding import Forwarder
 from dynamo.coordination.reads.get import GetCoordinator
 from dynamo.coordination.state import CoordinatorState
-from dynamo.coordination.writes.fence_guard import find_fence_holders
+from dynamo.coordination.writes.fence_guard import build_fence_rejection, find_fence_holders
 from dynamo.coordination.writes.keyed_puts import KeyedPuts
 from dynamo.coordination.writes.outcomes import OutcomeCoordinator
 from dynamo.coordination.writes.put import PutCoordinator
@@ -27,30 +28,28 @@ NO_PARTITION: Final[frozenset[PartitionId]] = frozenset()
 
 
 class ReadablePartitions:
-    """The partitions whose copies here count for reads."""
+    """The partitions whose local copies count for reads."""
 
     __slots__ = ("ready", "unconfirmed")
 
-    def __init__(self, whole: frozenset[PartitionId], waits: bool) -> None:
-        """`whole`: those that miss nothing. `waits`: the disk may be an old copy, which only a peer
-        can tell."""
-        self.unconfirmed = whole if waits else NO_PARTITION
-        """What counts once a peer has spoken to this start."""
-        self.ready: set[PartitionId] = set() if waits else set(whole)
+    def __init__(self, complete: frozenset[PartitionId], may_be_rolled_back: bool) -> None:
+        """`may_be_rolled_back`: the disk may be an old image, which only a peer can detect."""
+        self.unconfirmed = complete if may_be_rolled_back else NO_PARTITION
+        """Partitions that count as soon as a peer accepts this boot."""
+        self.ready: set[PartitionId] = set() if may_be_rolled_back else set(complete)
 
     def confirm(self) -> None:
-        """A peer has spoken to this start, so it remembers no later one."""
+        """Record that a peer accepted this boot, and so knows of no later one."""
         self.ready |= self.unconfirmed
         self.unconfirmed = NO_PARTITION
 
 
 class RequestRouter:
-    """Who works on what a client asks for."""
 
     def __init__(
         self,
         scope: CoordinatorState,
-        counting: ReadablePartitions,
+        readable: ReadablePartitions,
         rebuild: Rebuild,
         puts: PutCoordinator,
         gets: GetCoordinator,
@@ -58,7 +57,7 @@ class RequestRouter:
         forwards: Forwarder,
         keyed_puts: KeyedPuts,
     ) -> None:
-        self._scope, self._counting, self._rebuild = scope, counting, rebuild
+        self._scope, self._readable, self._rebuild = scope, readable, rebuild
         self._puts, self._gets, self._outcomes = puts, gets, outcomes
         self._forwards, self._keyed_puts = forwards, keyed_puts
         self._owners_change = scope.rings.target is not None or any(
@@ -68,57 +67,55 @@ class RequestRouter:
             table.id for table in scope.tables.values() if scope.rings.owns_all(scope.me, table.n)
         )
 
-    def handlers(self) -> dict[type[Any], Any]:
-        """Who takes which message: (source, message, now) -> decisions."""
-        return {Put: self._put, Get: self._get, OutcomeRequest: self._ask_outcome}
+    def handlers(self) -> dict[type[Any], Handler]:
+        return {Put: self._put, Get: self._get, OutcomeRequest: self._look_up_outcome}
 
     def is_recovering(self) -> bool:
         """Return whether some local partitions do not count yet, after a restart or disk loss."""
-        return bool(self._counting.unconfirmed) or self._rebuild.missing() > 0
+        return bool(self._readable.unconfirmed) or self._rebuild.missing() > 0
 
     def _put(self, source: Source, message: Put, now: Instant) -> list[Decision]:
-        if (elsewhere := self._elsewhere(source, message, now)) is not None:
-            return elsewhere
-        if self._counting.unconfirmed and self._scope.peers.up:
-            # An old copy would issue its dots again.
-            early = Failure(Code.NOT_SERVING, "no peer has spoken to this start yet")
+        if (decisions := self._reject_or_forward(source, message, now)) is not None:
+            return decisions
+        if self._readable.unconfirmed and self._scope.peers.up:
+            # A rolled-back disk would reissue dots.
+            early = Failure(Code.NOT_SERVING, "no peer has confirmed this restart yet; retry")
             return [Send(source, failed(message.id, early))]
         if self._owners_change or self.is_recovering():
-            holders = find_fence_holders(self._scope, self._counting.ready, message)
+            holders = find_fence_holders(self._scope, self._readable.ready, message)
             if holders:
                 # A write that another holder forwarded goes no further, so it cannot loop.
                 relay = source not in holders
-                return [
-                    *self._forwards.begin(source, message, holders, now.monotonic_ms, relay=relay)
-                ]
+                rejection = build_fence_rejection(self._scope, source, holders)
+                effects = self._forwards.begin(source, message, holders, now.monotonic_ms, relay=relay, rejection=rejection)
+                return [*effects]
         if is_keyed(message.operation):
             return self._keyed_puts.begin(source, message, now)
         return self._puts.begin(source, message, now)
 
     def _get(self, source: Source, message: Get, now: Instant) -> list[Decision]:
-        if (elsewhere := self._elsewhere(source, message, now)) is not None:
-            return elsewhere
+        if (decisions := self._reject_or_forward(source, message, now)) is not None:
+            return decisions
         return self._gets.begin(source, message, now, self._counts(message))
 
-    def _ask_outcome(self, source: Source, message: OutcomeRequest, now: Instant) -> list[Decision]:
-        if (elsewhere := self._elsewhere(source, message, now)) is not None:
-            return elsewhere
+    def _look_up_outcome(self, source: Source, message: OutcomeRequest, now: Instant) -> list[Decision]:
+        if (decisions := self._reject_or_forward(source, message, now)) is not None:
+            return decisions
         return self._outcomes.begin(source, message, now, self._counts(message))
 
     def _counts(self, message: Get | OutcomeRequest) -> bool:
-        """Whether this node's own copy of the item counts."""
-        all_do = not self._rebuild.missing() and not self._counting.unconfirmed
-        if all_do or message.table not in self._scope.tables:
+        """Return whether the local copy of the item counts for reads."""
+        if not self.is_recovering() or message.table not in self._scope.tables:
             return True
-        return self._scope.place(message.table, message.key, b"")[0] in self._counting.ready
+        return self._scope.place(message.table, message.key, b"")[0] in self._readable.ready
 
-    def _elsewhere(
+    def _reject_or_forward(
         self, source: Source, message: Put | Get | OutcomeRequest, now: Instant
     ) -> list[Decision] | None:
-        """Answer or forward what this node does not coordinate; None if it does."""
+        """Return None if this node should coordinate the request."""
         scope = self._scope
-        if (missed := scope.misses(message.deadline_ms, message.epoch)) is not None:
-            return [Send(source, failed(message.id, missed))]
+        if (failure := scope.misses(message.deadline_ms, message.epoch)) is not None:
+            return [Send(source, failed(message.id, failure))]
         if (
             not isinstance(message, Get)
             and is_keyed(message.operation)

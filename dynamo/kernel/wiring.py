@@ -1,16 +1,84 @@
-"""The background work that every node has, put together (`dynamo.component`).
+"""Construction of a node's components for one epoch. Register new ones in `Components`."""
 
-rebuild · handoff · exchange · collection · strays · closing · lookout, in the order of their turns;
-and what serves clients beside puts and gets: touches, queries and watches, with the parts of
-replicas in them, and snapshots, taken and restored
-"""
-
+from typing import Any, NamedTuple
+from dynamo.config import ClusterConfig
+from dynamo.coordination.batch import BatchCoordinator
+from dynamo.coordination.batch_part import BatchPart
+from dynamo.coordination.forwarding import Forwarder
+from dynamo.coordination.hot_keys import HotKeys
+from dynamo.coordination.identity import Identity
+from dynamo.coordination.reads.get import GetCoordinator
+from dynamo.coordination.reads.read_repair import ReadRepair
+from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.writes.keyed_puts import KeyedPuts
+from dynamo.coordination.writes.outcomes import OutcomeCoordinator
+from dynamo.coordination.writes.put import PutCoordinator
+from dynamo.errors import ProtocolViolation
+from dynamo.kernel.pages import PageRouter
+from dynamo.kernel.requests import ReadablePartitions, RequestRouter
+from dynamo.kernel.responses import ResponseRouter
+from dynamo.membership.reconfiguration.manager import ReconfigurationManager
+from dynamo.membership.swim.service import SwimService
+from dynamo.messages.events import (
+    Ack,
+    Broadcast,
+    ClientGone,
+    Disconnect,
+    Effect,
+    Event,
+    PeerDown,
+    PeerUp,
+    Persisted,
+    Received,
+    Send,
+    Source,
+    Tick,
+)
+from dynamo.messages.factories import send
+from dynamo.messages.kv import (
+    REPLICA_REFUSED,
+    STATUS_RESPONSE,
+    ClusterRequest,
+    CompactRequest,
+    Failed,
+    GetResponse,
+    OutcomeResponse,
+    PutResponse,
+    RepairRequest,
+    ReplicaGet,
+    ReplicaPage,
+    ReplicaPut,
+    ReplicaRefused,
+    ReplicaScan,
+    StatusRequest,
+    StatusResponse,
+)
+from dynamo.messages.membership import ClientEpoch
+from dynamo.messages.registry import SPECS, Message, parse
+from dynamo.metrics import Metrics
+from dynamo.model.keys import (
+    is_register_key,
+    item_key_bytes_max,
+    item_of_register,
+    partition_of_key,
+    table_of_key,
+)
+from dynamo.model.schema import NO_SCHEMA, Schema
+from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
+from dynamo.ports import RecordStore
+from dynamo.protocol import PROTOCOL_MIN
+from dynamo.records.record import Record
+from dynamo.repair.backup.snapshot import BEGINNING
+from dynamo.repair.gc.dropped_tables import DroppedTableCleanup
+from dynamo.repair.gc.tombstones import Damaged
+from dynamo.repair.handoff.transfers import Transfers
+from dynamo.repair.state import RepairState, knowledge
+from dynamo.replica.replica import Replica
+from dynamo.ring.joint import Rings
+from dynamo.ring.ring import Ring
 from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple
-
-from dynamo.component import Component, ComponentSet
-from dynamo.coordination.decisions import CLOSING, HANDOFF, STRAYS, STRONG, RequestIds
 from dynamo.coordination.reads.query import QueryCoordinator
 from dynamo.coordination.reads.watch import WatchCoordinator
 from dynamo.coordination.state import CoordinatorState
@@ -33,7 +101,6 @@ from dynamo.repair.gc.ttl_reaper import TtlReaper
 from dynamo.repair.handoff.delivery import Handoff
 from dynamo.repair.handoff.former_owner import FormerOwnerHandoff
 from dynamo.repair.handoff.hints import Hints
-from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo.repair.state import RepairState
 from dynamo.repair.throttle import BackgroundThrottle
 from dynamo.replica.change_reader import ChangeReader
@@ -45,265 +112,234 @@ from dynamo.strong.register_cleanup import RegisterCleanup
 from dynamo.strong.service import StrongCoordinator
 from dynamo.strong.ttl_reaper import StrongTtlReaper
 from dynamo.util.rng import SeededRng
+from dynamo.component import AllAgree, Component, Decision, Handler, NeedsRepair, OnDurable, Rebuilt
+from dynamo.coordination.decisions import CLOSING, HANDOFF, STRAYS, STRONG, RequestIds
+from dynamo.repair.recovery.rebuild import MISSING, Rebuild, encode_partitions
+from dynamo.kernel.scheduler import Scheduler
+from dynamo.kernel.replica_service import ReplicaService
 
 
-class Components(NamedTuple):
-    """All of them."""
+class EpochContext(NamedTuple):
+    """What `NodeCore` provides for one epoch."""
 
-    rebuild: Rebuild
-    handoff: Handoff
-    exchange: AntiEntropy
-    collection: TombstoneGc
-    strays: FormerOwnerHandoff
-    closing: GapCompaction
-    swim: SwimService
-    spans: RangeReader
-    queries: QueryCoordinator
-    snapshots: Snapshots
-    restoring: RestoreService
-    changes: ChangeReader
-    watches: WatchCoordinator
-    touches: TouchCoordinator
+    reconfiguration: ReconfigurationManager
+    rings: Rings
+    """The current ring and the target of a change in progress."""
+    transfers: Transfers | None
+    """Copies the partitions that this node gains in that change."""
+    schema: Schema
+    missing: frozenset[PartitionId]
+    """Owned partitions that must be rebuilt before they count for reads."""
 
 
-def hints_of(scope: CoordinatorState, store: RecordStore) -> Hints:
-    """What this node keeps for others; past the hash trees, straight in its store."""
-    bound = scope.config.node(scope.me).limits.hints_bytes_max
-    return Hints(
-        scope.me,
-        scope.rings,
-        store,
-        scope.tables,
-        scope.window,
-        bound,
-        scope.metrics,
-        scope.identity.hint_dropped,
-    )
+class Components:
+    """All components of one epoch, connected to each other."""
 
+    def __init__(
+        self,
+        config: ClusterConfig,
+        identity: Identity,
+        store: RecordStore,
+        metrics: Metrics,
+        epoch: EpochContext,
+        now: Callable[[], Instant],
+        previous: "Components | None",
+    ) -> None:
+        """Peer state, SWIM and the stable vectors carry over from the `previous` epoch."""
+        reconfiguration, ring = epoch.reconfiguration, epoch.rings.ring
+        self._epoch, self._store, self._now = epoch, store, now
+        self._first_id = identity.first_request()
+        vectors = previous.repair.settled if previous else None
+        self.repair: RepairState = knowledge(store, ring, identity, config.tables, epoch.missing, vectors)
+        trees, vectors = self.repair.trees, self.repair.settled
+        state = CoordinatorState(config, epoch.rings, identity, trees, metrics, vectors, previous.state if previous else None)
+        state.versions = reconfiguration.upgrades.versions
+        self.state: CoordinatorState = state
+        self.owned = epoch.rings.of(identity.node, ring.n_max)
+        may_be_rolled_back = identity.epoch > 1 and previous is None and len(ring.members) > 1
+        self.readable = ReadablePartitions(self.owned - epoch.missing, may_be_rolled_back)
+        self._strong_tables = frozenset(table.id for table in config.tables if table.is_strong)
+        ready = self.readable.ready
 
-def parts_of(
-    scope: CoordinatorState,
-    known: RepairState,
-    hints: Hints,
-    replica: Replica,
-    ready: AbstractSet[PartitionId],
-    missing: frozenset[PartitionId],
-    wall_ms: Callable[[], int],
-    swim: SwimService | None,
-    holds: Callable[[NodeId], bool],
-    acceptors: Acceptors,
-) -> Components:
-    """`ready`: the partitions that count, at any moment; `missing`: those to be rebuilt; `swim`:
-    that of the ring before, if there is one; `holds`: whether a node is known to hold this epoch;
-    `acceptors`: this node as an owner of strong items."""
-    config, identity, peers, trees = scope.config, scope.identity, scope.peers, known.trees
-    first = identity.first_request()
-    next_id = RequestIds(0, first).next
-    rebuild = Rebuild(
-        scope.me,
-        scope.ring,
-        config.tables,
-        missing,
-        next_id,
-        lambda: trees.refusal() is None,
-        scope.rings.given_up,
-        holds,
-    )
-    handoff = Handoff(hints, HANDOFF, RequestIds(HANDOFF, first).next, peers.up, replica.absorb)
-    repair = (known, config.timing, ready)
-    exchange = AntiEntropy(*repair, replica.absorb, next_id, scope.metrics)
-    votes = PageVotes(trees, lambda: peers.clocks.earliest_ms(wall_ms()))
-    serving = _serving(scope, known, hints, replica, ready, acceptors, votes)
-    removes = config.node(scope.me).durability == "fsync" and scope.rings.target is None
-    bystanders = GcSafetyCheck(known.writer, scope.rings, trees, hints, scope.tables)
-    may_remove = serving.restoring.is_over if removes else _never
-    burials = _burials_of(scope, known, wall_ms, serving.restoring)
-    collection = TombstoneGc(
-        *repair, wall_ms, scope.metrics, may_remove, first, bystanders, burials
-    )
+        self.replica = Replica(trees, state.tables, state.window, ready, metrics, identity.forgetting, vectors, self._counts_as_source)
+        hints_bytes_max = config.node(state.me).limits.hints_bytes_max
+        self.hints = Hints(state.me, state.rings, store, state.tables, state.window, hints_bytes_max, metrics, identity.hint_dropped)
+        self._acceptors = Acceptors(ring.epoch, identity.actor, store, self._build_abstention_check(), self.replica.damaged)
 
-    def forget(partition: PartitionId) -> None:
-        identity.forget(partition)
-        scope.denied.renew(wall_ms())
+        self.puts = PutCoordinator(state, self.hints)
+        self.gets = GetCoordinator(state, self.hints)
+        outcomes = OutcomeCoordinator(state, self.hints.everything, reconfiguration.holds)
+        self.read_repair = ReadRepair(state)
+        self.forwarder = Forwarder(state)
+        self.foreground: tuple[Component, ...] = (self.puts, self.gets, outcomes, self.read_repair, self.forwarder)
+        """The components behind single-item requests, whose deadlines are never cached."""
 
-    strays = FormerOwnerHandoff(
-        scope.me,
-        scope.rings,
-        trees,
-        STRAYS,
-        RequestIds(STRAYS, first).next,
-        float(config.timing.exchange_interval_ms),
-        scope.metrics,
-        forget,
-    )
-    closing = GapCompaction(
-        scope.me,
-        scope.rings,
-        scope.tables,
-        CLOSING,
-        RequestIds(CLOSING, first).next,
-        peers.up,
-        hints.everything,
-        replica.make_whole,
-    )
-    ring, start = ([*scope.rings.members], scope.ring.epoch), identity.epoch
-    signs = Signs(peers.words, peers.silent, peers.held)
-    new = (scope.me, *ring, start, first, signs, config.timing, scope.metrics, peers.clocks)
-    swim = swim or SwimService(*new)
-    swim.ring_changed(*ring)
-    return Components(rebuild, handoff, exchange, collection, strays, closing, swim, *serving)
+        next_page_id = self._new_ids(0)  # Pages are routed by id, not by tag.
+        self.rebuild = self._build_rebuild(next_page_id)
+        self.anti_entropy = AntiEntropy(self.repair, config.timing, ready, self.replica.absorb, next_page_id, metrics)
+        self.gap_compaction = self._build_gap_compaction()
+        self.swim: SwimService = previous.swim if previous else self._build_swim()
+        self.swim.ring_changed([*state.rings.members], ring.epoch)
+        self.strong = self._build_strong()
+        self.snapshots = Snapshots(trees, ring.epoch, identity.actor, ready, self.hints.kept)
+        self.replica_service = ReplicaService(state, self.replica, self.hints, self.snapshots)
+        self._keyed_puts = KeyedPuts(state, self.puts, self.replica, now)
+        self.requests = RequestRouter(state, self.readable, self.rebuild, self.puts, self.gets, outcomes, self.forwarder, self._keyed_puts)
+        self.batches = BatchCoordinator(state, self.requests.is_recovering)
+        self._dropped = DroppedTableCleanup(trees, self.hints, epoch.schema, ring.partitions)
 
-
-def governed(
-    scope: CoordinatorState, parts: Sequence[Component], in_flight: Callable[[], int]
-) -> ComponentSet:
-    """All parts of a node, and over those that can go slower its governor."""
-    paced = {part.kind: part for part in parts if part.kind}
-    latencies = scope.metrics.put_ok, scope.metrics.get_ok
-    share_min = scope.config.node(scope.me).limits.background_share_min
-    least = {kind: part.share_min for kind, part in paced.items()}
-    return ComponentSet([*parts, BackgroundThrottle(latencies, in_flight, paced, share_min, least)])
-
-
-def _never() -> bool:
-    return False
-
-
-class _Serving(NamedTuple):
-    """What serves clients beside puts and gets."""
-
-    spans: RangeReader
-    queries: QueryCoordinator
-    snapshots: Snapshots
-    restoring: RestoreService
-    changes: ChangeReader
-    watches: WatchCoordinator
-    touches: TouchCoordinator
-
-
-def _serving(
-    scope: CoordinatorState,
-    known: RepairState,
-    hints: Hints,
-    replica: Replica,
-    ready: AbstractSet[PartitionId],
-    acceptors: Acceptors,
-    votes: PageVotes,
-) -> _Serving:
-    trees, epoch, changing = known.trees, scope.ring.epoch, scope.rings.target is not None
-    strong = frozenset(table.id for table in scope.config.tables if table.is_strong)
-
-    def restore(key: ItemKey, record: bytes) -> bool:
-        into = acceptors.copy if table_of_key(key) in strong else replica.absorb
-        return into(key, record)
-
-    return _Serving(
-        RangeReader(
-            trees, ready, scope.owns, replica.damaged, strong, acceptors.abstains, votes, epoch
-        ),
-        QueryCoordinator(scope, votes),
-        Snapshots(trees, epoch, known.writer.actor, ready, hints.kept),
-        RestoreService(
-            trees,
-            known.writer.actor,
-            epoch,
-            changing,
-            scope.is_mine,
-            restore,
-            known.settled.begins_at,
-        ),
-        ChangeReader(
-            trees,
-            known.writer.actor,
-            scope.metrics,
-            strong,
-            lambda key: acceptors.held(key).accepted[:],
-        ),
-        WatchCoordinator(scope),
-        TouchCoordinator(scope, ready),
-    )
-
-
-def _burials_of(
-    scope: CoordinatorState,
-    known: RepairState,
-    wall_ms: Callable[[], int],
-    restoring: RestoreService,
-) -> TtlReaper:
-    """What is over by the hindmost clock that was heard of, less the skew, is over by all."""
-    clocks = scope.peers.clocks
-    return TtlReaper(
-        known.trees,
-        known.in_sync,
-        scope.identity,
-        scope.tables,
-        scope.window,
-        lambda: clocks.earliest_ms(wall_ms()) - scope.timing.skew_ms_max,
-        scope.metrics,
-        restoring.is_over if scope.rings.target is None else _never,
-    )
-
-
-def vouching(
-    scope: CoordinatorState, reconfiguration: ReconfigurationManager | None
-) -> Callable[[Source, PartitionId], bool]:
-    """Whether who copies a partition from here may count that as one of N-W+1 sources.
-
-    Where items are strong, a life that no epoch has named yet may lack what was decided with a late
-    vote of the life before. So it counts only for who copies from all other owners as well."""
-    tables = [table for table in scope.config.tables if table.is_strong]
-
-    def vouches(source: Source, partition: PartitionId) -> bool:
-        if reconfiguration is None or reconfiguration.is_voter:
-            return True
-        return all(
-            len({*scope.ring.preference_list(partition, table.n)} - {source})
-            <= table.n - table.w_least + 1
-            for table in tables
+        scheduled = self.list_scheduled()
+        self.scheduler = Scheduler([*scheduled, self._build_throttle(scheduled)])
+        self.responses = ResponseRouter(self.puts, self.gets, self.foreground, self.scheduler, reconfiguration)
+        self.pages = PageRouter(
+            state=state,
+            vectors=vectors,
+            replica=self.replica,
+            acceptors=self._acceptors,
+            scheduler=self.scheduler,
+            anti_entropy=self.anti_entropy,
+            rebuild=self.rebuild,
+            transfers=epoch.transfers,
+            dropped=self._dropped,
         )
 
-    return vouches
+    def list_scheduled(self) -> list[Component]:
+        """Return the components that the scheduler runs, in calling order. Called once."""
+        state, epoch = self.state, self._epoch
+        votes = PageVotes(self.repair.trees, self._earliest_wall_ms)
+        restore = self._build_restore()
+        components: list[Component] = [
+            epoch.reconfiguration,  # First: the epoch must be the first message on a new link.
+            epoch.reconfiguration.upgrades,
+            self.rebuild,
+            Handoff(self.hints, HANDOFF, self._new_ids(HANDOFF), state.peers.up, self.replica.absorb),
+            self.anti_entropy,
+            self._build_tombstone_gc(restore),
+            self._build_former_owner_handoff(),
+            self.gap_compaction,
+            self.swim,
+            self._build_range_reader(votes),
+            QueryCoordinator(state, votes),
+            self.snapshots,
+            restore,
+            self._build_change_reader(),
+            WatchCoordinator(state),
+            TouchCoordinator(state, self.readable.ready),
+            self._acceptors,
+            self.strong,
+            RegisterCleanup(state.me, state.rings, state.config.tables, self._store),
+            self._build_strong_ttl_reaper(),
+            self.batches,
+            self.replica_service,
+            self._keyed_puts,
+            self._dropped,
+        ]
+        if epoch.transfers is not None:
+            components.append(epoch.transfers)
+        return components
 
+    def in_flight(self) -> int:
+        """Return the number of unanswered client operations."""
+        return self.state.gate.inside + self.forwarder.in_flight()
 
-def strong_of(
-    scope: CoordinatorState,
-    store: RecordStore,
-    ready: AbstractSet[PartitionId],
-    wall_ms: Callable[[], int],
-    is_voter: bool,
-    damaged: list[ItemKey],
-) -> tuple[Acceptors, StrongCoordinator, tuple[RegisterCleanup, StrongTtlReaper]]:
-    """This node as an owner, a proposer and a former owner of strong items, and who sees to values
-    that end.
+    def _new_ids(self, tag: int) -> Callable[[], int]:
+        return RequestIds(tag, self._first_id).next
 
-    `ready`: the partitions of which it holds all that was decided; `is_voter`: whether it remembers
-    all of its votes; `damaged`: takes what is to be mended."""
-    identity, limits = scope.identity, scope.limits
-    may_forget = scope.config.node(scope.me).durability == "interval"
+    def _wall_ms(self) -> int:
+        return self._now().wall_ms
 
-    def abstains(partition: PartitionId) -> str:
-        if may_forget:
-            return "does not sync what it promises"
-        if not is_voter:
-            return "has no vote in this epoch yet"
-        return "" if partition in ready else "rebuilding or not an owner"
+    def _earliest_wall_ms(self) -> int:
+        """Return the time on the slowest known clock in the cluster."""
+        return self.state.peers.clocks.earliest_ms(self._wall_ms())
 
-    def hindmost_ms() -> int:
-        return scope.peers.clocks.earliest_ms(wall_ms())
+    def _counts_as_source(self, requester: Source, partition: PartitionId) -> bool:
+        """Return whether a node copying a partition may count this one among its N-W+1 sources.
 
-    acceptors = Acceptors(scope.ring.epoch, identity.actor, store, abstains, damaged)
-    first = identity.first_request()
-    strong = StrongCoordinator(
-        scope,
-        f"{identity.actor} {identity.epoch}",
-        acceptors.held,
-        STRONG,
-        RequestIds(STRONG, first).next,
-        SeededRng(first).below,
-        RetryWindow(limits.operations_max, limits.retry_window_ms),
-        hindmost_ms,
-    )
-    held = scope.me, scope.rings, scope.config.tables, store
-    interval_ms = float(scope.timing.exchange_interval_ms)
-    endings = StrongTtlReaper(*held, interval_ms, hindmost_ms, strong.mend)
-    return acceptors, strong, (RegisterCleanup(*held), endings)
+        An incarnation that is not yet a voter may lack strong values decided by a late vote of its
+        predecessor. It counts only if the requester must copy from all other owners anyway.
+        """
+        return self._epoch.reconfiguration.is_voter or all(
+            len({*self.state.ring.preference_list(partition, table.n)} - {requester})
+            <= table.n - table.w_least + 1
+            for table in self.state.config.tables
+            if table.is_strong
+        )
+
+    def _build_abstention_check(self) -> Callable[[PartitionId], str]:
+        """Build the function that returns why this node cannot vote in a partition, or ""."""
+        may_forget = self.state.config.node(self.state.me).durability == "interval"
+        is_voter, ready = self._epoch.reconfiguration.is_voter, self.readable.ready
+
+        def check(partition: PartitionId) -> str:
+            if may_forget:
+                return "does not sync what it promises"
+            if not is_voter:
+                return "has no vote in this epoch yet"
+            return "" if partition in ready else "rebuilding or not an owner"
+
+        return check
+
+    def _build_rebuild(self, next_id: Callable[[], int]) -> Rebuild:
+        state = self.state
+        return Rebuild(state.me, state.ring, state.config.tables, self._epoch.missing, next_id, lambda: state.store.refusal() is None, state.rings.given_up, self._epoch.reconfiguration.holds)
+
+    def _build_gap_compaction(self) -> GapCompaction:
+        state = self.state
+        return GapCompaction(state.me, state.rings, state.tables, CLOSING, self._new_ids(CLOSING), state.peers.up, self.hints.everything, self.replica.make_whole)
+
+    def _build_swim(self) -> SwimService:
+        state, peers = self.state, self.state.peers
+        return SwimService(state.me, [*state.rings.members], state.ring.epoch, state.identity.epoch, self._first_id, Signs(peers.words, peers.silent, peers.held), state.timing, state.metrics, peers.clocks)
+
+    def _build_strong(self) -> StrongCoordinator:
+        state = self.state
+        return StrongCoordinator(state, f"{state.identity.actor} {state.identity.epoch}", self._acceptors.held, STRONG, self._new_ids(STRONG), SeededRng(self._first_id).below, state.window, self._earliest_wall_ms)
+
+    def _build_strong_ttl_reaper(self) -> StrongTtlReaper:
+        state = self.state
+        return StrongTtlReaper(state.me, state.rings, state.config.tables, self._store, float(state.timing.exchange_interval_ms), self._earliest_wall_ms, self.strong.mend)
+
+    def _build_range_reader(self, votes: PageVotes) -> RangeReader:
+        return RangeReader(self.repair.trees, self.readable.ready, self.state.owns, self.replica.damaged, self._strong_tables, self._acceptors.abstains, votes, self.state.ring.epoch)
+
+    def _build_change_reader(self) -> ChangeReader:
+        return ChangeReader(self.repair.trees, self.state.identity.actor, self.state.metrics, self._strong_tables, lambda key: self._acceptors.held(key).accepted[:])
+
+    def _build_restore(self) -> RestoreService:
+        def merge(key: ItemKey, record: bytes) -> bool:
+            if table_of_key(key) in self._strong_tables:
+                return self._acceptors.copy(key, record)
+            return self.replica.absorb(key, record)
+
+        state = self.state
+        return RestoreService(self.repair.trees, state.identity.actor, state.ring.epoch, state.rings.target is not None, state.is_mine, merge, self.repair.settled.begins_at)
+
+    def _build_tombstone_gc(self, restore: RestoreService) -> TombstoneGc:
+        state, repair = self.state, self.repair
+        is_stable = state.rings.target is None
+        is_synced = state.config.node(state.me).durability == "fsync"
+        reaper = TtlReaper(
+            repair.trees,
+            repair.in_sync,
+            state.identity,
+            state.tables,
+            state.window,
+            lambda: self._earliest_wall_ms() - state.timing.skew_ms_max,  # past on every clock
+            state.metrics,
+            lambda: is_stable and restore.is_over(),
+        )
+        return TombstoneGc(repair, state.timing, self.readable.ready, self._wall_ms, state.metrics, lambda: is_synced and is_stable and restore.is_over(), self._first_id, GcSafetyCheck(repair.writer, state.rings, repair.trees, self.hints, state.tables), reaper)
+
+    def _build_former_owner_handoff(self) -> FormerOwnerHandoff:
+        state = self.state
+
+        def forget(partition: PartitionId) -> None:
+            state.identity.forget(partition)
+            state.denied.renew(self._wall_ms())
+
+        return FormerOwnerHandoff(state.me, state.rings, self.repair.trees, STRAYS, self._new_ids(STRAYS), float(state.timing.exchange_interval_ms), state.metrics, forget)
+
+    def _build_throttle(self, components: Sequence[Component]) -> BackgroundThrottle:
+        state = self.state
+        paced = {component.kind: component for component in components if component.kind}
+        return BackgroundThrottle((state.metrics.put_ok, state.metrics.get_ok), self.in_flight, paced, state.config.node(state.me).limits.background_share_min, {kind: component.share_min for kind, component in paced.items()})

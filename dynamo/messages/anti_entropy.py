@@ -1,50 +1,50 @@
-"""What owners of a partition say while they compare it (dynamo.repair.anti_entropy.service).
+"""Messages for anti-entropy and tombstone GC (dynamo.repair).
 
-CompareNodes ─▶ NodesDiffer     from the roots of their trees down to the leaves that differ
-ListItems ────▶ ListItemsResponse        what lies below these leaves
-ReadItems ────▶ ReplicaPage     the records of those items that differ
-StableVectorRequest ─────▶ StableVectorResponse         what both have taken in for good (dynamo.repair.gc.stable_vectors)
-GcSafetyRequest ──────▶ GcSafetyResponse          what is left where no owner looks (dynamo.repair.gc.safety_check)
-AntiEntropyRequest ──▶ StatusResponse        a client asks for all this at once
+CompareNodes ────────▶ NodesDiffer            descend the Merkle trees to differing leaves
+ListItems ───────────▶ ListItemsResponse      list the items under those leaves
+ReadItems ───────────▶ ReplicaPage            fetch the records that differ
+StableVectorRequest ─▶ StableVectorResponse   exchange stable version vectors
+GcSafetyRequest ─────▶ GcSafetyResponse       check for copies outside the owners
+AntiEntropyRequest ──▶ StatusResponse         a client triggers a round
 """
 
 from typing import Any, NamedTuple, TypeAlias
 
 from dynamo.merkle.tree import CHILDREN_BYTES, LEAVES, NODES
+from dynamo.messages.validation import are_all, are_optional_bytes, are_keys, are_rows, are_keyed_rows, are_records, are_batch_writes, check_key, check_hint_put, check_replica_stored, check_get_response
 from dynamo.messages.registry import declare
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
 from dynamo.model.types import Actor, ItemKey, PartitionId
 
 NODES_AT_ONCE_MAX = 256
-"""Nodes of trees in one message. Raising it: fewer messages between equal replicas, longer pauses
-of their event loops; lowering it: the reverse."""
+"""Tree nodes per message. Raising it: fewer messages; lowering it: shorter event loop pauses."""
 KEYS_AT_ONCE_MAX = 256
-"""Records asked for in one message; what does not fit in one page is asked for again."""
+"""Keys per ReadItems. Records that do not fit in one page are requested again."""
 
 CLAIMS_AT_ONCE_MAX = 64
-"""Partitions in one message about what was taken in."""
+"""Partitions per stable vector message."""
 PLACES_AT_ONCE_MAX = 256
-"""The same about what is left; looking for it takes a few reads of the store for each."""
+"""Partitions per GC safety message; each costs a few store reads."""
 
 TreeNode: TypeAlias = tuple[PartitionId, int, int, int]
-"""Partition, N, number of the node in their tree (dynamo.merkle.tree), its hash."""
+"""Partition, N, tree node index (dynamo.merkle.tree), hash."""
 Children: TypeAlias = tuple[PartitionId, int, int, bytes]
-"""Partition, N, number of the node, the hashes of its children; none for a leaf, and none for a
-root whose tree is not known here, or where only the floors differ."""
+"""Partition, N, tree node index, child hashes. The hashes are empty for a leaf, for an unknown
+tree, and when only the GC watermarks differ."""
 Floor: TypeAlias = tuple[PartitionId, int, int]
-"""Partition, N, the stamp of the newest operation that went there with a removed tombstone."""
+"""A GC watermark: partition, N, the latest operation stamp of any collected tombstone."""
 Claim: TypeAlias = tuple[PartitionId, int, int, dict[Actor, int], dict[Actor, int]]
-"""Partition, N, the root of their tree (0: not known, or not equal), writer -> counter up to which
-all dots were taken in there, the same as far as it is durable."""
+"""Partition, N, root hash (0 if unknown or unequal), the version vector up to which all dots were
+received, and the durable part of that vector."""
 
 AskedPlace: TypeAlias = tuple[int, int, tuple[Actor, ...]]
-"""Partition, N, writers of whom who asks wants to hear."""
+"""Partition, N, the writers to report on."""
 LeftPlace: TypeAlias = tuple[int, int, dict[Actor, int]]
-"""Partition, N, writer -> counter up to which its dots are with owners, or nowhere."""
+"""Partition, N, and per writer the counter up to which no dot exists only outside the owners."""
 
 
-def _names_node(node: object) -> bool:
-    """Whether these are four parts of which the first three name a node."""
+def _is_tree_node(node: object) -> bool:
+    """Check a 4-tuple that starts with partition, N and tree node index."""
     return (
         type(node) is tuple
         and len(node) == 4
@@ -55,7 +55,7 @@ def _names_node(node: object) -> bool:
 
 
 def are_floors(floors: tuple[Any, ...]) -> bool:
-    """Whether these are floors, and no more than there are trees in one message."""
+    """Check a bounded tuple of `Floor` values."""
     return len(floors) <= NODES_AT_ONCE_MAX and all(
         type(floor) is tuple
         and tuple(map(type, floor)) == (int, int, int)
@@ -65,63 +65,58 @@ def are_floors(floors: tuple[Any, ...]) -> bool:
     )
 
 
-def _holds_nodes(raw: tuple[Any, ...]) -> bool:
-    few = len(raw[2]) <= NODES_AT_ONCE_MAX and are_floors(raw[3])
-    return few and all(
-        _names_node(node) and type(node[3]) is int and 0 <= node[3] < 1 << 64 for node in raw[2]
+def _check_nodes(raw: tuple[Any, ...]) -> bool:
+    bounded = len(raw[2]) <= NODES_AT_ONCE_MAX and are_floors(raw[3])
+    return bounded and all(
+        _is_tree_node(node) and type(node[3]) is int and 0 <= node[3] < 1 << 64 for node in raw[2]
     )
 
 
-def _holds_children(raw: tuple[Any, ...]) -> bool:
-    few = len(raw[3]) <= NODES_AT_ONCE_MAX and are_floors(raw[4])
-    return few and all(
-        _names_node(node) and type(node[3]) is bytes and len(node[3]) in (0, CHILDREN_BYTES)
+def _check_children(raw: tuple[Any, ...]) -> bool:
+    bounded = len(raw[3]) <= NODES_AT_ONCE_MAX and are_floors(raw[4])
+    return bounded and all(
+        _is_tree_node(node) and type(node[3]) is bytes and len(node[3]) in (0, CHILDREN_BYTES)
         for node in raw[3]
     )
 
 
-def _holds_leaves(raw: tuple[Any, ...]) -> bool:
+def _check_leaves(raw: tuple[Any, ...]) -> bool:
     return 0 <= raw[2] < 1 << 16 and len(raw[4]) % 2 == 0 and len(raw[4]) <= 2 * LEAVES
 
 
-def _holds_hashes(raw: tuple[Any, ...]) -> bool:
-    return all(
-        type(item) is tuple
-        and tuple(map(type, item)) == (bytes, int)
-        and len(item[0]) >= ITEM_KEY_BYTES_MIN
-        for item in raw[2]
-    ) and _counts(raw[4])
+def _check_hashes(raw: tuple[Any, ...]) -> bool:
+    return are_keyed_rows(raw[2], (bytes, int)) and _is_version_vector(raw[4])
 
 
-def _holds_keys(raw: tuple[Any, ...]) -> bool:
-    return len(raw[2]) <= KEYS_AT_ONCE_MAX and all(
-        type(key) is bytes and len(key) >= ITEM_KEY_BYTES_MIN for key in raw[2]
-    )
+def _check_keys(raw: tuple[Any, ...]) -> bool:
+    return len(raw[2]) <= KEYS_AT_ONCE_MAX and are_keys(raw[2])
 
 
-def _holds_claims(raw: tuple[Any, ...]) -> bool:
+def _check_claims(raw: tuple[Any, ...]) -> bool:
     return len(raw[2]) <= CLAIMS_AT_ONCE_MAX and all(
         type(claim) is tuple
         and tuple(map(type, claim)) == (int, int, int, dict, dict)
         and 0 <= claim[0] < 1 << 16
         and 0 <= claim[2] < 1 << 64
-        and _counts(claim[3])
-        and _counts(claim[4])
+        and _is_version_vector(claim[3])
+        and _is_version_vector(claim[4])
         for claim in raw[2]
     )
 
 
-def _asks_places(raw: tuple[Any, ...]) -> bool:
-    return _names_places(raw[3], tuple) and all(
+def _check_gc_request(raw: tuple[Any, ...]) -> bool:
+    return _are_partition_entries(raw[3], tuple) and all(
         type(writer) is str for place in raw[3] for writer in place[2]
     )
 
 
-def _holds_places(raw: tuple[Any, ...]) -> bool:
-    return _names_places(raw[2], dict) and all(_counts(place[2]) for place in raw[2])
+def _check_gc_response(raw: tuple[Any, ...]) -> bool:
+    return _are_partition_entries(raw[2], dict) and all(
+        _is_version_vector(place[2]) for place in raw[2]
+    )
 
 
-def _names_places(places: tuple[Any, ...], third: type) -> bool:
+def _are_partition_entries(places: tuple[Any, ...], third: type) -> bool:
     return len(places) <= PLACES_AT_ONCE_MAX and all(
         type(place) is tuple
         and tuple(map(type, place)) == (int, int, third)
@@ -130,7 +125,7 @@ def _names_places(places: tuple[Any, ...], third: type) -> bool:
     )
 
 
-def _counts(taken: dict[Any, Any]) -> bool:
+def _is_version_vector(taken: dict[Any, Any]) -> bool:
     return all(
         type(actor) is str and type(counter) is int and 0 <= counter < 1 << 63
         for actor, counter in taken.items()
@@ -138,8 +133,10 @@ def _counts(taken: dict[Any, Any]) -> bool:
 
 
 class CompareNodes(NamedTuple):
-    """My hashes of these nodes of our trees: where do yours differ? No nodes: I am done. `floors`:
-    those of the roots in it, where there are any."""
+    """The sender's hashes of some tree nodes, with the GC watermarks of any roots among them.
+
+    An empty `nodes` ends the session.
+    """
 
     kind: int
     id: int
@@ -147,12 +144,11 @@ class CompareNodes(NamedTuple):
     floors: tuple[Floor, ...] = ()
 
 
-COMPARE_NODES = declare(CompareNodes, 23, check=_holds_nodes)
+COMPARE_NODES = declare(CompareNodes, 23, check=_check_nodes)
 
 
 class NodesDiffer(NamedTuple):
-    """Those of the nodes whose hash is another here. `busy`: I was comparing with somebody else
-    and did not look; ask again later."""
+    """The tree nodes whose hashes differ. `busy`: another session is running; retry later."""
 
     kind: int
     id: int
@@ -161,12 +157,11 @@ class NodesDiffer(NamedTuple):
     floors: tuple[Floor, ...] = ()
 
 
-NODES_DIFFER = declare(NodesDiffer, 47, check=_holds_children)
+NODES_DIFFER = declare(NodesDiffer, 47, check=_check_children)
 
 
 class ListItems(NamedTuple):
-    """Your items below these leaves (two bytes each) of the tree of a partition and an N, with
-    after < key <= upto; one page."""
+    """Request a page of the items with after < key <= upto under `leaves` (two bytes each)."""
 
     kind: int
     id: int
@@ -177,12 +172,14 @@ class ListItems(NamedTuple):
     upto: ItemKey
 
 
-LIST_ITEMS = declare(ListItems, 24, check=_holds_leaves)
+LIST_ITEMS = declare(ListItems, 24, check=_check_leaves)
 
 
 class ListItemsResponse(NamedTuple):
-    """Keys in order with the hashes of their items, complete up to and with `upto`; `taken`: what
-    was taken in here for good, so that a tombstone which is missing was removed."""
+    """Keys and item hashes in order, complete through `upto`.
+
+    `taken` is the responder's stable vector: a missing tombstone that it covers was collected.
+    """
 
     kind: int
     id: int
@@ -191,44 +188,44 @@ class ListItemsResponse(NamedTuple):
     taken: dict[Actor, int]
 
 
-LIST_ITEMS_RESPONSE = declare(ListItemsResponse, 48, check=_holds_hashes)
+LIST_ITEMS_RESPONSE = declare(ListItemsResponse, 48, check=_check_hashes)
 
 
 class ReadItems(NamedTuple):
-    """Your records of these items, in this order, as far as a page goes."""
+    """Request these records in order, as many as fit in a page."""
 
     kind: int
     id: int
     keys: tuple[ItemKey, ...]
 
 
-READ_ITEMS = declare(ReadItems, 25, check=_holds_keys)
+READ_ITEMS = declare(ReadItems, 25, check=_check_keys)
 
 
 class StableVectorRequest(NamedTuple):
-    """My roots, and what I have taken in; a writer that I want to hear of with 0."""
+    """The sender's root hashes and vectors. A counter of 0 requests that writer's entry."""
 
     kind: int
     id: int
     claims: tuple[Claim, ...]
 
 
-STABLE_VECTOR_REQUEST = declare(StableVectorRequest, 61, check=_holds_claims)
+STABLE_VECTOR_REQUEST = declare(StableVectorRequest, 61, check=_check_claims)
 
 
 class StableVectorResponse(NamedTuple):
-    """What I have taken in; with your root where mine is the same."""
+    """The responder's vectors, with the root hash where it matches."""
 
     kind: int
     id: int
     claims: tuple[Claim, ...]
 
 
-STABLE_VECTOR_RESPONSE = declare(StableVectorResponse, 62, check=_holds_claims)
+STABLE_VECTOR_RESPONSE = declare(StableVectorResponse, 62, check=_check_claims)
 
 
 class GcSafetyRequest(NamedTuple):
-    """By the ring of this epoch: what of these is left with you where no owner looks?"""
+    """Ask whether a node has hints or former-owner records for these partitions, at `epoch`."""
 
     kind: int
     id: int
@@ -236,23 +233,22 @@ class GcSafetyRequest(NamedTuple):
     places: tuple[AskedPlace, ...]
 
 
-GC_SAFETY_REQUEST = declare(GcSafetyRequest, 63, check=_asks_places)
+GC_SAFETY_REQUEST = declare(GcSafetyRequest, 63, check=_check_gc_request)
 
 
 class GcSafetyResponse(NamedTuple):
-    """Nothing, of these."""
+    """The requested partitions for which the node has no such copies."""
 
     kind: int
     id: int
     places: tuple[LeftPlace, ...]
 
 
-GC_SAFETY_RESPONSE = declare(GcSafetyResponse, 64, check=_holds_places)
+GC_SAFETY_RESPONSE = declare(GcSafetyResponse, 64, check=_check_gc_response)
 
 
 class AntiEntropyRequest(NamedTuple):
-    """Compare yourself with all co-owners now. The answer tells how far that got, whenever one
-    asks for the status."""
+    """Start anti-entropy with all co-owners now. The node's status reports the progress."""
 
     kind: int
     id: int

@@ -1,84 +1,67 @@
-"""What is said of many items at once (dynamo.coordination.batch).
+"""Messages for batches (dynamo.coordination.batch).
 
-BatchPut, BatchGet ─▶ BatchResponse         to a coordinator: what each single request would be told
-ReplicaGets ────────▶ ReplicaRecords    to a replica, from a client that coordinates its own reads
-ReplicaPuts ────────▶ ReplicaPutsStored     from a coordinator, items with the same owners
+BatchPut, BatchGet ─▶ BatchResponse       client to coordinator
+ReplicaGets ────────▶ ReplicaRecords      client to replica, for client-coordinated reads
+ReplicaPuts ────────▶ ReplicaPutsStored   coordinator to replica
 """
 
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from dynamo.messages.validation import are_all, are_optional_bytes, are_keys, are_rows, are_keyed_rows, are_records, are_batch_writes, check_key, check_hint_put, check_replica_stored, check_get_response
 from dynamo.messages.registry import Recovery, declare
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
 from dynamo.model.types import ItemKey, OperationId, TableId
 from dynamo.util.tuples import has_types
 
 BATCH_ITEMS_MAX: Final = 1000
-"""Items of one batch. Raising it: longer waits for the first answer; callers can send several."""
+"""Items per batch call. Raising it: a longer wait for the first result."""
 BATCH_BYTES_MAX = 16 << 20
-"""Their values together. Raising it: more memory here and at the nodes."""
+"""Total value bytes per batch call. Raising it: more memory in the client and the nodes."""
 
 ITEMS_AT_ONCE_MAX: Final = 128
-"""Items in one message. Raising it: fewer messages, and longer pauses of a node's event loop (some
-50 us an item); lowering it: the reverse."""
+"""Items per message. Raising it: fewer messages; lowering it: shorter event loop pauses on the node
+(about 50 µs per item)."""
 BYTES_AT_ONCE_TARGET = 1 << 20
-"""A message is full when its values have so many bytes; one item may exceed it."""
+"""Value bytes at which a message is full; one item may exceed it."""
 ANSWERS_BYTES_MAX = 15 << 20
-"""What a coordinator's answer to a BatchGet holds; items beyond are refused and can be read alone.
-Above it, answers might fit in no frame; lowering it refuses more batches of large values."""
+"""Value bytes per BatchGet response; further items fail and can be read singly. Raising it: a
+response may not fit in a frame; lowering it: more batches of large values fail."""
 
 WriteOfBatch: TypeAlias = tuple[bytes, bytes, bytes | None, bytes | None, OperationId, bool, int]
-"""Key, sort key, context, payload, operation, whether it was tried before, ttl_ms: as in a Put."""
-
-_WRITE: Final = (bytes, bytes, bytes, bytes, bytes, bool, int)
-_WRITE_LESS: Final = (bytes, bytes, type(None), type(None), bytes, bool, int)
-"""Without a context, or a payload."""
-_RECORD: Final = (bytes, bytes, bytes)
+"""Key, sort key, context, payload, operation, retried, ttl_ms; see `Put`."""
 
 
-def _holds_writes(raw: tuple[Any, ...]) -> bool:
-    return len(raw[5]) <= ITEMS_AT_ONCE_MAX and all(
-        type(write) is tuple and has_types(write, _WRITE, _WRITE_LESS) for write in raw[5]
-    )
+def _check_put(raw: tuple[Any, ...]) -> bool:
+    return len(raw[5]) <= ITEMS_AT_ONCE_MAX and are_batch_writes(raw[5])
 
 
-def _holds_items(raw: tuple[Any, ...]) -> bool:
-    return len(raw[5]) <= ITEMS_AT_ONCE_MAX and all(
-        type(item) is tuple and tuple(map(type, item)) == (bytes, bytes) for item in raw[5]
-    )
+def _check_get(raw: tuple[Any, ...]) -> bool:
+    return len(raw[5]) <= ITEMS_AT_ONCE_MAX and are_rows(raw[5], (bytes, bytes))
 
 
-def _holds_answers(raw: tuple[Any, ...]) -> bool:
-    return all(type(answer) is tuple for answer in raw[2])
+def _check_response(raw: tuple[Any, ...]) -> bool:
+    return are_all(raw[2], tuple)
 
 
-def _holds_keys(raw: tuple[Any, ...]) -> bool:
-    return 0 <= raw[2] <= len(raw[3]) <= ITEMS_AT_ONCE_MAX and all(
-        type(key) is bytes and len(key) >= ITEM_KEY_BYTES_MIN for key in raw[3]
-    )
+def _check_replica_gets(raw: tuple[Any, ...]) -> bool:
+    return 0 <= raw[2] <= len(raw[3]) <= ITEMS_AT_ONCE_MAX and are_keys(raw[3])
 
 
-def _holds_found(raw: tuple[Any, ...]) -> bool:
-    return all(record is None or type(record) is bytes for record in raw[2]) and all(
-        type(place) is int for place in raw[3]
-    )
+def _check_replica_records(raw: tuple[Any, ...]) -> bool:
+    return are_optional_bytes(raw[2]) and are_all(raw[3], int)
 
 
-def _holds_records(raw: tuple[Any, ...]) -> bool:
-    return len(raw[2]) <= ITEMS_AT_ONCE_MAX and all(
-        type(item) is tuple
-        and has_types(item, _RECORD, _RECORD)
-        and len(item[0]) >= ITEM_KEY_BYTES_MIN
-        for item in raw[2]
-    )
+def _check_replica_puts(raw: tuple[Any, ...]) -> bool:
+    return len(raw[2]) <= ITEMS_AT_ONCE_MAX and are_keyed_rows(raw[2], (bytes, bytes, bytes))
 
 
-def _holds_places(raw: tuple[Any, ...]) -> bool:
-    return all(type(place) is int and place >= 0 for place in (*raw[3], *raw[4]))
+def _check_stored(raw: tuple[Any, ...]) -> bool:
+    return all(type(index) is int and index >= 0 for index in (*raw[3], *raw[4]))
 
 
 class BatchPut(NamedTuple):
-    """Many puts into one table; each has its own fate."""
+    """Puts into one table, each of which succeeds or fails independently."""
 
     kind: int
     id: int
@@ -91,7 +74,7 @@ class BatchPut(NamedTuple):
 
 
 BATCH_PUT = declare(
-    BatchPut, 80, check=_holds_writes, from_clients=True, recovery=Recovery.SLOPPY_ONLY
+    BatchPut, 80, check=_check_put, from_clients=True, recovery=Recovery.SLOPPY_ONLY
 )
 
 
@@ -111,24 +94,23 @@ class BatchGet(NamedTuple):
 
 
 BATCH_GET = declare(
-    BatchGet, 81, check=_holds_items, from_clients=True, recovery=Recovery.SLOPPY_ONLY
+    BatchGet, 81, check=_check_get, from_clients=True, recovery=Recovery.SLOPPY_ONLY
 )
 
 
 class BatchResponse(NamedTuple):
-    """For each item, in order, the whole message (PutResponse, GetResponse or Failed) that a single request
-    would have been answered with."""
+    """One PutResponse, GetResponse or Failed per item, in request order."""
 
     kind: int
     id: int
     answers: tuple[tuple[Any, ...], ...]
 
 
-BATCH_RESPONSE = declare(BatchResponse, 82, check=_holds_answers)
+BATCH_RESPONSE = declare(BatchResponse, 82, check=_check_response)
 
 
 class ReplicaGets(NamedTuple):
-    """Of the first `brief` items your record's digest, of the others the record."""
+    """Request digests for the first `brief` keys and records for the rest."""
 
     kind: int
     id: int
@@ -139,7 +121,7 @@ class ReplicaGets(NamedTuple):
 REPLICA_GETS = declare(
     ReplicaGets,
     83,
-    check=_holds_keys,
+    check=_check_replica_gets,
     from_clients=True,
     epoch_check=True,
     recovery=Recovery.REFUSE,
@@ -147,8 +129,10 @@ REPLICA_GETS = declare(
 
 
 class ReplicaRecords(NamedTuple):
-    """In the order of the question, as far as a message goes; None where I hold nothing. `refused`:
-    where in that order are items for which I do not count."""
+    """Results in request order, as many as fit in a message; None for an absent item.
+
+    `refused` indexes the items for which this replica does not count.
+    """
 
     kind: int
     id: int
@@ -156,39 +140,41 @@ class ReplicaRecords(NamedTuple):
     refused: tuple[int, ...]
 
 
-REPLICA_RECORDS = declare(ReplicaRecords, 84, check=_holds_found)
+REPLICA_RECORDS = declare(ReplicaRecords, 84, check=_check_replica_records)
 
 
 def runs_of(sizes: Sequence[int]) -> list[tuple[int, int]]:
-    """(first, end) of runs of neighbours that each go into one message."""
+    """Split items of these sizes into (start, end) index ranges that each fit in a message."""
     runs: list[tuple[int, int]] = []
     first = size = 0
-    for place, more in enumerate(sizes):
-        if place > first and (
-            size + more > BYTES_AT_ONCE_TARGET or place - first >= ITEMS_AT_ONCE_MAX
+    for index, item_size in enumerate(sizes):
+        if index > first and (
+            size + item_size > BYTES_AT_ONCE_TARGET or index - first >= ITEMS_AT_ONCE_MAX
         ):
-            runs.append((first, place))
-            first, size = place, 0
-        size += more
+            runs.append((first, index))
+            first, size = index, 0
+        size += item_size
     if first < len(sizes):
         runs.append((first, len(sizes)))
     return runs
 
 
 class ReplicaPuts(NamedTuple):
-    """As many ReplicaPuts: key, record and base of each."""
+    """Several `ReplicaPut`s, as (key, record, base)."""
 
     kind: int
     id: int
     items: tuple[tuple[ItemKey, bytes, bytes], ...]
 
 
-REPLICA_PUTS = declare(ReplicaPuts, 85, check=_holds_records, epoch_check=True)
+REPLICA_PUTS = declare(ReplicaPuts, 85, check=_check_replica_puts, epoch_check=True)
 
 
 class ReplicaPutsStored(NamedTuple):
-    """All are durable here, but for those at the places `refused`; of those `merged` I knew more.
-    `whole`: as in ReplicaStored."""
+    """All items are durable except those indexed by `refused`.
+
+    `merged` indexes those merged with other versions. `whole`: see `ReplicaStored`.
+    """
 
     kind: int
     id: int
@@ -197,4 +183,4 @@ class ReplicaPutsStored(NamedTuple):
     refused: tuple[int, ...]
 
 
-REPLICA_PUTS_STORED = declare(ReplicaPutsStored, 86, check=_holds_places)
+REPLICA_PUTS_STORED = declare(ReplicaPutsStored, 86, check=_check_stored)

@@ -1,4 +1,4 @@
-"""Messages and effects that a node makes by the thousand (dynamo.util.tuples)."""
+"""Fast constructors for hot-path tuples, bypassing NamedTuple.__new__ (dynamo.util.tuples)."""
 
 from dynamo.messages.batch import BatchPut, WriteOfBatch
 from dynamo.messages.events import Ack, Broadcast, Send, Source
@@ -20,22 +20,19 @@ from dynamo.util.tuples import made
 
 
 def send(to: Source, message: Message) -> Send:
-    """The effect `Send`."""
     return made(Send, (to, message))
 
 
 def broadcast(to: tuple[NodeId, ...], message: Message) -> Broadcast:
-    """The effect `Broadcast`."""
     return made(Broadcast, (to, message))
 
 
 def ack(source: Source, id: int, merged: bytes | None, whole: bool, asked_ms: float) -> Ack:
-    """The store token `Ack`."""
     return made(Ack, (source, id, merged, whole, asked_ms))
 
 
 def put_of(batch: BatchPut, id: int, write: WriteOfBatch) -> Put:
-    """One of the writes of a batch, under an id of its own."""
+    """Convert one write of a batch to a Put with the given id."""
     _, _, deadline_ms, epoch, table, _, w, strict = batch
     key, sort_key, context, payload, operation, retried, ttl_ms = write
     fields = (
@@ -46,20 +43,16 @@ def put_of(batch: BatchPut, id: int, write: WriteOfBatch) -> Put:
 
 
 def put_done(id: int, context: bytes, stamp: Stamp) -> PutResponse:
-    """The answer to a Put."""
     return made(PutResponse, (PUT_RESPONSE, id, context, stamp))
 
 
 def replica_put(id: int, key: ItemKey, record: bytes, base: bytes) -> ReplicaPut:
-    """A coordinator's record, for a replica."""
     return made(ReplicaPut, (REPLICA_PUT, id, key, record, base))
 
 
 def replica_record(id: int, record: bytes | None) -> ReplicaRecord:
-    """A replica's record."""
     return made(ReplicaRecord, (REPLICA_RECORD, id, record))
 
 
 def replica_digest(id: int, digest: bytes | None) -> ReplicaDigest:
-    """The digest of a replica's record."""
     return made(ReplicaDigest, (REPLICA_DIGEST, id, digest))

@@ -1,10 +1,4 @@
-"""What nodes say to each other about who is there (dynamo.membership).
-
-    node -> node     Probe, ProbeFor, GossipPush
-    answers          ProbeResponse, ProbedFor, GossipPull
-
-`dynamo.messages.kv` parses them like all others.
-"""
+"""Messages for SWIM failure detection and gossip (dynamo.membership.swim)."""
 
 from typing import Any, NamedTuple, TypeAlias
 
@@ -15,24 +9,24 @@ INCARNATION_LIMIT = 1 << 62
 STATUS_LIMIT = 4
 
 Rumour: TypeAlias = tuple[NodeId, int, int]
-"""A member, the incarnation and the status that are claimed of it."""
+"""A member with its reported incarnation and status."""
 
 
-def _is_claim(incarnation: Any, status: Any) -> bool:
+def _is_member_state(incarnation: Any, status: Any) -> bool:
     return bool(0 <= incarnation < INCARNATION_LIMIT and 0 <= status < STATUS_LIMIT)
 
 
-def _holds_rumours(raw: tuple[Any, ...]) -> bool:
+def _check_rumours(raw: tuple[Any, ...]) -> bool:
     return all(
         type(rumour) is tuple
         and tuple(map(type, rumour)) == (str, int, int)
-        and _is_claim(rumour[1], rumour[2])
+        and _is_member_state(rumour[1], rumour[2])
         for rumour in raw[3]
     )
 
 
 class Probe(NamedTuple):
-    """Are you there? This is what I believe of you (dynamo.membership.swim.member_state)."""
+    """A ping, carrying the sender's view of the recipient's state."""
 
     kind: int
     id: int
@@ -40,11 +34,11 @@ class Probe(NamedTuple):
     status: int
 
 
-PROBE = declare(Probe, 26, check=lambda raw: _is_claim(raw[2], raw[3]))
+PROBE = declare(Probe, 26, check=lambda raw: _is_member_state(raw[2], raw[3]))
 
 
 class ProbeFor(NamedTuple):
-    """I hear nothing of that member: ask it for me."""
+    """An indirect ping: probe `target` on the sender's behalf."""
 
     kind: int
     id: int
@@ -55,7 +49,7 @@ PROBE_FOR = declare(ProbeFor, 27)
 
 
 class GossipPush(NamedTuple):
-    """My ring's epoch, a digest of all that I believe of members, and some of it."""
+    """The sender's ring epoch, a digest of all its member states, and some of those states."""
 
     kind: int
     ring_epoch: int
@@ -63,22 +57,22 @@ class GossipPush(NamedTuple):
     news: tuple[Rumour, ...]
 
 
-GOSSIP_PUSH = declare(GossipPush, 28, check=_holds_rumours)
+GOSSIP_PUSH = declare(GossipPush, 28, check=_check_rumours)
 
 
 class ProbeResponse(NamedTuple):
-    """I am there, in this incarnation."""
+    """The acknowledgement of a Probe."""
 
     kind: int
     id: int
     incarnation: int
 
 
-PROBE_RESPONSE = declare(ProbeResponse, 50, check=lambda raw: _is_claim(raw[2], 0))
+PROBE_RESPONSE = declare(ProbeResponse, 50, check=lambda raw: _is_member_state(raw[2], 0))
 
 
 class ProbedFor(NamedTuple):
-    """The member that you do not hear is there, in this incarnation."""
+    """The response to ProbeFor: `target` is alive in this incarnation."""
 
     kind: int
     id: int
@@ -86,12 +80,11 @@ class ProbedFor(NamedTuple):
     incarnation: int
 
 
-PROBED_FOR = declare(ProbedFor, 51, check=lambda raw: _is_claim(raw[3], 0))
+PROBED_FOR = declare(ProbedFor, 51, check=lambda raw: _is_member_state(raw[3], 0))
 
 
 class GossipPull(NamedTuple):
-    """The same as GossipPush, in answer to one: what the other side lacks comes first. And what my
-    wall clock says."""
+    """The response to GossipPush, with the sender's wall clock. Missing states come first."""
 
     kind: int
     ring_epoch: int
@@ -100,4 +93,4 @@ class GossipPull(NamedTuple):
     wall_ms: int
 
 
-GOSSIP_PULL = declare(GossipPull, 52, check=_holds_rumours)
+GOSSIP_PULL = declare(GossipPull, 52, check=_check_rumours)

@@ -1,46 +1,30 @@
-"""What nodes and clients say to each other, and what shells tell the kernel.
+"""Messages for single items, replication and node status.
 
-A message is a tuple whose first element is its kind, packed as one msgpack array; kinds below 10
-belong to the link. `parse` checks the arity and the type of every field, so that no machine ever
-meets a shape that it does not expect. Adding a field or a kind is a new protocol version.
-
-    client -> node   Put, Get, OutcomeRequest, RepairRequest, ClusterRequest, StatusRequest, ReplicaGet,
-                     AntiEntropyRequest
-    node -> node     the same (a node that owns no replica forwards), ReplicaPut, ReplicaScan,
-                     HintPut, and what two owners say while they compare (dynamo.messages.anti_entropy)
-     elsewhere        dynamo.messages.batch, _detection, _expiry, _members, _query, _snapshot, …
-    answers          PutResponse, GetResponse, OutcomeResponse, Failed, ClusterResponse, StatusResponse,
-                     ReplicaStored, ReplicaMerged, ReplicaRecord, ReplicaSame, ReplicaDigest,
-                     ReplicaRefused, ReplicaPage
-    elsewhere        those of dynamo.messages.batch and its neighbours (_detection, _expiry, …)
+Put, Get, OutcomeRequest ─▶ their responses, or Failed     from a client or a forwarding node
+ReplicaPut, HintPut ──────▶ ReplicaStored, ReplicaMerged or ReplicaRefused
+ReplicaGet ───────────────▶ ReplicaRecord, ReplicaSame, ReplicaDigest or ReplicaRefused
+ReplicaScan ──────────────▶ ReplicaPage
 """
 
 from typing import Any, Final, NamedTuple
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.anti_entropy import Floor, are_floors
+from dynamo.messages.validation import are_all, are_optional_bytes, are_keys, are_rows, are_keyed_rows, are_records, are_batch_writes, check_key, check_hint_put, check_replica_stored, check_get_response
 from dynamo.messages.registry import Recovery, declare
-from dynamo.messages.validation import (
-    holds_causes,
-    holds_hint,
-    holds_ids,
-    holds_items,
-    holds_key,
-    holds_payloads,
-)
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
 from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId, Stamp, TableId
 
 DIGEST_ONLY: Final = b""
-"""As `known` in a ReplicaGet: answer with the digest alone."""
+"""As `ReplicaGet.known`: respond with the digest only."""
 
 
 def _check_page(raw: tuple[Any, ...]) -> bool:
-    return holds_items(raw) and are_floors(raw[5])
+    return are_records(raw[2]) and are_floors(raw[5])
 
 
 class Put(NamedTuple):
-    """Write, or delete with `payload` None. `w` 0 means the table's."""
+    """Write a value, or delete if `payload` is None. `w` 0 selects the table's W."""
 
     kind: int
     id: int
@@ -54,18 +38,18 @@ class Put(NamedTuple):
     operation: OperationId
     w: int
     strict: bool = False
-    """Only owners may count, also where the table is sloppy."""
+    """Count only owners, even if the table is sloppy."""
     retried: bool = False
     """An earlier attempt of this operation may have been applied, or may yet be."""
     ttl_ms: int = 0
-    """How long the value lives; 0: as the table has it (dynamo.messages.ttl)."""
+    """0 selects the table's TTL (dynamo.messages.ttl)."""
 
 
 PUT = declare(Put, 10, from_clients=True, recovery=Recovery.SLOPPY_ONLY)
 
 
 class Get(NamedTuple):
-    """Read by this coordinator. `r` 0 means the table's."""
+    """A quorum read coordinated by the recipient. `r` 0 selects the table's R."""
 
     kind: int
     id: int
@@ -76,16 +60,16 @@ class Get(NamedTuple):
     sort_key: bytes
     r: int
     strict: bool = False
-    """As for a Put."""
+    """Count only owners, even if the table is sloppy."""
     blocking_repair: bool = False
-    """What is found is durable at W owners before it is told."""
+    """Respond only once the result is durable on W owners."""
 
 
 GET = declare(Get, 11, from_clients=True, recovery=Recovery.SLOPPY_ONLY)
 
 
 class OutcomeRequest(NamedTuple):
-    """What became of an operation on this item? Settles it if every owner answers."""
+    """Look up whether an operation was applied, and fence it if no member has it."""
 
     kind: int
     id: int
@@ -101,7 +85,7 @@ OUTCOME_REQUEST = declare(OutcomeRequest, 12, from_clients=True, recovery=Recove
 
 
 class RepairRequest(NamedTuple):
-    """A reader saw the owners differ on this item. Not answered."""
+    """Request read repair of an item. There is no response."""
 
     kind: int
     key: ItemKey
@@ -113,7 +97,7 @@ REPAIR_REQUEST = declare(
 
 
 class ClusterRequest(NamedTuple):
-    """Which ring, tables and limits hold?"""
+    """Request the current ring, tables and limits."""
 
     kind: int
     id: int
@@ -133,7 +117,7 @@ COMPACT_REQUEST = declare(CompactRequest, 140, from_clients=True)
 
 
 class StatusRequest(NamedTuple):
-    """How is this node?"""
+    """Request the node's status."""
 
     kind: int
     id: int
@@ -143,8 +127,11 @@ STATUS_REQUEST = declare(StatusRequest, 15, from_clients=True)
 
 
 class ReplicaPut(NamedTuple):
-    """Merge this record (or what its patch makes of yours) into yours, durably. `base`: the digest
-    of the one that it was built on (empty: unknown); who holds that need not look inside."""
+    """Merge a record or patch into the replica, durably.
+
+    `base` is the digest of the record it was built on, or empty. A replica that holds that record
+    can skip the merge.
+    """
 
     kind: int
     id: int
@@ -153,12 +140,14 @@ class ReplicaPut(NamedTuple):
     base: bytes
 
 
-REPLICA_PUT = declare(ReplicaPut, 20, check=holds_key, epoch_check=True)
+REPLICA_PUT = declare(ReplicaPut, 20, check=check_key, epoch_check=True)
 
 
 class ReplicaGet(NamedTuple):
-    """Your record. `known` is the digest of one the asker has: then say only Same if equal; or
-    DIGEST_ONLY."""
+    """Request a replica's record.
+
+    `known` is DIGEST_ONLY, None, or a digest; if that matches, the response is ReplicaSame.
+    """
 
     kind: int
     id: int
@@ -167,12 +156,12 @@ class ReplicaGet(NamedTuple):
 
 
 REPLICA_GET = declare(
-    ReplicaGet, 21, check=holds_key, from_clients=True, epoch_check=True, recovery=Recovery.REFUSE
+    ReplicaGet, 21, check=check_key, from_clients=True, epoch_check=True, recovery=Recovery.REFUSE
 )
 
 
 class ReplicaScan(NamedTuple):
-    """Your records of a partition after a key (empty: from the start), one page."""
+    """Request a page of a partition's records after a key (empty: from the start)."""
 
     kind: int
     id: int
@@ -184,8 +173,7 @@ REPLICA_SCAN = declare(ReplicaScan, 22, check=lambda raw: 0 <= raw[2] < 1 << 16)
 
 
 class HintPut(NamedTuple):
-    """Keep this record durably for `owner`, which is absent, and hand it over when it is back (the
-    paper's section 4.6). Otherwise as ReplicaPut."""
+    """Like ReplicaPut, but store the record as a hint for `owner` (Dynamo paper, section 4.6)."""
 
     kind: int
     id: int
@@ -195,7 +183,7 @@ class HintPut(NamedTuple):
     owner: NodeId
 
 
-HINT_PUT = declare(HintPut, 60, check=holds_hint, epoch_check=True)
+HINT_PUT = declare(HintPut, 60, check=check_hint_put, epoch_check=True)
 
 
 class PutResponse(NamedTuple):
@@ -220,7 +208,7 @@ class GetResponse(NamedTuple):
     stamp: Stamp
 
 
-GET_RESPONSE = declare(GetResponse, 31, check=holds_payloads)
+GET_RESPONSE = declare(GetResponse, 31, check=check_get_response)
 
 
 class Failed(NamedTuple):
@@ -238,7 +226,7 @@ class Failed(NamedTuple):
     retry_after_ms: int
 
 
-FAILED = declare(Failed, 32, check=holds_causes)
+FAILED = declare(Failed, 32, check=lambda raw: are_rows(raw[7], (str, str)))
 
 
 class OutcomeResponse(NamedTuple):
@@ -263,14 +251,14 @@ class ClusterResponse(NamedTuple):
     addresses: dict[str, tuple[str, int]]
     wall_ms: int
     target: tuple[Any, ...]
-    """The ring that a change under way leads to; empty if there is none."""
+    """The target ring of a change in progress, or empty."""
 
 
 CLUSTER_RESPONSE = declare(ClusterResponse, 34)
 
 
 class StatusResponse(NamedTuple):
-    """Plain words and numbers for `dynamo status`."""
+    """The data shown by `dynamo status`."""
 
     kind: int
     id: int
@@ -281,19 +269,21 @@ STATUS_RESPONSE = declare(StatusResponse, 35)
 
 
 class ReplicaStored(NamedTuple):
-    """These records are durable here, byte for byte. All of one log group in one message;
-    `whole` unless this replica is rebuilding their partitions."""
+    """These writes, from one group commit, are durable exactly as sent.
+
+    `whole` is False if the replica is rebuilding their partitions.
+    """
 
     kind: int
     ids: tuple[int, ...]
     whole: bool
 
 
-REPLICA_STORED = declare(ReplicaStored, 40, check=holds_ids)
+REPLICA_STORED = declare(ReplicaStored, 40, check=check_replica_stored)
 
 
 class ReplicaMerged(NamedTuple):
-    """Durable here, but this replica knew more: the merged record."""
+    """The write is durable, merged with other versions into `record`."""
 
     kind: int
     id: int
@@ -304,7 +294,7 @@ REPLICA_MERGED = declare(ReplicaMerged, 41)
 
 
 class ReplicaSame(NamedTuple):
-    """My record has the digest that you know."""
+    """The replica's data matches the digest in the request."""
 
     kind: int
     id: int
@@ -314,7 +304,7 @@ REPLICA_SAME = declare(ReplicaSame, 42)
 
 
 class ReplicaRecord(NamedTuple):
-    """My record, None if I hold nothing."""
+    """The replica's record, or None if it has none."""
 
     kind: int
     id: int
@@ -325,7 +315,7 @@ REPLICA_RECORD = declare(ReplicaRecord, 43)
 
 
 class ReplicaDigest(NamedTuple):
-    """The digest of my record, None if I hold nothing."""
+    """The digest of the replica's record, or None if it has none."""
 
     kind: int
     id: int
@@ -336,7 +326,7 @@ REPLICA_DIGEST = declare(ReplicaDigest, 46)
 
 
 class ReplicaRefused(NamedTuple):
-    """I do not count for this request, and why."""
+    """The replica does not count for this request; `dynamo.ports` lists common causes."""
 
     kind: int
     id: int
@@ -347,8 +337,10 @@ REPLICA_REFUSED = declare(ReplicaRefused, 44)
 
 
 class ReplicaPage(NamedTuple):
-    """Records in key order; `last` when the partition ends here; `whole` unless this replica is
-    itself rebuilding the partition. `floors`: up to when nobody can tell what became of writes."""
+    """Records in key order, with the partition's GC watermarks (`floors`).
+
+    `last` marks the end of the partition. `whole` is False if the replica is rebuilding it.
+    """
 
     kind: int
     id: int
@@ -364,12 +356,12 @@ REPLICA_PARTIAL_PAGE = declare(ReplicaPage, 155, check=_check_page)
 
 
 def failed(request: int, failure: Failure) -> Failed:
-    """The answer that carries `failure`."""
+    """Build the response that carries `failure`."""
     return Failed(FAILED, request, *failure)
 
 
 def failure_of(message: Failed) -> Failure:
-    """The inverse of `failed`; a code of a later version is an unavailability."""
+    """Invert `failed`. An unknown code, from a newer version, becomes NOT_SERVING."""
     try:
         code = Code(message.code)
     except ValueError:

@@ -1,10 +1,4 @@
-"""What is said about the members of a cluster (dynamo.membership).
-
-node -> node     EpochMessage, EpochReport, ProtocolState
-client -> node   ClientEpoch (not answered), AdminRequest, TopologyRequest
-answers          AdminResponse, TopologyResponse
-node -> client   NewEpoch, without being asked
-"""
+"""Messages for ring changes, schema changes and upgrades (dynamo.membership)."""
 
 from typing import Any, NamedTuple
 
@@ -19,7 +13,7 @@ def _is_epoch(raw: tuple[Any, ...]) -> bool:
     return bool(0 <= raw[1] < EPOCH_LIMIT)
 
 
-def _holds_reasons(raw: tuple[Any, ...]) -> bool:
+def _check_reasons(raw: tuple[Any, ...]) -> bool:
     return _is_epoch(raw) and all(
         type(reason) is tuple
         and tuple(map(type, reason)) == (str, bytes)
@@ -29,7 +23,7 @@ def _holds_reasons(raw: tuple[Any, ...]) -> bool:
 
 
 class EpochMessage(NamedTuple):
-    """A word of deciding an epoch: its number and fields (dynamo.membership.reconfiguration.codec)."""
+    """One Paxos message about the next epoch (dynamo.membership.reconfiguration.codec)."""
 
     kind: int
     step: int
@@ -40,9 +34,12 @@ EPOCH_MESSAGE = declare(EpochMessage, 53)
 
 
 class EpochReport(NamedTuple):
-    """While a change is under way: the epoch that this node holds durably, its life, and what it
-    must still copy: a reason and the partitions that wait for it, two bytes each; how many hints it
-    keeps; and, while altered tables settle, whether its owners are in sync since."""
+    """A node's progress during a change.
+
+    `epoch` is the one it holds durably. `lacking` pairs a reason with the partitions still to be
+    copied (two bytes each). `hints` counts its stored hints. `in_sync` tells whether it has
+    synchronized with its co-owners since a table's quorums were altered.
+    """
 
     kind: int
     epoch: int
@@ -52,11 +49,11 @@ class EpochReport(NamedTuple):
     in_sync: bool
 
 
-EPOCH_REPORT = declare(EpochReport, 54, check=_holds_reasons)
+EPOCH_REPORT = declare(EpochReport, 54, check=_check_reasons)
 
 
 class ClientEpoch(NamedTuple):
-    """From now on I read replicas by the ring of this epoch."""
+    """Announces the epoch by which a client routes its replica reads. There is no response."""
 
     kind: int
     epoch: int
@@ -66,19 +63,19 @@ CLIENT_EPOCH = declare(ClientEpoch, 55, check=_is_epoch, from_clients=True)
 
 
 class AdminRequest(NamedTuple):
-    """Carry this out on the ring of that epoch; of tables, on whichever is in force. The fields
-    depend on the action:
+    """An admin command. Ring commands apply to `epoch`, table commands to the current epoch.
+    The fields depend on the action:
 
     join     node, host, zone, weight, address, port
     leave    node
     replace  dead node, then as for join
     weight   node, weight
     cancel
-    force    nodes that are lost for ever
+    force    nodes that are permanently lost
 
     create table   name, fields by name (dynamo.model.schema)
     alter table    the same
-    drop table     name, and the id that is meant if it is known
+    drop table     name, table id if known
 
     finalize upgrade
     """
@@ -94,8 +91,7 @@ ADMIN_REQUEST = declare(AdminRequest, 56, from_clients=True)
 
 
 class AdminResponse(NamedTuple):
-    """What became of it: `won`, `lost`, `open`, `busy` or `refused`; the epoch in force and a
-    sentence."""
+    """The verdict (`won`, `lost`, `open`, `busy` or `refused`), current epoch and explanation."""
 
     kind: int
     id: int
@@ -108,7 +104,7 @@ ADMIN_RESPONSE = declare(AdminResponse, 57)
 
 
 class TopologyRequest(NamedTuple):
-    """Which members and rings are in force?"""
+    """Request the current members and rings."""
 
     kind: int
     id: int
@@ -118,7 +114,7 @@ TOPOLOGY_REQUEST = declare(TopologyRequest, 58, from_clients=True)
 
 
 class TopologyResponse(NamedTuple):
-    """The present epoch (dynamo.membership.topology)."""
+    """The encoded current topology (dynamo.membership.topology)."""
 
     kind: int
     id: int
@@ -129,11 +125,11 @@ TOPOLOGY_RESPONSE = declare(TopologyResponse, 59)
 
 
 class NewEpoch(NamedTuple):
-    """Another ring or other tables are in force: ask for them."""
+    """An unsolicited notice to a client that the ring or tables changed."""
 
     kind: int
     id: int
-    """0, which no request has."""
+    """Always 0, which no request uses."""
     epoch: int
 
 

@@ -1,8 +1,7 @@
-"""What is said when items are read in the order of their keys (dynamo.coordination.reads.query).
+"""Messages for range queries (dynamo.coordination.reads.query).
 
-client ── Query ────────▶ coordinator ── ReplicaQuery ──▶ R replicas
-       ◀─ QueryResponse ──── one page ◀───── ReplicaRange, or ReplicaSame, or ReplicaRefused
-client ── QueryKeys ────▶ the same for a strong table, with RegisterQuery to the replicas
+Query, QueryKeys ────────────▶ QueryResponse
+ReplicaQuery, RegisterQuery ─▶ ReplicaRange, ReplicaSame or ReplicaRefused
 """
 
 from collections.abc import Sequence
@@ -10,6 +9,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 import mmh3
 
+from dynamo.messages.validation import are_all, are_optional_bytes, are_keys, are_rows, are_keyed_rows, are_records, are_batch_writes, check_key, check_hint_put, check_replica_stored, check_get_response
 from dynamo.messages.registry import Recovery, declare
 from dynamo.messages.strong import version_context
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN, partition_of_key, table_bounds, table_of_key
@@ -23,48 +23,36 @@ PageItem: TypeAlias = tuple[ItemKey, tuple[bytes, ...], bytes]
 """Key, values and context. In a strong table the context is the version."""
 
 
-def _is_span(after: bytes, until: bytes) -> bool:
-    """Whether both bounds are of one table in one partition."""
+def _is_key_range(after: bytes, until: bytes) -> bool:
+    """Return whether both bounds lie within one table and partition."""
     if len(after) < 6 or after[:6] == b"\xff" * 6:
         return False
-    of = partition_of_key(ItemKey(after)), table_of_key(ItemKey(after))
-    return until <= table_bounds(*of)[1]
+    prefix = partition_of_key(ItemKey(after)), table_of_key(ItemKey(after))
+    return until <= table_bounds(*prefix)[1]
 
 
-def _asks(raw: tuple[Any, ...]) -> bool:
-    return raw[7] > 0 and raw[8] >= 0 and _is_span(raw[4], raw[5])
+def _check_query(raw: tuple[Any, ...]) -> bool:
+    return raw[7] > 0 and raw[8] >= 0 and _is_key_range(raw[4], raw[5])
 
 
-def _asks_keys(raw: tuple[Any, ...]) -> bool:
-    return raw[7] > 0 and _is_span(raw[4], raw[5])
+def _check_query_keys(raw: tuple[Any, ...]) -> bool:
+    return raw[7] > 0 and _is_key_range(raw[4], raw[5])
 
 
-def _asks_replica(raw: tuple[Any, ...]) -> bool:
-    return raw[5] > 0 and _is_span(raw[2], raw[3])
+def _check_replica_query(raw: tuple[Any, ...]) -> bool:
+    return raw[5] > 0 and _is_key_range(raw[2], raw[3])
 
 
-def _holds_records(raw: tuple[Any, ...]) -> bool:
-    return (bool(raw[2]) or not raw[3]) and all(
-        type(item) is tuple
-        and tuple(map(type, item)) == (bytes, bytes)
-        and len(item[0]) >= ITEM_KEY_BYTES_MIN
-        for item in raw[2]
-    )
+def _check_records(raw: tuple[Any, ...]) -> bool:
+    return (bool(raw[2]) or not raw[3]) and are_records(raw[2])
 
 
-def _holds_values(raw: tuple[Any, ...]) -> bool:
-    return all(
-        type(item) is tuple
-        and tuple(map(type, item)) == (bytes, tuple, bytes)
-        and len(item[0]) >= ITEM_KEY_BYTES_MIN
-        and all(type(payload) is bytes for payload in item[1])
-        for item in raw[2]
-    )
+def _check_values(raw: tuple[Any, ...]) -> bool:
+    return are_keyed_rows(raw[2], (bytes, tuple, bytes)) and all(are_all(item[1], bytes) for item in raw[2])
 
 
 class Query(NamedTuple):
-    """The live items of a span (dynamo.model.ranges), one page; `limit`: so many at most. `r` 0 means the
-    table's."""
+    """Request up to `limit` live items of a key range. `r` 0 selects the table's R."""
 
     kind: int
     id: int
@@ -77,7 +65,7 @@ class Query(NamedTuple):
     r: int
 
 
-QUERY = declare(Query, 70, check=_asks, from_clients=True, recovery=Recovery.REFUSE)
+QUERY = declare(Query, 70, check=_check_query, from_clients=True, recovery=Recovery.REFUSE)
 
 
 class QueryKeys(NamedTuple):
@@ -94,12 +82,14 @@ class QueryKeys(NamedTuple):
     limit: int
 
 
-QUERY_KEYS = declare(QueryKeys, 74, check=_asks_keys, from_clients=True)
+QUERY_KEYS = declare(QueryKeys, 74, check=_check_query_keys, from_clients=True)
 
 
 class QueryResponse(NamedTuple):
-    """Key, siblings and context of each item. The page ends at `upto`, with items or without;
-    empty: with the span."""
+    """Key, siblings and context of each item.
+
+    The page, which may have no items, ends at `upto`; that is empty at the end of the range.
+    """
 
     kind: int
     id: int
@@ -108,12 +98,14 @@ class QueryResponse(NamedTuple):
     stamp: Stamp
 
 
-QUERY_RESPONSE = declare(QueryResponse, 71, check=_holds_values)
+QUERY_RESPONSE = declare(QueryResponse, 71, check=_check_values)
 
 
 class ReplicaQuery(NamedTuple):
-    """Your records of a span, until `limit` of them have a value. `known` is the digest of an
-    answer that the asker has (empty: of none): then say only Same if yours is equal."""
+    """Request a replica's records in a range, up to `limit` live ones.
+
+    `known` is empty or a page digest; if that matches, the response is ReplicaSame.
+    """
 
     kind: int
     id: int
@@ -125,7 +117,7 @@ class ReplicaQuery(NamedTuple):
 
 
 REPLICA_QUERY = declare(
-    ReplicaQuery, 72, check=_asks_replica, epoch_check=True, recovery=Recovery.REFUSE
+    ReplicaQuery, 72, check=_check_replica_query, epoch_check=True, recovery=Recovery.REFUSE
 )
 
 
@@ -142,7 +134,7 @@ class RegisterQuery(NamedTuple):
     epoch: int
 
 
-REGISTER_QUERY = declare(RegisterQuery, 160, check=_asks_replica)
+REGISTER_QUERY = declare(RegisterQuery, 160, check=_check_replica_query)
 
 
 class VoteCodec(Protocol):
@@ -161,7 +153,7 @@ def strong_item(key: ItemKey, version: int, payload: bytes | None) -> PageItem:
 
 
 class ReplicaRange(NamedTuple):
-    """Keys and records in the span's order; `more`: there may be others behind the last one."""
+    """Keys and records in query order. `more`: the response is truncated."""
 
     kind: int
     id: int
@@ -169,11 +161,11 @@ class ReplicaRange(NamedTuple):
     more: bool
 
 
-REPLICA_RANGE = declare(ReplicaRange, 73, check=_holds_records)
+REPLICA_RANGE = declare(ReplicaRange, 73, check=_check_records)
 
 
 def digest_of(items: Sequence[tuple[ItemKey, bytes]], more: bool) -> bytes:
-    """Equal for two answers of replicas that hold the same bytes."""
+    """Return a digest that is equal for identical replica responses."""
     parts = [part for key, record in items for part in (key, record[:DIGEST_BYTES])]
     digest: bytes = mmh3.mmh3_x64_128_digest(b"".join((*parts, bytes([more]))))
     return digest

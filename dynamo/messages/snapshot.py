@@ -1,39 +1,25 @@
-"""What a client says that takes a snapshot of a cluster, or restores one (decision 032).
+"""Messages for taking and restoring snapshots (decision 032).
 
-BeginSnapshot ─▶ SnapshotBegun     from now on you tell what you hold at this moment
-ReadSnapshot ──▶ SnapshotPage      page by page
-BeginRestore ──▶ Restored          you are new: take records from me
-PutRestored ───▶ Restored          these, durably
-EndRestore ────▶ Restored          that was all
-DigestsRequest ────▶ DigestsResponse        what do you hold of each partition?
+BeginSnapshot ─────────────────────────▶ SnapshotBegun
+ReadSnapshot ──────────────────────────▶ SnapshotPage
+BeginRestore, PutRestored, EndRestore ─▶ Restored
+DigestsRequest ────────────────────────▶ DigestsResponse
 """
 
 from typing import Any, NamedTuple
 
+from dynamo.messages.validation import are_all, are_optional_bytes, are_keys, are_rows, are_keyed_rows, are_records, are_batch_writes, check_key, check_hint_put, check_replica_stored, check_get_response
 from dynamo.messages.registry import declare
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
 from dynamo.model.types import Actor, ItemKey, NodeId
 
 
-def _are_records(items: tuple[Any, ...]) -> bool:
-    return all(
-        type(item) is tuple
-        and tuple(map(type, item)) == (bytes, bytes)
-        and len(item[0]) >= ITEM_KEY_BYTES_MIN
-        for item in items
-    )
-
-
-def _is_named(raw: tuple[Any, ...]) -> bool:
-    return 0 < len(raw[2]) <= 64 and all(type(writer) is str for writer in raw[3])
-
-
-def _are_digests(raw: tuple[Any, ...]) -> bool:
-    return all(type(each) is tuple and tuple(map(type, each)) == (int,) * 3 for each in raw[2])
+def _check_begin_restore(raw: tuple[Any, ...]) -> bool:
+    return 0 < len(raw[2]) <= 64 and are_all(raw[3], str)
 
 
 class BeginSnapshot(NamedTuple):
-    """Keep all that you hold now as it is, for me to read."""
+    """Pin the node's current data for this client to read."""
 
     kind: int
     id: int
@@ -43,8 +29,10 @@ BEGIN_SNAPSHOT = declare(BeginSnapshot, 130, from_clients=True)
 
 
 class SnapshotBegun(NamedTuple):
-    """It is kept, by the ring of that epoch. `lacking`: how many of the node's partitions do not
-    count yet; `hinted`: for whom it keeps hints."""
+    """The data is pinned at `epoch`.
+
+    `lacking` counts the node's incomplete partitions; `hinted` lists the owners it has hints for.
+    """
 
     kind: int
     id: int
@@ -55,12 +43,12 @@ class SnapshotBegun(NamedTuple):
 
 
 SNAPSHOT_BEGUN = declare(
-    SnapshotBegun, 132, check=lambda raw: all((type(node) is str for node in raw[5]))
+    SnapshotBegun, 132, check=lambda raw: are_all(raw[5], str)
 )
 
 
 class ReadSnapshot(NamedTuple):
-    """The next records with after < key < until. An empty `until`: I have read all."""
+    """Request the next records with after < key < until. An empty `until` ends the snapshot."""
 
     kind: int
     id: int
@@ -72,8 +60,7 @@ READ_SNAPSHOT = declare(ReadSnapshot, 131, from_clients=True)
 
 
 class SnapshotPage(NamedTuple):
-    """Records in key order; `last`: there are no more. `damaged`: how many had to be left out since
-    the beginning."""
+    """Records in key order. `damaged` counts the corrupt records skipped since the start."""
 
     kind: int
     id: int
@@ -82,12 +69,11 @@ class SnapshotPage(NamedTuple):
     damaged: int
 
 
-SNAPSHOT_PAGE = declare(SnapshotPage, 133, check=lambda raw: _are_records(raw[2]))
+SNAPSHOT_PAGE = declare(SnapshotPage, 133, check=lambda raw: are_records(raw[2]))
 
 
 class BeginRestore(NamedTuple):
-    """Take the records of this snapshot, if you hold nothing else and are none of those who wrote
-    them."""
+    """Start a restore. The node must hold no other data and must not be among `writers`."""
 
     kind: int
     id: int
@@ -95,11 +81,11 @@ class BeginRestore(NamedTuple):
     writers: tuple[Actor, ...]
 
 
-BEGIN_RESTORE = declare(BeginRestore, 134, check=_is_named, from_clients=True)
+BEGIN_RESTORE = declare(BeginRestore, 134, check=_check_begin_restore, from_clients=True)
 
 
 class PutRestored(NamedTuple):
-    """Merge these records, of which you are an owner by the ring of that epoch."""
+    """Merge these records, which the node owns at `epoch`."""
 
     kind: int
     id: int
@@ -107,11 +93,11 @@ class PutRestored(NamedTuple):
     items: tuple[tuple[ItemKey, bytes], ...]
 
 
-PUT_RESTORED = declare(PutRestored, 135, check=lambda raw: _are_records(raw[3]), from_clients=True)
+PUT_RESTORED = declare(PutRestored, 135, check=lambda raw: are_records(raw[3]), from_clients=True)
 
 
 class EndRestore(NamedTuple):
-    """Every owner has all of it."""
+    """Mark the restore complete: every owner has all its records."""
 
     kind: int
     id: int
@@ -121,7 +107,7 @@ END_RESTORE = declare(EndRestore, 136, from_clients=True)
 
 
 class Restored(NamedTuple):
-    """Done, durably. `whole`: that was all, every owner has all of it."""
+    """The step is durable. `whole`: the restore is complete."""
 
     kind: int
     id: int
@@ -132,7 +118,7 @@ RESTORED = declare(Restored, 137)
 
 
 class DigestsRequest(NamedTuple):
-    """What do you hold?"""
+    """Request the Merkle root of each owned partition."""
 
     kind: int
     id: int
@@ -142,8 +128,8 @@ DIGESTS_REQUEST = declare(DigestsRequest, 138, from_clients=True)
 
 
 class DigestsResponse(NamedTuple):
-    """(partition, N, the root of the hash tree over its items) of all that this node owns;
-    `growing`: how many partitions are still to be looked through, and are left out."""
+    """(partition, N, Merkle root) entries. `growing` counts partitions omitted because their trees
+    are still being built."""
 
     kind: int
     id: int
@@ -151,4 +137,4 @@ class DigestsResponse(NamedTuple):
     growing: int
 
 
-DIGESTS_RESPONSE = declare(DigestsResponse, 139, check=_are_digests)
+DIGESTS_RESPONSE = declare(DigestsResponse, 139, check=lambda raw: are_rows(raw[2], (int, int, int)))

@@ -1,26 +1,26 @@
-"""What is said when somebody follows the changes of a table (dynamo.coordination.reads.watch).
+"""Messages for change streams (dynamo.coordination.reads.watch).
 
-client ── Watch ─────▶ coordinator ── ChangesRequest ──▶ every member
-       ◀─ WatchResponse ── one page    ◀─ ChangesResponse ───
+Watch ──────────▶ WatchResponse     client to coordinator
+ChangesRequest ─▶ ChangesResponse   coordinator to every member
 """
 
 from typing import Any, NamedTuple
 
+from dynamo.messages.validation import are_all, are_optional_bytes, are_keys, are_rows, are_keyed_rows, are_records, are_batch_writes, check_key, check_hint_put, check_replica_stored, check_get_response
 from dynamo.messages.registry import declare
 from dynamo.messages.strong import BallotFields, is_ballot
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
 from dynamo.model.types import Actor, ItemKey, TableId
 
 
-def _holds_keys(raw: tuple[Any, ...]) -> bool:
+def _check_keys(raw: tuple[Any, ...]) -> bool:
     keys, marks = raw[2], raw[-1]
     marked = all(map(is_ballot, marks)) and len(marks) in (0, len(keys))
-    return marked and all(type(key) is bytes and len(key) >= ITEM_KEY_BYTES_MIN for key in keys)
+    return marked and are_keys(keys)
 
 
 class Watch(NamedTuple):
-    """Which items of a table were written behind a cursor (empty: from now on)? Answered at once if
-    there are any, else when there are, or when the time is over."""
+    """Long-poll for the keys written after `cursor` (empty: from now)."""
 
     kind: int
     id: int
@@ -33,9 +33,11 @@ WATCH = declare(Watch, 100, from_clients=True)
 
 
 class WatchResponse(NamedTuple):
-    """Items that were written, each once, in the order of their keys, and the cursor behind that;
-    `left`: how many more writes one of the members has to tell. `marks`: of each strong item the
-    highest ballot under which a member has accepted it."""
+    """Distinct changed keys in key order, and the next cursor.
+
+    `left` is the largest backlog of any member. In a strong table, `marks` has each item's highest
+    accepted ballot.
+    """
 
     kind: int
     id: int
@@ -45,12 +47,14 @@ class WatchResponse(NamedTuple):
     marks: tuple[BallotFields, ...] = ()
 
 
-WATCH_RESPONSE = declare(WatchResponse, 101, check=_holds_keys)
+WATCH_RESPONSE = declare(WatchResponse, 101, check=_check_keys)
 
 
 class ChangesRequest(NamedTuple):
-    """What of a table did you make durable behind `position`, in the life of `actor`? Wait for it
-    if there is nothing yet. Said again with `wait_ms` 0: answer now."""
+    """Long-poll a member for durable writes after `position` in the change log of `actor`.
+
+    Repeating the request with `wait_ms` 0 ends the poll.
+    """
 
     kind: int
     id: int
@@ -64,7 +68,7 @@ CHANGES_REQUEST = declare(ChangesRequest, 102, check=lambda raw: raw[4] >= 0)
 
 
 class ChangesResponse(NamedTuple):
-    """These, as far as `upto` (dynamo.model.cursors.MemberChanges); `marks` as of `WatchResponse`."""
+    """A member's changes through `upto`; see `MemberChanges` and `WatchResponse`."""
 
     kind: int
     id: int
@@ -76,4 +80,4 @@ class ChangesResponse(NamedTuple):
     marks: tuple[BallotFields, ...] = ()
 
 
-CHANGES_RESPONSE = declare(ChangesResponse, 103, check=_holds_keys)
+CHANGES_RESPONSE = declare(ChangesResponse, 103, check=_check_keys)

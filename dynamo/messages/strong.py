@@ -1,12 +1,11 @@
-"""What is said about items of strong tables (dynamo.strong).
+"""Messages for strong tables (CASPaxos, dynamo.strong).
 
-client -> node   StrongPut, StrongGet, StrongTouch ─▶ StrongResponse, Failed
-node -> node     PrepareRequest ─▶ Holding      promise me this ballot; what did you accept last?
-                 AcceptRequest ──▶ Accepted     take this value, and promise me the next ballot
-                 AcceptorStateRequest ─▶ Holding      what did you accept last?
-                 any of them ▶ Outbid, ReplicaRefused
+    StrongPut, StrongGet, StrongTouch ────▶ StrongResponse or Failed
+    PrepareRequest, AcceptorStateRequest ─▶ AcceptorStateResponse
+    AcceptRequest ────────────────────────▶ Accepted
 
-A ballot travels as (epoch of the ring, counter, proposer).
+An acceptor may instead respond with BallotRejected or ReplicaRefused. A ballot is encoded as (ring
+epoch, counter, proposer).
 """
 
 from typing import Any, NamedTuple, TypeAlias
@@ -17,11 +16,11 @@ from dynamo.model.types import ItemKey, OperationId, TableId
 
 BallotFields: TypeAlias = tuple[int, int, str]
 COUNTER_LIMIT = 1 << 62
-"""No ballot counts so far: what came above it was no proposer's."""
+"""No proposer reaches this counter, so a ballot that does is malformed."""
 
 
 def is_ballot(fields: Any) -> bool:
-    """Whether a tuple is one."""
+    """Check a decoded `BallotFields` value."""
     if type(fields) is not tuple or len(fields) != 3:
         return False
     epoch, counter, proposer = fields
@@ -30,25 +29,27 @@ def is_ballot(fields: Any) -> bool:
     return 0 <= epoch < COUNTER_LIMIT and 0 <= counter < COUNTER_LIMIT
 
 
-def _asks(raw: tuple[Any, ...]) -> bool:
+def _check_prepare(raw: tuple[Any, ...]) -> bool:
     return len(raw[2]) >= ITEM_KEY_BYTES_MIN and is_ballot(raw[3])
 
 
-def _asks_to_accept(raw: tuple[Any, ...]) -> bool:
-    return _asks(raw) and raw[3][1] < raw[5] < COUNTER_LIMIT
+def _check_accept(raw: tuple[Any, ...]) -> bool:
+    return _check_prepare(raw) and raw[3][1] < raw[5] < COUNTER_LIMIT
 
 
-def _asks_what_is_held(raw: tuple[Any, ...]) -> bool:
+def _check_state_request(raw: tuple[Any, ...]) -> bool:
     return len(raw[2]) >= ITEM_KEY_BYTES_MIN and is_ballot(raw[4])
 
 
-def _holds(raw: tuple[Any, ...]) -> bool:
+def _check_state_response(raw: tuple[Any, ...]) -> bool:
     return is_ballot(raw[2])
 
 
 class StrongPut(NamedTuple):
-    """Put, or delete with `payload` None, if the item has the `expected` version: -1 any, 0 none,
-    -2 no version has it (what became of the operation?)."""
+    """Write, or delete if `payload` is None, provided that the item's version is `expected`.
+
+    Special values: -1 matches any version, 0 an absent item, and -2 nothing (an outcome lookup).
+    """
 
     kind: int
     id: int
@@ -63,14 +64,14 @@ class StrongPut(NamedTuple):
     retried: bool = False
     """An earlier attempt of this operation may have been applied, or may yet be."""
     ttl_ms: int = 0
-    """How long the value lives, as of a Put."""
+    """See `Put`."""
 
 
 STRONG_PUT = declare(StrongPut, 90, from_clients=True)
 
 
 class StrongGet(NamedTuple):
-    """The newest value."""
+    """A linearizable read."""
 
     kind: int
     id: int
@@ -85,8 +86,8 @@ STRONG_GET = declare(StrongGet, 91, from_clients=True)
 
 
 class StrongTouch(NamedTuple):
-    """Let the value live for `ttl_ms` from now on at least (0: the table's), if the item has the
-    `expected` version: -1 any."""
+    """Extend the expiry to at least `ttl_ms` from now (0: the table's TTL), provided that the
+    item's version is `expected` (-1: any)."""
 
     kind: int
     id: int
@@ -103,8 +104,7 @@ STRONG_TOUCH = declare(StrongTouch, 99, from_clients=True)
 
 
 class StrongResponse(NamedTuple):
-    """What became of it (`dynamo.strong.register.Verdict`); of a get and in a conflict, what is
-    there."""
+    """A `dynamo.strong.register.Verdict`, with the current value for a get or a conflict."""
 
     kind: int
     id: int
@@ -112,14 +112,14 @@ class StrongResponse(NamedTuple):
     version: int
     payload: bytes | None
     final: bool
-    """Whether no other attempt of the operation can come to another verdict."""
+    """Whether every other attempt of the operation must reach the same verdict."""
 
 
 STRONG_RESPONSE = declare(StrongResponse, 92)
 
 
 class PrepareRequest(NamedTuple):
-    """Accept nothing below this ballot any more."""
+    """Paxos phase 1: promise to reject lower ballots."""
 
     kind: int
     id: int
@@ -127,12 +127,11 @@ class PrepareRequest(NamedTuple):
     ballot: BallotFields
 
 
-PREPARE_REQUEST = declare(PrepareRequest, 93, check=_asks)
+PREPARE_REQUEST = declare(PrepareRequest, 93, check=_check_prepare)
 
 
 class AcceptRequest(NamedTuple):
-    """Keep this value unless you promised a higher ballot, and promise me the one of
-    `next_counter`."""
+    """Paxos phase 2, combined with a prepare for the proposer's ballot `next_counter`."""
 
     kind: int
     id: int
@@ -142,11 +141,11 @@ class AcceptRequest(NamedTuple):
     next_counter: int
 
 
-ACCEPT_REQUEST = declare(AcceptRequest, 94, check=_asks_to_accept)
+ACCEPT_REQUEST = declare(AcceptRequest, 94, check=_check_accept)
 
 
 class AcceptorStateRequest(NamedTuple):
-    """What did you accept last? I have what was accepted under `known`."""
+    """Request the last accepted value; the sender has the one of ballot `known`."""
 
     kind: int
     id: int
@@ -156,13 +155,15 @@ class AcceptorStateRequest(NamedTuple):
 
 
 ACCEPTOR_STATE_REQUEST = declare(
-    AcceptorStateRequest, 95, check=_asks_what_is_held, from_clients=True
+    AcceptorStateRequest, 95, check=_check_state_request, from_clients=True
 )
 
 
 class AcceptorStateResponse(NamedTuple):
-    """The ballot under which I accepted last, and its value unless you know it. If I have not
-    `voted` for it, I have copied it."""
+    """The last accepted ballot, and its value unless the requester has it.
+
+    `voted` is False if the acceptor only copied the value from another owner.
+    """
 
     kind: int
     id: int
@@ -171,11 +172,11 @@ class AcceptorStateResponse(NamedTuple):
     voted: bool = True
 
 
-ACCEPTOR_STATE_RESPONSE = declare(AcceptorStateResponse, 96, check=_holds)
+ACCEPTOR_STATE_RESPONSE = declare(AcceptorStateResponse, 96, check=_check_state_response)
 
 
 class Accepted(NamedTuple):
-    """The value is durable here."""
+    """The accepted value is durable."""
 
     kind: int
     id: int
@@ -185,7 +186,7 @@ ACCEPTED = declare(Accepted, 97)
 
 
 class BallotRejected(NamedTuple):
-    """I promised a higher ballot, of this counter."""
+    """The acceptor has promised a higher ballot, with this counter."""
 
     kind: int
     id: int
@@ -196,5 +197,5 @@ BALLOT_REJECTED = declare(BallotRejected, 98, check=lambda raw: 0 <= raw[2] < CO
 
 
 def version_context(version: int) -> bytes:
-    """A version where items of other tables have their context (`QueryResponse`), big-endian."""
+    """Encode a version for the context field of a `QueryResponse` item."""
     return version.to_bytes(8, "big")

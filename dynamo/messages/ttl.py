@@ -1,8 +1,4 @@
-"""What is said about the life of values (decision 028).
-
-client -> node   Touch
-answers          TouchResponse
-"""
+"""Messages and validation for TTLs (decision 028)."""
 
 from typing import NamedTuple
 
@@ -12,12 +8,11 @@ from dynamo.model.types import TableId
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
 
 FOREVER_MS = -1
-"""As a time to live: none, also where the table has one."""
+"""As `ttl_ms`: never expire, even if the table has a TTL."""
 
 
 class Touch(NamedTuple):
-    """Let the values that are there live for `ttl_ms` from now on at least (0: the table's).
-    `w` 0 means the table's."""
+    """Extend an item's expiry to at least `ttl_ms` from now. 0 selects the table's TTL or W."""
 
     kind: int
     id: int
@@ -34,8 +29,8 @@ TOUCH = declare(Touch, 120, from_clients=True, recovery=Recovery.REFUSE)
 
 
 class TouchResponse(NamedTuple):
-    """W owners know it durably; or, not `found`, no value is there, or none that lives for longer
-    than clocks may differ by."""
+    """If `found`, the extension is durable on W owners. Otherwise the item is absent or expires
+    within the clock skew."""
 
     kind: int
     id: int
@@ -46,7 +41,7 @@ TOUCH_RESPONSE = declare(TouchResponse, 121)
 
 
 def wrong_ttl(ttl_ms: int) -> Failure | None:
-    """Why no request may name this time to live, or None."""
+    """Return a failure if the TTL is out of range."""
     if ttl_ms in (0, FOREVER_MS) or TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
         return None
     bounds = f"{TTL_MS_MIN:,} to {TTL_MS_MAX:,}"
@@ -54,7 +49,7 @@ def wrong_ttl(ttl_ms: int) -> Failure | None:
 
 
 def wrong_touch(ttl_ms: int, table_ttl_ms: int) -> Failure | None:
-    """The same of a touch, which has to name one where the table has none."""
+    """Return a failure if a touch's TTL is out of range, or neither it nor the table has one."""
     if not (ttl_ms or table_ttl_ms):
         return Failure(Code.INVALID_REQUEST, "the table has no time to live; name one")
     return wrong_ttl(ttl_ms)

@@ -1,47 +1,59 @@
-"""What the types of a message's fields do not say about their parts (`dynamo.messages.kv.parse`)."""
+"""Checks of nested message fields. They are here, apart from the declarations, to be compiled."""
 
-from typing import Any
+from typing import Any, Final
 
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
+from dynamo.util.tuples import has_types
 
 OWNER_CHARS_MAX = 63
 
+_WRITE: Final = (bytes, bytes, bytes, bytes, bytes, bool, int)
+_BLIND_DELETE: Final = (bytes, bytes, type(None), type(None), bytes, bool, int)
 
-def holds_key(raw: tuple[Any, ...]) -> bool:
-    """Whether the field holds an item key that may be one."""
+
+def are_all(values: tuple[Any, ...], expected: type) -> bool:
+    return all(type(value) is expected for value in values)
+
+
+def are_optional_bytes(values: tuple[Any, ...]) -> bool:
+    return all(value is None or type(value) is bytes for value in values)
+
+
+def are_keys(keys: tuple[Any, ...]) -> bool:
+    return all(type(key) is bytes and len(key) >= ITEM_KEY_BYTES_MIN for key in keys)
+
+
+def are_rows(rows: tuple[Any, ...], types: tuple[type, ...]) -> bool:
+    """Return whether each row is a tuple with exactly these field types."""
+    return all(type(row) is tuple and has_types(row, types, types) for row in rows)
+
+
+def are_keyed_rows(rows: tuple[Any, ...], types: tuple[type, ...]) -> bool:
+    """Like `are_rows`, for rows that start with an item key."""
+    return are_rows(rows, types) and all(len(row[0]) >= ITEM_KEY_BYTES_MIN for row in rows)
+
+
+def are_records(rows: tuple[Any, ...]) -> bool:
+    """Return whether the rows are (item key, record) pairs."""
+    return are_keyed_rows(rows, (bytes, bytes))
+
+
+def are_batch_writes(rows: tuple[Any, ...]) -> bool:
+    return all(type(row) is tuple and has_types(row, _WRITE, _BLIND_DELETE) for row in rows)
+
+
+def check_key(raw: tuple[Any, ...]) -> bool:
+    """Check a message whose third field is an item key."""
     return len(raw[2]) >= ITEM_KEY_BYTES_MIN
 
 
-def holds_hint(raw: tuple[Any, ...]) -> bool:
-    """Whether the field holds the same, and for whom the record is kept."""
-    return len(raw[2]) >= ITEM_KEY_BYTES_MIN and 0 < len(raw[5]) <= OWNER_CHARS_MAX
+def check_hint_put(raw: tuple[Any, ...]) -> bool:
+    return check_key(raw) and 0 < len(raw[5]) <= OWNER_CHARS_MAX
 
 
-def holds_ids(raw: tuple[Any, ...]) -> bool:
-    """Whether the field holds request ids."""
-    return all(type(id) is int for id in raw[1])
+def check_replica_stored(raw: tuple[Any, ...]) -> bool:
+    return are_all(raw[1], int)
 
 
-def holds_payloads(raw: tuple[Any, ...]) -> bool:
-    """Whether the field holds values."""
-    return all(type(payload) is bytes for payload in raw[2])
-
-
-def holds_causes(raw: tuple[Any, ...]) -> bool:
-    """Whether the field holds nodes with their reasons."""
-    return all(
-        type(cause) is tuple and len(cause) == 2 and type(cause[0]) is str and type(cause[1]) is str
-        for cause in raw[7]
-    )
-
-
-def holds_items(raw: tuple[Any, ...]) -> bool:
-    """Whether the field holds item keys with records."""
-    return all(
-        type(item) is tuple
-        and len(item) == 2
-        and type(item[0]) is bytes
-        and type(item[1]) is bytes
-        and len(item[0]) >= ITEM_KEY_BYTES_MIN
-        for item in raw[2]
-    )
+def check_get_response(raw: tuple[Any, ...]) -> bool:
+    return are_all(raw[2], bytes)

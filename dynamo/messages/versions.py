@@ -1,11 +1,12 @@
-"""What is said to find all versions that a strong item has had (dynamo.strong.chain).
+"""Messages for reading a strong item's version history (dynamo.strong.chain).
 
-client ── StrongVersions ─▶ coordinator ── ReplicaVersionsRequest ──▶ owners
-       ◀── VersionsResponse ───             ◀── ReplicaVersionsResponse ──
+StrongVersions ─────────▶ VersionsResponse          client to coordinator
+ReplicaVersionsRequest ─▶ ReplicaVersionsResponse   coordinator to owners
 """
 
 from typing import Any, NamedTuple, TypeAlias
 
+from dynamo.messages.validation import are_all, are_optional_bytes, are_keys, are_rows, are_keyed_rows, are_records, are_batch_writes, check_key, check_hint_put, check_replica_stored, check_get_response
 from dynamo.messages.registry import declare
 from dynamo.messages.strong import BallotFields, is_ballot
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
@@ -14,12 +15,8 @@ from dynamo.model.types import Actor, ItemKey, TableId
 LinkFields: TypeAlias = tuple[
     BallotFields, int, bytes | None, tuple[bytes | None, ...] | None, BallotFields
 ]
-"""Of a register that was accepted: under which ballot, how many changes it has seen, what it holds,
-what the versions before that held, and its base (dynamo.strong.register)."""
-
-
-def _is_payload(payload: Any) -> bool:
-    return payload is None or type(payload) is bytes
+"""An accepted register: ballot, change count, value, preceding values, and base ballot
+(dynamo.strong.register)."""
 
 
 def _is_version(version: Any) -> bool:
@@ -30,17 +27,19 @@ def _is_link(link: Any) -> bool:
     if type(link) is not tuple or len(link) != 5 or type(link[1]) is not int:
         return False
     steps = link[3] if link[3] is not None else ()
-    payloads = type(steps) is tuple and all(map(_is_payload, (link[2], *steps)))
+    payloads = type(steps) is tuple and are_optional_bytes((link[2], *steps))
     return payloads and is_ballot(link[0]) and is_ballot(link[4])
 
 
-def _asks(raw: tuple[Any, ...]) -> bool:
+def _check_replica_request(raw: tuple[Any, ...]) -> bool:
     return len(raw[2]) >= ITEM_KEY_BYTES_MIN and raw[5] >= 0 and is_ballot(raw[6])
 
 
 class StrongVersions(NamedTuple):
-    """Which versions came after the one that was decided under `known`; if that is no ballot, those
-    written behind a `cursor` of the table's changes. Be sure of all up to `mark`."""
+    """Request the versions decided after ballot `known`, complete at least through `mark`.
+
+    If `known` is the null ballot, start from the change stream `cursor` instead.
+    """
 
     kind: int
     id: int
@@ -63,8 +62,10 @@ STRONG_VERSIONS = declare(
 
 
 class VersionsResponse(NamedTuple):
-    """These, by their numbers, oldest first; None is a deletion. The last was decided under `upto`;
-    `left`: there are more."""
+    """(version, value) pairs, oldest first; None is a deletion.
+
+    The last was decided under ballot `upto`. `left`: more versions follow.
+    """
 
     kind: int
     id: int
@@ -79,8 +80,8 @@ VERSIONS_RESPONSE = declare(
 
 
 class ReplicaVersionsRequest(NamedTuple):
-    """What did you accept for this item above the ballot `known` and behind `position`, in the life
-    of `actor`? Without one: since you have begun."""
+    """Request the registers accepted above ballot `known`, after `position` in the change log of
+    `actor`. An empty `actor` starts from the beginning."""
 
     kind: int
     id: int
@@ -91,11 +92,11 @@ class ReplicaVersionsRequest(NamedTuple):
     known: BallotFields
 
 
-REPLICA_VERSIONS_REQUEST = declare(ReplicaVersionsRequest, 106, check=_asks)
+REPLICA_VERSIONS_REQUEST = declare(ReplicaVersionsRequest, 106, check=_check_replica_request)
 
 
 class ReplicaVersionsResponse(NamedTuple):
-    """This, in its order. I have voted last for `held`, and accept nothing below `promised`."""
+    """Accepted registers in order, with the acceptor's last vote (`held`) and its promise."""
 
     kind: int
     id: int
@@ -103,9 +104,9 @@ class ReplicaVersionsResponse(NamedTuple):
     promised: BallotFields
     links: tuple[LinkFields, ...]
     reaches: bool
-    """Whether these are all since the position."""
+    """Whether the list is complete from the requested position."""
     left: bool
-    """Whether there are more."""
+    """Whether more registers follow."""
 
 
 REPLICA_VERSIONS_RESPONSE = declare(

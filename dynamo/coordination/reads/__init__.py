@@ -1,0 +1,1 @@
+"""Coordination of gets, queries, change streams and read repair."""

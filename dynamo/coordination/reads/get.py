@@ -1,29 +1,28 @@
-"""Coordination of gets (the paper's sections 4.5 and 5).
+"""Coordination of gets (Dynamo paper, sections 4.5 and 5).
 
-    my own record -> R-1 best peers, who answer `same` or their record
-      -> a hedge to the next one after an adaptive delay -> merge -> siblings and context
-      -> repair, after the reply, if answers differed
+    read locally -> ask the R-1 best peers, which return `same` or their record
+      -> hedge to the next peer after an adaptive delay -> merge -> respond
+      -> start read repair if the records differed
 
-A replica that is rebuilding the partition never counts towards R. Failure is declared as soon as
-no replica is left that could complete the quorum. On a sloppy table the other members are asked
-when owners are missing: one that keeps a hint for the item counts, one without never does.
+A replica that is rebuilding the partition never counts towards R. The read fails as soon as the
+quorum is unreachable. On a sloppy table fallbacks replace missing owners, but count only if they
+hold a hint for the item.
 
 With blocking repair (Attiya, Bar-Noy and Dolev, "Sharing memory robustly", 1995; decision 024):
 
-    max(R, W) owners, who tell only what is durable -> W of them hold all of it: merge, answer
-      -> else the join goes to every other owner -> answer once W hold it
+    read durable records from max(R, W) owners -> respond if W of them hold the merge
+      -> otherwise write the merge to the other owners and respond once W hold it
 """
 
 from typing import NamedTuple
 
-from dynamo.coordination.decisions import (
-    DURABLE_GETS,
-    GETS,
-    TIMER_GRAIN_MS,
-    Decision,
-    NeedsRepair,
-    RequestIds,
-    short_of_quorum,
+from dynamo.component import Component, Decision, NeedsRepair
+from dynamo.coordination.decisions import DURABLE_GETS, GETS, RequestIds
+from dynamo.coordination.failures import (
+    UNEXPECTED_SAME,
+    UNREACHABLE,
+    quorum_error_code,
+    read_failure,
 )
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.state import CoordinatorState
@@ -48,33 +47,29 @@ from dynamo.records.record import Record, seen_by_reader
 from dynamo.util.timers import TimerWheel
 
 
-class _Wanted(NamedTuple):
-    """What blocking repair asks of a read."""
-
+class _BlockingRepair(NamedTuple):
     holders: int
-    """Owners that must hold durably what is told."""
+    """How many owners must hold the result durably."""
     until_ms: float
 
 
-class _Get:
-    """One read in flight."""
-
+class _PendingGet:
     __slots__ = (
         "candidates",
         "damaged",
         "hedged",
         "key",
-        "later",
-        "own",
+        "sent_ms",
+        "local",
         "read",
         "request_id",
         "sloppy",
         "source",
-        "stand_ins_asked",
+        "fallbacks_added",
         "started_ms",
         "table",
         "wall_ms",
-        "wanted",
+        "repair",
     )
 
     def __init__(
@@ -86,34 +81,35 @@ class _Get:
         now: Instant,
         sloppy: bool,
     ) -> None:
-        """`sloppy`: whether others, who may keep hints, may answer for owners."""
+        """`sloppy`: whether fallbacks with hints may answer for owners."""
         self.source, self.request_id, self.table = source, request.id, request.table
         self.read, self.key = read, key
         self.started_ms, self.wall_ms = now
-        self.later: dict[NodeId, float] = {}
-        """When those were asked that were not asked at the start."""
-        self.own: bytes | None = None
+        self.sent_ms: dict[NodeId, float] = {}
+        """Send times of the requests made after the start."""
+        self.local: bytes | None = None
         self.candidates: list[NodeId] = []
-        self.hedged = self.damaged = self.stand_ins_asked = False
+        self.hedged = self.damaged = self.fallbacks_added = False
         self.sloppy = sloppy
-        self.wanted: _Wanted | None = None
-        """None without blocking repair, and when it is under way."""
+        self.repair: _BlockingRepair | None = None
+        """None for an ordinary read, and once the write-back has started."""
 
 
-class GetCoordinator:
-    """All reads this node coordinates."""
+class GetCoordinator(Component):
+    """Coordinates single gets. Also receives the responses tagged DURABLE_GETS."""
+
+    tag = GETS
 
     def __init__(self, scope: CoordinatorState, keeper: HintKeeper) -> None:
-        """`keeper`: what this node keeps for owners, where it is none and they are missing."""
         self._scope, self._keeper = scope, keeper
         self._ids = RequestIds(GETS, scope.identity.first_request())
         self._durable_ids = RequestIds(DURABLE_GETS, scope.identity.first_request())
-        self._open: dict[int, _Get] = {}
+        self._open: dict[int, _PendingGet] = {}
         self._deadlines: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._hedges: TimerWheel[int] = TimerWheel(1.0)
 
     def begin(self, source: Source, request: Get, now: Instant, ready: bool) -> list[Decision]:
-        """A client's read arrives; `ready`: this node counts for the partition."""
+        """Start a client's read. `ready`: whether the local copy counts for reads."""
         scope, now_ms = self._scope, now.monotonic_ms
         failure = scope.refusal(request.table, request.key, request.sort_key, request.r)
         failure = failure or scope.gate.enter(source)
@@ -122,63 +118,72 @@ class GetCoordinator:
             scope.count_refusal(failure)
             return [Send(source, failed(request.id, failure))]
         scope.peers.earn()
-        get = self._opened(source, request, now, ready)
-        ids = self._want_holders(get, request, now_ms) if request.blocking_repair else self._ids
+        get = self._prepare(source, request, now, ready)
+        ids = (
+            self._enable_blocking_repair(get, request, now_ms)
+            if request.blocking_repair
+            else self._ids
+        )
         id = ids.next()
         self._open[id] = get
         if get.read.reached:
-            return self._answer(id, get, now_ms)
+            return self._respond(id, get, now_ms)
         decisions = self._ask_more(id, get, now_ms)
         if id in self._open:
             self._deadlines.add(now_ms + scope.timeout_ms(request.deadline_ms), id)
             self._hedges.add(now_ms + scope.peers.hedge_delay_ms(), id)
         return decisions
 
-    def answer(
-        self, node: NodeId, id: int, record: bytes | None, same: bool, now_ms: float
-    ) -> list[Decision]:
-        """A replica's record, or word that it is the `same` as this node's."""
+    def same(self, node: NodeId, id: int, now_ms: float) -> list[Decision]:
         get = self._open.get(id)
         if get is None:
             return []
-        if same and get.own is None:
-            return self.refuse(node, id, "says `same` of nothing", now_ms)
-        asked_ms = get.later.get(node, get.started_ms)
-        self._scope.peers.answered(node, now_ms - asked_ms)
-        if get.read.answer(node, get.own if same else record):
-            return self._answer(id, get, now_ms)
-        return []
+        if get.local is None:
+            return self.refused(node, id, UNEXPECTED_SAME, now_ms)
+        return self.answered(node, id, get.local, now_ms)
 
-    def acknowledge(self, node: NodeId, id: int, now_ms: float) -> list[Decision]:
-        """An owner holds durably what a read with blocking repair has found."""
+    def answered(
+        self, node: NodeId, id: int, record: bytes | None, now_ms: float
+    ) -> list[Decision]:
         get = self._open.get(id)
-        if get is not None and get.read.answer(node, get.own):
-            return self._answer(id, get, now_ms)
+        if get is None:
+            return []
+        asked_ms = get.sent_ms.get(node, get.started_ms)
+        self._scope.peers.answered(node, now_ms - asked_ms)
+        if get.read.answer(node, record):
+            return self._respond(id, get, now_ms)
         return []
 
-    def refuse(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
-        """A replica does not count; ask another, or fail if there is none."""
+    def acknowledged(
+        self, node: NodeId, id: int, record: bytes | None, whole: bool, now_ms: float
+    ) -> list[Decision]:
+        """Count an owner's acknowledgement of a blocking repair's write-back."""
+        get = self._open.get(id)
+        if get is not None and get.read.answer(node, get.local):
+            return self._respond(id, get, now_ms)
+        return []
+
+    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
+        """Try another replica, or fail if there is none."""
         get = self._open.get(id)
         if get is None or not get.read.refuse(node, cause):
             return []
         return self._ask_more(id, get, now_ms)
 
-    def lost(self, node: NodeId, cause: str, now_ms: float) -> list[Decision]:
-        """The link to a replica is gone: it is waited for no more, and asked no more."""
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
         for get in self._open.values():
             if node in get.candidates:
                 get.candidates.remove(node)
-                get.read.causes.append((node, cause))
+                get.read.causes.append((node, reason))
         waiting = [id for id, get in self._open.items() if node in get.read.pending]
-        return [made for id in waiting for made in self.refuse(node, id, cause, now_ms)]
+        return [made for id in waiting for made in self.refused(node, id, reason, now_ms)]
 
     def give_up(self, now_ms: float) -> list[Decision]:
-        """Another ring is in force: who reads asks again, by that one."""
         open_ = list(self._open.items())
         return [made for id, get in open_ for made in self._fail(id, get, Code.WRONG_RING, now_ms)]
 
-    def expire(self, now_ms: float) -> list[Decision]:
-        """Hedge reads that wait too long, fail those whose time is over."""
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
+        """Hedge slow reads and fail those that timed out."""
         decisions: list[Decision] = []
         for id in self._hedges.due(now_ms):
             if (get := self._open.get(id)) is not None:
@@ -189,28 +194,25 @@ class GetCoordinator:
         return decisions
 
     def deadline(self) -> float | None:
-        """When `expire` has something to do."""
         one, other = self._hedges.deadline(), self._deadlines.deadline()
         return min(one, other) if one is not None and other is not None else one or other
 
-    def in_flight(self) -> int:
-        """Reads not yet answered."""
+    def admitted(self) -> int:
         return len(self._open)
 
     def validate(self) -> None:
-        """Assert that no read waits without reason."""
         for get in self._open.values():
             assert not get.read.reached, "a read with R answers was not answered"
             assert get.read.pending, "a read waits for nobody"
 
-    def _opened(self, source: Source, request: Get, now: Instant, ready: bool) -> _Get:
-        """The read with this node's own answer in it, if it counts."""
+    def _prepare(self, source: Source, request: Get, now: Instant, ready: bool) -> _PendingGet:
+        """Choose the candidate replicas and read the local copy."""
         scope = self._scope
         table = scope.tables[request.table]
         partition, key = scope.place(request.table, request.key, request.sort_key)
         owners = scope.owners(partition, table)
         needed = scope.needed(partition, table, request.r or table.r)
-        get = _Get(
+        get = _PendingGet(
             source, request, QuorumRead(needed), key, now, table.sloppy and not request.strict
         )
         others = [node for node in owners if node != scope.me]
@@ -221,81 +223,81 @@ class GetCoordinator:
             self._read_here(get, ready)
         return get
 
-    def _want_holders(self, get: _Get, request: Get, now_ms: float) -> RequestIds:
-        """Blocking repair: as many owners answer as a write waits for, and no stand-in for them.
-        Whose ids ask them to tell only what is durable."""
+    def _enable_blocking_repair(self, get: _PendingGet, request: Get, now_ms: float) -> RequestIds:
+        """Require at least W owners and no fallbacks; return ids that request durable reads."""
         scope = self._scope
         table = scope.tables[get.table]
         holders = scope.needed(partition_of_key(get.key), table, table.w)
-        get.wanted = _Wanted(holders, now_ms + scope.timeout_ms(request.deadline_ms))
+        get.repair = _BlockingRepair(holders, now_ms + scope.timeout_ms(request.deadline_ms))
         get.read.needed, get.sloppy = max(get.read.needed, holders), False
         return self._durable_ids
 
-    def _read_here(self, get: _Get, ready: bool) -> None:
+    def _read_here(self, get: _PendingGet, ready: bool) -> None:
         scope = self._scope
         if not ready:
             get.read.refuse(scope.me, "rebuilding")
             return
         try:
-            get.own = scope.store.get(get.key)
+            get.local = scope.store.get(get.key)
         except CorruptData:
             scope.metrics.corrupt_records += 1
             get.read.refuse(scope.me, CORRUPT)
             get.damaged = True
             return
-        get.read.answer(scope.me, get.own)
+        get.read.answer(scope.me, get.local)
 
-    def _ask_more(self, id: int, get: _Get, now_ms: float) -> list[Decision]:
-        """Ask as many candidates as the quorum lacks; fail if there are too few."""
+    def _ask_more(self, id: int, get: _PendingGet, now_ms: float) -> list[Decision]:
+        """Read from as many candidates as the quorum lacks, or fail if there are too few."""
         if get.read.short_by > len(get.candidates):
-            self._add_stand_ins(get, now_ms)
+            self._add_fallbacks(get, now_ms)
             if get.read.reached:
-                return self._answer(id, get, now_ms)
+                return self._respond(id, get, now_ms)
         missing = get.read.short_by
         if missing > len(get.candidates):
             return self._fail(id, get, short_of_quorum(get.read.causes), now_ms)
         return [self._ask(id, get, get.candidates.pop(0), now_ms) for _ in range(missing)]
 
-    def _add_stand_ins(self, get: _Get, now_ms: float) -> None:
-        """Owners are missing: of a sloppy read, others may keep hints for them."""
+    def _add_fallbacks(self, get: _PendingGet, now_ms: float) -> None:
         scope = self._scope
-        if get.sloppy and not get.stand_ins_asked:
-            get.stand_ins_asked = True
+        if get.sloppy and not get.fallbacks_added:
+            get.fallbacks_added = True
             order = scope.stand_ins(partition_of_key(get.key), scope.tables[get.table])
             others = [node for node in order if node != scope.me]
             get.candidates += scope.peers.by_preference(others, now_ms)
             if scope.me in order:
-                self._read_kept(get)
+                self._read_local_hint(get)
 
-    def _read_kept(self, get: _Get) -> None:
-        """This node owns nothing of it, but may keep a hint: that counts, none does not."""
+    def _read_local_hint(self, get: _PendingGet) -> None:
+        """Count a local hint as a response. The absence of one does not count."""
         scope = self._scope
         owners = scope.owners(partition_of_key(get.key), scope.tables[get.table])
         try:
-            kept = self._keeper.held(get.key, owners)
+            hint = self._keeper.held(get.key, owners)
         except CorruptData:
-            kept = None
-        if kept is not None:
-            get.own = kept
+            hint = None
+        if hint is not None:
+            get.local = hint
             get.read.ask(scope.me)
-            get.read.answer(scope.me, kept)
+            get.read.answer(scope.me, hint)
 
-    def _ask(self, id: int, get: _Get, node: NodeId, now_ms: float) -> Send:
+    def _ask(self, id: int, get: _PendingGet, node: NodeId, now_ms: float) -> Send:
         get.read.ask(node)
         if now_ms != get.started_ms:
-            get.later[node] = now_ms
+            get.sent_ms[node] = now_ms
         self._scope.peers.asked(node, now_ms)
-        known = get.own[:DIGEST_BYTES] if get.own else None
+        known = get.local[:DIGEST_BYTES] if get.local else None
         return Send(node, ReplicaGet(REPLICA_GET, id, get.key, known))
 
-    def _hedge(self, id: int, get: _Get, now_ms: float) -> list[Decision]:
-        """One replica more, within the budget or in place of a suspect one. One that owes a word
-        is asked only in place of a suspect: from it no answer is sooner."""
+    def _hedge(self, id: int, get: _PendingGet, now_ms: float) -> list[Decision]:
+        """Read from one more replica, if the budget allows or a pending one is suspect.
+
+        An overdue candidate would be no faster, so it is used only to replace a suspect.
+        """
         peers = self._scope.peers
         suspect = any(peers.is_suspect(node, now_ms) for node in get.read.pending)
         if suspect and not get.candidates:
-            self._add_stand_ins(get, now_ms)
-        may_grow = get.sloppy and not get.stand_ins_asked
+            self._add_fallbacks(get, now_ms)
+        may_grow = get.sloppy and not get.fallbacks_added
         if get.candidates or may_grow:
             self._hedges.add(now_ms + 4 * peers.hedge_delay_ms(), id)
         if not get.candidates:
@@ -309,17 +311,17 @@ class GetCoordinator:
         self._scope.metrics.hedges += 1
         return [self._ask(id, get, get.candidates.pop(0), now_ms)]
 
-    def _answer(self, id: int, get: _Get, now_ms: float) -> list[Decision]:
-        """R answers are here: merge them, tell the client, have differences repaired."""
+    def _respond(self, id: int, get: _PendingGet, now_ms: float) -> list[Decision]:
+        """Merge the R records, respond, and request read repair if they differ."""
         scope, table = self._scope, self._scope.tables[get.table]
         try:
             record, behind = get.read.merged(table.conflict_rule, scope.window)
         except CorruptData as error:
             return self._fail(id, get, Code.CORRUPT_DATA, now_ms, str(error))
-        if get.wanted is not None:
+        if get.repair is not None:
             holders = self._holders(get, behind)
-            if len(holders) < get.wanted.holders:
-                return self._write_back(id, get, get.wanted, record, holders, now_ms)
+            if len(holders) < get.repair.holders:
+                return self._write_back(id, get, get.repair, record, holders, now_ms)
         del self._open[id]
         scope.gate.leave(get.source)
         scope.metrics.get_ok.observe(now_ms - get.started_ms)
@@ -328,13 +330,15 @@ class GetCoordinator:
         seen = seen_by_reader(record)
         context = encode_context(get.key, seen)
         done = GetResponse(GET_RESPONSE, get.request_id, payloads, context, Stamp(seen.stamp))
-        if (behind or get.damaged) and not (get.stand_ins_asked and self._is_away(get)):
+        if (behind or get.damaged) and not (get.fallbacks_added and self._is_non_owner(get)):
             return [Send(get.source, done), NeedsRepair(get.key)]
         return [Send(get.source, done)]
 
-    def _holders(self, get: _Get, behind: tuple[NodeId, ...]) -> list[NodeId]:
-        """Who of those that have answered holds durably all that was found. Others have said only
-        what is durable there; this node has just looked."""
+    def _holders(self, get: _PendingGet, behind: tuple[NodeId, ...]) -> list[NodeId]:
+        """Return the responders that hold the merged record durably.
+
+        Peers returned only durable records, but the local read may have seen an unsynced one.
+        """
         holders = [node for node, _ in get.read.answers if node not in behind]
         if self._scope.me in holders and not self._scope.store.is_durable(get.key):
             holders.remove(self._scope.me)
@@ -343,45 +347,43 @@ class GetCoordinator:
     def _write_back(
         self,
         id: int,
-        get: _Get,
-        wanted: _Wanted,
+        get: _PendingGet,
+        repair: _BlockingRepair,
         record: Record,
         holders: list[NodeId],
         now_ms: float,
     ) -> list[Decision]:
-        """Have every other owner take in what was found. Their acknowledgements are counted like
-        answers, under a new id: answers to the question before count no more."""
+        """Write the merged record to the other owners and count their acknowledgements.
+
+        A new request id keeps late responses to the read from being counted.
+        """
         scope = self._scope
         del self._open[id]
         id = self._durable_ids.next()
         self._open[id] = get
-        self._deadlines.add(wanted.until_ms, id)
-        get.own, get.wanted, get.candidates = encode_record(record), None, []
-        get.read = read = QuorumRead(wanted.holders)
+        self._deadlines.add(repair.until_ms, id)
+        get.local, get.repair, get.candidates = encode_record(record), None, []
+        get.read = read = QuorumRead(repair.holders)
         for node in scope.owners(partition_of_key(get.key), scope.tables[get.table]):
             read.ask(node)
             if node in holders:
-                read.answer(node, get.own)
+                read.answer(node, get.local)
             elif node != scope.me and node not in scope.peers.up:
                 read.refuse(node, "unreachable")
         if read.short_by > 0:
             return self._fail(id, get, short_of_quorum(read.causes), now_ms)
         scope.metrics.read_repairs += 1
-        put = ReplicaPut(REPLICA_PUT, id, get.key, get.own, b"")
+        put = ReplicaPut(REPLICA_PUT, id, get.key, get.local, b"")
         return [Broadcast(tuple(read.pending), put)]
 
-    def _is_away(self, get: _Get) -> bool:
-        """Whether this node owns nothing of it, so that it repairs nothing."""
+    def _is_non_owner(self, get: _PendingGet) -> bool:
         table = self._scope.tables[get.table]
         return self._scope.me not in self._scope.owners(partition_of_key(get.key), table)
 
     def _fail(
-        self, id: int, get: _Get, code: Code, now_ms: float, message: str = ""
+        self, id: int, get: _PendingGet, code: Code, now_ms: float, message: str = ""
     ) -> list[Decision]:
         del self._open[id]
         self._scope.gate.leave(get.source)
         self._scope.metrics.get_failed.observe(now_ms - get.started_ms)
-        read = get.read
-        causes = (*read.causes, *((node, "no answer in time") for node in read.pending))
-        failure = Failure(code, message, read.needed, len(read.answers), len(read.asked), causes)
-        return [Send(get.source, failed(get.request_id, failure))]
+        return [Send(get.source, failed(get.request_id, read_failure(get.read, code, message)))]

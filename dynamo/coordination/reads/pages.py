@@ -1,13 +1,13 @@
-"""Answers of several replicas to one question about a span of items, merged (the paper's 4.5).
+"""Merging of several replicas' responses to one range query (Dynamo paper, section 4.5).
 
-    n1   a  b  c  d |                 truncated behind d
-    n2   a     c  d  e  f |           truncated behind f
-    n3   a  b  c  d  e  f  g          all that it has
-         ╰───── page ─────╯ ends at d, the smallest last key of any truncated answer
+    n1   a  b  c  d |                 truncated after d
+    n2   a     c  d  e  f |           truncated after f
+    n3   a  b  c  d  e  f  g          complete
+         ╰── page ──╯                 ends at the smallest last key of a truncated response
 
-Law: up to its end a page has every item that any of the replicas holds, merged from what all have
-of it; so the pages of a span, one behind the other, are what one read of all of it would be,
-wherever each answer was cut. What is deleted ends no page and leaves no gap.
+Invariant: up to its end, a page has every item that any replica holds, merged across replicas.
+Consecutive pages therefore equal one read of the whole range, wherever responses were truncated.
+Deleted items neither end a page nor cause others to be skipped.
 """
 
 from collections.abc import Sequence
@@ -24,22 +24,22 @@ NO_KEY = ItemKey(b"")
 
 
 class Answer(NamedTuple):
-    """What a replica has of a span, from its beginning on."""
+    """One replica's records for a prefix of the range."""
 
     items: tuple[tuple[ItemKey, bytes], ...]
-    """Keys and records in the span's order."""
+    """Keys and records in query order."""
     more: bool
-    """Whether it may have others behind the last of these; then there is at least one."""
+    """Whether the response is truncated, in which case it has at least one item."""
 
 
 class Page(NamedTuple):
-    """What several replicas have together."""
+    """The merged records of a page, including tombstones."""
 
     items: list[tuple[ItemKey, Record]]
     upto: ItemKey
-    """Where it ends; empty if nothing is left behind it."""
+    """The last key covered; empty at the end of the range."""
     differing: list[ItemKey]
-    """Items of which some replica lacks something."""
+    """Items for which some replica is stale."""
 
 
 def merged_page(
@@ -49,8 +49,8 @@ def merged_page(
     *,
     reverse: bool,
 ) -> Page:
-    """The join, as far as all answers go. Raises CorruptData if a record cannot be decoded."""
-    upto = _end_of(answers, reverse=reverse)
+    """Merge the part of the range that all responses cover. Raises CorruptData."""
+    upto = _find_page_end(answers, reverse=reverse)
     held: dict[ItemKey, dict[NodeId, bytes]] = {}
     for node, answer in answers:
         for key, data in answer.items:
@@ -58,7 +58,7 @@ def merged_page(
     items: list[tuple[ItemKey, Record]] = []
     differing: list[ItemKey] = []
     for key in sorted(held, reverse=reverse):
-        if _is_behind(key, upto, reverse=reverse):
+        if _is_past(key, upto, reverse=reverse):
             break
         read = QuorumRead(len(answers))
         read.answers = [(node, held[key].get(node)) for node, _ in answers]
@@ -86,12 +86,12 @@ def tally_votes(
     replicas = [dict(answer.items) for answer in answers]
     tallied: list[tuple[ItemKey, bytes]] = []
     for key in sorted({key for replica in replicas for key in replica}, reverse=reverse):
-        if _is_behind(key, upto, reverse=reverse):
+        if _is_past(key, upto, reverse=reverse):
             break
         votes = [
             replica.get(key)
             for replica, end in zip(replicas, ends, strict=True)
-            if not _is_behind(key, end, reverse=reverse)
+            if not _is_past(key, end, reverse=reverse)
         ]
         winner = next((vote for vote in votes if votes.count(vote) >= quorum), NO_VOTE)
         if winner is not None:
@@ -113,30 +113,30 @@ def strong_items(votes: Sequence[tuple[ItemKey, bytes]], codec: VoteCodec) -> tu
     return tuple(items)
 
 
-def _end_of(answers: Sequence[tuple[NodeId, Answer]], *, reverse: bool) -> ItemKey:
+def _find_page_end(answers: Sequence[tuple[NodeId, Answer]], *, reverse: bool) -> ItemKey:
     ends = [answer.items[-1][0] for _, answer in answers if answer.more]
     return (max(ends) if reverse else min(ends)) if ends else NO_KEY
 
 
-def _is_behind(key: ItemKey, upto: ItemKey, *, reverse: bool) -> bool:
+def _is_past(key: ItemKey, upto: ItemKey, *, reverse: bool) -> bool:
     return upto != NO_KEY and (key < upto if reverse else key > upto)
 
 
-class Shown(NamedTuple):
-    """What a reader is told of a page."""
+class VisiblePage(NamedTuple):
+    """A page as returned to the client."""
 
     items: tuple[tuple[ItemKey, tuple[bytes, ...], bytes], ...]
     """Key, siblings and context of each item that has a value."""
     upto: ItemKey
-    """Where it ends; empty if nothing is left behind it."""
+    """The last key covered; empty at the end of the range."""
     stamp: int
-    """The highest of any operation in it."""
+    """The highest operation stamp in the page."""
 
 
 def shown(
     page: Page, items_max: int, bytes_max: int, rule: ConflictRule, wall_ms: int = 0
-) -> Shown:
-    """What lives of a page, at most so many items and one more than so many bytes."""
+) -> VisiblePage:
+    """Return up to `items_max` live items of a page; the last may exceed `bytes_max`."""
     found: list[tuple[ItemKey, tuple[bytes, ...], bytes]] = []
     size = stamp = 0
     for key, record in page.items:
@@ -146,8 +146,8 @@ def shown(
         if not payloads:
             continue
         if len(found) >= items_max or size >= bytes_max:
-            return Shown(tuple(found), found[-1][0], stamp)
+            return VisiblePage(tuple(found), found[-1][0], stamp)
         context = encode_context(key, seen)
         found.append((key, payloads, context))
         size += len(key) + len(context) + sum(map(len, payloads))
-    return Shown(tuple(found), page.upto, stamp)
+    return VisiblePage(tuple(found), page.upto, stamp)

@@ -1,11 +1,11 @@
-"""Coordination of reads in the order of keys: one page of a span from R replicas, as a get of each.
+"""Coordination of range queries: one page from R replicas, merged per item as a get would be.
 
-    Query ─▶ my own copy ─▶ R-1 others: `same`, or theirs ─▶ merged page ─▶ QueryResponse
-                                                                └─▶ repair of items that differ
+    Query -> local copy -> R-1 others: `same` or their records -> merge -> QueryResponse
+                                                                    └─▶ read repair
 
-Any node does it, for it needs no copy of its own. Only owners count, also where the table is
-sloppy: who keeps hints for some of the items knows nothing of the others. Nothing is kept between
-two pages, so the next one may come from another node, by another ring (decision 026).
+Any node can coordinate. Only owners count, even on a sloppy table, because a fallback has hints for
+only some items of a range. No state is kept between pages, so the next page may use another node or
+ring (decision 026).
 
 In a strong table the replicas vote on each item. If the first majority disagrees, the remaining
 owners are asked; what is still unresolved then is left to the caller (decision 072).
@@ -13,14 +13,13 @@ owners are asked; what is still unresolved then is left to the caller (decision 
 
 from typing import Any
 
-from dynamo.component import Component, Handler
-from dynamo.coordination.decisions import (
-    QUERIES,
-    TIMER_GRAIN_MS,
-    Decision,
-    NeedsRepair,
-    RequestIds,
-    short_of_quorum,
+from dynamo.component import Component, Decision, Handler, NeedsRepair
+from dynamo.coordination.decisions import QUERIES, RequestIds
+from dynamo.coordination.failures import (
+    UNEXPECTED_SAME,
+    UNREACHABLE,
+    quorum_error_code,
+    read_failure,
 )
 from dynamo.coordination.peers import SUSPECT_AFTER_MS
 from dynamo.coordination.reads.pages import Answer, merged_page, shown, strong_items, tally_votes
@@ -51,16 +50,14 @@ from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
 from dynamo.util.timers import TimerWheel
 
 PAGE_BYTES_MAX = 1 << 20
-"""What a client is sent at once, and one item more. Raising it: fewer questions for the same items;
-lowering it: shorter pauses, and less that waits for a slow client."""
+"""Page size, which one item may exceed. Raising it: fewer requests; lowering it: shorter event loop
+pauses and less data buffered for a slow client."""
 TIEBREAK_MS_MIN = 20.0
 """The shortest wait for the remaining owners of a strong page. Raising it: slower pages beside a
 stalled owner; lowering it: more items are read one by one."""
 
 
-class _Query:
-    """One page in the making."""
-
+class _PendingQuery:
     __slots__ = (
         "answers",
         "candidates",
@@ -69,7 +66,7 @@ class _Query:
         "read",
         "request",
         "source",
-        "span",
+        "key_range",
         "started_ms",
         "tiebreak_until_ms",
         "wall_ms",
@@ -77,7 +74,7 @@ class _Query:
 
     def __init__(self, source: Source, request: Query, read: QuorumRead, now: Instant) -> None:
         self.source, self.request, self.read = source, request, read
-        self.span = KeyRange(request.after, request.until, request.reverse)
+        self.key_range = KeyRange(request.after, request.until, request.reverse)
         self.answers: list[tuple[NodeId, Answer]] = []
         self.owners: tuple[NodeId, ...] = ()
         self.candidates: list[NodeId] = []
@@ -89,59 +86,55 @@ class _Query:
 
 
 class QueryCoordinator(Component):
-    """All pages that this node puts together."""
+    """Coordinates pages of queries and scans."""
 
     tag = QUERIES
-    serves = frozenset((Query, QueryKeys))
 
     def __init__(self, scope: CoordinatorState, votes: VoteCodec) -> None:
         self._scope, self._votes = scope, votes
         self._ids = RequestIds(QUERIES, scope.identity.first_request())
-        self._open: dict[int, _Query] = {}
+        self._open: dict[int, _PendingQuery] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
 
     def handlers(self) -> dict[type[Any], Handler]:
-        """What clients ask, and replicas answer."""
-        return {Query: self.begin, QueryKeys: self._keys, ReplicaRange: self._span}
+        return {Query: self.begin, QueryKeys: self._begin_strong, ReplicaRange: self._receive_range}
 
-    def _keys(self, source: Source, request: QueryKeys, now: Instant) -> list[Decision]:
+    def _begin_strong(self, source: Source, request: QueryKeys, now: Instant) -> list[Decision]:
         return self.begin(source, Query(QUERY, *request[1:], 0), now, strong=True)
 
     def begin(
         self, source: Source, request: Query, now: Instant, *, strong: bool = False
     ) -> list[Decision]:
-        """A client asks for a page; `strong`: of a strong table."""
+        """Start reading one page."""
         scope, now_ms = self._scope, now.monotonic_ms
-        failure = self._refusal(request, strong) or scope.gate.enter(source)
+        failure = self._check_request(request, strong) or scope.gate.enter(source)
         if failure is not None:
             scope.metrics.query_failed.observe(0.0)
             scope.count_refusal(failure)
             return [Send(source, failed(request.id, failure))]
         id = self._ids.next()
-        self._open[id] = query = self._opened(source, request, now)
+        self._open[id] = query = self._prepare(source, request, now)
         query.deadline_ms = now_ms + scope.timeout_ms(request.deadline_ms)
         self._timers.add(query.deadline_ms, id)
         self._timers.add(now_ms + SUSPECT_AFTER_MS, id)
         return self._ask_more(id, query, now_ms)
 
     def same(self, node: NodeId, id: int, now_ms: float) -> list[Decision]:
-        """A replica holds what the first one has answered."""
+        """Count a replica whose page equals the first response."""
         query = self._open.get(id)
         if query is None:
             return []
         if not query.answers:
-            return self.refused(node, id, "says `same` of nothing", now_ms)
-        return self._answered(node, id, query.answers[0][1], now_ms)
+            return self.refused(node, id, UNEXPECTED_SAME, now_ms)
+        return self._count_response(node, id, query.answers[0][1], now_ms)
 
     def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
-        """A replica does not count; ask another, or fail if there is none."""
         query = self._open.get(id)
         if query is None or not query.read.refuse(node, cause):
             return []
         return self._proceed(id, query, now_ms)
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
-        """The link to a replica is gone: it is waited for no more, and asked no more."""
         for query in self._open.values():
             if node in query.candidates:
                 query.candidates.remove(node)
@@ -150,12 +143,10 @@ class QueryCoordinator(Component):
         return [made for id in waiting for made in self.refused(node, id, reason, now_ms)]
 
     def give_up(self, now_ms: float) -> list[Decision]:
-        """Another ring is in force: who asked asks again, by that one."""
         return [made for id in list(self._open) for made in self._fail(id, Code.WRONG_RING, now_ms)]
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        """Fail the pages whose time is over; of the others, ask one replica more for each that
-        owes its answer for too long."""
+        """End tiebreaks, fail pages that timed out, and hedge slow ones."""
         decisions: list[Decision] = []
         for id in self._timers.due(now_ms):
             query = self._open.get(id)
@@ -171,36 +162,30 @@ class QueryCoordinator(Component):
         return decisions
 
     def deadline(self) -> float | None:
-        """When `advance` has something to do."""
         return self._timers.deadline()
 
     def admitted(self) -> int:
-        """Pages not yet answered."""
         return len(self._open)
 
     def validate(self) -> None:
-        """Assert that no page waits without reason."""
         for query in self._open.values():
             is_tiebreak = query.tiebreak_until_ms is not None
             assert query.read.reached == is_tiebreak, "a page with R answers was not answered"
             assert query.read.pending, "a page waits for nobody"
 
-    def _refusal(self, request: Query, strong: bool) -> Failure | None:
-        """Why it cannot be begun here."""
-        ring = self._scope.ring
-        if request.deadline_ms < 0:
-            return Failure(Code.DEADLINE_EXCEEDED, "its time was over when it arrived")
-        if request.epoch and request.epoch != ring.epoch:
-            return Failure(Code.WRONG_RING, f"the ring has epoch {ring.epoch}")
-        if partition_of_key(request.after) >= ring.partitions:
-            return Failure(Code.INVALID_REQUEST, f"there are {ring.partitions} partitions")
+    def _check_request(self, request: Query, strong: bool) -> Failure | None:
+        if (failure := self._scope.misses(request.deadline_ms, request.epoch)) is not None:
+            return failure
+        partition, count = partition_of_key(request.after), self._scope.ring.partitions
+        if partition >= count:
+            return Failure(Code.INVALID_REQUEST, f"partition {partition} must be below {count}")
         return self._scope.no_quorum(table_of_key(request.after), request.r, strong=strong)
 
-    def _opened(self, source: Source, request: Query, now: Instant) -> _Query:
-        """Whom to ask, this node first, which is at no distance."""
+    def _prepare(self, source: Source, request: Query, now: Instant) -> _PendingQuery:
+        """Choose the candidate replicas, the local one first."""
         scope, partition = self._scope, partition_of_key(request.after)
         table = scope.tables[table_of_key(request.after)]
-        query = _Query(
+        query = _PendingQuery(
             source, request, QuorumRead(scope.needed(partition, table, request.r or table.r)), now
         )
         query.owners = owners = scope.owners(partition, table)
@@ -210,22 +195,22 @@ class QueryCoordinator(Component):
         query.read.causes = [(node, "unreachable") for node in others if node not in scope.peers.up]
         return query
 
-    def _ask_more(self, id: int, query: _Query, now_ms: float) -> list[Decision]:
-        """Ask as many candidates as the quorum lacks; fail if there are too few."""
+    def _ask_more(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
+        """Read from as many candidates as the quorum lacks, or fail if there are too few."""
         missing = query.read.short_by
         if missing > len(query.candidates):
             return self._fail(id, short_of_quorum(query.read.causes), now_ms)
         if query.candidates[:1] == [self._scope.me]:
-            missing = 1  # whatever it has, the others may have the same
+            missing = 1  # Read locally first, so that peers can be sent its digest.
         return [self._ask(id, query, now_ms) for _ in range(missing)]
 
-    def _ask(self, id: int, query: _Query, now_ms: float) -> Send:
+    def _ask(self, id: int, query: _PendingQuery, now_ms: float) -> Send:
         node, request = query.candidates.pop(0), query.request
         query.read.ask(node)
         if node != self._scope.me:
             self._scope.peers.asked(node, now_ms)
         known = digest_of(*query.answers[0][1]) if query.answers else b""
-        fields = (id, *query.span, request.limit, known)
+        fields = (id, *query.key_range, request.limit, known)
         if self._scope.tables[table_of_key(request.after)].is_strong and self._can_vote(node):
             return Send(node, RegisterQuery(REGISTER_QUERY, *fields, self._scope.rings.epoch))
         return Send(node, ReplicaQuery(REPLICA_QUERY, *fields))
@@ -235,17 +220,20 @@ class QueryCoordinator(Component):
         scope = self._scope
         return node == scope.me or scope.versions.links.get(node, PROTOCOL_MIN) >= PROTOCOL_10
 
-    def _span(self, source: NodeId, message: ReplicaRange, now: Instant) -> list[Decision]:
-        """A replica's records."""
+    def _receive_range(self, source: NodeId, message: ReplicaRange, now: Instant) -> list[Decision]:
         query = self._open.get(message.id)
         if query is None:
             return []
-        if not query.span.holds([key for key, _ in message.items]):
-            return [Disconnect(source, "it answers with items that were not asked for")]
+        if not query.key_range.holds([key for key, _ in message.items]):
+            return [
+                Disconnect(source, "ReplicaRange has keys outside the requested range or order")
+            ]
         answer = Answer(message.items, message.more)
-        return self._answered(source, message.id, answer, now.monotonic_ms)
+        return self._count_response(source, message.id, answer, now.monotonic_ms)
 
-    def _answered(self, node: NodeId, id: int, answer: Answer, now_ms: float) -> list[Decision]:
+    def _count_response(
+        self, node: NodeId, id: int, answer: Answer, now_ms: float
+    ) -> list[Decision]:
         query = self._open[id]
         if node not in query.read.pending:
             return []
@@ -253,13 +241,13 @@ class QueryCoordinator(Component):
         query.read.answer(node, None)
         return self._proceed(id, query, now_ms)
 
-    def _proceed(self, id: int, query: _Query, now_ms: float) -> list[Decision]:
+    def _proceed(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
         if query.read.reached:
             return self._finish(id, query, now_ms)
         return self._ask_more(id, query, now_ms)
 
-    def _finish(self, id: int, query: _Query, now_ms: float) -> list[Decision]:
-        """R answers are here: merge them, tell the client, have differences repaired."""
+    def _finish(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
+        """Merge the R responses, respond, and request read repair for items that differ."""
         scope, request = self._scope, query.request
         rule = scope.tables[table_of_key(request.after)].conflict_rule
         if rule == "strong":
@@ -278,10 +266,10 @@ class QueryCoordinator(Component):
         repairs = [Send(owner, RepairRequest(REPAIR_REQUEST, key)) for key in page.differing]
         return [Send(query.source, done), *repairs]
 
-    def _finish_strong(self, id: int, query: _Query, now_ms: float) -> list[Decision]:
+    def _finish_strong(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
         """Respond, unless further owners may still resolve items on which the others disagree."""
         answers = [answer for _, answer in query.answers]
-        votes, upto = tally_votes(answers, query.read.needed, reverse=query.span.reverse)
+        votes, upto = tally_votes(answers, query.read.needed, reverse=query.key_range.reverse)
         if any(vote == NO_VOTE for _, vote in votes):
             requests: list[Decision] = []
             if query.tiebreak_until_ms is None:
@@ -295,11 +283,8 @@ class QueryCoordinator(Component):
         self._close(id)
         self._scope.metrics.query_ok.observe(now_ms - query.started_ms)
         items = strong_items(votes, self._votes)
-        return [
-            Send(
-                query.source, QueryResponse(QUERY_RESPONSE, query.request.id, items, upto, Stamp(0))
-            )
-        ]
+        response = QueryResponse(QUERY_RESPONSE, query.request.id, items, upto, Stamp(0))
+        return [Send(query.source, response)]
 
     def _close(self, id: int) -> None:
         self._scope.gate.leave(self._open.pop(id).source)
@@ -308,7 +293,5 @@ class QueryCoordinator(Component):
         query = self._open[id]
         self._close(id)
         self._scope.metrics.query_failed.observe(now_ms - query.started_ms)
-        read = query.read
-        causes = (*read.causes, *((node, "no answer in time") for node in read.pending))
-        failure = Failure(code, message, read.needed, len(read.answers), len(read.asked), causes)
+        failure = read_failure(query.read, code, message)
         return [Send(query.source, failed(query.request.id, failure))]

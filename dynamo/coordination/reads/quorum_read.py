@@ -1,9 +1,9 @@
-"""One quorum read as verbs, without saying who asks: a node (server-driven) or a client.
+"""The state of one quorum read, shared by coordinators and by clients that read replicas directly.
 
-    ask -> answer / answer_digest / refuse ... -> settle -> reached? -> merged -> who is behind?
+    ask -> answer / answer_digest / refuse ... -> settle -> reached -> merged
 
-Read repair is a value decided after the reply: `Merged.behind` names the replicas whose record does
-not know all that the merged one knows (the paper's section 5; the shape follows riak_kv_get_core).
+`MergedRead.behind` names the replicas that need read repair (Dynamo paper, section 5; the structure
+follows riak_kv_get_core).
 """
 
 from typing import NamedTuple
@@ -20,17 +20,20 @@ from dynamo.records.record import (
 )
 
 
-class Merged(NamedTuple):
-    """What a read found: the join of all answers."""
+class MergedRead(NamedTuple):
+    """The merge of all responses."""
 
     record: Record
     behind: tuple[NodeId, ...]
-    """Replicas that lack something of it."""
+    """Replicas whose records are stale."""
 
 
 class QuorumRead:
-    """Counts answers towards R. An answer is a record's bytes, or None for `nothing here`; or the
-    digest of one, which counts once another replica has sent the record that it is of."""
+    """Counts responses towards R.
+
+    A response is an encoded record, None for no record, or a digest. A digest counts once another
+    replica has sent the matching record.
+    """
 
     __slots__ = ("answers", "asked", "causes", "digests", "needed", "pending")
 
@@ -43,7 +46,7 @@ class QuorumRead:
         self.causes: list[tuple[str, str]] = []
 
     def ask(self, node: NodeId) -> None:
-        """The node was sent the question."""
+        """Record that a request was sent to `node`."""
         self.asked.append(node)
         self.pending.append(node)
 
@@ -56,8 +59,10 @@ class QuorumRead:
         return len(self.answers) + len(self.digests) == self.needed
 
     def answer_digest(self, node: NodeId, digest: bytes | None) -> bool:
-        """Count a digest; True exactly when it completes the quorum, unless `settle` takes some
-        of it away. Fewer than R may be asked for their digest alone, so one answer is a record."""
+        """Count a digest; True exactly when it completes the quorum, subject to `settle`.
+
+        Request digests from fewer than R replicas, so that at least one response is a record.
+        """
         if node not in self.pending:
             return False
         self.pending.remove(node)
@@ -65,12 +70,14 @@ class QuorumRead:
         return len(self.answers) + len(self.digests) == self.needed
 
     def settle(self) -> list[NodeId]:
-        """Of a completed quorum: take each digest for the record that it is of. Who holds another
-        record is returned and waited for again: it is to be asked for that."""
+        """Resolve the digests of a complete quorum against the first record.
+
+        Return the replicas that differ. They are pending again; the caller requests their records.
+        """
         digests = self.digests
         if not digests:
             return []
-        assert self.answers, "nobody was asked for a record"
+        assert self.answers, "the quorum has only digests"
         first = self.answers[0][1]
         known = None if first is None else first[:DIGEST_BYTES]
         self.digests = []
@@ -80,7 +87,7 @@ class QuorumRead:
         return others
 
     def refuse(self, node: NodeId, cause: str) -> bool:
-        """Count a replica out; False if it was not waited for (any more)."""
+        """Record a replica's failure; return False if it was not pending."""
         if node not in self.pending:
             return False
         self.pending.remove(node)
@@ -97,16 +104,15 @@ class QuorumRead:
         """How many more replicas must be asked before success is possible again."""
         return self.needed - len(self.answers) - len(self.digests) - len(self.pending)
 
-    def merged(self, rule: ConflictRule, window: RetryWindow) -> Merged:
-        """The join of all answers so far. Raises CorruptData if one cannot be decoded."""
+    def merged(self, rule: ConflictRule, window: RetryWindow) -> MergedRead:
+        """Merge the responses so far. Raises CorruptData."""
         first = self.answers[0][1]
         for _, data in self.answers:
             if data != first:
-                return self._joined(rule, window)
-        return Merged(NOTHING if first is None else decode_record(first), ())
+                return self._merge_divergent(rule, window)
+        return MergedRead(NOTHING if first is None else decode_record(first), ())
 
-    def _joined(self, rule: ConflictRule, window: RetryWindow) -> Merged:
-        """The slow way: the answers differ in their bytes."""
+    def _merge_divergent(self, rule: ConflictRule, window: RetryWindow) -> MergedRead:
         records = [
             (node, NOTHING if data is None else decode_record(data)) for node, data in self.answers
         ]
@@ -114,4 +120,4 @@ class QuorumRead:
         for _, record in records:
             joined = merge(joined, record, rule, window)
         behind = tuple(node for node, record in records if not supersedes(record, joined))
-        return Merged(joined, behind)
+        return MergedRead(joined, behind)

@@ -1,20 +1,20 @@
-"""Read repair: after a reply, bring the owners of one item together again (section 5).
+"""Read repair: reconcile an item's replicas after the response is sent (Dynamo paper, section 5).
 
-    difference seen -> wait a little (late writes arrive by themselves) -> read every linked owner
-      -> still different? -> send the join to those that are behind
+    difference seen -> short delay for writes in transit -> read all reachable owners
+      -> send the merged record to those that are still stale
 
-Comparing again before repairing is what keeps repair from being louder than the operations that
-cause it (riak_kv#1771). Bounded: at most `repairs_queued_max` items wait, each once; more are
-dropped, and the next read finds the difference again.
+Comparing again first keeps repair traffic below the traffic that causes it (riak_kv#1771). At most
+`repairs_queued_max` distinct items wait; further ones are dropped until a read finds them again.
 
-A record of this node's own that is damaged may have been acknowledged, so what takes its place is
-the join of N-W+1 other owners: any of those sets holds all that was. With fewer it stays damaged,
-which counts in no read, and is tried again after a request's time.
+Invariant: a corrupt local record is replaced only by the merge of N-W+1 other owners, which
+includes every acknowledged write. With fewer it stays corrupt, counts for no read, and is retried
+after the request timeout.
 """
 
 from typing import NamedTuple
 
-from dynamo.coordination.decisions import REPAIRS, Decision, RequestIds
+from dynamo.component import Component, Decision
+from dynamo.coordination.decisions import REPAIRS, RequestIds
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import CorruptData
@@ -27,28 +27,28 @@ from dynamo.records.codec import encode_record
 from dynamo.util.timers import TimerWheel
 
 RUNNING_MAX = 64
-"""Repairs that read at once; the others wait their turn."""
+"""Repairs that read concurrently; the rest stay queued."""
 
 
-class _Repair(NamedTuple):
-    """One that reads."""
-
+class _RunningRepair(NamedTuple):
     key: ItemKey
     read: QuorumRead
     is_damaged: bool
-    """Whether this node's own record is."""
+    """Whether the local record is corrupt."""
 
 
-class ReadRepair:
-    """Items whose owners were seen to differ."""
+class ReadRepair(Component):
+    """Queues and runs read repairs."""
+
+    tag = REPAIRS
 
     def __init__(self, scope: CoordinatorState) -> None:
         self._scope = scope
         self._ids = RequestIds(REPAIRS, scope.identity.first_request())
         self._waiting: dict[ItemKey, float] = {}
-        self._running: dict[int, _Repair] = {}
-        self._unmended: dict[int, ItemKey] = {}
-        """Items whose record here is damaged, and whose owners were too few to mend it."""
+        self._running: dict[int, _RunningRepair] = {}
+        self._retries: dict[int, ItemKey] = {}
+        """Corrupt local records for which too few owners responded, by request id."""
         self._timers: TimerWheel[int] = TimerWheel(20.0)
 
     def request(self, key: ItemKey, now_ms: float) -> None:
@@ -61,35 +61,34 @@ class ReadRepair:
         self._waiting[key] = now_ms + self._scope.timing.repair_delay_ms
         self._timers.add(self._waiting[key], 0)
 
-    def answer(self, node: NodeId, id: int, record: bytes | None) -> list[Decision]:
-        """An owner's record."""
+    def answered(
+        self, node: NodeId, id: int, record: bytes | None, now_ms: float
+    ) -> list[Decision]:
         running = self._running.get(id)
         if running is None:
             return []
         running.read.answer(node, record)
-        return self._finished(id)
+        return self._finish_if_complete(id)
 
-    def refuse(self, node: NodeId, id: int) -> list[Decision]:
-        """An owner does not answer; repair the others."""
+    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
         running = self._running.get(id)
         if running is None:
             return []
-        running.read.refuse(node, "refused")
-        return self._finished(id)
+        running.read.refuse(node, cause)
+        return self._finish_if_complete(id)
 
-    def lost(self, node: NodeId) -> list[Decision]:
-        """The link to an owner is gone."""
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
         waiting = [id for id, running in self._running.items() if node in running.read.pending]
-        return [made for id in waiting for made in self.refuse(node, id)]
+        return [made for id in waiting for made in self.refused(node, id, reason, now_ms)]
 
-    def expire(self, now_ms: float) -> list[Decision]:
-        """Start the repairs that are due, drop those without answers."""
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
+        """Drop repairs that timed out and start those that are due."""
         decisions: list[Decision] = []
         for id in self._timers.due(now_ms):
             late = self._running.pop(id, None)
-            unmended = late.key if late and late.is_damaged else self._unmended.pop(id, None)
-            if unmended is not None:
-                self.request(unmended, now_ms)
+            retry_key = late.key if late and late.is_damaged else self._retries.pop(id, None)
+            if retry_key is not None:
+                self.request(retry_key, now_ms)
         for key, due_ms in list(self._waiting.items()):
             if due_ms > now_ms or len(self._running) >= RUNNING_MAX:
                 break
@@ -100,18 +99,16 @@ class ReadRepair:
         return decisions
 
     def deadline(self) -> float | None:
-        """When `expire` has something to do."""
         return self._timers.deadline()
 
     def queued(self) -> int:
-        """Items waiting for their repair."""
+        """Return the number of items waiting for repair."""
         return len(self._waiting)
 
     def validate(self) -> None:
-        """Assert that no queue is above its bound, and that no repair waits for nobody."""
         most = self._scope.config.node(self._scope.me).limits.repairs_queued_max
         assert len(self._waiting) <= most, "too many repairs are queued"
-        assert len(self._unmended) <= most, "too many damaged records wait for their owners"
+        assert len(self._retries) <= most, "too many damaged records wait for their owners"
         assert len(self._running) <= RUNNING_MAX, "too many repairs read at once"
         for running in self._running.values():
             assert running.read.pending, "a repair waits for nobody"
@@ -120,7 +117,7 @@ class ReadRepair:
         scope = self._scope
         table = scope.tables.get(table_of_key(key))
         if table is None or partition_of_key(key) >= scope.ring.partitions:
-            return []  # the key itself is damaged: no owner knows it
+            return []  # The key itself is corrupt, so no owner has it.
         owners = scope.owners(partition_of_key(key), table)
         peers = tuple(node for node in owners if node in scope.peers.up)
         id = self._ids.next()
@@ -131,12 +128,15 @@ class ReadRepair:
         if scope.me in owners:
             read.ask(scope.me)
             damaged = self._read_here(read, key)
-        self._running[id] = _Repair(key, read, damaged)
+        self._running[id] = _RunningRepair(key, read, damaged)
         self._timers.add(now_ms + scope.timing.request_timeout_ms, id)
-        return [Broadcast(peers, ReplicaGet(REPLICA_GET, id, key, None)), *self._finished(id)]
+        return [
+            Broadcast(peers, ReplicaGet(REPLICA_GET, id, key, None)),
+            *self._finish_if_complete(id),
+        ]
 
     def _read_here(self, read: QuorumRead, key: ItemKey) -> bool:
-        """This node's own answer, and whether it is damaged; then it counts for nothing."""
+        """Add the local record to the read, or return True if it is corrupt."""
         try:
             read.answer(self._scope.me, self._scope.store.get(key))
         except CorruptData:
@@ -144,23 +144,20 @@ class ReadRepair:
             return True
         return False
 
-    def _finished(self, id: int) -> list[Decision]:
-        """When nobody is waited for: send the join to those behind, and put it in the place of what
-        is damaged here if any write that was acknowledged here must be in it."""
+    def _finish_if_complete(self, id: int) -> list[Decision]:
+        """Once no owner is pending, send the merged record to stale and corrupt replicas."""
         key, read, is_damaged = self._running[id]
         if read.pending:
             return []
         del self._running[id]
         scope = self._scope
-        table = scope.tables.get(table_of_key(key))
-        if table is None or partition_of_key(key) >= scope.ring.partitions:
-            return []  # the key itself is damaged: no owner knows it
+        table = scope.tables[table_of_key(key)]
         # A joining owner answers before it has copied the partition, so it does not count.
         sources = set(scope.ring.preference_list(partition_of_key(key), table.n)) - {scope.me}
         answered = sources.intersection([node for node, _ in read.answers])
         enough = len(answered) >= min(table.n - table.w_least + 1, len(sources))
         if is_damaged and not enough:
-            self._try_again(id, key)
+            self._schedule_retry(id, key)
         if not read.answers:
             return []
         try:
@@ -174,8 +171,8 @@ class ReadRepair:
         scope.metrics.read_repairs += 1
         return [Broadcast(behind, ReplicaPut(REPLICA_PUT, id, key, encode_record(record), b""))]
 
-    def _try_again(self, id: int, key: ItemKey) -> None:
-        """Ask for this repair once more when its time is over."""
+    def _schedule_retry(self, id: int, key: ItemKey) -> None:
+        """Queue the repair again when its timer fires."""
         most = self._scope.config.node(self._scope.me).limits.repairs_queued_max
-        if len(self._unmended) < most and key not in self._unmended.values():
-            self._unmended[id] = key
+        if len(self._retries) < most and key not in self._retries.values():
+            self._retries[id] = key

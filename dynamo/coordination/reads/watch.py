@@ -1,13 +1,11 @@
-"""Coordination of who follows the changes of a table: one page of them from all members.
+"""Coordination of change streams: one page of changed keys, collected from all members.
 
-    Watch ─▶ every member: what is behind its number in the cursor?    each waits until it has some
-               │ the first has some ─▶ a moment later: the others, now?
-               ▼
-          all keys, each once ─▶ WatchResponse with the next cursor (dynamo.model.cursors)
+    Watch -> long-poll every member from its position in the cursor
+      -> shortly after the first reports changes, ask the rest to respond immediately
+      -> WatchResponse with the distinct keys and the next cursor (dynamo.model.cursors)
 
-Any node does it, and keeps nothing between two pages. It tells which items were written, not what
-is in them: whoever asked reads them with blocking repair, which never shows less than such a read
-before (decisions 024, 031).
+Any node can coordinate, and no state is kept between pages. A page has keys, not values. The
+consumer reads those with blocking repair, so successive values never go back (decisions 024, 031).
 """
 
 from collections.abc import Iterable
@@ -15,10 +13,11 @@ from collections.abc import Set as AbstractSet
 from itertools import repeat
 from typing import Any
 
-from dynamo.component import Component, Handler
+from dynamo.component import Component, Decision, Handler
 from dynamo.config import TableConfig
-from dynamo.coordination.admission import RETRY_AFTER_MS
-from dynamo.coordination.decisions import STREAMS, TIMER_GRAIN_MS, Decision, RequestIds
+from dynamo.coordination.admission import overloaded
+from dynamo.coordination.decisions import STREAMS, RequestIds
+from dynamo.coordination.failures import ARRIVED_LATE, RING_CHANGED
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.messages.events import Send, Source
@@ -47,19 +46,17 @@ from dynamo.ring.ring import Ring
 from dynamo.util.timers import TimerWheel
 
 LINGER_MS = 10.0
-"""After the first member has told something, the others are given so long to have it too. Raising
-it: later news, and more of it at once; lowering it: more items are told twice."""
+"""Wait for other members after the first reports a change. Raising it: later, larger pages;
+lowering it: more keys are reported twice."""
 ANSWER_MS = 100
-"""A member that says nothing for so long when it is asked for an answer now has none."""
+"""Timeout for a member that was asked to respond immediately."""
 UNMARKED = (0, 0, "")
-"""The mark of an item that is not strong."""
+"""Placeholder ballot for items of tables that are not strong."""
 WATCHES_MAX = 1024
-"""Pages that wait for changes at one node. Each costs a question at every member."""
+"""Open watches per node. Each holds a long poll on every member."""
 
 
-class _Watch:
-    """One page in the making."""
-
+class _PendingWatch:
     __slots__ = (
         "answers",
         "asked_all",
@@ -76,108 +73,103 @@ class _Watch:
         self.source, self.request, self.cursor = source, request, cursor
         self.answers: dict[NodeId, ChangesResponse] = {}
         self.pending: set[NodeId] = set()
-        self.due_ms = self.until_ms = 0.0
-        """When it goes on by itself, and how long members may wait."""
+        self.due_ms = 0.0
+        self.until_ms = 0.0
+        """When the members' long polls end."""
         self.lingers = False
-        """Something was told; the others are soon asked for an answer at once."""
+        """A member reported changes; the rest will be asked to respond after LINGER_MS."""
         self.asked_all = False
 
 
 class WatchCoordinator(Component):
-    """All pages of changes that this node puts together."""
+    """Coordinates pages of change streams."""
 
     tag = STREAMS
-    serves = frozenset((Watch,))
 
     def __init__(self, scope: CoordinatorState) -> None:
         self._scope = scope
         self._ids = RequestIds(STREAMS, scope.identity.first_request())
-        self._open: dict[int, _Watch] = {}
+        self._open: dict[int, _PendingWatch] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
-        self._owning: dict[TableId, Owning] = {}
-        """Of the tables that were asked for."""
+        self._build_ownership: dict[TableId, Owning] = {}
+        """Cached replica layout of each watched table."""
 
     def handlers(self) -> dict[type[Any], Handler]:
-        """What clients ask, and members answer."""
         return {Watch: self.begin, ChangesResponse: self._told}
 
     def begin(self, source: Source, request: Watch, now: Instant) -> list[Decision]:
-        """A client asks for what has changed."""
-        failure = self._refusal(request)
+        """Start collecting the changes after the request's cursor."""
+        failure = self._check_request(request)
         try:
             cursor = decode_cursor(request.cursor)
         except InvalidRequest as error:
             failure = Failure(Code.INVALID_REQUEST, str(error))
         else:
             if cursor.epoch > self._scope.ring.epoch:
-                failure = Failure(Code.WRONG_RING, "this node does not know the cursor's ring yet")
+                message = f"this node has not reached the cursor's epoch {cursor.epoch}; retry"
+                failure = Failure(Code.WRONG_RING, message)
         if failure is not None:
             return [Send(source, failed(request.id, failure))]
         id, now_ms, scope = self._ids.next(), now.monotonic_ms, self._scope
-        watch = self._open[id] = _Watch(source, request, cursor)
-        awake = [node for node in scope.peers.up if node not in scope.peers.silent]
-        watch.pending = {node for node in scope.rings.members if node in awake or node == scope.me}
+        watch = self._open[id] = _PendingWatch(source, request, cursor)
+        responsive = [node for node in scope.peers.up if node not in scope.peers.silent]
+        watch.pending = {
+            node for node in scope.rings.members if node in responsive or node == scope.me
+        }
         wait_ms = (
             max(0, scope.timeout_ms(request.deadline_ms) - 2 * ANSWER_MS) if cursor.numbers else 0
         )
         watch.until_ms = now_ms + wait_ms
-        self._wake(id, watch, watch.until_ms + ANSWER_MS)
+        self._set_timer(id, watch, watch.until_ms + ANSWER_MS)
         return self._ask(id, watch, wait_ms) if watch.pending else self._finish(id, watch)
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
-        """The link to a member is gone: its number stays as it is."""
-        made: list[Decision] = []
+        """Stop waiting for a member; its position in the cursor stays unchanged."""
+        decisions: list[Decision] = []
         for id, watch in list(self._open.items()):
             if node in watch.pending:
                 watch.pending.remove(node)
-                made += self._finish_if_told(id, watch, now_ms)
-        return made
+                decisions += self._finish_if_complete(id, watch, now_ms)
+        return decisions
 
     def gone(self, client: int) -> None:
-        """A client's connection is closed."""
         for id in [id for id, watch in self._open.items() if watch.source == client]:
             del self._open[id]
 
     def give_up(self, now_ms: float) -> list[Decision]:
-        """Another ring is in force: who asked asks again, by that one."""
-        changed = Failure(Code.WRONG_RING, "the ring has changed")
-        return [made for id in list(self._open) for made in self._fail(id, changed)]
+        return [made for id in list(self._open) for made in self._fail(id, RING_CHANGED)]
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        """Ask for answers at once, or do without them."""
-        made: list[Decision] = []
+        """End the members' long polls, or respond without the members that timed out."""
+        decisions: list[Decision] = []
         for id in self._timers.due(now_ms):
             watch = self._open.get(id)
             if watch is None or now_ms < watch.due_ms:
                 continue
             if watch.lingers and not watch.asked_all:
                 watch.asked_all = True
-                self._wake(id, watch, now_ms + ANSWER_MS)
-                made += self._ask(id, watch, 0)
+                self._set_timer(id, watch, now_ms + ANSWER_MS)
+                decisions += self._ask(id, watch, 0)
             else:
-                made += self._finish(id, watch)
-        return made
+                decisions += self._finish(id, watch)
+        return decisions
 
     def deadline(self) -> float | None:
-        """When `advance` has something to do."""
         return self._timers.deadline()
 
     def validate(self) -> None:
-        """Assert that no page waits without reason."""
         for watch in self._open.values():
             assert watch.pending or watch.answers, "a page waits for nobody"
 
-    def _refusal(self, request: Watch) -> Failure | None:
-        """Why it cannot be begun here."""
+    def _check_request(self, request: Watch) -> Failure | None:
         if request.deadline_ms < 0:
-            return Failure(Code.DEADLINE_EXCEEDED, "its time was over when it arrived")
+            return ARRIVED_LATE
         if len(self._open) >= WATCHES_MAX:
-            full = Failure(Code.OVERLOADED, f"{WATCHES_MAX} wait for changes at this node")
-            return full._replace(retry_after_ms=RETRY_AFTER_MS)
+            return overloaded(f"{WATCHES_MAX} watches are open at this node")
         table = self._scope.tables.get(request.table)
         return self._scope.no_quorum(request.table, 0, strong=table is not None and table.is_strong)
 
-    def _ask(self, id: int, watch: _Watch, wait_ms: int) -> list[Decision]:
+    def _ask(self, id: int, watch: _PendingWatch, wait_ms: int) -> list[Decision]:
         table = watch.request.table
         return [
             Send(
@@ -187,51 +179,52 @@ class WatchCoordinator(Component):
             for node in sorted(watch.pending)
         ]
 
-    def _told(self, source: NodeId, told: ChangesResponse, now: Instant) -> list[Decision]:
-        """A member's changes."""
-        watch = self._open.get(told.id)
+    def _told(self, source: NodeId, changes: ChangesResponse, now: Instant) -> list[Decision]:
+        watch = self._open.get(changes.id)
         if watch is None or source not in watch.pending:
             return []
         watch.pending.remove(source)
-        watch.answers[source] = told
-        if (told.keys or told.left) and not watch.lingers:
+        watch.answers[source] = changes
+        if (changes.keys or changes.left) and not watch.lingers:
             watch.lingers = True
-            self._wake(told.id, watch, now.monotonic_ms + LINGER_MS)
-        return self._finish_if_told(told.id, watch, now.monotonic_ms)
+            self._set_timer(changes.id, watch, now.monotonic_ms + LINGER_MS)
+        return self._finish_if_complete(changes.id, watch, now.monotonic_ms)
 
-    def _wake(self, id: int, watch: _Watch, due_ms: float) -> None:
+    def _set_timer(self, id: int, watch: _PendingWatch, due_ms: float) -> None:
         watch.due_ms = due_ms
         self._timers.add(due_ms, id)
 
-    def _finish_if_told(self, id: int, watch: _Watch, now_ms: float) -> list[Decision]:
-        """Once nobody is waited for. Where all members have too many questions that wait, none of
-        them has told anything: who heard so at once would ask again at once."""
+    def _finish_if_complete(self, id: int, watch: _PendingWatch, now_ms: float) -> list[Decision]:
+        """Respond once no member is pending.
+
+        Members at their long-poll limit return empty responses immediately. Such a page is held
+        until its deadline, or the client would poll in a busy loop.
+        """
         if watch.pending:
             return []
-        goes_on = watch.answers and all(told.reaches for told in watch.answers.values())
+        cursor_valid = watch.answers and all(changes.reaches for changes in watch.answers.values())
         is_early = now_ms < watch.until_ms and not watch.lingers
-        return [] if goes_on and is_early else self._finish(id, watch)
+        return [] if cursor_valid and is_early else self._finish(id, watch)
 
-    def _finish(self, id: int, watch: _Watch) -> list[Decision]:
-        """Who can has answered: tell the client."""
+    def _finish(self, id: int, watch: _PendingWatch) -> list[Decision]:
         scope, request = self._scope, watch.request
         if not watch.answers:
             return self._fail(id, Failure(Code.NOT_SERVING, Missing.UNREACHED.value))
-        told = {node: MemberChanges(*answer[3:7]) for node, answer in watch.answers.items()}
-        if (owning := self._owning.get(request.table)) is None:
-            owning = _owning(scope.ring, scope.tables[request.table])
-            self._owning[request.table] = owning
-        next_ = advanced(watch.cursor, told, scope.rings.members, owning)
-        if isinstance(next_, Missing):
-            too_old = next_ is Missing.TOO_OLD
+        changes = {node: MemberChanges(*answer[3:7]) for node, answer in watch.answers.items()}
+        if (owning := self._build_ownership.get(request.table)) is None:
+            owning = _build_ownership(scope.ring, scope.tables[request.table])
+            self._build_ownership[request.table] = owning
+        cursor = advanced(watch.cursor, changes, scope.rings.members, owning)
+        if isinstance(cursor, Missing):
+            too_old = cursor is Missing.TOO_OLD
             code = Code.CURSOR_TOO_OLD if too_old else Code.NOT_SERVING
-            return self._fail(id, Failure(code, next_.value))
+            return self._fail(id, Failure(code, cursor.value))
         del self._open[id]
-        found = _marked(watch.answers.values())
+        found = _merge_changes(watch.answers.values())
         marks = tuple(found.values()) if scope.tables[request.table].is_strong else ()
         left = max(answer.left for answer in watch.answers.values())
         done = WatchResponse(
-            WATCH_RESPONSE, request.id, tuple(found), encode_cursor(next_), left, marks
+            WATCH_RESPONSE, request.id, tuple(found), encode_cursor(cursor), left, marks
         )
         return [Send(watch.source, done)]
 
@@ -240,8 +233,8 @@ class WatchCoordinator(Component):
         return [Send(watch.source, failed(watch.request.id, failure))]
 
 
-def _marked(answers: Iterable[ChangesResponse]) -> dict[ItemKey, BallotFields]:
-    """All items in the order of their keys, and of strong ones the highest mark."""
+def _merge_changes(answers: Iterable[ChangesResponse]) -> dict[ItemKey, BallotFields]:
+    """Return the changed keys in order, each with its highest ballot."""
     marks: dict[ItemKey, BallotFields] = {}
     for answer in answers:
         for key, mark in zip(answer.keys, answer.marks or repeat(UNMARKED), strict=False):
@@ -249,8 +242,8 @@ def _marked(answers: Iterable[ChangesResponse]) -> dict[ItemKey, BallotFields]:
     return dict(sorted(marks.items()))
 
 
-def _owning(ring: Ring, table: TableConfig) -> Owning:
-    """By this ring, in which many partitions have the same owners."""
+def _build_ownership(ring: Ring, table: TableConfig) -> Owning:
+    """Summarize a table's replica sets; many partitions share the same one."""
     lists = [ring.preference_list(PartitionId(each), table.n) for each in range(ring.partitions)]
     groups = set(map(frozenset, lists))
 

@@ -1,0 +1,1 @@
+"""Coordination of puts, deletes, touches and outcome lookups."""

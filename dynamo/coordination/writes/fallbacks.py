@@ -1,12 +1,10 @@
-"""Who stands in for the owners that one write cannot reach (sloppy quorum, the paper's 4.6).
+"""Fallback nodes for the owners that a write cannot reach (sloppy quorum, Dynamo paper 4.6).
 
-    owners      n1 (me)   n2 ✗     n3            n2 is down, lost, full or silent
-    fallbacks   n4 ✗      n5       n6            the next one that is up keeps the record for n2
-                          └─ HintPut(owner = n2)
+    owners      n1 (local)   n2 ✗     n3         n2 is down, full or silent
+    fallbacks   n4 ✗         n5       n6         the first live one stores a hint for n2
 
-Law: a write has one slot per owner; a slot counts once, whether its owner or its stand-in has the
-record durably, so that W acknowledgements stay W copies when the hint has been handed over. A node
-stands in for one owner of a write at most.
+Invariant: a write has one slot per owner, and a slot counts once whether the owner or its fallback
+acknowledges, so W acknowledgements are still W copies after handoff. A node fills at most one slot.
 """
 
 from collections.abc import Set as AbstractSet
@@ -15,47 +13,47 @@ from dynamo.model.types import NodeId
 
 
 class Fallbacks:
-    """The fallbacks of one write. Made only when an owner fails."""
+    """The fallback assignments of one write, created only when an owner fails."""
 
-    __slots__ = ("_order", "absent", "owner_of", "watched")
+    __slots__ = ("_order", "absent", "owner_of", "_checked")
 
     def __init__(self, order: tuple[NodeId, ...]) -> None:
-        """`order`: the partition's fallbacks, the best first."""
+        """`order`: the partition's fallback nodes in preference order."""
         self._order = order
         self.absent: list[NodeId] = []
-        """Owners for whom a fallback is still to be asked."""
+        """Owners that still need a fallback."""
         self.owner_of: dict[NodeId, NodeId] = {}
-        """Fallback -> the owner for whom it was asked."""
-        self.watched = False
-        """Whether the write's slow owners were replaced already."""
+        """Maps each fallback in use to the owner it replaces."""
+        self._checked = False
+        """Whether `lagging` has been called."""
 
     def slot(self, node: NodeId) -> NodeId:
-        """The owner whose copy this node holds or stands in for."""
+        """Return the owner whose slot `node` fills."""
         return self.owner_of.get(node, node)
 
     def next(self, up: AbstractSet[NodeId], silent: AbstractSet[NodeId]) -> NodeId | None:
-        """The best fallback that was not asked yet, silent ones last."""
+        """Return the best unused live fallback, taking silent ones last."""
         left = [node for node in self._order if node in up and node not in self.owner_of]
         return next((node for node in left if node not in silent), left[0] if left else None)
 
     def left(self, up: AbstractSet[NodeId]) -> int:
-        """How many can still be asked."""
+        """Return the number of unused live fallbacks."""
         return sum(node in up and node not in self.owner_of for node in self._order)
 
     def in_slot(self, owner: NodeId, pending: list[NodeId]) -> list[NodeId]:
-        """Who is waited for in an owner's slot."""
+        """Return the pending nodes in an owner's slot."""
         return [node for node in pending if self.slot(node) == owner]
 
     def possible(self, pending: list[NodeId], up: AbstractSet[NodeId]) -> int:
-        """Slots that may still be acknowledged."""
+        """Return the number of slots that may still be acknowledged."""
         slots = {self.slot(node) for node in pending}
         absent = [owner for owner in self.absent if owner not in slots]
         return len(slots) + min(len(absent), self.left(up))
 
     def lagging(self, pending: list[NodeId], silent: AbstractSet[NodeId]) -> list[NodeId]:
-        """Owners whose slots need one node more: at the first look all without a stand-in, later
-        those in which everybody is silent."""
-        first, self.watched = not self.watched, True
+        """Return the owners whose slots need another node: on the first call those without a
+        fallback, afterwards those whose pending nodes are all silent."""
+        first, self._checked = not self._checked, True
         lagging = []
         for owner in dict.fromkeys(self.slot(node) for node in pending):
             waited_for = self.in_slot(owner, pending)

@@ -7,7 +7,10 @@ is then older than this process or its membership, or this process took part in 
 
 from collections.abc import Set as AbstractSet
 
+from dynamo.coordination.failures import UNREACHABLE
 from dynamo.coordination.state import CoordinatorState
+from dynamo.errors import Code, Failure
+from dynamo.messages.events import Source
 from dynamo.coordination.writes.non_owner import is_old
 from dynamo.messages.kv import Put
 from dynamo.model.types import NodeId, PartitionId
@@ -35,3 +38,16 @@ def find_fence_holders(
     if predates_start or scope.denied.may_cover(key, request.operation, skew_ms):
         return tuple(node for node in established if node != scope.me)
     return ()
+
+
+def build_fence_rejection(
+    scope: CoordinatorState, source: Source, holders: tuple[NodeId, ...]
+) -> Failure:
+    """Return the failure for a guarded write that cannot be forwarded to any of `holders`."""
+    causes = [(node, "recovering") for node in holders if node == source]
+    causes += [(node, UNREACHABLE) for node in holders if node not in scope.peers.up]
+    message = (
+        f"{scope.me} has no complete copy of this partition yet and cannot check whether the write"
+        " was already reported as not applied; retry at another owner or after recovery"
+    )
+    return Failure(Code.NOT_SERVING, message, causes=tuple(causes))

@@ -9,17 +9,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from dynamo.component import Component
-from dynamo.coordination.decisions import (
-    KEYED_PUTS,
-    TIMER_GRAIN_MS,
-    Decision,
-    RequestIds,
-    short_of_quorum,
-)
+from dynamo.component import Component, Decision
+from dynamo.coordination.decisions import SHARED
+from dynamo.coordination.failures import RING_CHANGED, TIMED_OUT, UNREACHABLE, quorum_error_code
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.state import CoordinatorState
-from dynamo.coordination.writes.put import UNREACHABLE, PutCoordinator
+from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.coordination.writes.record_builder import refusal
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, CorruptData, Failure
@@ -57,7 +52,7 @@ class _Lookup:
 class KeyedPuts(Component):
     """Looks for an earlier attempt of each keyed put, then hands the put to `PutCoordinator`."""
 
-    tag = KEYED_PUTS
+    tag = SHARED
 
     def __init__(
         self,
@@ -67,7 +62,7 @@ class KeyedPuts(Component):
         now: Callable[[], Instant],
     ) -> None:
         self._scope, self._puts, self._replica, self._now = scope, puts, replica, now
-        self._ids = RequestIds(KEYED_PUTS, scope.identity.first_request())
+        self._ids = scope.shared_ids
         self._open: dict[int, _Lookup] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
 
@@ -127,17 +122,16 @@ class KeyedPuts(Component):
         return [made for id in due for made in self._finish(id)]
 
     def give_up(self, now_ms: float) -> list[Decision]:
-        """Fail all lookups on a ring change; clients retry against the new ring."""
-        failure = Failure(Code.WRONG_RING, "the ring has changed")
-        closed = [self._close(id) for id in list(self._open)]
-        return [made for each in closed for made in self._fail(each.source, each.request, failure)]
+        decisions: list[Decision] = []
+        for id in list(self._open):
+            lookup = self._close(id)
+            decisions += self._fail(lookup.source, lookup.request, RING_CHANGED)
+        return decisions
 
     def deadline(self) -> float | None:
-        """Return the next timer deadline in ms, or None."""
         return self._timers.deadline()
 
     def admitted(self) -> int:
-        """Return the number of lookups in flight."""
         return len(self._open)
 
     def _is_complete(self, lookup: _Lookup) -> bool:

@@ -1,19 +1,20 @@
-"""Coordination by a node that owns nothing of an item, while it reaches none who does.
+"""Coordination by a non-owner while no owner is reachable (decision 022).
 
-    owners      n1 ✗     n2 ✗     n3 ✗        the writer reaches n4 and n5 only
-    n4 (me)     HintPut(owner = n1) to myself, durable ─▶ n5: HintPut(owner = n2) ─▶ W = 2
+    owners       n1 ✗   n2 ✗   n3 ✗
+    n4 (local)   durable hint for n1 ─▶ n5: HintPut(owner = n2) ─▶ W = 2
 
-Writes go on as long as W members are left (the paper's sections 2.3 and 4.6, "always writeable").
-This node takes the first owner's slot itself, composes on what it keeps of the item for any owner,
-and asks other fallbacks to stand in for the other owners. All that it has is hints, so all of it
-goes to the owners when they are back.
+Writes succeed while any W members are up (Dynamo paper, sections 2.3 and 4.6). The coordinator
+takes the first owner's slot, builds on its hints for the item, and assigns the other slots to
+fallbacks. Every copy is a hint, so every copy reaches the owners later.
 
-It is no owner, so it lacks three things that owners know. What it handed over and dropped: its own
-dots of before are a gap under the next one, never taken as seen (`Identity.hint_dropped`); and if
-it becomes an owner, its records do not know of its dots in hints (`Identity.went_away`). Which
-operations owners have forgotten with a tombstone: it takes none that old. Which operations were
-denied, after a word of its own that it has nothing of them (decision 020): it begins none that is
-older than its last such word.
+A non-owner lacks three things that an owner has:
+
+1. Its own earlier dots. Once a hint is dropped they become a gap under the next dot rather than
+counting as seen (`Identity.hint_dropped`). The same applies if the node becomes an owner while its
+dots are in hints (`Identity.note_hinted_dot`).
+2. The watermark of collected tombstones. It rejects any operation old enough to be affected.
+3. Fences. It rejects operations older than the last outcome lookup it answered for the item, which
+may have been reported as not applied (decision 020).
 """
 
 from collections import OrderedDict
@@ -26,31 +27,30 @@ from dynamo.model.types import ItemKey, NodeId, OperationId
 from dynamo.records.record import operation_stamp
 
 DENIED_MAX = 8192
-"""Items of which a node remembers when it said that it has nothing of them; beyond, it takes that
-to have been of all items. Raising it: more memory, some 200 bytes each; lowering it: while owners
-are away a question about one operation holds up writes of other items."""
+"""Items whose last outcome lookup is remembered; an evicted time applies to all items. Raising it:
+about 200 bytes each; lowering it: lookups delay non-owner writes to unrelated items."""
 
 
 class HintKeeper(Protocol):
-    """What this node keeps for owners."""
+    """The local hint store."""
 
     def held(self, key: ItemKey, owners: tuple[NodeId, ...]) -> bytes | None:
-        """Of an item, for all of them together. Raises CorruptData."""
+        """Return the merge of an item's hints for `owners`. Raises CorruptData."""
 
     def everything(self, key: ItemKey) -> tuple[bytes | None, str]:
-        """All that this node has of an item, or why it cannot tell."""
+        """Return the merge of the item's local record and hints, and an error text or ""."""
 
     def refuses(self, owner: NodeId, key: ItemKey, size: int) -> str:
-        """Why no record of so many bytes can be kept for an owner; empty if it can."""
+        """Return why a hint of `size` bytes cannot be stored, or "" if it can."""
 
     def keep_own(
         self, owner: NodeId, key: ItemKey, record: bytes, base: bytes, token: Hashable
     ) -> None:
-        """Keep what this node has composed itself; the token tells when that is durable."""
+        """Store a locally built record as a hint; `token` is returned once it is durable."""
 
 
 class FencedKeys:
-    """Up to when operations may have been denied on this node's word; bounded in number."""
+    """A bounded record of the times up to which an item's operations may have been fenced."""
 
     __slots__ = ("_by_key", "_since_ms")
 
@@ -59,16 +59,15 @@ class FencedKeys:
         self._since_ms = 0
 
     def begin(self, wall_ms: int) -> None:
-        """What an earlier start of this node said is not known any more. Only the first call
-        counts."""
+        """Cover lookups that an earlier run may have answered. Only the first call counts."""
         self._since_ms = self._since_ms or wall_ms
 
     def renew(self, wall_ms: int) -> None:
-        """Records were dropped, and with them the fences in them."""
+        """Cover all items up to `wall_ms`, because records that may hold fences were dropped."""
         self._since_ms = max(self._since_ms, wall_ms)
 
     def note(self, key: ItemKey, wall_ms: int) -> None:
-        """Somebody asked what became of an operation on this item."""
+        """Record an outcome lookup for this item."""
         self._by_key[key] = max(self._by_key.get(key, 0), wall_ms)
         self._by_key.move_to_end(key)
         if len(self._by_key) > DENIED_MAX:
@@ -76,19 +75,21 @@ class FencedKeys:
             self._since_ms = max(self._since_ms, oldest_ms)
 
     def may_cover(self, key: ItemKey, operation: OperationId, skew_ms: int) -> bool:
-        """Whether this one may have been denied. Its stamp is at most the skew ahead of the clock
-        of who denied it, and that one at most the skew ahead of this node's."""
+        """Return whether the operation may have been fenced.
+
+        Skew counts twice: from the client to the lookup's coordinator, and from there to this node.
+        """
         newest_ms = max(self._since_ms, self._by_key.get(key, 0))
         return stamp_ms(operation_stamp(operation)) <= newest_ms + 2 * skew_ms
 
 
 def is_old(operation: OperationId, before_ms: int) -> bool:
-    """Whether it was made then or earlier: owners may have forgotten it with its tombstone."""
+    """Return whether the operation was stamped at or before `before_ms`."""
     return stamp_ms(operation_stamp(operation)) <= before_ms
 
 
 def alone(me: NodeId, owners: tuple[NodeId, ...], order: tuple[NodeId, ...]) -> Fallbacks:
-    """The slots of a write none of whose owners is reached: this node's own is the first one."""
+    """Assign the first owner's slot to `me` and mark the other owners absent."""
     stand_ins = Fallbacks(order)
     first, *absent = owners
     stand_ins.owner_of[me], stand_ins.absent = first, absent

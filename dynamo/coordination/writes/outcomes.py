@@ -1,25 +1,27 @@
-"""What became of an operation whose answer was lost (promise P8).
+"""Outcome lookup: determine whether a write whose response was lost took effect.
 
-    ask all members for everything that they have of the item (decision 020)
-      one has it         -> ship the join, `applied` once W owners hold it durably
-      all, none has it   -> fence: all N owners promise never to apply it
-                            ask all others again: still nothing -> `not applied`
-      otherwise          -> `unknown`; ask again when they are back
+    read the item's records and hints from all members (decision 020)
+      one has the write     -> replicate the merge; `applied` once W owners have it durably
+      all respond, none has -> write a fence to all N owners, then read the non-owners again;
+                               `not applied` if they still lack it
+      otherwise             -> `unknown`; the client can retry later
 
-The fence is an entry in each owner's list of operations. A write that is still on its way finds it
-and is refused, so that the answer stays true. Where the write came first, the fence gives way, and
-the answer is `unknown` until somebody asks again: what it replaced is gone already. Who is no owner
-holds no fence; a hint that was on its way there when it was asked is there when it is asked again.
+Invariant: `applied` and `not applied` are final. A fence is an entry in the record's operation list
+that makes an owner reject the write if it arrives later. If the write arrives first it wins,
+because the value it replaced is already gone, and this lookup returns `unknown`. Non-owners hold no
+fence; the second read catches a hint that was in transit during the first.
 
-Who has not said to hold the present epoch does not count: it may still take in what is sent by one
-who is no member any more, and whom nobody asks.
+A member counts only after it has confirmed the current epoch. Until then it may still accept writes
+from a removed node, which the lookup does not read.
 """
 
 from collections.abc import Callable
 
-from dynamo.coordination.decisions import OUTCOMES, TIMER_GRAIN_MS, Decision, RequestIds
+from dynamo.component import Component, Decision
+from dynamo.coordination.decisions import OUTCOMES, RequestIds
+from dynamo.coordination.failures import RING_CHANGED
 from dynamo.coordination.reads.quorum_read import QuorumRead
-from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.status import CoordinatorState
 from dynamo.coordination.writes.record_builder import wrong_operation
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.events import Broadcast, Send, Source
@@ -50,8 +52,8 @@ from dynamo.util.timers import TimerWheel
 APPLIED, NOT_APPLIED, UNKNOWN = "applied", "not applied", "unknown"
 
 
-class _Inquiry:
-    """One question in flight: first a read, then the shipping of what must hold."""
+class _PendingLookup:
+    """A lookup in flight: it reads first, then replicates the record that proves its verdict."""
 
     __slots__ = (
         "key",
@@ -86,28 +88,30 @@ class _Inquiry:
         self.pending: list[NodeId] = []
 
 
-class OutcomeCoordinator:
-    """All questions about operations that this node answers."""
+class OutcomeCoordinator(Component):
+    """Coordinates outcome lookups."""
+
+    tag = OUTCOMES
 
     def __init__(
         self,
         scope: CoordinatorState,
-        everything: Callable[[ItemKey], tuple[bytes | None, str]],
+        read_all_copies: Callable[[ItemKey], tuple[bytes | None, str]],
         holds_epoch: Callable[[NodeId], bool],
     ) -> None:
-        """`everything`: that this node has of an item, or why it cannot tell; `holds_epoch`:
-        whether a peer has said that it holds the present one."""
-        self._scope, self._everything, self._holds_epoch = scope, everything, holds_epoch
+        """`read_all_copies` merges an item's local record and hints, or returns an error text.
+        `holds_epoch` tells whether a peer has confirmed the current epoch."""
+        self._scope, self._read_all_copies, self._holds_epoch = scope, read_all_copies, holds_epoch
         self._ids = RequestIds(OUTCOMES, scope.identity.first_request())
-        self._open: dict[int, _Inquiry] = {}
+        self._open: dict[int, _PendingLookup] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._now_ms = 0.0
-        """When the present verb was called, for the meters."""
+        """Time of the current call, for latency metrics."""
 
     def begin(
         self, source: Source, request: OutcomeRequest, now: Instant, ready: bool
     ) -> list[Decision]:
-        """A client asks."""
+        """Start a lookup. `ready`: whether the local copy counts for reads."""
         scope = self._scope
         failure = scope.refusal(request.table, request.key, request.sort_key, 0)
         failure = failure or wrong_operation(scope, request.operation, now.wall_ms)
@@ -121,128 +125,123 @@ class OutcomeCoordinator:
         scope.denied.note(key, now.wall_ms)
         table = scope.tables[request.table]
         owners, others = scope.owners(partition, table), scope.stand_ins(partition, table)
-        inquiry = _Inquiry(source, request, partition, key, owners, others)
-        inquiry.started_ms = now.monotonic_ms
-        inquiry.until_ms = now.monotonic_ms + scope.timeout_ms(request.deadline_ms)
-        asked = self._ask(inquiry, (*owners, *others))
+        lookup = _PendingLookup(source, request, partition, key, owners, others)
+        lookup.started_ms = now.monotonic_ms
+        lookup.until_ms = now.monotonic_ms + scope.timeout_ms(request.deadline_ms)
+        asked = self._send_reads(lookup, (*owners, *others))
         if scope.me in owners and ready:
-            inquiry.read.ask(scope.me)
-        return asked + self._decided(self._ids.last, inquiry)
+            lookup.read.ask(scope.me)
+        return asked + self._decide(self._ids.last, lookup)
 
-    def answer(self, node: NodeId, id: int, record: bytes | None, now_ms: float) -> list[Decision]:
-        """A member's record."""
-        self._now_ms = now_ms
-        inquiry = self._open.get(id)
-        if inquiry is None or inquiry.pending:
-            return []
-        inquiry.read.answer(node, record)
-        return self._decided(id, inquiry)
-
-    def acknowledge(
+    def answered(
         self, node: NodeId, id: int, record: bytes | None, now_ms: float
     ) -> list[Decision]:
-        """An owner holds durably what was shipped; `record` if it knew more."""
         self._now_ms = now_ms
-        inquiry = self._open.get(id)
-        if inquiry is None or node not in inquiry.pending:
+        lookup = self._open.get(id)
+        if lookup is None or lookup.pending:
             return []
-        inquiry.pending.remove(node)
-        inquiry.needed -= 1
-        if record is not None and self._was_applied(inquiry, record):
-            return self._close(id, UNKNOWN)
-        return self._shipped(id, inquiry) if inquiry.needed <= 0 else []
+        lookup.read.answer(node, record)
+        return self._decide(id, lookup)
 
-    def refuse(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
-        """An owner does not answer; or another keeps nothing, which is an answer."""
+    def acknowledged(
+        self, node: NodeId, id: int, record: bytes | None, whole: bool, now_ms: float
+    ) -> list[Decision]:
         self._now_ms = now_ms
-        inquiry = self._open.get(id)
-        if inquiry is None:
+        lookup = self._open.get(id)
+        if lookup is None or node not in lookup.pending:
             return []
-        if not inquiry.pending:
-            if cause == NO_HINT and node in inquiry.others:
-                inquiry.read.answer(node, None)
+        lookup.pending.remove(node)
+        lookup.needed -= 1
+        if record is not None and self._was_applied(lookup, record):
+            return self._close(id, UNKNOWN)
+        return self._finish_replication(id, lookup) if lookup.needed <= 0 else []
+
+    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
+        """Stop waiting for a member. NO_HINT from a non-owner counts as an empty response."""
+        self._now_ms = now_ms
+        lookup = self._open.get(id)
+        if lookup is None:
+            return []
+        if not lookup.pending:
+            if cause == NO_HINT and node in lookup.others:
+                lookup.read.answer(node, None)
             else:
-                inquiry.read.refuse(node, cause)
-            return self._decided(id, inquiry)
-        if node in inquiry.pending:
-            inquiry.pending.remove(node)
-            if len(inquiry.pending) < inquiry.needed:
+                lookup.read.refuse(node, cause)
+            return self._decide(id, lookup)
+        if node in lookup.pending:
+            lookup.pending.remove(node)
+            if len(lookup.pending) < lookup.needed:
                 return self._close(id, UNKNOWN)
         return []
 
-    def lost(self, node: NodeId, now_ms: float) -> list[Decision]:
-        """The link to an owner is gone."""
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
         waiting = list(self._open)
-        return [made for id in waiting for made in self.refuse(node, id, "link lost", now_ms)]
+        return [made for id in waiting for made in self.refused(node, id, "link lost", now_ms)]
 
     def give_up(self, now_ms: float) -> list[Decision]:
-        """Another ring is in force: who asks is to ask again, by that one."""
-        failure = Failure(Code.WRONG_RING, "the ring has changed")
-        made: list[Decision] = []
-        for inquiry in self._open.values():
-            self._scope.gate.leave(inquiry.source)
-            self._scope.metrics.outcome_failed.observe(now_ms - inquiry.started_ms)
-            made.append(Send(inquiry.source, failed(inquiry.request.id, failure)))
+        decisions: list[Decision] = []
+        for lookup in self._open.values():
+            self._scope.gate.leave(lookup.source)
+            self._scope.metrics.outcome_failed.observe(now_ms - lookup.started_ms)
+            decisions.append(Send(lookup.source, failed(lookup.request.id, RING_CHANGED)))
         self._open.clear()
-        return made
+        return decisions
 
-    def expire(self, now_ms: float) -> list[Decision]:
-        """Answer `unknown` where the time is over."""
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
+        """Respond `unknown` to lookups that timed out."""
         self._now_ms = now_ms
         due = [id for id in self._timers.due(now_ms) if id in self._open]
         return [made for id in due for made in self._close(id, UNKNOWN)]
 
     def deadline(self) -> float | None:
-        """When `expire` has something to do."""
         return self._timers.deadline()
 
-    def in_flight(self) -> int:
-        """Questions not yet answered."""
+    def admitted(self) -> int:
         return len(self._open)
 
-    def _ask(self, inquiry: _Inquiry, members: tuple[NodeId, ...]) -> list[Decision]:
-        """Ask those who count, under a new id: `inquiry.read` waits for them."""
+    def _send_reads(self, lookup: _PendingLookup, members: tuple[NodeId, ...]) -> list[Decision]:
+        """Read from the live members that hold the current epoch, under a new request id."""
         id, up = self._ids.next(), self._scope.peers.up
-        self._open[id] = inquiry
-        self._timers.add(inquiry.until_ms, id)
+        self._open[id] = lookup
+        self._timers.add(lookup.until_ms, id)
         peers = tuple(node for node in members if node in up and self._holds_epoch(node))
         for node in peers:
-            inquiry.read.ask(node)
-        return [Broadcast(peers, ReplicaGet(REPLICA_GET, id, inquiry.key, None))]
+            lookup.read.ask(node)
+        return [Broadcast(peers, ReplicaGet(REPLICA_GET, id, lookup.key, None))]
 
-    def _read_here(self, inquiry: _Inquiry) -> None:
-        record, unsure = self._everything(inquiry.key)
-        if unsure:
-            inquiry.read.refuse(self._scope.me, unsure)
+    def _read_here(self, lookup: _PendingLookup) -> None:
+        record, error = self._read_all_copies(lookup.key)
+        if error:
+            lookup.read.refuse(self._scope.me, error)
         else:
-            inquiry.read.answer(self._scope.me, record)
+            lookup.read.answer(self._scope.me, record)
 
-    def _decided(self, id: int, inquiry: _Inquiry) -> list[Decision]:
-        """When every member has answered or is lost: what is to be made true."""
-        if inquiry.verdict:
-            return self._confirmed(id, inquiry)
-        read = inquiry.read
+    def _decide(self, id: int, lookup: _PendingLookup) -> list[Decision]:
+        """Choose the verdict once every member has responded or failed."""
+        if lookup.verdict:
+            return self._confirm_not_applied(id, lookup)
+        read = lookup.read
         if read.pending == [self._scope.me]:
-            # Last, because the dot of a fence is taken to have seen all that this node has issued.
-            self._read_here(inquiry)
+            # Read last, because the fence's dot claims to cover all dots this node has issued.
+            self._read_here(lookup)
         if read.pending:
             return []
         if not read.answers:
             return self._close(id, UNKNOWN)
-        scope, operation = self._scope, inquiry.request.operation
-        table = scope.tables[inquiry.request.table]
+        scope, operation = self._scope, lookup.request.operation
+        table = scope.tables[lookup.request.table]
         try:
             record, _ = read.merged(table.conflict_rule, scope.window)
         except CorruptData:
             return self._close(id, UNKNOWN)
-        state = fate(record, resolve_operation(record, operation))
-        if state == VOID and read.reached:
-            return self._ship(id, inquiry, record, NOT_APPLIED, len(inquiry.owners))
-        if state not in (VOID, None):
-            needed = scope.needed(inquiry.partition, table, table.w)
-            return self._ship(id, inquiry, record, APPLIED, needed)
-        # While N settles, an owner may not have heard what went with removed tombstones.
-        removed = table.extra or may_be_forgotten(scope.nothing(inquiry.key), operation)
+        status = fate(record, resolve_operation(record, operation))
+        if status == VOID and read.reached:
+            return self._ship(id, lookup, record, NOT_APPLIED, len(lookup.owners))
+        if status not in (VOID, None):
+            needed = scope.needed(lookup.partition, table, table.w)
+            return self._ship(id, lookup, record, APPLIED, needed)
+        # While N is changing, an owner may not know the watermark of collected tombstones.
+        removed = table.extra or may_be_forgotten(scope.nothing(lookup.key), operation)
         if (
             removed
             or may_be_forgotten(record, operation)
@@ -251,64 +250,64 @@ class OutcomeCoordinator:
         ):
             return self._close(id, UNKNOWN)
         above = record.history.vector.get(scope.identity.actor, 0)
-        dot = scope.identity.next_dot(inquiry.partition, above)
-        forgotten_up_to = scope.identity.forgotten_up_to(inquiry.partition)
+        dot = scope.identity.next_dot(lookup.partition, above)
+        forgotten_up_to = scope.identity.forgotten_up_to(lookup.partition)
         fence = voided(record, operation, dot.actor, dot.counter, scope.window, forgotten_up_to)
-        return self._ship(id, inquiry, fence, NOT_APPLIED, len(inquiry.owners))
+        return self._ship(id, lookup, fence, NOT_APPLIED, len(lookup.owners))
 
     def _ship(
-        self, id: int, inquiry: _Inquiry, record: Record, verdict: str, needed: int
+        self, id: int, lookup: _PendingLookup, record: Record, verdict: str, needed: int
     ) -> list[Decision]:
-        """Make the verdict durable; it is told once enough owners have it."""
+        """Replicate the record that proves the verdict; `needed` owners must acknowledge it."""
         scope = self._scope
-        inquiry.verdict, inquiry.needed = verdict, needed
-        inquiry.pending = [n for n in inquiry.owners if n in scope.peers.up or n == scope.me]
-        if len(inquiry.pending) < needed:
+        lookup.verdict, lookup.needed = verdict, needed
+        lookup.pending = [n for n in lookup.owners if n in scope.peers.up or n == scope.me]
+        if len(lookup.pending) < needed:
             return self._close(id, UNKNOWN)
-        message = ReplicaPut(REPLICA_PUT, id, inquiry.key, encode_record(record), b"")
-        return [Broadcast(tuple(inquiry.pending), message)]
+        message = ReplicaPut(REPLICA_PUT, id, lookup.key, encode_record(record), b"")
+        return [Broadcast(tuple(lookup.pending), message)]
 
-    def _shipped(self, id: int, inquiry: _Inquiry) -> list[Decision]:
-        """Enough owners hold it. What all have promised not to apply, nobody else may keep."""
-        inquiry.pending = []
-        if inquiry.verdict == APPLIED or not inquiry.others:
-            return self._close(id, inquiry.verdict)
+    def _finish_replication(self, id: int, lookup: _PendingLookup) -> list[Decision]:
+        """Respond, or after a fence read the non-owners a second time."""
+        lookup.pending = []
+        if lookup.verdict == APPLIED or not lookup.others:
+            return self._close(id, lookup.verdict)
         del self._open[id]
-        inquiry.read = QuorumRead(len(inquiry.others))
-        return self._ask(inquiry, inquiry.others) + self._decided(self._ids.last, inquiry)
+        lookup.read = QuorumRead(len(lookup.others))
+        return self._send_reads(lookup, lookup.others) + self._decide(self._ids.last, lookup)
 
-    def _confirmed(self, id: int, inquiry: _Inquiry) -> list[Decision]:
-        """When all others have answered again: do they still keep nothing of it?"""
-        read = inquiry.read
+    def _confirm_not_applied(self, id: int, lookup: _PendingLookup) -> list[Decision]:
+        """Respond once the second read shows whether the non-owners still lack the write."""
+        read = lookup.read
         if read.pending:
             return []
         kept = [record for _, record in read.answers if record is not None]
-        denied = read.reached and not any(self._may_have(inquiry, record) for record in kept)
-        return self._close(id, inquiry.verdict if denied else UNKNOWN)
+        absent = read.reached and not any(self._may_have(lookup, record) for record in kept)
+        return self._close(id, lookup.verdict if absent else UNKNOWN)
 
-    def _may_have(self, inquiry: _Inquiry, record: bytes) -> bool:
-        """Whether what another member keeps has the write, or may have had it."""
-        operation = inquiry.request.operation
+    def _may_have(self, lookup: _PendingLookup, record: bytes) -> bool:
+        """Return whether a non-owner's record has the write or may have forgotten it."""
+        operation = lookup.request.operation
         try:
             kept = decode_record(record)
         except CorruptData:
             return True
-        state = fate(kept, resolve_operation(kept, operation))
-        return state not in (None, VOID) or may_be_forgotten(kept, operation)
+        status = fate(kept, resolve_operation(kept, operation))
+        return status not in (None, VOID) or may_be_forgotten(kept, operation)
 
-    def _was_applied(self, inquiry: _Inquiry, record: bytes) -> bool:
-        """Whether, against a verdict of `not applied`, an owner had seen it overwritten."""
+    def _was_applied(self, lookup: _PendingLookup, record: bytes) -> bool:
+        """Return whether an owner's merged record contradicts a `not applied` verdict."""
         try:
             held = decode_record(record)
         except CorruptData:
-            return True  # who knows what it holds
-        known = fate(held, resolve_operation(held, inquiry.request.operation))
-        return inquiry.verdict == NOT_APPLIED and known in (0, OVERWRITTEN)
+            return True  # An unreadable record may contain the write.
+        known = fate(held, resolve_operation(held, lookup.request.operation))
+        return lookup.verdict == NOT_APPLIED and known in (0, OVERWRITTEN)
 
-    def _close(self, id: int, state: str) -> list[Decision]:
-        inquiry = self._open.pop(id)
-        self._scope.gate.leave(inquiry.source)
-        metrics, took_ms = self._scope.metrics, self._now_ms - inquiry.started_ms
-        (metrics.outcome_unknown if state == UNKNOWN else metrics.outcome_ok).observe(took_ms)
-        done = OutcomeResponse(OUTCOME_RESPONSE, inquiry.request.id, state)
-        return [Send(inquiry.source, done)]
+    def _close(self, id: int, status: str) -> list[Decision]:
+        lookup = self._open.pop(id)
+        self._scope.gate.leave(lookup.source)
+        metrics, took_ms = self._scope.metrics, self._now_ms - lookup.started_ms
+        (metrics.outcome_unknown if status == UNKNOWN else metrics.outcome_ok).observe(took_ms)
+        done = OutcomeResponse(OUTCOME_RESPONSE, lookup.request.id, status)
+        return [Send(lookup.source, done)]

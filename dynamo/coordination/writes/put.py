@@ -1,29 +1,23 @@
-"""Coordination of puts and deletes (the paper's sections 4.5 and 5).
+"""Coordination of puts and deletes (Dynamo paper, sections 4.5 and 5).
 
-    merge context and value into my record under a new dot
-      -> durable here and at the other owners, in parallel
-      -> sloppy table: durable here, then at a fallback for every owner that fails or is slow
-      -> answered at W acknowledgements, from distinct nodes
-      -> the rest go on; who turns out to know more is repaired, old gaps are closed
+    merge the context and value into the local record under a new dot
+      -> store it locally and on the other owners, in parallel
+      -> sloppy table: send a hint to a fallback for each owner that fails or is slow
+      -> acknowledge to the client once W distinct nodes have it durably (`acknowledge`)
+      -> track the remaining replicas: repair any that differ, compact history gaps
 
-What travels is the whole merged record, never a bare dot. Before anything is written a failure is
-`not applied`; after that it is `unknown`, and it is said as soon as success has become impossible.
+Replicas receive the whole merged record, never a bare dot. A failure is `not applied` before
+anything is written and `unknown` afterwards; it is reported as soon as W becomes unreachable.
 
-A hint leaves only when this node's own copy is durable, so that it is never the only memory of a
-dot whose gap owners could agree to close while this node is one of them (decisions 011 and 019).
+Invariant: a hint is sent only after the local copy is durable. It is therefore never the only copy
+of a dot whose gap the owners, including this node, could agree to close (decisions 011 and 019).
 """
 
 from typing import Final
 
-from dynamo.coordination.decisions import (
-    PUTS,
-    TIMER_GRAIN_MS,
-    AllAgree,
-    Decision,
-    NeedsRepair,
-    RequestIds,
-    short_of_quorum,
-)
+from dynamo.component import AllAgree, Component, Decision, NeedsRepair
+from dynamo.coordination.decisions import PUTS, RequestIds
+from dynamo.coordination.failures import NO_OWNER, TIMED_OUT, UNREACHABLE, quorum_error_code
 from dynamo.coordination.peers import NOTICED_AFTER_MS, SILENT_AFTER_MS
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.fallbacks import Fallbacks
@@ -41,18 +35,13 @@ from dynamo.records.record import NOTHING, VOID, Record, fate, resolve_operation
 from dynamo.util.timers import TimerWheel
 
 GAPS_MAX: Final = 2
-"""With so many gaps of one actor a record is made whole as soon as all owners agree on it."""
+"""A record with this many gaps for one actor is compacted as soon as all owners agree on it."""
 SETTLING_MAX = 8192
-"""Answered puts that still wait for slow replicas; beyond, the oldest are no longer watched
-(their late acknowledgements are ignored, a read repairs what is missing)."""
+"""Acknowledged puts that still track slow replicas. Beyond this the oldest is dropped: its late
+acknowledgements are ignored, and read repair fills in what is missing."""
 
 
-UNREACHABLE: Final = "unreachable"
-
-
-class _Put:
-    """One write in flight."""
-
+class _PendingPut:
     __slots__ = (
         "acknowledged",
         "answered",
@@ -81,7 +70,7 @@ class _Put:
         now_ms: float,
         sloppy: bool,
     ) -> None:
-        """`sloppy`: whether others may stand in for owners."""
+        """`sloppy`: whether fallbacks may replace owners."""
         self.source, self.request_id, self.needed, self.key = source, request_id, needed, key
         self.sloppy = sloppy
         self.composed, self.started_ms = composed, now_ms
@@ -92,59 +81,76 @@ class _Put:
         self.whole = True
         self.stand_ins: Fallbacks | None = None
 
-    def is_away(self, me: NodeId) -> bool:
-        """Whether this node owns nothing of it: it has nothing to repair, and owners will see."""
+    def is_non_owner(self, me: NodeId) -> bool:
+        """Return whether `me` coordinates as a fallback, in which case it starts no repair."""
         return self.stand_ins is not None and me in self.stand_ins.owner_of
 
 
-class PutCoordinator:
-    """All writes this node coordinates."""
+class PutCoordinator(Component):
+    """Coordinates single puts and deletes."""
+
+    tag = PUTS
 
     def __init__(self, scope: CoordinatorState, keeper: HintKeeper) -> None:
-        """`keeper`: where a write stays that this node coordinates while no owner is reached."""
+        """`hints` stores the local copy of a write coordinated while no owner is reachable."""
         self._scope, self._keeper = scope, keeper
         self._ids = RequestIds(PUTS, scope.identity.first_request())
-        self._open: dict[int, _Put] = {}
-        self._settling: dict[int, _Put] = {}
+        self._open: dict[int, _PendingPut] = {}
+        self._settling: dict[int, _PendingPut] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
-        self._watch_ms: float | None = None
+        self._slow_check_ms: float | None = None
 
     def begin(self, source: Source, request: Put, now: Instant) -> list[Decision]:
-        """A client's write arrives at this owner."""
+        """Start a client's write, or reject it without writing anything."""
         failure = refusal(self._scope, request, now.wall_ms)
-        begun = failure or self._begun(source, request, now)
-        if isinstance(begun, Failure):
+        prepared = failure or self._prepare(source, request, now)
+        if isinstance(prepared, Failure):
             if self._is_open(source, request.id):
-                return []  # it came twice, and the first one's fate is not this one's
+                return []  # A duplicate: only the original's response is accurate.
             self._scope.metrics.put_failed.observe(0.0)
-            self._scope.count_refusal(begun)
-            unknown = begun.unknown or self._is_applied_here(request)
-            answer = Send(source, failed(request.id, begun._replace(unknown=unknown)))
-            if begun.code is not Code.CORRUPT_DATA and begun is not BEHIND:
+            self._scope.count_refusal(prepared)
+            unknown = prepared.unknown or self.is_applied_locally(request)
+            answer = Send(source, failed(request.id, prepared._replace(unknown=unknown)))
+            if prepared.code is not Code.CORRUPT_DATA and prepared is not BEHIND:
                 return [answer]
-            return [answer, NeedsRepair(self._scope.place(*request[4:7])[1])]
-        return self._ship(begun, request, now.monotonic_ms)
+            _, key = self._scope.place(request.table, request.key, request.sort_key)
+            return [answer, NeedsRepair(key)]
+        return self._replicate(prepared, request, now.monotonic_ms)
+
+    def acknowledged(
+        self, node: NodeId, id: int, record: bytes | None, whole: bool, now_ms: float
+    ) -> list[Decision]:
+        if record is not None:
+            self._inspect_merged(id, record)
+        return self.acknowledge(node, id, now_ms, record is None, whole)
 
     def acknowledge(
-        self, node: NodeId, id: int, now_ms: float, alike: bool = True, whole: bool = True
+        self, node: NodeId, id: int, now_ms: float, identical: bool = True, whole: bool = True
     ) -> list[Decision]:
-        """A replica has the record durably. `alike`: it holds exactly these bytes; `whole`: it
-        is not rebuilding, so that it holds all it ever acknowledged."""
+        """Count one durable copy, and respond to the client at the W-th.
+
+        `identical`: the replica holds exactly the bytes sent. `whole`: it is not rebuilding, so it
+        holds everything it ever acknowledged.
+        """
         put = self._open.get(id) or self._settling.get(id)
         if put is None or node not in put.pending:
             return []
         put.pending.remove(node)
         put.acknowledged += 1
-        put.differs |= not alike
+        put.differs |= not identical
         put.whole &= whole
-        hinted = [] if put.stand_ins is None else self._counted(id, put, node)
+        hint_puts = [] if put.stand_ins is None else self._fill_slot(id, put, node)
         if put.acknowledged == put.needed and not put.answered:
-            return hinted + self._answer(id, put, now_ms)
+            return hint_puts + self._respond(id, put, now_ms)
         if put.answered:
-            return hinted if put.pending else hinted + self._settle(id, put)
-        return hinted if put.stand_ins is None else hinted + self._given_up(id, put, now_ms)
+            return hint_puts if put.pending else hint_puts + self._settle(id, put)
+        return (
+            hint_puts
+            if put.stand_ins is None
+            else hint_puts + self._fail_if_unreachable(id, put, now_ms)
+        )
 
-    def note_merged(self, id: int, record: bytes) -> None:
+    def _inspect_merged(self, id: int, record: bytes) -> None:
         """Inspect a replica's merged record before its acknowledgement is counted.
 
         A write that this node lacks may be a duplicate, so the increment stays unconfirmed."""
@@ -158,8 +164,11 @@ class PutCoordinator:
         if not is_known:
             put.composed.counted = 0
 
-    def refuse(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
-        """A replica will not acknowledge; if it is unsure, a sloppy write counts what it has."""
+    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
+        """Resend a rejected patch in full, or replace the replica with a fallback.
+
+        An UNSURE replica has stored the record, which is enough for a sloppy write.
+        """
         put = self._open.get(id) or self._settling.get(id)
         if put is None or node not in put.pending:
             return []
@@ -169,31 +178,29 @@ class PutCoordinator:
             return self.acknowledge(node, id, now_ms, whole=False)
         put.pending.remove(node)
         put.causes.append((node, cause))
-        hinted = self._replaced(id, put, node)
+        hint_puts = self._replace_node(id, put, node)
         if not put.answered:
-            return hinted + self._given_up(id, put, now_ms)
-        return hinted if put.pending else hinted + self._settle(id, put)
+            return hint_puts + self._fail_if_unreachable(id, put, now_ms)
+        return hint_puts if put.pending else hint_puts + self._settle(id, put)
 
-    def lost(self, node: NodeId, cause: str, now_ms: float) -> list[Decision]:
-        """The link to a replica is gone; nothing pending there will be acknowledged."""
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
         decisions: list[Decision] = []
         for id, put in (self._open | self._settling).items():
             if node in put.pending:
-                decisions += self.refuse(node, id, cause, now_ms)
+                decisions += self.refused(node, id, reason, now_ms)
             elif put.stand_ins is not None and put.stand_ins.absent and not put.answered:
-                decisions += self._given_up(id, put, now_ms)  # it can stand in for nobody now
+                decisions += self._fail_if_unreachable(id, put, now_ms)  # One fallback fewer.
         return decisions
 
     def give_up(self, now_ms: float) -> list[Decision]:
-        """Another ring is in force: who wrote asks again, by that one."""
         open_ = list(self._open.items())
         return [made for id, put in open_ for made in self._fail(id, put, Code.WRONG_RING, now_ms)]
 
-    def expire(self, now_ms: float) -> list[Decision]:
-        """Give up on writes whose time is over; replace owners that are slow."""
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
+        """Add fallbacks for slow owners and fail writes that timed out."""
         decisions: list[Decision] = []
-        if self._watch_ms is not None and self._watch_ms <= now_ms:
-            decisions += self._watched(now_ms)
+        if self._slow_check_ms is not None and self._slow_check_ms <= now_ms:
+            decisions += self._check_slow_owners(now_ms)
         for id in self._timers.due(now_ms):
             if (put := self._open.get(id)) is not None:
                 decisions += self._fail(id, put, Code.DEADLINE_EXCEEDED, now_ms)
@@ -201,27 +208,24 @@ class PutCoordinator:
         return decisions
 
     def deadline(self) -> float | None:
-        """When `expire` has something to do."""
-        due, watch = self._timers.deadline(), self._watch_ms
-        return due if watch is None else watch if due is None else min(due, watch)
+        due, check = self._timers.deadline(), self._slow_check_ms
+        return due if check is None else check if due is None else min(due, check)
 
-    def in_flight(self) -> int:
-        """Writes not yet answered."""
+    def admitted(self) -> int:
         return len(self._open)
 
     def validate(self) -> None:
-        """Assert that no write waits without reason."""
         for put in self._open.values():
             assert not put.answered, "an answered put is still open"
             assert put.acknowledged < put.needed, "a put at W acknowledgements was not answered"
-            assert put.acknowledged + self._possible(put) >= put.needed, "a lost put still waits"
+            assert put.acknowledged + self._possible_acks(put) >= put.needed, "W is unreachable"
         assert len(self._settling) <= SETTLING_MAX, "too many answered puts are watched"
 
     def _local_record(self, key: ItemKey) -> Record:
         data = self._scope.store.get(key)
         return NOTHING if data is None else decode_record(data)
 
-    def _is_applied_here(self, request: Put) -> bool:
+    def is_applied_locally(self, request: Put) -> bool:
         """Return whether the local record shows that another attempt of this write was applied."""
         scope = self._scope
         if scope.refusal(request.table, request.key, request.sort_key, 0) is not None:
@@ -235,20 +239,20 @@ class PutCoordinator:
         return fate(record, resolve_operation(record, request.operation)) not in (None, VOID)
 
     def _is_open(self, source: Source, request_id: int) -> bool:
-        """Whether this very request is under way. Of batches each item comes once."""
+        """Return whether this request is in flight. Batch items are never duplicated."""
         return source != self._scope.me and any(
             put.request_id == request_id and put.source == source and not put.answered
             for put in self._open.values()
         )
 
-    def _begun(self, source: Source, request: Put, now: Instant) -> _Put | Failure:
-        """The write composed and let in, or why it is not applied."""
+    def _prepare(self, source: Source, request: Put, now: Instant) -> _PendingPut | Failure:
+        """Admit the write and build its record, or return why it is not applied."""
         scope = self._scope
         table = scope.tables[request.table]
         partition, key = scope.place(request.table, request.key, request.sort_key)
         owners, up, me = scope.owners(partition, table), scope.peers.up, scope.me
         if me not in owners:
-            return self._begun_away(source, request, now, owners)
+            return self._prepare_as_fallback(source, request, now, owners)
         absent = [node for node in owners if node not in up and node != me]
         needed = scope.needed(partition, table, request.w or table.w)
         present, stand_ins = len(owners) - len(absent), None
@@ -262,20 +266,20 @@ class PutCoordinator:
             return Failure(Code.QUORUM_NOT_REACHED, "", needed, 0, candidates, causes)
         if (full := scope.gate.enter(source)) is not None:
             return full
-        made = composed(scope, request, partition, key, now.wall_ms)
-        if isinstance(made, Failure):
+        built = composed(scope, request, partition, key, now.wall_ms)
+        if isinstance(built, Failure):
             scope.gate.leave(source)
-            return made
-        put = _Put(source, request.id, needed, key, made, now.monotonic_ms, sloppy)
+            return built
+        put = _PendingPut(source, request.id, needed, key, built, now.monotonic_ms, sloppy)
         put.pending = [node for node in owners if node not in absent] if absent else list(owners)
         put.asked, put.stand_ins = present, stand_ins
         put.causes = [(node, UNREACHABLE) for node in absent]
         return put
 
-    def _begun_away(
+    def _prepare_as_fallback(
         self, source: Source, request: Put, now: Instant, owners: tuple[NodeId, ...]
-    ) -> _Put | Failure:
-        """The same where no owner is reached: this node stands in for one itself."""
+    ) -> _PendingPut | Failure:
+        """Like `_prepare`, when no owner is reachable and this node takes the first one's slot."""
         scope, me, keeper = self._scope, self._scope.me, self._keeper
         table = scope.tables[request.table]
         partition, key = scope.place(request.table, request.key, request.sort_key)
@@ -285,41 +289,43 @@ class PutCoordinator:
         candidates = stand_ins.possible([me], scope.peers.up)
         if candidates < needed:
             return Failure(Code.QUORUM_NOT_REACHED, "", needed, 0, candidates, causes)
-        nobody = Failure(Code.NOT_SERVING, "no owner of the key is reachable", causes=causes)
+        no_owner = Failure(Code.NOT_SERVING, NO_OWNER, causes=causes)
         scope.denied.begin(now.wall_ms)
         if scope.denied.may_cover(key, request.operation, skew_ms):
-            return nobody
+            return no_owner
         if is_old(request.operation, now.wall_ms - scope.timing.tombstone_age_ms + skew_ms):
-            return Failure(Code.WRITE_TOO_OLD, "the operation is too old to be applied once")
-        record, unsure = keeper.everything(key)
-        if unsure:
-            return nobody._replace(message=f"{nobody.message}; this node: {unsure}")
-        made = composed(scope, request, partition, key, now.wall_ms, lambda _: record)
-        if isinstance(made, Failure):
-            lacking = made.code is Code.CORRUPT_DATA or made is BEHIND  # nobody repairs it here
-            return made._replace(code=Code.NOT_SERVING) if lacking else made
-        if cause := keeper.refuses(owners[0], key, len(made.data)):
-            return nobody._replace(message=f"{nobody.message}; this node: {cause}")
+            message = "the operation is too old to deduplicate here; retry when an owner is up"
+            return Failure(Code.WRITE_TOO_OLD, message)
+        record, error = keeper.everything(key)
+        if error:
+            return no_owner._replace(message=f"{no_owner.message}; this node: {error}")
+        built = composed(scope, request, partition, key, now.wall_ms, lambda _: record)
+        if isinstance(built, Failure):
+            # A fallback cannot repair its copy, so the client should try another node.
+            lacking = built.code is Code.CORRUPT_DATA or built is BEHIND
+            return built._replace(code=Code.NOT_SERVING) if lacking else built
+        if cause := keeper.refuses(owners[0], key, len(built.data)):
+            return no_owner._replace(message=f"{no_owner.message}; this node: {cause}")
         if (full := scope.gate.enter(source)) is not None:
             return full
-        put = _Put(source, request.id, needed, key, made, now.monotonic_ms, True)
+        put = _PendingPut(source, request.id, needed, key, built, now.monotonic_ms, True)
         put.pending, put.asked, put.stand_ins, put.causes = [me], 1, stand_ins, list(causes)
         scope.identity.went_away(partition)
         scope.metrics.coordinated_away += 1
         return put
 
-    def _ship(self, put: _Put, request: Put, now_ms: float) -> list[Decision]:
-        """Write here and send to the other owners at once."""
+    def _replicate(self, put: _PendingPut, request: Put, now_ms: float) -> list[Decision]:
+        """Store the record locally and send it to the other owners."""
         scope = self._scope
         id = self._ids.next()
         self._open[id] = put
         timeout_ms = scope.timeout_ms(request.deadline_ms)
         self._timers.add(now_ms + timeout_ms, id)
-        if self._watch_ms is None:
-            self._watch_ms = now_ms + NOTICED_AFTER_MS
+        if self._slow_check_ms is None:
+            self._slow_check_ms = now_ms + NOTICED_AFTER_MS
         data, base = put.composed.data, put.composed.base
-        if put.is_away(scope.me):
-            assert put.stand_ins is not None, "its slots"
+        if put.is_non_owner(scope.me):
+            assert put.fallbacks is not None
             self._keeper.keep_own(put.stand_ins.slot(scope.me), put.key, data, base, id)
             return []
         scope.store.put(put.key, data, id)
@@ -328,40 +334,39 @@ class PutCoordinator:
             return []
         return [broadcast(others, replica_put(id, put.key, put.composed.patch or data, base))]
 
-    def _counted(self, id: int, put: _Put, node: NodeId) -> list[Decision]:
-        """A slot is full: nobody else is waited for in it. After my own copy come the hints."""
+    def _fill_slot(self, id: int, put: _PendingPut, node: NodeId) -> list[Decision]:
+        """Stop waiting for other nodes in this node's slot. The local copy releases the hints."""
         stand_ins = put.stand_ins
-        assert stand_ins is not None, "only a write with stand-ins has slots"
+        assert fallbacks is not None
         owner = stand_ins.slot(node)
         for other in stand_ins.in_slot(owner, put.pending):
             put.pending.remove(other)
             put.causes.append((other, "slow"))
         if owner in stand_ins.absent:
             stand_ins.absent.remove(owner)
-        return self._hinted(id, put) if node == self._scope.me else []
+        return self._send_hints(id, put) if node == self._scope.me else []
 
-    def _replaced(self, id: int, put: _Put, node: NodeId) -> list[Decision]:
-        """An owner (or who stood in for it) will not have the write: the next fallback keeps it, if
-        the write is sloppy and nobody else is asked to."""
-        if node == self._scope.me or not self._made_sloppy(put):
+    def _replace_node(self, id: int, put: _PendingPut, node: NodeId) -> list[Decision]:
+        """Hint the next fallback in place of a failed node, unless its slot has another pending."""
+        if node == self._scope.me or not self._ensure_fallbacks(put):
             return []
         stand_ins = put.stand_ins
-        assert stand_ins is not None, "a sloppy write has them now"
+        assert fallbacks is not None
         owner = stand_ins.slot(node)
         if owner not in stand_ins.absent and not stand_ins.in_slot(owner, put.pending):
             stand_ins.absent.append(owner)
-        return self._hinted(id, put)
+        return self._send_hints(id, put)
 
-    def _made_sloppy(self, put: _Put) -> bool:
-        """Whether others may stand in for owners; from now on the write knows them."""
+    def _ensure_fallbacks(self, put: _PendingPut) -> bool:
+        """Create the fallback list of a sloppy write if needed; return whether there is one."""
         scope = self._scope
         if put.stand_ins is None and put.sloppy:
             table = scope.tables[table_of_key(put.key)]
             put.stand_ins = Fallbacks(scope.stand_ins(partition_of_key(put.key), table))
         return put.stand_ins is not None
 
-    def _hinted(self, id: int, put: _Put) -> list[Decision]:
-        """Hand a hint for each absent owner to a fallback, once my own copy is durable."""
+    def _send_hints(self, id: int, put: _PendingPut) -> list[Decision]:
+        """Send a hint for each absent owner, provided that the local copy is durable."""
         stand_ins, scope = put.stand_ins, self._scope
         decisions: list[Decision] = []
         if stand_ins is None or not stand_ins.absent or scope.me in put.pending:
@@ -377,20 +382,19 @@ class PutCoordinator:
             decisions.append(Send(fallback, HintPut(HINT_PUT, id, put.key, record, base, owner)))
         return decisions
 
-    def _possible(self, put: _Put) -> int:
-        """How many acknowledgements may still come."""
+    def _possible_acks(self, put: _PendingPut) -> int:
         if put.stand_ins is None:
             return len(put.pending)
         return put.stand_ins.possible(put.pending, self._scope.peers.up)
 
-    def _given_up(self, id: int, put: _Put, now_ms: float) -> list[Decision]:
-        """A failure, as soon as W cannot be reached any more."""
-        if put.acknowledged + self._possible(put) >= put.needed:
+    def _fail_if_unreachable(self, id: int, put: _PendingPut, now_ms: float) -> list[Decision]:
+        """Fail the write if it can no longer get W acknowledgements."""
+        if put.acknowledged + self._possible_acks(put) >= put.needed:
             return []
         return self._fail(id, put, short_of_quorum(put.causes), now_ms)
 
-    def _watched(self, now_ms: float) -> list[Decision]:
-        """Look for owners that keep writes waiting. The oldest writes come first."""
+    def _check_slow_owners(self, now_ms: float) -> list[Decision]:
+        """Track owners that delay writes. Relies on both dicts being ordered oldest first."""
         decisions: list[Decision] = []
         for puts in (self._open, self._settling):
             for id, put in list(puts.items()):
@@ -400,23 +404,23 @@ class PutCoordinator:
                     if node != self._scope.me:
                         self._scope.peers.keeps_waiting(node, now_ms)
                 if now_ms - put.started_ms >= SILENT_AFTER_MS:
-                    decisions += self._stood_in_for(id, put)
-        self._watch_ms = now_ms + NOTICED_AFTER_MS if self._open or self._settling else None
+                    decisions += self._hint_for_slow_owners(id, put)
+        self._slow_check_ms = now_ms + NOTICED_AFTER_MS if self._open or self._settling else None
         return decisions
 
-    def _stood_in_for(self, id: int, put: _Put) -> list[Decision]:
-        """Fallbacks for owners that are slow with this write; these are waited for as well."""
+    def _hint_for_slow_owners(self, id: int, put: _PendingPut) -> list[Decision]:
+        """Add fallbacks for slow owners, whose own acknowledgements still count."""
         scope = self._scope
-        if not self._made_sloppy(put) or scope.me in put.pending:
+        if not self._ensure_fallbacks(put) or scope.me in put.pending:
             return []
         stand_ins = put.stand_ins
-        assert stand_ins is not None, "a sloppy write has them now"
+        assert fallbacks is not None
         lagging = stand_ins.lagging(put.pending, scope.peers.silent)
         stand_ins.absent += [owner for owner in lagging if owner not in stand_ins.absent]
-        return self._hinted(id, put)
+        return self._send_hints(id, put)
 
-    def _answer(self, id: int, put: _Put, now_ms: float) -> list[Decision]:
-        """W replicas have it: tell the client, and go on watching the rest."""
+    def _respond(self, id: int, put: _PendingPut, now_ms: float) -> list[Decision]:
+        """Acknowledge the write to the client and keep tracking the remaining replicas."""
         put.answered = True
         del self._open[id]
         self._scope.gate.leave(put.source)
@@ -430,18 +434,18 @@ class PutCoordinator:
         self._settling[id] = put
         return decisions
 
-    def _fail(self, id: int, put: _Put, code: Code, now_ms: float) -> list[Decision]:
-        """W can no longer be reached, or the time is over; replicas may hold the write."""
+    def _fail(self, id: int, put: _PendingPut, code: Code, now_ms: float) -> list[Decision]:
+        """Report an unknown outcome: some replicas may hold the write."""
         del self._open[id]
         self._scope.gate.leave(put.source)
         self._scope.metrics.put_unknown.observe(now_ms - put.started_ms)
         causes = (*put.causes, *((node, "no answer in time") for node in put.pending))
         failure = Failure(code, "", put.needed, put.acknowledged, put.asked, causes, unknown=True)
         answer = Send(put.source, failed(put.request_id, failure))
-        return [answer] if put.is_away(self._scope.me) else [answer, NeedsRepair(put.key)]
+        return [answer] if put.is_non_owner(self._scope.me) else [answer, NeedsRepair(put.key)]
 
-    def _settle(self, id: int, put: _Put) -> list[Decision]:
-        """Every replica has answered or is lost: repair a difference, close old gaps."""
+    def _settle(self, id: int, put: _PendingPut) -> list[Decision]:
+        """After the last replica responds or fails, request read repair or gap compaction."""
         self._settling.pop(id, None)
         if put.composed.counted and put.whole and not put.causes:
             self._scope.confirmations.confirm(put.key, put.composed.counted)

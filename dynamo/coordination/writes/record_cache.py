@@ -1,9 +1,8 @@
-"""The records this node composed last, still decoded: a writer that comes back finds its own.
+"""A cache of the records this node built last, in decoded form.
 
-Most writers of an item are the ones that wrote it before, with the context they were given then.
-For them neither the record nor the context need be decoded again. An entry counts only while the
-store still holds the very bytes that it was made of; what was merged or checkpointed since is
-decoded anew.
+Most writes come from the item's previous writer with the context it was given, so neither record
+nor context needs decoding. An entry is valid only while the store returns the same bytes object; a
+merge or checkpoint invalidates it.
 """
 
 from collections import OrderedDict
@@ -13,14 +12,14 @@ from dynamo.model.types import ItemKey
 from dynamo.records.record import CausalContext, Record
 
 RECENT_MAX: Final = 8192
-"""Entries; beyond, the oldest goes. Raising it: more memory, up to 10 KiB each."""
+"""Cache entries, evicted oldest first. Raising it: more memory, up to 10 KiB each."""
 RECENT_RECORD_BYTES_MAX: Final = 4096
-"""Larger records are not kept: decoding them is cheap beside their bytes. A hot item's record holds
-1.5 KiB of operation ids beside its value."""
+"""Larger records are not cached, since decoding is a small share of their cost. A hot item's record
+has 1.5 KiB of operation ids in addition to its value."""
 
 
 class CachedRecord:
-    """What was stored, and the context that its writer was given."""
+    """A stored record and the context returned to its writer, each encoded and decoded."""
 
     __slots__ = ("context", "data", "record", "seen")
 
@@ -29,10 +28,10 @@ class CachedRecord:
 
 
 class RecordCache:
-    """Compositions by item, bounded in number and in bytes.
+    """Cached records by item key.
 
-    An `OrderedDict`, for taking the first out of a plain one goes past all that were taken before:
-    8 % of a node whose writers seldom come back.
+    Uses an `OrderedDict` because popping the first entry of a dict scans past earlier deletions,
+    which costs 8% of a node's CPU when keys are rarely rewritten.
     """
 
     __slots__ = ("_entries",)
@@ -41,16 +40,16 @@ class RecordCache:
         self._entries: OrderedDict[ItemKey, CachedRecord] = OrderedDict()
 
     def find(self, key: ItemKey, data: bytes | None) -> CachedRecord | None:
-        """The composition whose bytes the store holds now, if it is remembered."""
+        """Return the entry for `key` if it was made from `data`, the store's current bytes."""
         entry = self._entries.get(key)
         return entry if entry is not None and entry.data is data else None
 
-    def remember(self, key: ItemKey, composition: CachedRecord) -> None:
-        """The newest composition of an item."""
-        if len(composition.data) > RECENT_RECORD_BYTES_MAX:
+    def remember(self, key: ItemKey, entry: CachedRecord) -> None:
+        """Cache the item's latest record, unless it is too large."""
+        if len(entry.data) > RECENT_RECORD_BYTES_MAX:
             self._entries.pop(key, None)
             return
-        self._entries[key] = composition
+        self._entries[key] = entry
         if len(self._entries) > RECENT_MAX:
             self._entries.popitem(last=False)
 

@@ -1,0 +1,30 @@
+"""Failures and per-replica causes that several coordinators report."""
+
+from collections.abc import Iterable
+from typing import Final
+
+from dynamo.coordination.reads.quorum_read import QuorumRead
+from dynamo.errors import Code, Failure
+from dynamo.ports import BEHIND, UNKNOWN_TABLE
+
+UNREACHABLE: Final = "unreachable"
+TIMED_OUT: Final = "no answer in time"
+UNEXPECTED_SAME: Final = "reported a match although no digest was sent"
+
+NO_OWNER: Final = "no owner of the key is reachable"
+RING_CHANGED: Final = Failure(Code.WRONG_RING, "the ring has changed; refresh it and retry")
+ARRIVED_LATE: Final = Failure(
+    Code.DEADLINE_EXCEEDED, "the request arrived after its deadline; retry with a longer timeout"
+)
+
+
+def quorum_error_code(causes: Iterable[tuple[str, str]]) -> Code:
+    """Classify a missed quorum. If a replica is at another epoch, the client should retry."""
+    epochs_differ = any(cause in (BEHIND, UNKNOWN_TABLE) for _, cause in causes)
+    return Code.WRONG_RING if epochs_differ else Code.QUORUM_NOT_REACHED
+
+
+def read_failure(read: QuorumRead, code: Code, message: str) -> Failure:
+    """Describe a failed read, listing its pending replicas as timed out."""
+    causes = (*read.causes, *[(node, TIMED_OUT) for node in read.pending])
+    return Failure(code, message, read.needed, len(read.answers), len(read.asked), causes)

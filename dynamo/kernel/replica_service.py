@@ -1,0 +1,94 @@
+"""The replica side of reads and writes: serves them from local records, or from hints."""
+
+from typing import Any
+
+from dynamo.component import Component, Handler
+from dynamo.coordination.decisions import CLOSING, DURABLE_GETS, HANDOFF, OUTCOMES, REPAIRS, STRAYS, TAG_MASK
+from dynamo.coordination.state import CoordinatorState
+from dynamo.messages.batch import BYTES_AT_ONCE_TARGET, REPLICA_RECORDS, ReplicaGets, ReplicaPuts, ReplicaRecords
+from dynamo.messages.events import Effect, Send, Source
+from dynamo.messages.factories import send
+from dynamo.messages.kv import DIGEST_ONLY, REPLICA_GET, REPLICA_REFUSED, ReplicaDigest, ReplicaGet, ReplicaPut, ReplicaRecord, ReplicaRefused, ReplicaScan
+from dynamo.messages.registry import Message
+from dynamo.model.keys import table_of_key
+from dynamo.model.types import Instant, NodeId
+from dynamo.protocol import PROTOCOL_MIN
+from dynamo.repair.backup.snapshot import BEGINNING, Snapshots
+from dynamo.repair.handoff.hints import Hints
+from dynamo.replica.replica import Replica
+
+
+class ReplicaService(Component):
+    """The kernel calls `put` and `get` directly, bypassing the scheduler."""
+
+    def __init__(self, state: CoordinatorState, replica: Replica, hints: Hints, snapshots: Snapshots) -> None:
+        self._state, self._replica = state, replica
+        self._hints, self._snapshots = hints, snapshots
+        self._narrow = {id for id, table in state.tables.items() if table.n < state.ring.n_max}
+        """Tables with a smaller N, which this node may not own in a partition that it holds."""
+
+    def handlers(self) -> dict[type[Any], Handler]:
+        return {ReplicaPuts: self._put_many, ReplicaGets: self._get_many, ReplicaScan: self._scan}
+
+    def put(self, source: Source, message: ReplicaPut, now: Instant) -> list[Effect]:
+        """Merge a record. Handoffs wait while a snapshot starts, so it misses no moving record."""
+        tag = message.id & TAG_MASK
+        if tag in (HANDOFF, STRAYS) and self._snapshots.is_beginning:
+            return [Send(source, ReplicaRefused(REPLICA_REFUSED, message.id, BEGINNING))]
+        own_repair = tag == REPAIRS and source == self._state.me
+        return self._replica.put(source, message, now.monotonic_ms, complete=own_repair, late=tag == STRAYS)
+
+    def get(self, source: Source, message: ReplicaGet, now: Instant) -> list[Effect]:
+        """Read a record. A peer's tag can request a durable read or the inclusion of all hints."""
+        tag = message.id & TAG_MASK
+        if isinstance(source, int) or tag not in (OUTCOMES, CLOSING, DURABLE_GETS):
+            return [send(source, self._read(source, message))]
+        response = send(source, self._replica.get(message))
+        if tag == DURABLE_GETS:
+            return self._replica.once_durable(message.key, response)
+        if tag == OUTCOMES:
+            self._state.denied.note(message.key, now.wall_ms)
+        return [self._hints.get_all(source, message, response)]
+
+    def _read(self, source: Source, message: ReplicaGet) -> Message:
+        """Return the response for the local record, or for a hint if this node is no owner."""
+        response, narrow = self._replica.get(message), self._narrow
+        if (narrow and table_of_key(message.key) in narrow) or type(response) is ReplicaRefused:
+            return (self._hints.get(source, message) or send(source, response)).message
+        return response
+
+    def _scan(self, source: NodeId, message: ReplicaScan, now: Instant) -> list[Effect]:
+        protocol = self._state.versions.links.get(source, PROTOCOL_MIN)
+        return [self._replica.scan(source, message, protocol)]
+
+    def _put_many(self, source: Source, message: ReplicaPuts, now: Instant) -> list[Effect]:
+        return self._replica.put_many(source, message, now.monotonic_ms)
+
+    def _get_many(self, source: Source, message: ReplicaGets, now: Instant) -> list[Effect]:
+        narrow = self._narrow
+        unchecked = [key for key in message.keys if table_of_key(key) in narrow] if narrow else []
+        owns_all = all(self._state.owns(key) for key in unchecked)
+        found = self._replica.get_many(message) if owns_all else None
+        if found is None:
+            return [Send(source, self._read_each(source, message))]
+        return [Send(source, ReplicaRecords(REPLICA_RECORDS, message.id, tuple(found), ()))]
+
+    def _read_each(self, source: Source, message: ReplicaGets) -> ReplicaRecords:
+        """Read item by item, because some are corrupt, being rebuilt, or held only as hints."""
+        found: list[bytes | None] = []
+        refused: list[int] = []
+        size = 0
+        for index, key in enumerate(message.keys):
+            known = DIGEST_ONLY if index < message.brief else None
+            response = self._read(source, ReplicaGet(REPLICA_GET, message.id, key, known))
+            if type(response) is ReplicaRecord:
+                found.append(response.record)
+                size += len(response.record or b"")
+            elif type(response) is ReplicaDigest:
+                found.append(response.digest)
+            else:
+                found.append(None)
+                refused.append(index)
+            if size > BYTES_AT_ONCE_TARGET:
+                break
+        return ReplicaRecords(REPLICA_RECORDS, message.id, tuple(found), tuple(refused))
