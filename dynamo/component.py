@@ -81,7 +81,9 @@ class Component:
         """
         return []
 
-    def answered(self, node: NodeId, id: int, record: bytes | None, now_ms: float) -> Sequence[Decision]:
+    def answered(
+        self, node: NodeId, id: int, record: bytes | None, now_ms: float
+    ) -> Sequence[Decision]:
         """Handle the record returned for a ReplicaGet."""
         return []
 

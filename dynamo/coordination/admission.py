@@ -11,7 +11,7 @@ RETRY_AFTER_MS: Final = 50
 class AdmissionControl:
     """Counts operations in flight and rejects those over a limit without queueing."""
 
-    __slots__ = ("_is_shut", "_me", "_most", "_most_each", "_by_source", "inside")
+    __slots__ = ("_by_source", "_is_shut", "_me", "_most", "_most_each", "inside")
 
     def __init__(self, limit: int, client_limit: int, me: Source = "") -> None:  # type: ignore[assignment]
         """`me` is exempt from the per-client limit: it is the source of all batch items, which

@@ -10,42 +10,31 @@ single-item coordinators with this node as the client, so failure handling exist
 """
 
 from collections.abc import Callable
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final
 
 from dynamo.component import Component, Decision, Handler
 from dynamo.coordination.admission import overloaded
 from dynamo.coordination.decisions import BATCHES, RequestIds
 from dynamo.coordination.state import CoordinatorState
-from dynamo.coordination.writes.grouped import Alone, Batch, GroupedPuts, Outcome
+from dynamo.coordination.writes.grouped import GroupedPuts, GroupResult, PendingBatch, SinglePut
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import (
     ANSWERS_BYTES_MAX,
     BATCH_RESPONSE,
-    BYTES_AT_ONCE_TARGET,
-    REPLICA_RECORDS,
     BatchGet,
     BatchPut,
     BatchResponse,
-    ReplicaGets,
     ReplicaPutsStored,
-    ReplicaRecords,
 )
 from dynamo.messages.events import Send, Source
-from dynamo.messages.factories import put_of
+from dynamo.messages.factories import unpack_put
 from dynamo.messages.kv import (
-    DIGEST_ONLY,
     GET,
-    REPLICA_GET,
     Failed,
     Get,
     GetResponse,
-    ReplicaDigest,
-    ReplicaGet,
-    ReplicaRecord,
     failed,
 )
-from dynamo.messages.registry import Message
-from dynamo.model.keys import table_of_key
 from dynamo.model.types import Instant, NodeId
 
 _RESPONSE_TOO_LARGE: Final = Failure(
@@ -59,13 +48,13 @@ class BatchCoordinator(Component):
 
     tag = BATCHES
 
-    def __init__(self, scope: CoordinatorState, is_recovering: Callable[[], bool]) -> None:
+    def __init__(self, state: CoordinatorState, is_recovering: Callable[[], bool]) -> None:
         """While `is_recovering()` after a restart or disk loss, puts are not grouped."""
-        self._scope, self._is_recovering = scope, is_recovering
-        self._groups = GroupedPuts(scope, self._resolve)
-        self._ids = RequestIds(BATCHES, scope.identity.first_request())
-        self._open: dict[tuple[Source, int], Batch] = {}
-        self._items: dict[int, tuple[Batch, int]] = {}
+        self._state, self._is_recovering = state, is_recovering
+        self._groups = GroupedPuts(state, self._resolve)
+        self._ids = RequestIds(BATCHES, state.identity.first_request())
+        self._open: dict[tuple[Source, int], PendingBatch] = {}
+        self._items: dict[int, tuple[PendingBatch, int]] = {}
         """Maps the id of an item's single request to its batch and index."""
         self._maybe_applied: set[int] = set()
         """Items that replicas may hold even if their single put is rejected."""
@@ -124,7 +113,7 @@ class BatchCoordinator(Component):
         batch = self._open_batch(source, message.id, len(message.writes))
         if not isinstance(batch, PendingBatch):
             return batch
-        puts = [put_of(message, index, write) for index, write in enumerate(message.writes)]
+        puts = [unpack_put(message, index, write) for index, write in enumerate(message.writes)]
         if self._is_recovering():
             return [self._send_single(SinglePut(batch, put)) for put in puts]
         return self._resolve(self._groups.begin(batch, puts, now))
@@ -138,7 +127,7 @@ class BatchCoordinator(Component):
         for index, (key, sort_key) in enumerate(items):
             item_id = self._track_item(batch, index)
             get = Get(GET, item_id, deadline_ms, epoch, table, key, sort_key, r, strict, repair)
-            decisions.append(Send(self._scope.me, get))
+            decisions.append(Send(self._state.me, get))
         return decisions
 
     def _count_stored(
@@ -165,17 +154,17 @@ class BatchCoordinator(Component):
         id = self._track_item(batch, put.id) if is_awaited else self._ids.next()
         if maybe_applied and is_awaited:
             self._maybe_applied.add(id)
-        return Send(self._scope.me, put._replace(id=id))
+        return Send(self._state.me, put._replace(id=id))
 
     def _open_batch(self, source: Source, id: int, items: int) -> PendingBatch | list[Decision]:
         """Return a new batch, or the decisions that dispose of the request immediately."""
         if (source, id) in self._open:
             return []  # A duplicate: the response to the original answers both.
-        limit = self._scope.config.node(self._scope.me).limits.operations_per_client_max
+        limit = self._state.config.node(self._state.me).limits.operations_per_client_max
         held = self._items_by_client.get(source, 0)
         if held + items > limit:
             failure = overloaded(f"{held} batch items in flight from this client, at most {limit}")
-            self._scope.count_refusal(failure)
+            self._state.count_refusal(failure)
             return [Send(source, failed(id, failure))]
         if not items:
             return [Send(source, BatchResponse(BATCH_RESPONSE, id, ()))]
@@ -184,13 +173,13 @@ class BatchCoordinator(Component):
         self._items_by_client[source] = held + items
         return batch
 
-    def _track_item(self, batch: Batch, index: int) -> int:
+    def _track_item(self, batch: PendingBatch, index: int) -> int:
         """Allocate the id of an item's single request."""
         id = self._ids.next()
         self._items[id] = batch, index
         return id
 
-    def _respond(self, batch: Batch) -> Send:
+    def _respond(self, batch: PendingBatch) -> Send:
         source = batch.source
         del self._open[source, batch.id]
         self._items_by_client[source] -= len(batch.answers)

@@ -10,15 +10,9 @@ from typing import Any
 
 from dynamo.coordination.failures import ARRIVED_LATE
 from dynamo.coordination.state import CoordinatorState
-from dynamo.messages.registry import SPECS
-from dynamo.errors import Code, Failure
-from dynamo.messages.batch import BATCH_GET, BATCH_PUT
 from dynamo.messages.events import Effect, Received, Send
-from dynamo.messages.kv import GET, OUTCOME_REQUEST, PUT, failed
-from dynamo.messages.query import QUERY, QUERY_KEYS
-from dynamo.messages.stream import WATCH
-from dynamo.messages.strong import STRONG_GET, STRONG_PUT, STRONG_TOUCH
-from dynamo.messages.ttl import TOUCH
+from dynamo.messages.kv import failed
+from dynamo.messages.registry import SPECS
 
 OLD_MS = 50.0
 """Younger frames skip the check, since short delays are normal on a busy node."""

@@ -6,10 +6,10 @@ number and time. If the owner disconnects or times out, a write's outcome is `un
 
 from typing import NamedTuple
 
-from dynamo.config import TableConfig
 from dynamo.component import Component
+from dynamo.config import TableConfig
 from dynamo.coordination.failures import NO_OWNER, UNREACHABLE
-from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.kv import (
@@ -41,15 +41,15 @@ class _Forward(NamedTuple):
 class Forwarder(Component):
     """Relays requests to owners and their responses back."""
 
-    def __init__(self, scope: CoordinatorState) -> None:
-        self._scope = scope
-        self._last = scope.identity.first_request()
+    def __init__(self, state: CoordinatorState) -> None:
+        self._state = state
+        self._last = state.identity.first_request()
         self._open: dict[int, _Forward] = {}
         self._requests: set[tuple[Source, int]] = set()
         """The source and original id of each open request, to detect duplicates."""
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
 
-    def none_reached(
+    def should_coordinate(
         self,
         source: Source,
         request: Put | Get | OutcomeRequest,
@@ -60,9 +60,9 @@ class Forwarder(Component):
 
         Only a member may: hints on any other node would never be found (`writes.non_owner`).
         """
-        if self._scope.me not in self._scope.rings.members:
+        if self._state.me not in self._state.rings.members:
             return False
-        if not self._is_first_hop(source) or not self._scope.peers.up.isdisjoint(owners):
+        if not self._is_first_hop(source) or not self._state.peers.up.isdisjoint(owners):
             return False
         return not isinstance(request, OutcomeRequest) and table.sloppy and not request.strict
 
@@ -81,25 +81,25 @@ class Forwarder(Component):
         A request from a peer is forwarded again only with `relay`. `rejection` replaces the default
         failure for a request that cannot be forwarded.
         """
-        scope = self._scope
+        state = self._state
         if (source, request.id) in self._requests:
             return []  # A duplicate: the response to the original answers both.
-        linked = scope.peers.by_preference(list(owners), now_ms)
+        linked = state.peers.by_preference(list(owners), now_ms)
         if not linked or not (relay or self._is_first_hop(source)):
-            causes = tuple((node, "unreachable") for node in owners)
+            causes = tuple((node, UNREACHABLE) for node in owners)
             failure = rejection or Failure(Code.NOT_SERVING, NO_OWNER, causes=causes)
             return [Send(source, failed(request.id, failure))]
-        most = scope.config.node(scope.me).limits.forwards_max
-        if len(self._open) >= most:
+        limit = state.config.node(state.me).limits.forwards_max
+        if len(self._open) >= limit:
             full = Failure(Code.OVERLOADED, f"{limit} requests are being forwarded; retry later")
-            scope.count_refusal(full)
+            state.count_refusal(full)
             return [Send(source, failed(request.id, full))]
         self._last = id = self._last + 1
         self._open[id] = _Forward(source, request.id, linked[0], isinstance(request, Put))
         self._requests.add((source, request.id))
-        timeout_ms = scope.timeout_ms(request.deadline_ms)
+        timeout_ms = state.timeout_ms(request.deadline_ms)
         self._timers.add(now_ms + timeout_ms + GRACE_MS, id)
-        scope.metrics.forwards += 1
+        state.metrics.forwards += 1
         return [Send(linked[0], request._replace(id=id))]
 
     def answer(self, node: NodeId, answer: ForwardedResponse) -> list[Effect]:
@@ -113,14 +113,14 @@ class Forwarder(Component):
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         gone = [id for id, forward in self._open.items() if forward.owner == node]
-        return [made for id in gone for made in self._fail(id, Code.NOT_SERVING)]
+        return [each for id in gone for each in self._fail(id, Code.NOT_SERVING)]
 
     def give_up(self, now_ms: float) -> list[Effect]:
-        return [made for id in list(self._open) for made in self._fail(id, Code.WRONG_RING)]
+        return [each for id in list(self._open) for each in self._fail(id, Code.WRONG_RING)]
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         due = [id for id in self._timers.due(now_ms) if id in self._open]
-        return [made for id in due for made in self._fail(id, Code.DEADLINE_EXCEEDED)]
+        return [each for id in due for each in self._fail(id, Code.DEADLINE_EXCEEDED)]
 
     def deadline(self) -> float | None:
         return self._timers.deadline()
@@ -130,12 +130,12 @@ class Forwarder(Component):
         return len(self._open)
 
     def validate(self) -> None:
-        most = self._scope.config.node(self._scope.me).limits.forwards_max
-        assert len(self._open) <= most, "too many requests are being forwarded"
+        limit = self._state.config.node(self._state.me).limits.forwards_max
+        assert len(self._open) <= limit, "too many requests are being forwarded"
 
     def _is_first_hop(self, source: Source) -> bool:
         """Return whether the source is a client, or this node on behalf of a client's batch."""
-        return isinstance(source, int) or source == self._scope.me
+        return isinstance(source, int) or source == self._state.me
 
     def _close(self, id: int) -> _Forward:
         forward = self._open.pop(id)

@@ -71,7 +71,7 @@ class HeavyHitters:
         for key, (counted, error) in self.counters.items():
             self.counters[key] = Counter(counted * factor, error * factor)
 
-    def surest(self) -> list[tuple[float, ItemKey]]:
+    def lower_bounds(self) -> list[tuple[float, ItemKey]]:
         """Return (minimum weight, key) pairs, heaviest first."""
         bounds = [(counted - error, key) for key, (counted, error) in self.counters.items()]
         return sorted(bounds, reverse=True)
@@ -80,9 +80,9 @@ class HeavyHitters:
 class HotKeys:
     """Samples a node's requests and reports its most requested items."""
 
-    def __init__(self, scope: CoordinatorState) -> None:
-        self._scope = scope
-        self._key_bytes_max = item_key_bytes_max(scope.limits)
+    def __init__(self, state: CoordinatorState) -> None:
+        self._state = state
+        self._key_bytes_max = item_key_bytes_max(state.limits)
         self._hitters = HeavyHitters()
         self._since_ms, self._random = 0.0, 1
         self.ahead = SAMPLED
@@ -104,8 +104,8 @@ class HotKeys:
         return list(self._describe(self._weight(now_ms)))
 
     def _describe(self, sample_weight: float) -> Iterator[dict[str, Any]]:
-        hitters, tables = self._hitters, self._scope.tables
-        for weight, key in hitters.surest()[:SHOWN_MAX]:
+        hitters, tables = self._hitters, self._state.tables
+        for weight, key in hitters.lower_bounds()[:SHOWN_MAX]:
             if weight < max(SAMPLES_MIN * sample_weight, SHARE_MIN * hitters.total):
                 return
             _, table, partition_key, sort_key = parse_item_key(key)
@@ -129,11 +129,11 @@ class HotKeys:
 
     def _extract_key(self, raw: tuple[Any, ...]) -> ItemKey | None:
         """Return the valid item key that a message reads or writes, if any."""
-        message, tables = parse(raw), self._scope.tables
+        message, tables = parse(raw), self._state.tables
         if isinstance(message, Get | Put):
             if message.table not in tables:
                 return None
-            key = self._scope.place(message.table, message.key, message.sort_key)[1]
+            key = self._state.place(message.table, message.key, message.sort_key)[1]
         elif isinstance(message, ReplicaGet | ReplicaPut):
             key = message.key
         else:

@@ -26,9 +26,9 @@ class Identity:
     """
 
     __slots__ = (
-        "_hinted",
         "_counters",
         "_forgotten",
+        "_hinted",
         "_renewals",
         "_unclean",
         "actor",
@@ -100,7 +100,7 @@ class Identity:
         """Record that the partition's dots so far may no longer be in local records."""
         self._forgotten[partition] = self._counters[partition]
 
-    def went_away(self, partition: PartitionId) -> None:
+    def note_hinted_dot(self, partition: PartitionId) -> None:
         """Record that the latest dot is stored in a hint rather than a local record."""
         self._hinted[partition] = self._counters[partition]
 

@@ -90,16 +90,16 @@ class Peers:
 
     def is_suspect(self, node: NodeId, now_ms: float) -> bool:
         """Return whether the peer is overdue or flapping."""
-        return node in self.held or self.owes_a_word(node, now_ms)
+        return node in self.held or self.is_overdue(node, now_ms)
 
-    def owes_a_word(self, node: NodeId, now_ms: float) -> bool:
+    def is_overdue(self, node: NodeId, now_ms: float) -> bool:
         """Return whether the peer is silent or has left a request unanswered for too long."""
         if node in self.silent:
             return True
         since = self._waiting_since.get(node)
         return since is not None and now_ms - since > SUSPECT_AFTER_MS
 
-    def keeps_waiting(self, node: NodeId, now_ms: float) -> None:
+    def note_slow_write(self, node: NodeId, now_ms: float) -> None:
         """Record that a write has waited at least `NOTICED_AFTER_MS` for the peer."""
         since = self._waiting_since.setdefault(node, now_ms - NOTICED_AFTER_MS)
         if now_ms - since >= SILENT_AFTER_MS:
@@ -117,7 +117,7 @@ class Peers:
         """Return how long a read waits before trying another replica."""
         return min(max(self._quantile, self._hedge_min), self._hedge_max)
 
-    def earn(self) -> None:
+    def earn_hedge(self) -> None:
         """Add one read's share to the hedge budget."""
         if self._tokens < HEDGE_BURST:
             self._tokens += self._share

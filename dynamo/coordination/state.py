@@ -44,7 +44,7 @@ class CoordinatorState:
         "_watermarks",
         "config",
         "confirmations",
-        "denied",
+        "fenced",
         "gate",
         "identity",
         "limits",
@@ -89,7 +89,7 @@ class CoordinatorState:
             if previous is None
             else previous.gate
         )
-        self.denied: FencedKeys = FencedKeys() if previous is None else previous.denied
+        self.fenced: FencedKeys = FencedKeys() if previous is None else previous.fenced
         self.shared_ids = RequestIds(SHARED, identity.first_request())
         self.recent = RecordCache()
         self.confirmations = CounterConfirmations()
@@ -122,7 +122,7 @@ class CoordinatorState:
         table = self.tables.get(table_of_key(key))
         return table is not None and self.me in self.owners(partition_of_key(key), table)
 
-    def is_mine(self, key: ItemKey) -> bool:
+    def owns_untrusted(self, key: ItemKey) -> bool:
         """Like `owns`, for an untrusted key: also check its encoding and partition."""
         try:
             _, table, partition_key, sort_key = parse_item_key(key)
@@ -150,7 +150,7 @@ class CoordinatorState:
             () if target is None else target.as_value(),
         )
 
-    def stand_ins(self, partition: PartitionId, table: TableConfig) -> tuple[NodeId, ...]:
+    def fallbacks(self, partition: PartitionId, table: TableConfig) -> tuple[NodeId, ...]:
         """Return the non-owner members in fallback order."""
         return self.rings.fallbacks(partition, table.n)
 
@@ -158,7 +158,7 @@ class CoordinatorState:
         """Return a request's effective timeout; 0 selects the configured default."""
         return min(deadline_ms, DEADLINE_MS_MAX) or self.timing.request_timeout_ms
 
-    def misses(self, deadline_ms: int, epoch: int) -> Failure | None:
+    def check_deadline_and_epoch(self, deadline_ms: int, epoch: int) -> Failure | None:
         """Return a failure if the request is late or was routed by another ring."""
         if deadline_ms < 0:
             return ARRIVED_LATE
@@ -189,9 +189,9 @@ class CoordinatorState:
                 Code.KEY_TOO_LARGE,
                 f"the sort key has {len(sort_key)} bytes, at most {limits.sort_key_bytes_max}",
             )
-        return self.no_quorum(table, quorum, strong=strong)
+        return self.check_table(table, quorum, strong=strong)
 
-    def no_quorum(self, table: TableId, quorum: int, *, strong: bool = False) -> Failure | None:
+    def check_table(self, table: TableId, quorum: int, *, strong: bool = False) -> Failure | None:
         """Validate a request's table and its R or W (0 selects the table's)."""
         config = self.tables.get(table)
         if config is None:

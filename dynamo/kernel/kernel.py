@@ -8,25 +8,15 @@
 No network behaviour raises an exception. A sender that violates the protocol is disconnected.
 """
 
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from typing import Any
+
+from dynamo.component import AllAgree, Component, Decision, Handler, NeedsRepair, OnDurable, Rebuilt
 from dynamo.config import ClusterConfig
-from dynamo.coordination.batch import BatchCoordinator
-from dynamo.coordination.batch_part import BatchPart
-from dynamo.coordination.forwarding import Forwarder
 from dynamo.coordination.hot_keys import HotKeys
 from dynamo.coordination.identity import Identity
-from dynamo.coordination.reads.get import GetCoordinator
-from dynamo.coordination.reads.read_repair import ReadRepair
-from dynamo.coordination.state import CoordinatorState
-from dynamo.coordination.writes.keyed_puts import KeyedPuts
-from dynamo.coordination.writes.outcomes import OutcomeCoordinator
-from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.errors import ProtocolViolation
-from dynamo.kernel.pages import PageRouter
-from dynamo.kernel.requests import ReadablePartitions, RequestRouter
-from dynamo.kernel.responses import ResponseRouter
-from dynamo.membership.reconfiguration.manager import ReconfigurationManager
-from dynamo.membership.swim.service import SwimService
+from dynamo.kernel.wiring import Components, EpochContext
 from dynamo.messages.events import (
     Ack,
     Broadcast,
@@ -42,9 +32,7 @@ from dynamo.messages.events import (
     Source,
     Tick,
 )
-from dynamo.messages.factories import send
 from dynamo.messages.kv import (
-    REPLICA_REFUSED,
     STATUS_RESPONSE,
     ClusterRequest,
     CompactRequest,
@@ -56,12 +44,9 @@ from dynamo.messages.kv import (
     ReplicaGet,
     ReplicaPage,
     ReplicaPut,
-    ReplicaRefused,
-    ReplicaScan,
     StatusRequest,
     StatusResponse,
 )
-from dynamo.messages.membership import ClientEpoch
 from dynamo.messages.registry import SPECS, Message, parse
 from dynamo.metrics import Metrics
 from dynamo.model.keys import (
@@ -71,61 +56,10 @@ from dynamo.model.keys import (
     partition_of_key,
     table_of_key,
 )
-from dynamo.model.schema import NO_SCHEMA, Schema
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_MIN
 from dynamo.records.record import Record
-from dynamo.repair.backup.snapshot import BEGINNING
-from dynamo.repair.gc.dropped_tables import DroppedTableCleanup
-from dynamo.repair.gc.tombstones import Damaged
-from dynamo.repair.handoff.transfers import Transfers
-from dynamo.repair.state import RepairState, knowledge
-from dynamo.replica.replica import Replica
-from dynamo.ring.joint import Rings
-from dynamo.ring.ring import Ring
-from collections.abc import Callable, Sequence
-from collections.abc import Set as AbstractSet
-from typing import NamedTuple
-from dynamo.coordination.reads.query import QueryCoordinator
-from dynamo.coordination.reads.watch import WatchCoordinator
-from dynamo.coordination.state import CoordinatorState
-from dynamo.coordination.writes.touch import TouchCoordinator
-from dynamo.membership.reconfiguration.manager import ReconfigurationManager
-from dynamo.membership.swim.peer_health import Signs
-from dynamo.membership.swim.service import SwimService
-from dynamo.messages.events import Source
-from dynamo.model.keys import table_of_key
-from dynamo.model.types import ItemKey, NodeId, PartitionId
-from dynamo.ports import RecordStore
-from dynamo.records.record import RetryWindow
-from dynamo.repair.anti_entropy.service import AntiEntropy
-from dynamo.repair.backup.restore import RestoreService
-from dynamo.repair.backup.snapshot import Snapshots
-from dynamo.repair.gc.history_gaps import GapCompaction
-from dynamo.repair.gc.safety_check import GcSafetyCheck
-from dynamo.repair.gc.tombstones import TombstoneGc
-from dynamo.repair.gc.ttl_reaper import TtlReaper
-from dynamo.repair.handoff.delivery import Handoff
-from dynamo.repair.handoff.former_owner import FormerOwnerHandoff
-from dynamo.repair.handoff.hints import Hints
-from dynamo.repair.state import RepairState
-from dynamo.repair.throttle import BackgroundThrottle
-from dynamo.replica.change_reader import ChangeReader
-from dynamo.replica.range_reader import RangeReader
-from dynamo.replica.replica import Replica
-from dynamo.strong.acceptor_store import Acceptors
-from dynamo.strong.page_votes import PageVotes
-from dynamo.strong.register_cleanup import RegisterCleanup
-from dynamo.strong.service import StrongCoordinator
-from dynamo.strong.ttl_reaper import StrongTtlReaper
-from dynamo.util.rng import SeededRng
-from dynamo.component import AllAgree, Component, Decision, Handler, NeedsRepair, OnDurable, Rebuilt
-from dynamo.coordination.decisions import CLOSING, HANDOFF, STRAYS, STRONG, RequestIds
-from dynamo.repair.recovery.rebuild import MISSING, Rebuild, encode_partitions
-from dynamo.kernel.scheduler import Scheduler
-from dynamo.kernel.replica_service import ReplicaService
-from dynamo.kernel.wiring import Components, EpochContext
+from dynamo.repair.recovery.rebuild import MISSING, encode_partitions
 
 
 class Kernel:
@@ -178,7 +112,7 @@ class Kernel:
         elif isinstance(event, PeerUp):
             peers.linked(event.node)
             self.scope.versions.links[event.node] = event.protocol
-            self.scope.denied.begin(now.wall_ms)
+            self.scope.fenced.begin(now.wall_ms)
             self._perform(self._scheduler.advance_all(peers.up, now_ms), now)
         elif isinstance(event, PeerDown):
             peers.lost(event.node)
@@ -372,7 +306,9 @@ class Kernel:
         else:
             self.components.read_repair.request(key, now_ms)
 
-    def _request_repair(self, source: Source, message: RepairRequest, now: Instant) -> list[Decision]:
+    def _request_repair(
+        self, source: Source, message: RepairRequest, now: Instant
+    ) -> list[Decision]:
         key, limit = message.key, item_key_bytes_max(self.scope.limits)
         if len(key) > limit:
             return [Disconnect(source, f"the item key has {len(key)} bytes, at most {limit}")]

@@ -24,8 +24,8 @@ from dynamo.coordination.decisions import RequestIds
 from dynamo.coordination.identity import Identity
 from dynamo.errors import DynamoError
 from dynamo.kernel.kernel import Kernel
-from dynamo.kernel.wiring import EpochContext
 from dynamo.kernel.recovery_guard import check_request, downgrade_acks
+from dynamo.kernel.wiring import EpochContext
 from dynamo.membership.reconfiguration.epochs import STATE, State, stored_state
 from dynamo.membership.reconfiguration.manager import ReconfigurationManager
 from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
@@ -182,7 +182,10 @@ class NodeCore:
             if is_behind and spec and spec.epoch_check and len(raw) > 1 and type(raw[1]) is int:
                 refusal = ReplicaRefused(REPLICA_REFUSED, raw[1], BEHIND)
                 refused.append(Send(source, refusal))
-            elif not self.reconfiguration.is_sure and (response := check_request(raw, sloppy)) is not None:
+            elif (
+                not self.reconfiguration.is_sure
+                and (response := check_request(raw, sloppy)) is not None
+            ):
                 refused.append(Send(source, response))
             else:
                 accepted.append(raw)
@@ -212,7 +215,9 @@ class NodeCore:
         # Logged before the epoch, so a restart that finds the epoch also finds this.
         self._store.put_meta(MISSING, encode_partitions(tuple(sorted(missing))))
         tables = self.topology.schema.in_force()
-        before.components.repair.settled.regroup({table.id: table.n for table in tables}, ring.partitions)
+        before.components.repair.settled.regroup(
+            {table.id: table.n for table in tables}, ring.partitions
+        )
         announcements = self.reconfiguration.keep(keep)
         assert not announcements, "an epoch was announced before it was durable"
         self._identity.renew()

@@ -6,9 +6,9 @@ Invariant: a copied page's GC watermarks are logged before its partition can cou
 from collections.abc import Sequence
 
 from dynamo.component import Decision
-from dynamo.kernel.scheduler import Scheduler
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import CorruptData
+from dynamo.kernel.scheduler import Scheduler
 from dynamo.messages.events import Disconnect
 from dynamo.messages.kv import ReplicaPage
 from dynamo.model.keys import is_register_key, item_of_register, table_of_key
@@ -23,10 +23,9 @@ from dynamo.strong.acceptor_store import Acceptors
 
 
 class PageRouter:
-
     def __init__(
         self,
-        scope: CoordinatorState,
+        state: CoordinatorState,
         vectors: StableVectors,
         replica: Replica,
         acceptors: Acceptors,
@@ -36,7 +35,7 @@ class PageRouter:
         transfers: Transfers | None,
         dropped: DroppedTableCleanup,
     ) -> None:
-        self._scope, self._vectors = scope, vectors
+        self._state, self._vectors = state, vectors
         self._replica, self._acceptors = replica, acceptors
         self._scheduler = scheduler
         self._anti_entropy, self._rebuild, self._transfers = anti_entropy, rebuild, transfers
@@ -54,10 +53,10 @@ class PageRouter:
             try:
                 for key, record in message.items:
                     if not self._dropped.covers(key):
-                        self._scope.metrics.rebuilt_records += self._merge(key, record)
+                        self._state.metrics.rebuilt_records += self._merge(key, record)
             except CorruptData as error:
                 return [Disconnect(source, str(error))]
-        now_ms, up = now.monotonic_ms, self._scope.peers.up
+        now_ms, up = now.monotonic_ms, self._state.peers.up
         return copying.page(source, message, now_ms) + copying.advance(up, now_ms)
 
     def _merge(self, key: ItemKey, record: bytes) -> bool:
@@ -68,6 +67,6 @@ class PageRouter:
         """
         if is_register_key(key):
             return self._acceptors.copy(item_of_register(key), record)
-        if table_of_key(key) in self._scope.tables and not self._scope.owns(key):
+        if table_of_key(key) in self._state.tables and not self._state.owns(key):
             return False
         return self._replica.absorb(key, record, copied=True)

@@ -14,17 +14,28 @@ from dynamo.coordination.decisions import DURABLE_GETS, EXPIRY, OUTCOMES, PUTS, 
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages.batch import ReplicaPutsStored
 from dynamo.messages.events import Effect, Send
-from dynamo.messages.kv import REPLICA_REFUSED, Failed, ReplicaMerged, ReplicaRefused, ReplicaStored, failed
+from dynamo.messages.kv import (
+    REPLICA_REFUSED,
+    Failed,
+    ReplicaMerged,
+    ReplicaRefused,
+    ReplicaStored,
+    failed,
+)
 from dynamo.messages.registry import SPECS, Recovery, parse
 from dynamo.model.types import TableId
 from dynamo.ports import UNSURE
 
 _QUORUM_TAGS = (PUTS, OUTCOMES, DURABLE_GETS, EXPIRY, SHARED)
 """Tags of the writes whose acknowledgements may count towards a quorum."""
-_RECOVERING = Failure(Code.NOT_SERVING, f"this node lost its disk and is {UNSURE}; use another node")
+_RECOVERING = Failure(
+    Code.NOT_SERVING, f"this node lost its disk and is {UNSURE}; use another node"
+)
 
 
-def check_request(raw: tuple[Any, ...], sloppy_tables: frozenset[TableId]) -> Failed | ReplicaRefused | None:
+def check_request(
+    raw: tuple[Any, ...], sloppy_tables: frozenset[TableId]
+) -> Failed | ReplicaRefused | None:
     """Return the refusal of a message that cannot be served during recovery, or None."""
     try:
         message: Any = parse(raw)
@@ -60,7 +71,9 @@ def _downgrade(effect: Send) -> list[Effect]:
     counted = [id for id in ids if id & TAG_MASK in _QUORUM_TAGS]
     if not counted:
         return [effect]
-    effects: list[Effect] = [Send(to, ReplicaRefused(REPLICA_REFUSED, id, UNSURE)) for id in counted]
+    effects: list[Effect] = [
+        Send(to, ReplicaRefused(REPLICA_REFUSED, id, UNSURE)) for id in counted
+    ]
     if isinstance(message, ReplicaStored) and len(counted) < len(ids):
         others = tuple(id for id in ids if id not in counted)
         effects.append(Send(to, message._replace(ids=others)))

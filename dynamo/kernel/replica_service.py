@@ -3,12 +3,36 @@
 from typing import Any
 
 from dynamo.component import Component, Handler
-from dynamo.coordination.decisions import CLOSING, DURABLE_GETS, HANDOFF, OUTCOMES, REPAIRS, STRAYS, TAG_MASK
+from dynamo.coordination.decisions import (
+    CLOSING,
+    DURABLE_GETS,
+    HANDOFF,
+    OUTCOMES,
+    REPAIRS,
+    STRAYS,
+    TAG_MASK,
+)
 from dynamo.coordination.state import CoordinatorState
-from dynamo.messages.batch import BYTES_AT_ONCE_TARGET, REPLICA_RECORDS, ReplicaGets, ReplicaPuts, ReplicaRecords
+from dynamo.messages.batch import (
+    BYTES_AT_ONCE_TARGET,
+    REPLICA_RECORDS,
+    ReplicaGets,
+    ReplicaPuts,
+    ReplicaRecords,
+)
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.factories import send
-from dynamo.messages.kv import DIGEST_ONLY, REPLICA_GET, REPLICA_REFUSED, ReplicaDigest, ReplicaGet, ReplicaPut, ReplicaRecord, ReplicaRefused, ReplicaScan
+from dynamo.messages.kv import (
+    DIGEST_ONLY,
+    REPLICA_GET,
+    REPLICA_REFUSED,
+    ReplicaDigest,
+    ReplicaGet,
+    ReplicaPut,
+    ReplicaRecord,
+    ReplicaRefused,
+    ReplicaScan,
+)
 from dynamo.messages.registry import Message
 from dynamo.model.keys import table_of_key
 from dynamo.model.types import Instant, NodeId
@@ -21,7 +45,9 @@ from dynamo.replica.replica import Replica
 class ReplicaService(Component):
     """The kernel calls `put` and `get` directly, bypassing the scheduler."""
 
-    def __init__(self, state: CoordinatorState, replica: Replica, hints: Hints, snapshots: Snapshots) -> None:
+    def __init__(
+        self, state: CoordinatorState, replica: Replica, hints: Hints, snapshots: Snapshots
+    ) -> None:
         self._state, self._replica = state, replica
         self._hints, self._snapshots = hints, snapshots
         self._narrow = {id for id, table in state.tables.items() if table.n < state.ring.n_max}
@@ -36,7 +62,9 @@ class ReplicaService(Component):
         if tag in (HANDOFF, STRAYS) and self._snapshots.is_beginning:
             return [Send(source, ReplicaRefused(REPLICA_REFUSED, message.id, BEGINNING))]
         own_repair = tag == REPAIRS and source == self._state.me
-        return self._replica.put(source, message, now.monotonic_ms, complete=own_repair, late=tag == STRAYS)
+        return self._replica.put(
+            source, message, now.monotonic_ms, complete=own_repair, late=tag == STRAYS
+        )
 
     def get(self, source: Source, message: ReplicaGet, now: Instant) -> list[Effect]:
         """Read a record. A peer's tag can request a durable read or the inclusion of all hints."""
@@ -47,7 +75,7 @@ class ReplicaService(Component):
         if tag == DURABLE_GETS:
             return self._replica.once_durable(message.key, response)
         if tag == OUTCOMES:
-            self._state.denied.note(message.key, now.wall_ms)
+            self._state.fenced.note(message.key, now.wall_ms)
         return [self._hints.get_all(source, message, response)]
 
     def _read(self, source: Source, message: ReplicaGet) -> Message:

@@ -1,9 +1,9 @@
 """Routing of single-item client requests (Put, Get, OutcomeRequest).
 
-    late, or routed by another ring  -> reject
-    this node is an owner            -> coordinate
-    an owner is reachable            -> forward to it
-    none is, and the table is sloppy -> coordinate as a fallback
+late, or routed by another ring  -> reject
+this node is an owner            -> coordinate
+an owner is reachable            -> forward to it
+none is, and the table is sloppy -> coordinate as a fallback
 """
 
 from typing import Any, Final
@@ -45,10 +45,9 @@ class ReadablePartitions:
 
 
 class RequestRouter:
-
     def __init__(
         self,
-        scope: CoordinatorState,
+        state: CoordinatorState,
         readable: ReadablePartitions,
         rebuild: Rebuild,
         puts: PutCoordinator,
@@ -57,14 +56,14 @@ class RequestRouter:
         forwards: Forwarder,
         keyed_puts: KeyedPuts,
     ) -> None:
-        self._scope, self._readable, self._rebuild = scope, readable, rebuild
+        self._state, self._readable, self._rebuild = state, readable, rebuild
         self._puts, self._gets, self._outcomes = puts, gets, outcomes
         self._forwards, self._keyed_puts = forwards, keyed_puts
-        self._owners_change = scope.rings.target is not None or any(
-            table.extra for table in scope.tables.values()
+        self._owners_change = state.rings.target is not None or any(
+            table.extra for table in state.tables.values()
         )
         self._owning_all = frozenset(
-            table.id for table in scope.tables.values() if scope.rings.owns_all(scope.me, table.n)
+            table.id for table in state.tables.values() if state.rings.owns_all(state.me, table.n)
         )
 
     def handlers(self) -> dict[type[Any], Handler]:
@@ -77,17 +76,19 @@ class RequestRouter:
     def _put(self, source: Source, message: Put, now: Instant) -> list[Decision]:
         if (decisions := self._reject_or_forward(source, message, now)) is not None:
             return decisions
-        if self._readable.unconfirmed and self._scope.peers.up:
+        if self._readable.unconfirmed and self._state.peers.up:
             # A rolled-back disk would reissue dots.
             early = Failure(Code.NOT_SERVING, "no peer has confirmed this restart yet; retry")
             return [Send(source, failed(message.id, early))]
         if self._owners_change or self.is_recovering():
-            holders = find_fence_holders(self._scope, self._readable.ready, message)
+            holders = find_fence_holders(self._state, self._readable.ready, message)
             if holders:
                 # A write that another holder forwarded goes no further, so it cannot loop.
                 relay = source not in holders
-                rejection = build_fence_rejection(self._scope, source, holders)
-                effects = self._forwards.begin(source, message, holders, now.monotonic_ms, relay=relay, rejection=rejection)
+                rejection = build_fence_rejection(self._state, source, holders)
+                effects = self._forwards.begin(
+                    source, message, holders, now.monotonic_ms, relay=relay, rejection=rejection
+                )
                 return [*effects]
         if is_keyed(message.operation):
             return self._keyed_puts.begin(source, message, now)
@@ -98,35 +99,39 @@ class RequestRouter:
             return decisions
         return self._gets.begin(source, message, now, self._counts(message))
 
-    def _look_up_outcome(self, source: Source, message: OutcomeRequest, now: Instant) -> list[Decision]:
+    def _look_up_outcome(
+        self, source: Source, message: OutcomeRequest, now: Instant
+    ) -> list[Decision]:
         if (decisions := self._reject_or_forward(source, message, now)) is not None:
             return decisions
         return self._outcomes.begin(source, message, now, self._counts(message))
 
     def _counts(self, message: Get | OutcomeRequest) -> bool:
         """Return whether the local copy of the item counts for reads."""
-        if not self.is_recovering() or message.table not in self._scope.tables:
+        if not self.is_recovering() or message.table not in self._state.tables:
             return True
-        return self._scope.place(message.table, message.key, b"")[0] in self._readable.ready
+        return self._state.place(message.table, message.key, b"")[0] in self._readable.ready
 
     def _reject_or_forward(
         self, source: Source, message: Put | Get | OutcomeRequest, now: Instant
     ) -> list[Decision] | None:
         """Return None if this node should coordinate the request."""
-        scope = self._scope
-        if (failure := scope.misses(message.deadline_ms, message.epoch)) is not None:
+        state = self._state
+        if (
+            failure := state.check_deadline_and_epoch(message.deadline_ms, message.epoch)
+        ) is not None:
             return [Send(source, failed(message.id, failure))]
         if (
             not isinstance(message, Get)
             and is_keyed(message.operation)
-            and scope.protocol < PROTOCOL_10
+            and state.protocol < PROTOCOL_10
         ):
             return [Send(source, failed(message.id, KEYS_NEED_UPGRADE))]
-        table = scope.tables.get(message.table)
+        table = state.tables.get(message.table)
         if table is None or table.id in self._owning_all:
             return None
-        partition, _ = scope.place(message.table, message.key, b"")
-        owners = scope.owners(partition, table)
-        if scope.me in owners or self._forwards.none_reached(source, message, owners, table):
+        partition, _ = state.place(message.table, message.key, b"")
+        owners = state.owners(partition, table)
+        if state.me in owners or self._forwards.should_coordinate(source, message, owners, table):
             return None
         return [*self._forwards.begin(source, message, owners, now.monotonic_ms)]

@@ -13,7 +13,13 @@ from dynamo.coordination.reads.get import GetCoordinator
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.kernel.scheduler import Scheduler
 from dynamo.membership.reconfiguration.manager import ReconfigurationManager
-from dynamo.messages.kv import ReplicaMerged, ReplicaRecord, ReplicaRefused, ReplicaSame, ReplicaStored
+from dynamo.messages.kv import (
+    ReplicaMerged,
+    ReplicaRecord,
+    ReplicaRefused,
+    ReplicaSame,
+    ReplicaStored,
+)
 from dynamo.model.types import Instant, NodeId
 from dynamo.ports import BEHIND
 
@@ -65,9 +71,14 @@ class ResponseRouter:
         return decisions
 
     def _route_merged(self, node: NodeId, message: ReplicaMerged, now: Instant) -> list[Decision]:
+        if message.id & TAG_MASK == PUTS:
+            self._puts.note_merged(message.id, message.record, now.wall_ms)
+            return self._puts.acknowledge(node, message.id, now.monotonic_ms, identical=False)
         decisions: list[Decision] = []
         for component in self._wake_recipients(message.id):
-            decisions += component.acknowledged(node, message.id, message.record, True, now.monotonic_ms)
+            decisions += component.acknowledged(
+                node, message.id, message.record, True, now.monotonic_ms
+            )
         return decisions
 
     def _route_same(self, node: NodeId, message: ReplicaSame, now: Instant) -> list[Decision]:

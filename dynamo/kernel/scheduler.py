@@ -24,7 +24,9 @@ class Scheduler(Component):
     def __init__(self, components: Sequence[Component]) -> None:
         self.components = tuple(components)
         self._timed = [each for each in components if type(each).deadline is not Component.deadline]
-        self._admitting = [each for each in components if type(each).admitted is not Component.admitted]
+        self._admitting = [
+            each for each in components if type(each).admitted is not Component.admitted
+        ]
         self._deadlines: dict[Component, float | None] = {}
         self._stale = dict.fromkeys(self._timed)
         """Components whose cached deadline may be out of date."""
@@ -79,7 +81,9 @@ class Scheduler(Component):
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
         self._stale = dict.fromkeys(self._timed)
-        return [decision for each in self.components for decision in each.lost(node, reason, now_ms)]
+        return [
+            decision for each in self.components for decision in each.lost(node, reason, now_ms)
+        ]
 
     def gone(self, client: int) -> None:
         for component in self.components:

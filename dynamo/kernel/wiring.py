@@ -1,99 +1,45 @@
 """Construction of a node's components for one epoch. Register new ones in `Components`."""
 
-from typing import Any, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from dynamo.component import Component
 from dynamo.config import ClusterConfig
 from dynamo.coordination.batch import BatchCoordinator
-from dynamo.coordination.batch_part import BatchPart
+from dynamo.coordination.decisions import CLOSING, HANDOFF, STRAYS, STRONG, RequestIds
 from dynamo.coordination.forwarding import Forwarder
-from dynamo.coordination.hot_keys import HotKeys
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.reads.get import GetCoordinator
+from dynamo.coordination.reads.query import QueryCoordinator
 from dynamo.coordination.reads.read_repair import ReadRepair
+from dynamo.coordination.reads.watch import WatchCoordinator
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.keyed_puts import KeyedPuts
 from dynamo.coordination.writes.outcomes import OutcomeCoordinator
 from dynamo.coordination.writes.put import PutCoordinator
-from dynamo.errors import ProtocolViolation
+from dynamo.coordination.writes.touch import TouchCoordinator
 from dynamo.kernel.pages import PageRouter
+from dynamo.kernel.replica_service import ReplicaService
 from dynamo.kernel.requests import ReadablePartitions, RequestRouter
 from dynamo.kernel.responses import ResponseRouter
-from dynamo.membership.reconfiguration.manager import ReconfigurationManager
-from dynamo.membership.swim.service import SwimService
-from dynamo.messages.events import (
-    Ack,
-    Broadcast,
-    ClientGone,
-    Disconnect,
-    Effect,
-    Event,
-    PeerDown,
-    PeerUp,
-    Persisted,
-    Received,
-    Send,
-    Source,
-    Tick,
-)
-from dynamo.messages.factories import send
-from dynamo.messages.kv import (
-    REPLICA_REFUSED,
-    STATUS_RESPONSE,
-    ClusterRequest,
-    CompactRequest,
-    Failed,
-    GetResponse,
-    OutcomeResponse,
-    PutResponse,
-    RepairRequest,
-    ReplicaGet,
-    ReplicaPage,
-    ReplicaPut,
-    ReplicaRefused,
-    ReplicaScan,
-    StatusRequest,
-    StatusResponse,
-)
-from dynamo.messages.membership import ClientEpoch
-from dynamo.messages.registry import SPECS, Message, parse
-from dynamo.metrics import Metrics
-from dynamo.model.keys import (
-    is_register_key,
-    item_key_bytes_max,
-    item_of_register,
-    partition_of_key,
-    table_of_key,
-)
-from dynamo.model.schema import NO_SCHEMA, Schema
-from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
-from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_MIN
-from dynamo.records.record import Record
-from dynamo.repair.backup.snapshot import BEGINNING
-from dynamo.repair.gc.dropped_tables import DroppedTableCleanup
-from dynamo.repair.gc.tombstones import Damaged
-from dynamo.repair.handoff.transfers import Transfers
-from dynamo.repair.state import RepairState, knowledge
-from dynamo.replica.replica import Replica
-from dynamo.ring.joint import Rings
-from dynamo.ring.ring import Ring
-from collections.abc import Callable, Sequence
-from collections.abc import Set as AbstractSet
-from typing import NamedTuple
-from dynamo.coordination.reads.query import QueryCoordinator
-from dynamo.coordination.reads.watch import WatchCoordinator
-from dynamo.coordination.state import CoordinatorState
-from dynamo.coordination.writes.touch import TouchCoordinator
+from dynamo.kernel.scheduler import Scheduler
 from dynamo.membership.reconfiguration.manager import ReconfigurationManager
 from dynamo.membership.swim.peer_health import Signs
 from dynamo.membership.swim.service import SwimService
-from dynamo.messages.events import Source
-from dynamo.model.keys import table_of_key
-from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.messages.events import (
+    Source,
+)
+from dynamo.metrics import Metrics
+from dynamo.model.keys import (
+    table_of_key,
+)
+from dynamo.model.schema import Schema
+from dynamo.model.types import Instant, ItemKey, PartitionId
 from dynamo.ports import RecordStore
-from dynamo.records.record import RetryWindow
 from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.backup.restore import RestoreService
 from dynamo.repair.backup.snapshot import Snapshots
+from dynamo.repair.gc.dropped_tables import DroppedTableCleanup
 from dynamo.repair.gc.history_gaps import GapCompaction
 from dynamo.repair.gc.safety_check import GcSafetyCheck
 from dynamo.repair.gc.tombstones import TombstoneGc
@@ -101,22 +47,20 @@ from dynamo.repair.gc.ttl_reaper import TtlReaper
 from dynamo.repair.handoff.delivery import Handoff
 from dynamo.repair.handoff.former_owner import FormerOwnerHandoff
 from dynamo.repair.handoff.hints import Hints
-from dynamo.repair.state import RepairState
+from dynamo.repair.handoff.transfers import Transfers
+from dynamo.repair.recovery.rebuild import Rebuild
+from dynamo.repair.state import RepairState, knowledge
 from dynamo.repair.throttle import BackgroundThrottle
 from dynamo.replica.change_reader import ChangeReader
 from dynamo.replica.range_reader import RangeReader
 from dynamo.replica.replica import Replica
+from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor_store import Acceptors
 from dynamo.strong.page_votes import PageVotes
 from dynamo.strong.register_cleanup import RegisterCleanup
 from dynamo.strong.service import StrongCoordinator
 from dynamo.strong.ttl_reaper import StrongTtlReaper
 from dynamo.util.rng import SeededRng
-from dynamo.component import AllAgree, Component, Decision, Handler, NeedsRepair, OnDurable, Rebuilt
-from dynamo.coordination.decisions import CLOSING, HANDOFF, STRAYS, STRONG, RequestIds
-from dynamo.repair.recovery.rebuild import MISSING, Rebuild, encode_partitions
-from dynamo.kernel.scheduler import Scheduler
-from dynamo.kernel.replica_service import ReplicaService
 
 
 class EpochContext(NamedTuple):
@@ -150,9 +94,19 @@ class Components:
         self._epoch, self._store, self._now = epoch, store, now
         self._first_id = identity.first_request()
         vectors = previous.repair.settled if previous else None
-        self.repair: RepairState = knowledge(store, ring, identity, config.tables, epoch.missing, vectors)
+        self.repair: RepairState = knowledge(
+            store, ring, identity, config.tables, epoch.missing, vectors
+        )
         trees, vectors = self.repair.trees, self.repair.settled
-        state = CoordinatorState(config, epoch.rings, identity, trees, metrics, vectors, previous.state if previous else None)
+        state = CoordinatorState(
+            config,
+            epoch.rings,
+            identity,
+            trees,
+            metrics,
+            vectors,
+            previous.state if previous else None,
+        )
         state.versions = reconfiguration.upgrades.versions
         self.state: CoordinatorState = state
         self.owned = epoch.rings.of(identity.node, ring.n_max)
@@ -161,22 +115,50 @@ class Components:
         self._strong_tables = frozenset(table.id for table in config.tables if table.is_strong)
         ready = self.readable.ready
 
-        self.replica = Replica(trees, state.tables, state.window, ready, metrics, identity.forgetting, vectors, self._counts_as_source)
+        self.replica = Replica(
+            trees,
+            state.tables,
+            state.window,
+            ready,
+            metrics,
+            identity.forgetting,
+            vectors,
+            self._counts_as_source,
+        )
         hints_bytes_max = config.node(state.me).limits.hints_bytes_max
-        self.hints = Hints(state.me, state.rings, store, state.tables, state.window, hints_bytes_max, metrics, identity.hint_dropped)
-        self._acceptors = Acceptors(ring.epoch, identity.actor, store, self._build_abstention_check(), self.replica.damaged)
+        self.hints = Hints(
+            state.me,
+            state.rings,
+            store,
+            state.tables,
+            state.window,
+            hints_bytes_max,
+            metrics,
+            identity.hint_dropped,
+        )
+        self._acceptors = Acceptors(
+            ring.epoch, identity.actor, store, self._build_abstention_check(), self.replica.damaged
+        )
 
         self.puts = PutCoordinator(state, self.hints)
         self.gets = GetCoordinator(state, self.hints)
         outcomes = OutcomeCoordinator(state, self.hints.everything, reconfiguration.holds)
         self.read_repair = ReadRepair(state)
         self.forwarder = Forwarder(state)
-        self.foreground: tuple[Component, ...] = (self.puts, self.gets, outcomes, self.read_repair, self.forwarder)
+        self.foreground: tuple[Component, ...] = (
+            self.puts,
+            self.gets,
+            outcomes,
+            self.read_repair,
+            self.forwarder,
+        )
         """The components behind single-item requests, whose deadlines are never cached."""
 
         next_page_id = self._new_ids(0)  # Pages are routed by id, not by tag.
         self.rebuild = self._build_rebuild(next_page_id)
-        self.anti_entropy = AntiEntropy(self.repair, config.timing, ready, self.replica.absorb, next_page_id, metrics)
+        self.anti_entropy = AntiEntropy(
+            self.repair, config.timing, ready, self.replica.absorb, next_page_id, metrics
+        )
         self.gap_compaction = self._build_gap_compaction()
         self.swim: SwimService = previous.swim if previous else self._build_swim()
         self.swim.ring_changed([*state.rings.members], ring.epoch)
@@ -184,13 +166,24 @@ class Components:
         self.snapshots = Snapshots(trees, ring.epoch, identity.actor, ready, self.hints.kept)
         self.replica_service = ReplicaService(state, self.replica, self.hints, self.snapshots)
         self._keyed_puts = KeyedPuts(state, self.puts, self.replica, now)
-        self.requests = RequestRouter(state, self.readable, self.rebuild, self.puts, self.gets, outcomes, self.forwarder, self._keyed_puts)
+        self.requests = RequestRouter(
+            state,
+            self.readable,
+            self.rebuild,
+            self.puts,
+            self.gets,
+            outcomes,
+            self.forwarder,
+            self._keyed_puts,
+        )
         self.batches = BatchCoordinator(state, self.requests.is_recovering)
         self._dropped = DroppedTableCleanup(trees, self.hints, epoch.schema, ring.partitions)
 
         scheduled = self.list_scheduled()
         self.scheduler = Scheduler([*scheduled, self._build_throttle(scheduled)])
-        self.responses = ResponseRouter(self.puts, self.gets, self.foreground, self.scheduler, reconfiguration)
+        self.responses = ResponseRouter(
+            self.puts, self.gets, self.foreground, self.scheduler, reconfiguration
+        )
         self.pages = PageRouter(
             state=state,
             vectors=vectors,
@@ -212,7 +205,9 @@ class Components:
             epoch.reconfiguration,  # First: the epoch must be the first message on a new link.
             epoch.reconfiguration.upgrades,
             self.rebuild,
-            Handoff(self.hints, HANDOFF, self._new_ids(HANDOFF), state.peers.up, self.replica.absorb),
+            Handoff(
+                self.hints, HANDOFF, self._new_ids(HANDOFF), state.peers.up, self.replica.absorb
+            ),
             self.anti_entropy,
             self._build_tombstone_gc(restore),
             self._build_former_owner_handoff(),
@@ -281,29 +276,89 @@ class Components:
 
     def _build_rebuild(self, next_id: Callable[[], int]) -> Rebuild:
         state = self.state
-        return Rebuild(state.me, state.ring, state.config.tables, self._epoch.missing, next_id, lambda: state.store.refusal() is None, state.rings.given_up, self._epoch.reconfiguration.holds)
+        return Rebuild(
+            state.me,
+            state.ring,
+            state.config.tables,
+            self._epoch.missing,
+            next_id,
+            lambda: state.store.refusal() is None,
+            state.rings.given_up,
+            self._epoch.reconfiguration.holds,
+        )
 
     def _build_gap_compaction(self) -> GapCompaction:
         state = self.state
-        return GapCompaction(state.me, state.rings, state.tables, CLOSING, self._new_ids(CLOSING), state.peers.up, self.hints.everything, self.replica.make_whole)
+        return GapCompaction(
+            state.me,
+            state.rings,
+            state.tables,
+            CLOSING,
+            self._new_ids(CLOSING),
+            state.peers.up,
+            self.hints.everything,
+            self.replica.make_whole,
+        )
 
     def _build_swim(self) -> SwimService:
         state, peers = self.state, self.state.peers
-        return SwimService(state.me, [*state.rings.members], state.ring.epoch, state.identity.epoch, self._first_id, Signs(peers.words, peers.silent, peers.held), state.timing, state.metrics, peers.clocks)
+        return SwimService(
+            state.me,
+            [*state.rings.members],
+            state.ring.epoch,
+            state.identity.epoch,
+            self._first_id,
+            Signs(peers.words, peers.silent, peers.held),
+            state.timing,
+            state.metrics,
+            peers.clocks,
+        )
 
     def _build_strong(self) -> StrongCoordinator:
         state = self.state
-        return StrongCoordinator(state, f"{state.identity.actor} {state.identity.epoch}", self._acceptors.held, STRONG, self._new_ids(STRONG), SeededRng(self._first_id).below, state.window, self._earliest_wall_ms)
+        return StrongCoordinator(
+            state,
+            f"{state.identity.actor} {state.identity.epoch}",
+            self._acceptors.held,
+            STRONG,
+            self._new_ids(STRONG),
+            SeededRng(self._first_id).below,
+            state.window,
+            self._earliest_wall_ms,
+        )
 
     def _build_strong_ttl_reaper(self) -> StrongTtlReaper:
         state = self.state
-        return StrongTtlReaper(state.me, state.rings, state.config.tables, self._store, float(state.timing.exchange_interval_ms), self._earliest_wall_ms, self.strong.mend)
+        return StrongTtlReaper(
+            state.me,
+            state.rings,
+            state.config.tables,
+            self._store,
+            float(state.timing.exchange_interval_ms),
+            self._earliest_wall_ms,
+            self.strong.mend,
+        )
 
     def _build_range_reader(self, votes: PageVotes) -> RangeReader:
-        return RangeReader(self.repair.trees, self.readable.ready, self.state.owns, self.replica.damaged, self._strong_tables, self._acceptors.abstains, votes, self.state.ring.epoch)
+        return RangeReader(
+            self.repair.trees,
+            self.readable.ready,
+            self.state.owns,
+            self.replica.damaged,
+            self._strong_tables,
+            self._acceptors.abstains,
+            votes,
+            self.state.ring.epoch,
+        )
 
     def _build_change_reader(self) -> ChangeReader:
-        return ChangeReader(self.repair.trees, self.state.identity.actor, self.state.metrics, self._strong_tables, lambda key: self._acceptors.held(key).accepted[:])
+        return ChangeReader(
+            self.repair.trees,
+            self.state.identity.actor,
+            self.state.metrics,
+            self._strong_tables,
+            lambda key: self._acceptors.held(key).accepted[:],
+        )
 
     def _build_restore(self) -> RestoreService:
         def merge(key: ItemKey, record: bytes) -> bool:
@@ -312,7 +367,15 @@ class Components:
             return self.replica.absorb(key, record)
 
         state = self.state
-        return RestoreService(self.repair.trees, state.identity.actor, state.ring.epoch, state.rings.target is not None, state.is_mine, merge, self.repair.settled.begins_at)
+        return RestoreService(
+            self.repair.trees,
+            state.identity.actor,
+            state.ring.epoch,
+            state.rings.target is not None,
+            state.owns_untrusted,
+            merge,
+            self.repair.settled.begins_at,
+        )
 
     def _build_tombstone_gc(self, restore: RestoreService) -> TombstoneGc:
         state, repair = self.state, self.repair
@@ -328,18 +391,43 @@ class Components:
             state.metrics,
             lambda: is_stable and restore.is_over(),
         )
-        return TombstoneGc(repair, state.timing, self.readable.ready, self._wall_ms, state.metrics, lambda: is_synced and is_stable and restore.is_over(), self._first_id, GcSafetyCheck(repair.writer, state.rings, repair.trees, self.hints, state.tables), reaper)
+        return TombstoneGc(
+            repair,
+            state.timing,
+            self.readable.ready,
+            self._wall_ms,
+            state.metrics,
+            lambda: is_synced and is_stable and restore.is_over(),
+            self._first_id,
+            GcSafetyCheck(repair.writer, state.rings, repair.trees, self.hints, state.tables),
+            reaper,
+        )
 
     def _build_former_owner_handoff(self) -> FormerOwnerHandoff:
         state = self.state
 
         def forget(partition: PartitionId) -> None:
             state.identity.forget(partition)
-            state.denied.renew(self._wall_ms())
+            state.fenced.renew(self._wall_ms())
 
-        return FormerOwnerHandoff(state.me, state.rings, self.repair.trees, STRAYS, self._new_ids(STRAYS), float(state.timing.exchange_interval_ms), state.metrics, forget)
+        return FormerOwnerHandoff(
+            state.me,
+            state.rings,
+            self.repair.trees,
+            STRAYS,
+            self._new_ids(STRAYS),
+            float(state.timing.exchange_interval_ms),
+            state.metrics,
+            forget,
+        )
 
     def _build_throttle(self, components: Sequence[Component]) -> BackgroundThrottle:
         state = self.state
         paced = {component.kind: component for component in components if component.kind}
-        return BackgroundThrottle((state.metrics.put_ok, state.metrics.get_ok), self.in_flight, paced, state.config.node(state.me).limits.background_share_min, {kind: component.share_min for kind, component in paced.items()})
+        return BackgroundThrottle(
+            (state.metrics.put_ok, state.metrics.get_ok),
+            self.in_flight,
+            paced,
+            state.config.node(state.me).limits.background_share_min,
+            {kind: component.share_min for kind, component in paced.items()},
+        )

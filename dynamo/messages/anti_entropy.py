@@ -11,9 +11,11 @@ AntiEntropyRequest ──▶ StatusResponse         a client triggers a round
 from typing import Any, NamedTuple, TypeAlias
 
 from dynamo.merkle.tree import CHILDREN_BYTES, LEAVES, NODES
-from dynamo.messages.validation import are_all, are_optional_bytes, are_keys, are_rows, are_keyed_rows, are_records, are_batch_writes, check_key, check_hint_put, check_replica_stored, check_get_response
 from dynamo.messages.registry import declare
-from dynamo.model.keys import ITEM_KEY_BYTES_MIN
+from dynamo.messages.validation import (
+    are_keyed_rows,
+    are_keys,
+)
 from dynamo.model.types import Actor, ItemKey, PartitionId
 
 NODES_AT_ONCE_MAX = 256

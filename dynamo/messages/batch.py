@@ -8,11 +8,16 @@ ReplicaPuts ────────▶ ReplicaPutsStored   coordinator to repli
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from dynamo.messages.validation import are_all, are_optional_bytes, are_keys, are_rows, are_keyed_rows, are_records, are_batch_writes, check_key, check_hint_put, check_replica_stored, check_get_response
 from dynamo.messages.registry import Recovery, declare
-from dynamo.model.keys import ITEM_KEY_BYTES_MIN
+from dynamo.messages.validation import (
+    are_all,
+    are_batch_writes,
+    are_keyed_rows,
+    are_keys,
+    are_optional_bytes,
+    are_rows,
+)
 from dynamo.model.types import ItemKey, OperationId, TableId
-from dynamo.util.tuples import has_types
 
 BATCH_ITEMS_MAX: Final = 1000
 """Items per batch call. Raising it: a longer wait for the first result."""

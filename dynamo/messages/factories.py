@@ -31,7 +31,7 @@ def ack(source: Source, id: int, merged: bytes | None, whole: bool, asked_ms: fl
     return made(Ack, (source, id, merged, whole, asked_ms))
 
 
-def put_of(batch: BatchPut, id: int, write: WriteOfBatch) -> Put:
+def unpack_put(batch: BatchPut, id: int, write: WriteOfBatch) -> Put:
     """Convert one write of a batch to a Put with the given id."""
     _, _, deadline_ms, epoch, table, _, w, strict = batch
     key, sort_key, context, payload, operation, retried, ttl_ms = write
@@ -42,7 +42,7 @@ def put_of(batch: BatchPut, id: int, write: WriteOfBatch) -> Put:
     return made(Put, fields)
 
 
-def put_done(id: int, context: bytes, stamp: Stamp) -> PutResponse:
+def put_response(id: int, context: bytes, stamp: Stamp) -> PutResponse:
     return made(PutResponse, (PUT_RESPONSE, id, context, stamp))
 
 

@@ -10,8 +10,15 @@ from typing import Any, Final, NamedTuple
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.anti_entropy import Floor, are_floors
-from dynamo.messages.validation import are_all, are_optional_bytes, are_keys, are_rows, are_keyed_rows, are_records, are_batch_writes, check_key, check_hint_put, check_replica_stored, check_get_response
 from dynamo.messages.registry import Recovery, declare
+from dynamo.messages.validation import (
+    are_records,
+    are_rows,
+    check_get_response,
+    check_hint_put,
+    check_key,
+    check_replica_stored,
+)
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
 from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId, Stamp, TableId
 

@@ -9,10 +9,14 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 import mmh3
 
-from dynamo.messages.validation import are_all, are_optional_bytes, are_keys, are_rows, are_keyed_rows, are_records, are_batch_writes, check_key, check_hint_put, check_replica_stored, check_get_response
 from dynamo.messages.registry import Recovery, declare
 from dynamo.messages.strong import version_context
-from dynamo.model.keys import ITEM_KEY_BYTES_MIN, partition_of_key, table_bounds, table_of_key
+from dynamo.messages.validation import (
+    are_all,
+    are_keyed_rows,
+    are_records,
+)
+from dynamo.model.keys import partition_of_key, table_bounds, table_of_key
 from dynamo.model.types import ItemKey, Stamp
 from dynamo.records.codec import DIGEST_BYTES
 
@@ -48,7 +52,9 @@ def _check_records(raw: tuple[Any, ...]) -> bool:
 
 
 def _check_values(raw: tuple[Any, ...]) -> bool:
-    return are_keyed_rows(raw[2], (bytes, tuple, bytes)) and all(are_all(item[1], bytes) for item in raw[2])
+    return are_keyed_rows(raw[2], (bytes, tuple, bytes)) and all(
+        are_all(item[1], bytes) for item in raw[2]
+    )
 
 
 class Query(NamedTuple):

@@ -8,9 +8,12 @@ DigestsRequest ─────────────────────�
 
 from typing import Any, NamedTuple
 
-from dynamo.messages.validation import are_all, are_optional_bytes, are_keys, are_rows, are_keyed_rows, are_records, are_batch_writes, check_key, check_hint_put, check_replica_stored, check_get_response
 from dynamo.messages.registry import declare
-from dynamo.model.keys import ITEM_KEY_BYTES_MIN
+from dynamo.messages.validation import (
+    are_all,
+    are_records,
+    are_rows,
+)
 from dynamo.model.types import Actor, ItemKey, NodeId
 
 
@@ -42,9 +45,7 @@ class SnapshotBegun(NamedTuple):
     hinted: tuple[NodeId, ...]
 
 
-SNAPSHOT_BEGUN = declare(
-    SnapshotBegun, 132, check=lambda raw: are_all(raw[5], str)
-)
+SNAPSHOT_BEGUN = declare(SnapshotBegun, 132, check=lambda raw: are_all(raw[5], str))
 
 
 class ReadSnapshot(NamedTuple):
@@ -137,4 +138,6 @@ class DigestsResponse(NamedTuple):
     growing: int
 
 
-DIGESTS_RESPONSE = declare(DigestsResponse, 139, check=lambda raw: are_rows(raw[2], (int, int, int)))
+DIGESTS_RESPONSE = declare(
+    DigestsResponse, 139, check=lambda raw: are_rows(raw[2], (int, int, int))
+)

@@ -6,9 +6,11 @@ ReplicaVersionsRequest ─▶ ReplicaVersionsResponse   coordinator to owners
 
 from typing import Any, NamedTuple, TypeAlias
 
-from dynamo.messages.validation import are_all, are_optional_bytes, are_keys, are_rows, are_keyed_rows, are_records, are_batch_writes, check_key, check_hint_put, check_replica_stored, check_get_response
 from dynamo.messages.registry import declare
 from dynamo.messages.strong import BallotFields, is_ballot
+from dynamo.messages.validation import (
+    are_optional_bytes,
+)
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
 from dynamo.model.types import Actor, ItemKey, TableId
 

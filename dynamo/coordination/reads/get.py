@@ -25,9 +25,9 @@ from dynamo.coordination.failures import (
     read_failure,
 )
 from dynamo.coordination.reads.quorum_read import QuorumRead
-from dynamo.coordination.state import CoordinatorState
-from dynamo.coordination.writes.non_owner import HintKeeper
-from dynamo.errors import Code, CorruptData, Failure
+from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
+from dynamo.coordination.writes.non_owner import HintStore
+from dynamo.errors import Code, CorruptData
 from dynamo.messages.events import Broadcast, Send, Source
 from dynamo.messages.kv import (
     GET_RESPONSE,
@@ -57,19 +57,19 @@ class _PendingGet:
     __slots__ = (
         "candidates",
         "damaged",
+        "fallbacks_added",
         "hedged",
         "key",
-        "sent_ms",
         "local",
         "read",
+        "repair",
         "request_id",
+        "sent_ms",
         "sloppy",
         "source",
-        "fallbacks_added",
         "started_ms",
         "table",
         "wall_ms",
-        "repair",
     )
 
     def __init__(
@@ -100,24 +100,24 @@ class GetCoordinator(Component):
 
     tag = GETS
 
-    def __init__(self, scope: CoordinatorState, keeper: HintKeeper) -> None:
-        self._scope, self._keeper = scope, keeper
-        self._ids = RequestIds(GETS, scope.identity.first_request())
-        self._durable_ids = RequestIds(DURABLE_GETS, scope.identity.first_request())
+    def __init__(self, state: CoordinatorState, hints: HintStore) -> None:
+        self._state, self._hints = state, hints
+        self._ids = RequestIds(GETS, state.identity.first_request())
+        self._durable_ids = RequestIds(DURABLE_GETS, state.identity.first_request())
         self._open: dict[int, _PendingGet] = {}
         self._deadlines: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._hedges: TimerWheel[int] = TimerWheel(1.0)
 
     def begin(self, source: Source, request: Get, now: Instant, ready: bool) -> list[Decision]:
         """Start a client's read. `ready`: whether the local copy counts for reads."""
-        scope, now_ms = self._scope, now.monotonic_ms
-        failure = scope.refusal(request.table, request.key, request.sort_key, request.r)
-        failure = failure or scope.gate.enter(source)
+        state, now_ms = self._state, now.monotonic_ms
+        failure = state.refusal(request.table, request.key, request.sort_key, request.r)
+        failure = failure or state.gate.enter(source)
         if failure is not None:
-            scope.metrics.get_failed.observe(0.0)
-            scope.count_refusal(failure)
+            state.metrics.get_failed.observe(0.0)
+            state.count_refusal(failure)
             return [Send(source, failed(request.id, failure))]
-        scope.peers.earn()
+        state.peers.earn_hedge()
         get = self._prepare(source, request, now, ready)
         ids = (
             self._enable_blocking_repair(get, request, now_ms)
@@ -130,8 +130,8 @@ class GetCoordinator(Component):
             return self._respond(id, get, now_ms)
         decisions = self._ask_more(id, get, now_ms)
         if id in self._open:
-            self._deadlines.add(now_ms + scope.timeout_ms(request.deadline_ms), id)
-            self._hedges.add(now_ms + scope.peers.hedge_delay_ms(), id)
+            self._deadlines.add(now_ms + state.timeout_ms(request.deadline_ms), id)
+            self._hedges.add(now_ms + state.peers.hedge_delay_ms(), id)
         return decisions
 
     def same(self, node: NodeId, id: int, now_ms: float) -> list[Decision]:
@@ -149,7 +149,7 @@ class GetCoordinator(Component):
         if get is None:
             return []
         asked_ms = get.sent_ms.get(node, get.started_ms)
-        self._scope.peers.answered(node, now_ms - asked_ms)
+        self._state.peers.answered(node, now_ms - asked_ms)
         if get.read.answer(node, record):
             return self._respond(id, get, now_ms)
         return []
@@ -176,11 +176,13 @@ class GetCoordinator(Component):
                 get.candidates.remove(node)
                 get.read.causes.append((node, reason))
         waiting = [id for id, get in self._open.items() if node in get.read.pending]
-        return [made for id in waiting for made in self.refused(node, id, reason, now_ms)]
+        return [each for id in waiting for each in self.refused(node, id, reason, now_ms)]
 
     def give_up(self, now_ms: float) -> list[Decision]:
-        open_ = list(self._open.items())
-        return [made for id, get in open_ for made in self._fail(id, get, Code.WRONG_RING, now_ms)]
+        pending = list(self._open.items())
+        return [
+            each for id, get in pending for each in self._fail(id, get, Code.WRONG_RING, now_ms)
+        ]
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Hedge slow reads and fail those that timed out."""
@@ -203,48 +205,48 @@ class GetCoordinator(Component):
     def validate(self) -> None:
         for get in self._open.values():
             assert not get.read.reached, "a read with R answers was not answered"
-            assert get.read.pending, "a read waits for nobody"
+            assert get.read.pending, "a read has no pending replica"
 
     def _prepare(self, source: Source, request: Get, now: Instant, ready: bool) -> _PendingGet:
         """Choose the candidate replicas and read the local copy."""
-        scope = self._scope
-        table = scope.tables[request.table]
-        partition, key = scope.place(request.table, request.key, request.sort_key)
-        owners = scope.owners(partition, table)
-        needed = scope.needed(partition, table, request.r or table.r)
+        state = self._state
+        table = state.tables[request.table]
+        partition, key = state.place(request.table, request.key, request.sort_key)
+        owners = state.owners(partition, table)
+        needed = state.needed(partition, table, request.r or table.r)
         get = _PendingGet(
             source, request, QuorumRead(needed), key, now, table.sloppy and not request.strict
         )
-        others = [node for node in owners if node != scope.me]
-        get.candidates = scope.peers.by_preference(others, now.monotonic_ms)
-        get.read.causes = [(node, "unreachable") for node in others if node not in scope.peers.up]
-        if scope.me in owners:
-            get.read.ask(scope.me)
-            self._read_here(get, ready)
+        others = [node for node in owners if node != state.me]
+        get.candidates = state.peers.by_preference(others, now.monotonic_ms)
+        get.read.causes = [(node, UNREACHABLE) for node in others if node not in state.peers.up]
+        if state.me in owners:
+            get.read.ask(state.me)
+            self._read_local(get, ready)
         return get
 
     def _enable_blocking_repair(self, get: _PendingGet, request: Get, now_ms: float) -> RequestIds:
         """Require at least W owners and no fallbacks; return ids that request durable reads."""
-        scope = self._scope
-        table = scope.tables[get.table]
-        holders = scope.needed(partition_of_key(get.key), table, table.w)
-        get.repair = _BlockingRepair(holders, now_ms + scope.timeout_ms(request.deadline_ms))
+        state = self._state
+        table = state.tables[get.table]
+        holders = state.needed(partition_of_key(get.key), table, table.w)
+        get.repair = _BlockingRepair(holders, now_ms + state.timeout_ms(request.deadline_ms))
         get.read.needed, get.sloppy = max(get.read.needed, holders), False
         return self._durable_ids
 
-    def _read_here(self, get: _PendingGet, ready: bool) -> None:
-        scope = self._scope
+    def _read_local(self, get: _PendingGet, ready: bool) -> None:
+        state = self._state
         if not ready:
-            get.read.refuse(scope.me, "rebuilding")
+            get.read.refuse(state.me, "rebuilding")
             return
         try:
-            get.local = scope.store.get(get.key)
+            get.local = state.store.get(get.key)
         except CorruptData:
-            scope.metrics.corrupt_records += 1
-            get.read.refuse(scope.me, CORRUPT)
+            state.metrics.corrupt_records += 1
+            get.read.refuse(state.me, CORRUPT)
             get.damaged = True
             return
-        get.read.answer(scope.me, get.local)
+        get.read.answer(state.me, get.local)
 
     def _ask_more(self, id: int, get: _PendingGet, now_ms: float) -> list[Decision]:
         """Read from as many candidates as the quorum lacks, or fail if there are too few."""
@@ -254,37 +256,37 @@ class GetCoordinator(Component):
                 return self._respond(id, get, now_ms)
         missing = get.read.short_by
         if missing > len(get.candidates):
-            return self._fail(id, get, short_of_quorum(get.read.causes), now_ms)
+            return self._fail(id, get, quorum_error_code(get.read.causes), now_ms)
         return [self._ask(id, get, get.candidates.pop(0), now_ms) for _ in range(missing)]
 
     def _add_fallbacks(self, get: _PendingGet, now_ms: float) -> None:
-        scope = self._scope
+        state = self._state
         if get.sloppy and not get.fallbacks_added:
             get.fallbacks_added = True
-            order = scope.stand_ins(partition_of_key(get.key), scope.tables[get.table])
-            others = [node for node in order if node != scope.me]
-            get.candidates += scope.peers.by_preference(others, now_ms)
-            if scope.me in order:
+            order = state.fallbacks(partition_of_key(get.key), state.tables[get.table])
+            others = [node for node in order if node != state.me]
+            get.candidates += state.peers.by_preference(others, now_ms)
+            if state.me in order:
                 self._read_local_hint(get)
 
     def _read_local_hint(self, get: _PendingGet) -> None:
         """Count a local hint as a response. The absence of one does not count."""
-        scope = self._scope
-        owners = scope.owners(partition_of_key(get.key), scope.tables[get.table])
+        state = self._state
+        owners = state.owners(partition_of_key(get.key), state.tables[get.table])
         try:
-            hint = self._keeper.held(get.key, owners)
+            hint = self._hints.held(get.key, owners)
         except CorruptData:
             hint = None
         if hint is not None:
             get.local = hint
-            get.read.ask(scope.me)
-            get.read.answer(scope.me, hint)
+            get.read.ask(state.me)
+            get.read.answer(state.me, hint)
 
     def _ask(self, id: int, get: _PendingGet, node: NodeId, now_ms: float) -> Send:
         get.read.ask(node)
         if now_ms != get.started_ms:
             get.sent_ms[node] = now_ms
-        self._scope.peers.asked(node, now_ms)
+        self._state.peers.asked(node, now_ms)
         known = get.local[:DIGEST_BYTES] if get.local else None
         return Send(node, ReplicaGet(REPLICA_GET, id, get.key, known))
 
@@ -293,7 +295,7 @@ class GetCoordinator(Component):
 
         An overdue candidate would be no faster, so it is used only to replace a suspect.
         """
-        peers = self._scope.peers
+        peers = self._state.peers
         suspect = any(peers.is_suspect(node, now_ms) for node in get.read.pending)
         if suspect and not get.candidates:
             self._add_fallbacks(get, now_ms)
@@ -304,18 +306,18 @@ class GetCoordinator(Component):
             return []
         get.candidates = peers.by_preference(get.candidates, now_ms)
         if not suspect and (
-            get.hedged or peers.owes_a_word(get.candidates[0], now_ms) or not peers.may_hedge()
+            get.hedged or peers.is_overdue(get.candidates[0], now_ms) or not peers.may_hedge()
         ):
             return []
         get.hedged = True
-        self._scope.metrics.hedges += 1
+        self._state.metrics.hedges += 1
         return [self._ask(id, get, get.candidates.pop(0), now_ms)]
 
     def _respond(self, id: int, get: _PendingGet, now_ms: float) -> list[Decision]:
         """Merge the R records, respond, and request read repair if they differ."""
-        scope, table = self._scope, self._scope.tables[get.table]
+        state, table = self._state, self._state.tables[get.table]
         try:
-            record, behind = get.read.merged(table.conflict_rule, scope.window)
+            record, behind = get.read.merged(table.conflict_rule, state.window)
         except CorruptData as error:
             return self._fail(id, get, Code.CORRUPT_DATA, now_ms, str(error))
         if get.repair is not None:
@@ -323,16 +325,16 @@ class GetCoordinator(Component):
             if len(holders) < get.repair.holders:
                 return self._write_back(id, get, get.repair, record, holders, now_ms)
         del self._open[id]
-        scope.gate.leave(get.source)
-        scope.metrics.get_ok.observe(now_ms - get.started_ms)
+        state.gate.leave(get.source)
+        state.metrics.get_ok.observe(now_ms - get.started_ms)
         payloads = payloads_of(record, table.conflict_rule, get.wall_ms)
-        scope.metrics.siblings.observe(len(payloads))
+        state.metrics.siblings.observe(len(payloads))
         seen = seen_by_reader(record)
         context = encode_context(get.key, seen)
-        done = GetResponse(GET_RESPONSE, get.request_id, payloads, context, Stamp(seen.stamp))
+        response = GetResponse(GET_RESPONSE, get.request_id, payloads, context, Stamp(seen.stamp))
         if (behind or get.damaged) and not (get.fallbacks_added and self._is_non_owner(get)):
-            return [Send(get.source, done), NeedsRepair(get.key)]
-        return [Send(get.source, done)]
+            return [Send(get.source, response), NeedsRepair(get.key)]
+        return [Send(get.source, response)]
 
     def _holders(self, get: _PendingGet, behind: tuple[NodeId, ...]) -> list[NodeId]:
         """Return the responders that hold the merged record durably.
@@ -340,8 +342,8 @@ class GetCoordinator(Component):
         Peers returned only durable records, but the local read may have seen an unsynced one.
         """
         holders = [node for node, _ in get.read.answers if node not in behind]
-        if self._scope.me in holders and not self._scope.store.is_durable(get.key):
-            holders.remove(self._scope.me)
+        if self._state.me in holders and not self._state.store.is_durable(get.key):
+            holders.remove(self._state.me)
         return holders
 
     def _write_back(
@@ -357,33 +359,33 @@ class GetCoordinator(Component):
 
         A new request id keeps late responses to the read from being counted.
         """
-        scope = self._scope
+        state = self._state
         del self._open[id]
         id = self._durable_ids.next()
         self._open[id] = get
         self._deadlines.add(repair.until_ms, id)
         get.local, get.repair, get.candidates = encode_record(record), None, []
         get.read = read = QuorumRead(repair.holders)
-        for node in scope.owners(partition_of_key(get.key), scope.tables[get.table]):
+        for node in state.owners(partition_of_key(get.key), state.tables[get.table]):
             read.ask(node)
             if node in holders:
                 read.answer(node, get.local)
-            elif node != scope.me and node not in scope.peers.up:
-                read.refuse(node, "unreachable")
+            elif node != state.me and node not in state.peers.up:
+                read.refuse(node, UNREACHABLE)
         if read.short_by > 0:
-            return self._fail(id, get, short_of_quorum(read.causes), now_ms)
-        scope.metrics.read_repairs += 1
+            return self._fail(id, get, quorum_error_code(read.causes), now_ms)
+        state.metrics.read_repairs += 1
         put = ReplicaPut(REPLICA_PUT, id, get.key, get.local, b"")
         return [Broadcast(tuple(read.pending), put)]
 
     def _is_non_owner(self, get: _PendingGet) -> bool:
-        table = self._scope.tables[get.table]
-        return self._scope.me not in self._scope.owners(partition_of_key(get.key), table)
+        table = self._state.tables[get.table]
+        return self._state.me not in self._state.owners(partition_of_key(get.key), table)
 
     def _fail(
         self, id: int, get: _PendingGet, code: Code, now_ms: float, message: str = ""
     ) -> list[Decision]:
         del self._open[id]
-        self._scope.gate.leave(get.source)
-        self._scope.metrics.get_failed.observe(now_ms - get.started_ms)
+        self._state.gate.leave(get.source)
+        self._state.metrics.get_failed.observe(now_ms - get.started_ms)
         return [Send(get.source, failed(get.request_id, read_failure(get.read, code, message)))]

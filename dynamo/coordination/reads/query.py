@@ -24,7 +24,7 @@ from dynamo.coordination.failures import (
 from dynamo.coordination.peers import SUSPECT_AFTER_MS
 from dynamo.coordination.reads.pages import Answer, merged_page, shown, strong_items, tally_votes
 from dynamo.coordination.reads.quorum_read import QuorumRead
-from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.events import Disconnect, Send, Source
 from dynamo.messages.kv import REPAIR_REQUEST, RepairRequest, failed
@@ -62,11 +62,11 @@ class _PendingQuery:
         "answers",
         "candidates",
         "deadline_ms",
+        "key_range",
         "owners",
         "read",
         "request",
         "source",
-        "key_range",
         "started_ms",
         "tiebreak_until_ms",
         "wall_ms",
@@ -90,9 +90,9 @@ class QueryCoordinator(Component):
 
     tag = QUERIES
 
-    def __init__(self, scope: CoordinatorState, votes: VoteCodec) -> None:
-        self._scope, self._votes = scope, votes
-        self._ids = RequestIds(QUERIES, scope.identity.first_request())
+    def __init__(self, state: CoordinatorState, votes: VoteCodec) -> None:
+        self._state, self._votes = state, votes
+        self._ids = RequestIds(QUERIES, state.identity.first_request())
         self._open: dict[int, _PendingQuery] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
 
@@ -106,15 +106,15 @@ class QueryCoordinator(Component):
         self, source: Source, request: Query, now: Instant, *, strong: bool = False
     ) -> list[Decision]:
         """Start reading one page."""
-        scope, now_ms = self._scope, now.monotonic_ms
-        failure = self._check_request(request, strong) or scope.gate.enter(source)
+        state, now_ms = self._state, now.monotonic_ms
+        failure = self._check_request(request, strong) or state.gate.enter(source)
         if failure is not None:
-            scope.metrics.query_failed.observe(0.0)
-            scope.count_refusal(failure)
+            state.metrics.query_failed.observe(0.0)
+            state.count_refusal(failure)
             return [Send(source, failed(request.id, failure))]
         id = self._ids.next()
         self._open[id] = query = self._prepare(source, request, now)
-        query.deadline_ms = now_ms + scope.timeout_ms(request.deadline_ms)
+        query.deadline_ms = now_ms + state.timeout_ms(request.deadline_ms)
         self._timers.add(query.deadline_ms, id)
         self._timers.add(now_ms + SUSPECT_AFTER_MS, id)
         return self._ask_more(id, query, now_ms)
@@ -140,10 +140,10 @@ class QueryCoordinator(Component):
                 query.candidates.remove(node)
                 query.read.causes.append((node, reason))
         waiting = [id for id, query in self._open.items() if node in query.read.pending]
-        return [made for id in waiting for made in self.refused(node, id, reason, now_ms)]
+        return [each for id in waiting for each in self.refused(node, id, reason, now_ms)]
 
     def give_up(self, now_ms: float) -> list[Decision]:
-        return [made for id in list(self._open) for made in self._fail(id, Code.WRONG_RING, now_ms)]
+        return [each for id in list(self._open) for each in self._fail(id, Code.WRONG_RING, now_ms)]
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """End tiebreaks, fail pages that timed out, and hedge slow ones."""
@@ -171,54 +171,56 @@ class QueryCoordinator(Component):
         for query in self._open.values():
             is_tiebreak = query.tiebreak_until_ms is not None
             assert query.read.reached == is_tiebreak, "a page with R answers was not answered"
-            assert query.read.pending, "a page waits for nobody"
+            assert query.read.pending, "a page has no pending replica"
 
     def _check_request(self, request: Query, strong: bool) -> Failure | None:
-        if (failure := self._scope.misses(request.deadline_ms, request.epoch)) is not None:
+        if (
+            failure := self._state.check_deadline_and_epoch(request.deadline_ms, request.epoch)
+        ) is not None:
             return failure
-        partition, count = partition_of_key(request.after), self._scope.ring.partitions
+        partition, count = partition_of_key(request.after), self._state.ring.partitions
         if partition >= count:
             return Failure(Code.INVALID_REQUEST, f"partition {partition} must be below {count}")
-        return self._scope.no_quorum(table_of_key(request.after), request.r, strong=strong)
+        return self._state.check_table(table_of_key(request.after), request.r, strong=strong)
 
     def _prepare(self, source: Source, request: Query, now: Instant) -> _PendingQuery:
         """Choose the candidate replicas, the local one first."""
-        scope, partition = self._scope, partition_of_key(request.after)
-        table = scope.tables[table_of_key(request.after)]
+        state, partition = self._state, partition_of_key(request.after)
+        table = state.tables[table_of_key(request.after)]
         query = _PendingQuery(
-            source, request, QuorumRead(scope.needed(partition, table, request.r or table.r)), now
+            source, request, QuorumRead(state.needed(partition, table, request.r or table.r)), now
         )
-        query.owners = owners = scope.owners(partition, table)
-        others = [node for node in owners if node != scope.me]
-        mine = [scope.me] if scope.me in owners else []
-        query.candidates = mine + scope.peers.by_preference(others, now.monotonic_ms)
-        query.read.causes = [(node, "unreachable") for node in others if node not in scope.peers.up]
+        query.owners = owners = state.owners(partition, table)
+        others = [node for node in owners if node != state.me]
+        mine = [state.me] if state.me in owners else []
+        query.candidates = mine + state.peers.by_preference(others, now.monotonic_ms)
+        query.read.causes = [(node, UNREACHABLE) for node in others if node not in state.peers.up]
         return query
 
     def _ask_more(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
         """Read from as many candidates as the quorum lacks, or fail if there are too few."""
         missing = query.read.short_by
         if missing > len(query.candidates):
-            return self._fail(id, short_of_quorum(query.read.causes), now_ms)
-        if query.candidates[:1] == [self._scope.me]:
+            return self._fail(id, quorum_error_code(query.read.causes), now_ms)
+        if query.candidates[:1] == [self._state.me]:
             missing = 1  # Read locally first, so that peers can be sent its digest.
         return [self._ask(id, query, now_ms) for _ in range(missing)]
 
     def _ask(self, id: int, query: _PendingQuery, now_ms: float) -> Send:
         node, request = query.candidates.pop(0), query.request
         query.read.ask(node)
-        if node != self._scope.me:
-            self._scope.peers.asked(node, now_ms)
+        if node != self._state.me:
+            self._state.peers.asked(node, now_ms)
         known = digest_of(*query.answers[0][1]) if query.answers else b""
         fields = (id, *query.key_range, request.limit, known)
-        if self._scope.tables[table_of_key(request.after)].is_strong and self._can_vote(node):
-            return Send(node, RegisterQuery(REGISTER_QUERY, *fields, self._scope.rings.epoch))
+        if self._state.tables[table_of_key(request.after)].is_strong and self._can_vote(node):
+            return Send(node, RegisterQuery(REGISTER_QUERY, *fields, self._state.rings.epoch))
         return Send(node, ReplicaQuery(REPLICA_QUERY, *fields))
 
     def _can_vote(self, node: NodeId) -> bool:
         """Return whether the node understands RegisterQuery; older ones list keys with NO_VOTE."""
-        scope = self._scope
-        return node == scope.me or scope.versions.links.get(node, PROTOCOL_MIN) >= PROTOCOL_10
+        state = self._state
+        return node == state.me or state.versions.links.get(node, PROTOCOL_MIN) >= PROTOCOL_10
 
     def _receive_range(self, source: NodeId, message: ReplicaRange, now: Instant) -> list[Decision]:
         query = self._open.get(message.id)
@@ -248,23 +250,23 @@ class QueryCoordinator(Component):
 
     def _finish(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
         """Merge the R responses, respond, and request read repair for items that differ."""
-        scope, request = self._scope, query.request
-        rule = scope.tables[table_of_key(request.after)].conflict_rule
+        state, request = self._state, query.request
+        rule = state.tables[table_of_key(request.after)].conflict_rule
         if rule == "strong":
             return self._finish_strong(id, query, now_ms)
         try:
-            page = merged_page(query.answers, rule, scope.window, reverse=request.reverse)
+            page = merged_page(query.answers, rule, state.window, reverse=request.reverse)
         except CorruptData as error:
             return self._fail(id, Code.CORRUPT_DATA, now_ms, str(error))
         self._close(id)
-        scope.metrics.query_ok.observe(now_ms - query.started_ms)
+        state.metrics.query_ok.observe(now_ms - query.started_ms)
         items, upto, stamp = shown(page, request.limit, PAGE_BYTES_MAX, rule, query.wall_ms)
-        done = QueryResponse(QUERY_RESPONSE, request.id, items, upto, Stamp(stamp))
-        if scope.me in query.owners:
-            return [Send(query.source, done), *map(NeedsRepair, page.differing)]
+        response = QueryResponse(QUERY_RESPONSE, request.id, items, upto, Stamp(stamp))
+        if state.me in query.owners:
+            return [Send(query.source, response), *map(NeedsRepair, page.differing)]
         owner = query.answers[0][0]
         repairs = [Send(owner, RepairRequest(REPAIR_REQUEST, key)) for key in page.differing]
-        return [Send(query.source, done), *repairs]
+        return [Send(query.source, response), *repairs]
 
     def _finish_strong(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
         """Respond, unless further owners may still resolve items on which the others disagree."""
@@ -281,17 +283,17 @@ class QueryCoordinator(Component):
             if requests or (query.read.pending and now_ms < query.tiebreak_until_ms):
                 return requests
         self._close(id)
-        self._scope.metrics.query_ok.observe(now_ms - query.started_ms)
+        self._state.metrics.query_ok.observe(now_ms - query.started_ms)
         items = strong_items(votes, self._votes)
         response = QueryResponse(QUERY_RESPONSE, query.request.id, items, upto, Stamp(0))
         return [Send(query.source, response)]
 
     def _close(self, id: int) -> None:
-        self._scope.gate.leave(self._open.pop(id).source)
+        self._state.gate.leave(self._open.pop(id).source)
 
     def _fail(self, id: int, code: Code, now_ms: float, message: str = "") -> list[Decision]:
         query = self._open[id]
         self._close(id)
-        self._scope.metrics.query_failed.observe(now_ms - query.started_ms)
+        self._state.metrics.query_failed.observe(now_ms - query.started_ms)
         failure = read_failure(query.read, code, message)
         return [Send(query.source, failed(query.request.id, failure))]

@@ -42,9 +42,9 @@ class ReadRepair(Component):
 
     tag = REPAIRS
 
-    def __init__(self, scope: CoordinatorState) -> None:
-        self._scope = scope
-        self._ids = RequestIds(REPAIRS, scope.identity.first_request())
+    def __init__(self, state: CoordinatorState) -> None:
+        self._state = state
+        self._ids = RequestIds(REPAIRS, state.identity.first_request())
         self._waiting: dict[ItemKey, float] = {}
         self._running: dict[int, _RunningRepair] = {}
         self._retries: dict[int, ItemKey] = {}
@@ -55,10 +55,10 @@ class ReadRepair(Component):
         """Repair this item soon, unless it is queued already or the queue is full."""
         if key in self._waiting:
             return
-        if len(self._waiting) >= self._scope.config.node(self._scope.me).limits.repairs_queued_max:
-            self._scope.metrics.repairs_dropped += 1
+        if len(self._waiting) >= self._state.config.node(self._state.me).limits.repairs_queued_max:
+            self._state.metrics.repairs_dropped += 1
             return
-        self._waiting[key] = now_ms + self._scope.timing.repair_delay_ms
+        self._waiting[key] = now_ms + self._state.timing.repair_delay_ms
         self._timers.add(self._waiting[key], 0)
 
     def answered(
@@ -79,7 +79,7 @@ class ReadRepair(Component):
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
         waiting = [id for id, running in self._running.items() if node in running.read.pending]
-        return [made for id in waiting for made in self.refused(node, id, reason, now_ms)]
+        return [each for id in waiting for each in self.refused(node, id, reason, now_ms)]
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Drop repairs that timed out and start those that are due."""
@@ -106,41 +106,41 @@ class ReadRepair(Component):
         return len(self._waiting)
 
     def validate(self) -> None:
-        most = self._scope.config.node(self._scope.me).limits.repairs_queued_max
-        assert len(self._waiting) <= most, "too many repairs are queued"
-        assert len(self._retries) <= most, "too many damaged records wait for their owners"
+        limit = self._state.config.node(self._state.me).limits.repairs_queued_max
+        assert len(self._waiting) <= limit, "too many repairs are queued"
+        assert len(self._retries) <= limit, "too many damaged records wait for their owners"
         assert len(self._running) <= RUNNING_MAX, "too many repairs read at once"
         for running in self._running.values():
-            assert running.read.pending, "a repair waits for nobody"
+            assert running.read.pending, "a repair has no pending replica"
 
     def _start(self, key: ItemKey, now_ms: float) -> list[Decision]:
-        scope = self._scope
-        table = scope.tables.get(table_of_key(key))
-        if table is None or partition_of_key(key) >= scope.ring.partitions:
+        state = self._state
+        table = state.tables.get(table_of_key(key))
+        if table is None or partition_of_key(key) >= state.ring.partitions:
             return []  # The key itself is corrupt, so no owner has it.
-        owners = scope.owners(partition_of_key(key), table)
-        peers = tuple(node for node in owners if node in scope.peers.up)
+        owners = state.owners(partition_of_key(key), table)
+        peers = tuple(node for node in owners if node in state.peers.up)
         id = self._ids.next()
         read = QuorumRead(len(owners))
         for node in peers:
             read.ask(node)
         damaged = False
-        if scope.me in owners:
-            read.ask(scope.me)
-            damaged = self._read_here(read, key)
+        if state.me in owners:
+            read.ask(state.me)
+            damaged = self._read_local(read, key)
         self._running[id] = _RunningRepair(key, read, damaged)
-        self._timers.add(now_ms + scope.timing.request_timeout_ms, id)
+        self._timers.add(now_ms + state.timing.request_timeout_ms, id)
         return [
             Broadcast(peers, ReplicaGet(REPLICA_GET, id, key, None)),
             *self._finish_if_complete(id),
         ]
 
-    def _read_here(self, read: QuorumRead, key: ItemKey) -> bool:
+    def _read_local(self, read: QuorumRead, key: ItemKey) -> bool:
         """Add the local record to the read, or return True if it is corrupt."""
         try:
-            read.answer(self._scope.me, self._scope.store.get(key))
+            read.answer(self._state.me, self._state.store.get(key))
         except CorruptData:
-            read.refuse(self._scope.me, CORRUPT)
+            read.refuse(self._state.me, CORRUPT)
             return True
         return False
 
@@ -150,10 +150,10 @@ class ReadRepair(Component):
         if read.pending:
             return []
         del self._running[id]
-        scope = self._scope
-        table = scope.tables[table_of_key(key)]
+        state = self._state
+        table = state.tables[table_of_key(key)]
         # A joining owner answers before it has copied the partition, so it does not count.
-        sources = set(scope.ring.preference_list(partition_of_key(key), table.n)) - {scope.me}
+        sources = set(state.ring.preference_list(partition_of_key(key), table.n)) - {state.me}
         answered = sources.intersection([node for node, _ in read.answers])
         enough = len(answered) >= min(table.n - table.w_least + 1, len(sources))
         if is_damaged and not enough:
@@ -161,18 +161,18 @@ class ReadRepair(Component):
         if not read.answers:
             return []
         try:
-            record, behind = read.merged(table.conflict_rule, scope.window)
+            record, behind = read.merged(table.conflict_rule, state.window)
         except CorruptData:
             return []
         if is_damaged and enough:
-            behind = (*behind, scope.me)
+            behind = (*behind, state.me)
         if not behind:
             return []
-        scope.metrics.read_repairs += 1
+        state.metrics.read_repairs += 1
         return [Broadcast(behind, ReplicaPut(REPLICA_PUT, id, key, encode_record(record), b""))]
 
     def _schedule_retry(self, id: int, key: ItemKey) -> None:
         """Queue the repair again when its timer fires."""
-        most = self._scope.config.node(self._scope.me).limits.repairs_queued_max
-        if len(self._retries) < most and key not in self._retries.values():
+        limit = self._state.config.node(self._state.me).limits.repairs_queued_max
+        if len(self._retries) < limit and key not in self._retries.values():
             self._retries[id] = key

@@ -18,7 +18,7 @@ from dynamo.config import TableConfig
 from dynamo.coordination.admission import overloaded
 from dynamo.coordination.decisions import STREAMS, RequestIds
 from dynamo.coordination.failures import ARRIVED_LATE, RING_CHANGED
-from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.messages.events import Send, Source
 from dynamo.messages.kv import failed
@@ -86,9 +86,9 @@ class WatchCoordinator(Component):
 
     tag = STREAMS
 
-    def __init__(self, scope: CoordinatorState) -> None:
-        self._scope = scope
-        self._ids = RequestIds(STREAMS, scope.identity.first_request())
+    def __init__(self, state: CoordinatorState) -> None:
+        self._state = state
+        self._ids = RequestIds(STREAMS, state.identity.first_request())
         self._open: dict[int, _PendingWatch] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._build_ownership: dict[TableId, Owning] = {}
@@ -105,19 +105,19 @@ class WatchCoordinator(Component):
         except InvalidRequest as error:
             failure = Failure(Code.INVALID_REQUEST, str(error))
         else:
-            if cursor.epoch > self._scope.ring.epoch:
+            if cursor.epoch > self._state.ring.epoch:
                 message = f"this node has not reached the cursor's epoch {cursor.epoch}; retry"
                 failure = Failure(Code.WRONG_RING, message)
         if failure is not None:
             return [Send(source, failed(request.id, failure))]
-        id, now_ms, scope = self._ids.next(), now.monotonic_ms, self._scope
+        id, now_ms, state = self._ids.next(), now.monotonic_ms, self._state
         watch = self._open[id] = _PendingWatch(source, request, cursor)
-        responsive = [node for node in scope.peers.up if node not in scope.peers.silent]
+        responsive = [node for node in state.peers.up if node not in state.peers.silent]
         watch.pending = {
-            node for node in scope.rings.members if node in responsive or node == scope.me
+            node for node in state.rings.members if node in responsive or node == state.me
         }
         wait_ms = (
-            max(0, scope.timeout_ms(request.deadline_ms) - 2 * ANSWER_MS) if cursor.numbers else 0
+            max(0, state.timeout_ms(request.deadline_ms) - 2 * ANSWER_MS) if cursor.numbers else 0
         )
         watch.until_ms = now_ms + wait_ms
         self._set_timer(id, watch, watch.until_ms + ANSWER_MS)
@@ -137,7 +137,7 @@ class WatchCoordinator(Component):
             del self._open[id]
 
     def give_up(self, now_ms: float) -> list[Decision]:
-        return [made for id in list(self._open) for made in self._fail(id, RING_CHANGED)]
+        return [each for id in list(self._open) for each in self._fail(id, RING_CHANGED)]
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """End the members' long polls, or respond without the members that timed out."""
@@ -159,15 +159,17 @@ class WatchCoordinator(Component):
 
     def validate(self) -> None:
         for watch in self._open.values():
-            assert watch.pending or watch.answers, "a page waits for nobody"
+            assert watch.pending or watch.answers, "a page has no pending replica"
 
     def _check_request(self, request: Watch) -> Failure | None:
         if request.deadline_ms < 0:
             return ARRIVED_LATE
         if len(self._open) >= WATCHES_MAX:
             return overloaded(f"{WATCHES_MAX} watches are open at this node")
-        table = self._scope.tables.get(request.table)
-        return self._scope.no_quorum(request.table, 0, strong=table is not None and table.is_strong)
+        table = self._state.tables.get(request.table)
+        return self._state.check_table(
+            request.table, 0, strong=table is not None and table.is_strong
+        )
 
     def _ask(self, id: int, watch: _PendingWatch, wait_ms: int) -> list[Decision]:
         table = watch.request.table
@@ -207,26 +209,26 @@ class WatchCoordinator(Component):
         return [] if cursor_valid and is_early else self._finish(id, watch)
 
     def _finish(self, id: int, watch: _PendingWatch) -> list[Decision]:
-        scope, request = self._scope, watch.request
+        state, request = self._state, watch.request
         if not watch.answers:
             return self._fail(id, Failure(Code.NOT_SERVING, Missing.UNREACHED.value))
         changes = {node: MemberChanges(*answer[3:7]) for node, answer in watch.answers.items()}
         if (owning := self._build_ownership.get(request.table)) is None:
-            owning = _build_ownership(scope.ring, scope.tables[request.table])
+            owning = _build_ownership(state.ring, state.tables[request.table])
             self._build_ownership[request.table] = owning
-        cursor = advanced(watch.cursor, changes, scope.rings.members, owning)
+        cursor = advanced(watch.cursor, changes, state.rings.members, owning)
         if isinstance(cursor, Missing):
             too_old = cursor is Missing.TOO_OLD
             code = Code.CURSOR_TOO_OLD if too_old else Code.NOT_SERVING
             return self._fail(id, Failure(code, cursor.value))
         del self._open[id]
         found = _merge_changes(watch.answers.values())
-        marks = tuple(found.values()) if scope.tables[request.table].is_strong else ()
+        marks = tuple(found.values()) if state.tables[request.table].is_strong else ()
         left = max(answer.left for answer in watch.answers.values())
-        done = WatchResponse(
+        response = WatchResponse(
             WATCH_RESPONSE, request.id, tuple(found), encode_cursor(cursor), left, marks
         )
-        return [Send(watch.source, done)]
+        return [Send(watch.source, response)]
 
     def _fail(self, id: int, failure: Failure) -> list[Decision]:
         watch = self._open.pop(id)

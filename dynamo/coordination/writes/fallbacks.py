@@ -15,7 +15,7 @@ from dynamo.model.types import NodeId
 class Fallbacks:
     """The fallback assignments of one write, created only when an owner fails."""
 
-    __slots__ = ("_order", "absent", "owner_of", "_checked")
+    __slots__ = ("_checked", "_order", "absent", "owner_of")
 
     def __init__(self, order: tuple[NodeId, ...]) -> None:
         """`order`: the partition's fallback nodes in preference order."""

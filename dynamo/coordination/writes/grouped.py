@@ -11,19 +11,19 @@ if this node does not own it, an owner is silent, or an absent owner has fallbac
 """
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from dynamo.component import AllAgree, Decision, NeedsRepair, OnDurable
 from dynamo.coordination.decisions import BATCHES, RequestIds
 from dynamo.coordination.failures import TIMED_OUT
 from dynamo.coordination.peers import SILENT_AFTER_MS
-from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.put import GAPS_MAX
 from dynamo.coordination.writes.record_builder import BuiltRecord, Usual, composed, refusal
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BYTES_AT_ONCE_TARGET, REPLICA_PUTS, ReplicaPuts
 from dynamo.messages.events import Broadcast, Source
-from dynamo.messages.factories import put_done
+from dynamo.messages.factories import put_response
 from dynamo.messages.kv import Put, failed
 from dynamo.messages.registry import Message
 from dynamo.model.keys import partition_of_key
@@ -33,7 +33,7 @@ from dynamo.records.idempotency import is_keyed
 from dynamo.util.timers import TimerWheel
 
 
-class Batch:
+class PendingBatch:
     """The per-item responses of one batch request."""
 
     __slots__ = ("answers", "bytes", "id", "left", "source")
@@ -50,10 +50,10 @@ class Batch:
         return self.left == 0
 
 
-class Alone(NamedTuple):
+class SinglePut(NamedTuple):
     """A batch item to be coordinated as a single put."""
 
-    batch: Batch
+    batch: PendingBatch
     put: Put
     maybe_applied: bool = False
     """Replicas may hold it already."""
@@ -61,7 +61,7 @@ class Alone(NamedTuple):
     """The client has not yet been given this item's result."""
 
 
-Outcome: TypeAlias = Batch | Alone | Decision
+GroupResult: TypeAlias = PendingBatch | SinglePut | Decision
 """A `PendingBatch` here is complete and ready to be sent."""
 
 
@@ -76,10 +76,10 @@ class _Group:
     """Items with the same owners."""
 
     __slots__ = (
+        "acks",
         "answered",
         "batch",
         "differs",
-        "acks",
         "items",
         "needed",
         "owners",
@@ -92,7 +92,7 @@ class _Group:
 
     def __init__(
         self,
-        batch: Batch,
+        batch: PendingBatch,
         owners: tuple[NodeId, ...],
         needed: int,
         now_ms: float,
@@ -116,35 +116,35 @@ class GroupedPuts:
     """Replicates groups of puts for `BatchCoordinator`."""
 
     def __init__(
-        self, scope: CoordinatorState, resolve: Callable[[list["Outcome"]], list[Any]]
+        self, state: CoordinatorState, resolve: Callable[[list[GroupResult]], list[Decision]]
     ) -> None:
         """`resolve` converts results to decisions when a local write becomes durable."""
-        self._scope, self._resolve = scope, resolve
-        self._ids = RequestIds(BATCHES, scope.identity.first_request())
+        self._state, self._resolve = state, resolve
+        self._ids = RequestIds(BATCHES, state.identity.first_request())
         self._open: dict[int, _Group] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._in_flight = 0
 
-    def begin(self, batch: Batch, puts: list[Put], now: Instant) -> list[Outcome]:
+    def begin(self, batch: PendingBatch, puts: list[Put], now: Instant) -> list[GroupResult]:
         """Start the puts of a batch. Each put's id is its index in the batch."""
-        scope, results = self._scope, list[Outcome]()
-        table = scope.tables.get(puts[0].table)
+        state, results = self._state, list[GroupResult]()
+        table = state.tables.get(puts[0].table)
         if table is None or not self._can_group(puts[0]):
-            return [Alone(batch, put, False, True) for put in puts]
-        usual = Usual(scope, table, now.wall_ms)
+            return [SinglePut(batch, put) for put in puts]
+        usual = Usual(state, table, now.wall_ms)
         needed, now_ms = puts[0].w or table.w, now.monotonic_ms
-        until_ms = now_ms + scope.timeout_ms(puts[0].deadline_ms)
+        until_ms = now_ms + state.timeout_ms(puts[0].deadline_ms)
         reachable: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}
         groups: dict[tuple[NodeId, ...], _Group] = {}
         for put in puts:
-            partition, key = scope.place(put.table, put.key, put.sort_key)
-            owners = scope.owners(partition, table)
+            partition, key = state.place(put.table, put.key, put.sort_key)
+            owners = state.owners(partition, table)
             present = reachable.get(owners)
             if present is None:
                 present = reachable[owners] = self._select_replicas(owners, partition, put, needed)
             built = self._build_and_store(put, partition, key, now, usual) if present else None
             if built is None:
-                results.append(Alone(batch, put, False, True))
+                results.append(SinglePut(batch, put))
                 continue
             group = groups.get(present)
             if group is None or group.size > BYTES_AT_ONCE_TARGET:
@@ -166,11 +166,11 @@ class GroupedPuts:
         merged: tuple[int, ...],
         refused: tuple[int, ...],
         now_ms: float,
-    ) -> list[Outcome]:
+    ) -> list[GroupResult]:
         """Count a node's acknowledgement. `refused` indexes the items it did not store, `merged`
         those it merged with other versions."""
         group = self._open.get(id)
-        results: list[Outcome] = []
+        results: list[GroupResult] = []
         if group is None or node not in group.pending:
             return results
         group.pending.remove(node)
@@ -186,9 +186,9 @@ class GroupedPuts:
             self._settle(id, group, results)
         return results
 
-    def missed(self, node: NodeId, id: int, now_ms: float) -> list[Outcome]:
+    def missed(self, node: NodeId, id: int, now_ms: float) -> list[GroupResult]:
         """Stop waiting for a node. Split the group if it has fallbacks or can no longer reach W."""
-        results: list[Outcome] = []
+        results: list[GroupResult] = []
         group = self._open.get(id)
         if group is None or node not in group.pending:
             return results
@@ -201,22 +201,22 @@ class GroupedPuts:
             self._settle(id, group, results)
         return results
 
-    def lost(self, node: NodeId, now_ms: float) -> list[Outcome]:
+    def lost(self, node: NodeId, now_ms: float) -> list[GroupResult]:
         """Stop waiting for a disconnected node in all groups."""
         waiting = [id for id, group in self._open.items() if node in group.pending]
         return [result for id in waiting for result in self.missed(node, id, now_ms)]
 
-    def give_up(self, now_ms: float) -> list[Outcome]:
+    def give_up(self, now_ms: float) -> list[GroupResult]:
         """Fail all groups on a ring change."""
-        results: list[Outcome] = []
+        results: list[GroupResult] = []
         for group in self._open.values():
             self._fail(group, Code.WRONG_RING, now_ms, results)
         self._open.clear()
         return results
 
-    def expire(self, now_ms: float) -> list[Outcome]:
+    def expire(self, now_ms: float) -> list[GroupResult]:
         """Fail groups that timed out, and split slow ones that have fallbacks."""
-        results: list[Outcome] = []
+        results: list[GroupResult] = []
         for id in self._timers.due(now_ms):
             group = self._open.get(id)
             if group is None:
@@ -239,7 +239,7 @@ class GroupedPuts:
     def validate(self) -> None:
         left = 0
         for group in self._open.values():
-            assert group.pending, "a group waits for nobody"
+            assert group.pending, "a group has no pending replica"
             assert group.answered == (group.acks >= group.needed), "a group at W is not answered"
             if not group.answered:
                 left += sum([item is not None for item in group.items])
@@ -247,14 +247,14 @@ class GroupedPuts:
 
     def _can_group(self, put: Put) -> bool:
         """Return whether the table and the cluster's state allow the fast path."""
-        scope = self._scope
-        is_current = put.epoch in (0, scope.ring.epoch) and put.deadline_ms >= 0
-        table = scope.tables[put.table]
+        state = self._state
+        is_current = put.epoch in (0, state.ring.epoch) and put.deadline_ms >= 0
+        table = state.tables[put.table]
         is_plain = table.conflict_rule != "crdt" and not table.extra
-        none_silent = scope.peers.silent.isdisjoint(scope.peers.up)
-        is_writable = scope.no_quorum(table.id, put.w) is None and scope.store.refusal() is None
+        none_silent = state.peers.silent.isdisjoint(state.peers.up)
+        is_writable = state.check_table(table.id, put.w) is None and state.store.refusal() is None
         return (
-            is_current and is_plain and none_silent and is_writable and scope.rings.target is None
+            is_current and is_plain and none_silent and is_writable and state.rings.target is None
         )
 
     def _select_replicas(
@@ -264,7 +264,7 @@ class GroupedPuts:
 
         They are sorted, so that preference lists with the same members share a group.
         """
-        up, me = self._scope.peers.up, self._scope.me
+        up, me = self._state.peers.up, self._state.me
         present = tuple(sorted([node for node in owners if node in up or node == me]))
         if me not in owners or len(present) < needed:
             return ()
@@ -276,31 +276,31 @@ class GroupedPuts:
         self, put: Put, partition: PartitionId, key: ItemKey, now: Instant, usual: Usual
     ) -> BuiltRecord | None:
         """Admit the item and store its record. Return None to leave it to a single put."""
-        scope = self._scope
+        state = self._state
         if is_keyed(put.operation):
             return None  # needs a lookup first (dynamo.coordination.writes.keyed_puts)
-        if not usual.covers(put) and refusal(scope, put, now.wall_ms) is not None:
+        if not usual.covers(put) and refusal(state, put, now.wall_ms) is not None:
             return None
-        if scope.gate.enter(scope.me) is not None:
+        if state.gate.enter(state.me) is not None:
             return None
-        built = composed(scope, put, partition, key, now.wall_ms)
+        built = composed(state, put, partition, key, now.wall_ms)
         if isinstance(built, Failure):
-            scope.gate.leave(scope.me)
+            state.gate.leave(state.me)
             return None
-        scope.store.put(key, built.data, None)
+        state.store.put(key, built.data, None)
         return built
 
-    def _replicate(self, group: _Group, results: list[Outcome]) -> None:
+    def _replicate(self, group: _Group, results: list[GroupResult]) -> None:
         """Send a group to the other owners. One log barrier covers all its local copies."""
-        scope, id = self._scope, self._ids.next()
+        state, id = self._state, self._ids.next()
         self._open[id] = group
         self._in_flight += len(group.items)
         self._timers.add(group.started_ms + SILENT_AFTER_MS, id)
         self._timers.add(group.until_ms, id)
-        scope.store.put_meta(
+        state.store.put_meta(
             BARRIER, b"", OnDurable(lambda now_ms: self._count_local_copy(id, now_ms))
         )
-        others = tuple([node for node in group.owners if node != scope.me])
+        others = tuple([node for node in group.owners if node != state.me])
         if others:
             items = tuple(
                 [
@@ -311,23 +311,23 @@ class GroupedPuts:
             )
             results.append(Broadcast(others, ReplicaPuts(REPLICA_PUTS, id, items)))
 
-    def _count_local_copy(self, id: int, now_ms: float) -> list[Any]:
-        return self._resolve(self.stored(self._scope.me, id, True, (), (), now_ms))
+    def _count_local_copy(self, id: int, now_ms: float) -> list[Decision]:
+        return self._resolve(self.stored(self._state.me, id, True, (), (), now_ms))
 
-    def _respond(self, group: _Group, now_ms: float, results: list[Outcome]) -> None:
+    def _respond(self, group: _Group, now_ms: float, results: list[GroupResult]) -> None:
         """Acknowledge every item still in the group."""
-        scope, group.answered = self._scope, True
+        state, group.answered = self._state, True
         items = [item for item in group.items if item is not None]
         for item in items:
             index, built = item.put.id, item.built
-            if group.batch.take(index, put_done(index, built.context, built.stamp)):
+            if group.batch.take(index, put_response(index, built.context, built.stamp)):
                 results.append(group.batch)
         if items:
-            scope.gate.leave(scope.me, len(items))
-        scope.metrics.put_ok.observe(now_ms - group.started_ms, len(items))
+            state.gate.leave(state.me, len(items))
+        state.metrics.put_ok.observe(now_ms - group.started_ms, len(items))
         self._in_flight -= len(items)
 
-    def _settle(self, id: int, group: _Group, results: list[Outcome]) -> None:
+    def _settle(self, id: int, group: _Group, results: list[GroupResult]) -> None:
         """After the last owner responds, request read repair or gap compaction."""
         del self._open[id]
         for index, item in enumerate(group.items):
@@ -338,20 +338,20 @@ class GroupedPuts:
             elif item.built.gaps >= GAPS_MAX and group.whole:
                 results.append(AllAgree(item.key, item.built.data))
 
-    def _split(self, id: int, group: _Group, now_ms: float, results: list[Outcome]) -> None:
+    def _split(self, id: int, group: _Group, now_ms: float, results: list[GroupResult]) -> None:
         """Continue all of a group's items as single puts."""
         del self._open[id]
         for index in range(len(group.items)):
             self._detach(group, index, now_ms, results)
 
-    def _detach(self, group: _Group, index: int, now_ms: float, results: list[Outcome]) -> None:
+    def _detach(self, group: _Group, index: int, now_ms: float, results: list[GroupResult]) -> None:
         """Continue an item as a single put, even if acknowledged, so that it gets its hints."""
         item = group.items[index] if index < len(group.items) else None
         if item is None:
             return
         group.items[index] = None
         if not group.answered:
-            self._scope.gate.leave(self._scope.me)
+            self._state.gate.leave(self._state.me)
             self._in_flight -= 1
         left_ms = max(1, int(group.until_ms - now_ms))
         put = item.put._replace(deadline_ms=left_ms, retried=True)
@@ -359,11 +359,11 @@ class GroupedPuts:
             SinglePut(group.batch, put, maybe_applied=True, is_awaited=not group.answered)
         )
 
-    def _fail(self, group: _Group, code: Code, now_ms: float, results: list[Outcome]) -> None:
+    def _fail(self, group: _Group, code: Code, now_ms: float, results: list[GroupResult]) -> None:
         """Report an unknown outcome for each unanswered item."""
         if group.answered:
             return
-        causes = tuple([(str(node), "no answer in time") for node in group.pending])
+        causes = tuple([(str(node), TIMED_OUT) for node in group.pending])
         needed, asked = group.needed, len(group.owners)
         failure = Failure(code, "", needed, group.acks, asked, causes, unknown=True)
         for item in group.items:
@@ -371,8 +371,8 @@ class GroupedPuts:
                 if group.batch.take(item.put.id, failed(item.put.id, failure)):
                     results.append(group.batch)
                 results.append(NeedsRepair(item.key))
-                self._scope.metrics.put_unknown.observe(now_ms - group.started_ms)
-                self._scope.gate.leave(self._scope.me)
+                self._state.metrics.put_unknown.observe(now_ms - group.started_ms)
+                self._state.gate.leave(self._state.me)
                 self._in_flight -= 1
 
     def _group_has_fallbacks(self, group: _Group) -> bool:
@@ -382,5 +382,5 @@ class GroupedPuts:
         return False
 
     def _has_fallbacks(self, partition: PartitionId, put: Put) -> bool:
-        table = self._scope.tables[put.table]
-        return table.sloppy and not put.strict and bool(self._scope.stand_ins(partition, table))
+        table = self._state.tables[put.table]
+        return table.sloppy and not put.strict and bool(self._state.fallbacks(partition, table))

@@ -31,7 +31,7 @@ DENIED_MAX = 8192
 about 200 bytes each; lowering it: lookups delay non-owner writes to unrelated items."""
 
 
-class HintKeeper(Protocol):
+class HintStore(Protocol):
     """The local hint store."""
 
     def held(self, key: ItemKey, owners: tuple[NodeId, ...]) -> bytes | None:
@@ -88,9 +88,11 @@ def is_old(operation: OperationId, before_ms: int) -> bool:
     return stamp_ms(operation_stamp(operation)) <= before_ms
 
 
-def alone(me: NodeId, owners: tuple[NodeId, ...], order: tuple[NodeId, ...]) -> Fallbacks:
+def assign_non_owner_slots(
+    me: NodeId, owners: tuple[NodeId, ...], order: tuple[NodeId, ...]
+) -> Fallbacks:
     """Assign the first owner's slot to `me` and mark the other owners absent."""
-    stand_ins = Fallbacks(order)
+    fallbacks = Fallbacks(order)
     first, *absent = owners
-    stand_ins.owner_of[me], stand_ins.absent = first, absent
-    return stand_ins
+    fallbacks.owner_of[me], fallbacks.absent = first, absent
+    return fallbacks

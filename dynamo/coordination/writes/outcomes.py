@@ -21,9 +21,10 @@ from dynamo.component import Component, Decision
 from dynamo.coordination.decisions import OUTCOMES, RequestIds
 from dynamo.coordination.failures import RING_CHANGED
 from dynamo.coordination.reads.quorum_read import QuorumRead
-from dynamo.coordination.status import CoordinatorState
+from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
+from dynamo.coordination.writes.non_owner import is_old
 from dynamo.coordination.writes.record_builder import wrong_operation
-from dynamo.errors import Code, CorruptData, Failure
+from dynamo.errors import CorruptData
 from dynamo.messages.events import Broadcast, Send, Source
 from dynamo.messages.kv import (
     OUTCOME_RESPONSE,
@@ -57,6 +58,7 @@ class _PendingLookup:
 
     __slots__ = (
         "key",
+        "may_fence",
         "needed",
         "others",
         "owners",
@@ -85,6 +87,7 @@ class _PendingLookup:
         self.started_ms = self.until_ms = 0.0
         self.verdict = ""
         self.needed = 0
+        self.may_fence = False
         self.pending: list[NodeId] = []
 
 
@@ -95,14 +98,14 @@ class OutcomeCoordinator(Component):
 
     def __init__(
         self,
-        scope: CoordinatorState,
+        state: CoordinatorState,
         read_all_copies: Callable[[ItemKey], tuple[bytes | None, str]],
         holds_epoch: Callable[[NodeId], bool],
     ) -> None:
         """`read_all_copies` merges an item's local record and hints, or returns an error text.
         `holds_epoch` tells whether a peer has confirmed the current epoch."""
-        self._scope, self._read_all_copies, self._holds_epoch = scope, read_all_copies, holds_epoch
-        self._ids = RequestIds(OUTCOMES, scope.identity.first_request())
+        self._state, self._read_all_copies, self._holds_epoch = state, read_all_copies, holds_epoch
+        self._ids = RequestIds(OUTCOMES, state.identity.first_request())
         self._open: dict[int, _PendingLookup] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._now_ms = 0.0
@@ -112,25 +115,27 @@ class OutcomeCoordinator(Component):
         self, source: Source, request: OutcomeRequest, now: Instant, ready: bool
     ) -> list[Decision]:
         """Start a lookup. `ready`: whether the local copy counts for reads."""
-        scope = self._scope
-        failure = scope.refusal(request.table, request.key, request.sort_key, 0)
-        failure = failure or wrong_operation(scope, request.operation, now.wall_ms)
-        failure = failure or scope.gate.enter(source)
+        state = self._state
+        failure = state.refusal(request.table, request.key, request.sort_key, 0)
+        failure = failure or wrong_operation(state, request, now.wall_ms)
+        failure = failure or state.gate.enter(source)
         self._now_ms = now.monotonic_ms
         if failure is not None:
-            scope.metrics.outcome_failed.observe(0.0)
-            scope.count_refusal(failure)
+            state.metrics.outcome_failed.observe(0.0)
+            state.count_refusal(failure)
             return [Send(source, failed(request.id, failure))]
-        partition, key = scope.place(request.table, request.key, request.sort_key)
-        scope.denied.note(key, now.wall_ms)
-        table = scope.tables[request.table]
-        owners, others = scope.owners(partition, table), scope.stand_ins(partition, table)
+        partition, key = state.place(request.table, request.key, request.sort_key)
+        state.fenced.note(key, now.wall_ms)
+        table = state.tables[request.table]
+        owners, others = state.owners(partition, table), state.fallbacks(partition, table)
         lookup = _PendingLookup(source, request, partition, key, owners, others)
         lookup.started_ms = now.monotonic_ms
-        lookup.until_ms = now.monotonic_ms + scope.timeout_ms(request.deadline_ms)
+        # Nodes without the fence recognize fenced ids by their age, which a future id lacks.
+        lookup.may_fence = is_old(request.operation, now.wall_ms + state.timing.skew_ms_max)
+        lookup.until_ms = now.monotonic_ms + state.timeout_ms(request.deadline_ms)
         asked = self._send_reads(lookup, (*owners, *others))
-        if scope.me in owners and ready:
-            lookup.read.ask(scope.me)
+        if state.me in owners and ready:
+            lookup.read.ask(state.me)
         return asked + self._decide(self._ids.last, lookup)
 
     def answered(
@@ -176,13 +181,13 @@ class OutcomeCoordinator(Component):
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
         waiting = list(self._open)
-        return [made for id in waiting for made in self.refused(node, id, "link lost", now_ms)]
+        return [each for id in waiting for each in self.refused(node, id, "link lost", now_ms)]
 
     def give_up(self, now_ms: float) -> list[Decision]:
         decisions: list[Decision] = []
         for lookup in self._open.values():
-            self._scope.gate.leave(lookup.source)
-            self._scope.metrics.outcome_failed.observe(now_ms - lookup.started_ms)
+            self._state.gate.leave(lookup.source)
+            self._state.metrics.outcome_failed.observe(now_ms - lookup.started_ms)
             decisions.append(Send(lookup.source, failed(lookup.request.id, RING_CHANGED)))
         self._open.clear()
         return decisions
@@ -191,7 +196,7 @@ class OutcomeCoordinator(Component):
         """Respond `unknown` to lookups that timed out."""
         self._now_ms = now_ms
         due = [id for id in self._timers.due(now_ms) if id in self._open]
-        return [made for id in due for made in self._close(id, UNKNOWN)]
+        return [each for id in due for each in self._close(id, UNKNOWN)]
 
     def deadline(self) -> float | None:
         return self._timers.deadline()
@@ -201,7 +206,7 @@ class OutcomeCoordinator(Component):
 
     def _send_reads(self, lookup: _PendingLookup, members: tuple[NodeId, ...]) -> list[Decision]:
         """Read from the live members that hold the current epoch, under a new request id."""
-        id, up = self._ids.next(), self._scope.peers.up
+        id, up = self._ids.next(), self._state.peers.up
         self._open[id] = lookup
         self._timers.add(lookup.until_ms, id)
         peers = tuple(node for node in members if node in up and self._holds_epoch(node))
@@ -209,59 +214,60 @@ class OutcomeCoordinator(Component):
             lookup.read.ask(node)
         return [Broadcast(peers, ReplicaGet(REPLICA_GET, id, lookup.key, None))]
 
-    def _read_here(self, lookup: _PendingLookup) -> None:
+    def _read_local(self, lookup: _PendingLookup) -> None:
         record, error = self._read_all_copies(lookup.key)
         if error:
-            lookup.read.refuse(self._scope.me, error)
+            lookup.read.refuse(self._state.me, error)
         else:
-            lookup.read.answer(self._scope.me, record)
+            lookup.read.answer(self._state.me, record)
 
     def _decide(self, id: int, lookup: _PendingLookup) -> list[Decision]:
         """Choose the verdict once every member has responded or failed."""
         if lookup.verdict:
             return self._confirm_not_applied(id, lookup)
         read = lookup.read
-        if read.pending == [self._scope.me]:
+        if read.pending == [self._state.me]:
             # Read last, because the fence's dot claims to cover all dots this node has issued.
-            self._read_here(lookup)
+            self._read_local(lookup)
         if read.pending:
             return []
         if not read.answers:
             return self._close(id, UNKNOWN)
-        scope, operation = self._scope, lookup.request.operation
-        table = scope.tables[lookup.request.table]
+        state, operation = self._state, lookup.request.operation
+        table = state.tables[lookup.request.table]
         try:
-            record, _ = read.merged(table.conflict_rule, scope.window)
+            record, _ = read.merged(table.conflict_rule, state.window)
         except CorruptData:
             return self._close(id, UNKNOWN)
         status = fate(record, resolve_operation(record, operation))
-        if status == VOID and read.reached:
+        if status == VOID and read.reached and lookup.may_fence:
             return self._ship(id, lookup, record, NOT_APPLIED, len(lookup.owners))
         if status not in (VOID, None):
-            needed = scope.needed(lookup.partition, table, table.w)
+            needed = state.needed(lookup.partition, table, table.w)
             return self._ship(id, lookup, record, APPLIED, needed)
         # While N is changing, an owner may not know the watermark of collected tombstones.
-        removed = table.extra or may_be_forgotten(scope.nothing(lookup.key), operation)
+        removed = table.extra or may_be_forgotten(state.nothing(lookup.key), operation)
         if (
             removed
+            or not lookup.may_fence
             or may_be_forgotten(record, operation)
             or not read.reached
-            or scope.store.refusal()
+            or state.store.refusal()
         ):
             return self._close(id, UNKNOWN)
-        above = record.history.vector.get(scope.identity.actor, 0)
-        dot = scope.identity.next_dot(lookup.partition, above)
-        forgotten_up_to = scope.identity.forgotten_up_to(lookup.partition)
-        fence = voided(record, operation, dot.actor, dot.counter, scope.window, forgotten_up_to)
+        above = record.history.vector.get(state.identity.actor, 0)
+        dot = state.identity.next_dot(lookup.partition, above)
+        forgotten_up_to = state.identity.forgotten_up_to(lookup.partition)
+        fence = voided(record, operation, dot.actor, dot.counter, state.window, forgotten_up_to)
         return self._ship(id, lookup, fence, NOT_APPLIED, len(lookup.owners))
 
     def _ship(
         self, id: int, lookup: _PendingLookup, record: Record, verdict: str, needed: int
     ) -> list[Decision]:
         """Replicate the record that proves the verdict; `needed` owners must acknowledge it."""
-        scope = self._scope
+        state = self._state
         lookup.verdict, lookup.needed = verdict, needed
-        lookup.pending = [n for n in lookup.owners if n in scope.peers.up or n == scope.me]
+        lookup.pending = [n for n in lookup.owners if n in state.peers.up or n == state.me]
         if len(lookup.pending) < needed:
             return self._close(id, UNKNOWN)
         message = ReplicaPut(REPLICA_PUT, id, lookup.key, encode_record(record), b"")
@@ -306,8 +312,8 @@ class OutcomeCoordinator(Component):
 
     def _close(self, id: int, status: str) -> list[Decision]:
         lookup = self._open.pop(id)
-        self._scope.gate.leave(lookup.source)
-        metrics, took_ms = self._scope.metrics, self._now_ms - lookup.started_ms
+        self._state.gate.leave(lookup.source)
+        metrics, took_ms = self._state.metrics, self._now_ms - lookup.started_ms
         (metrics.outcome_unknown if status == UNKNOWN else metrics.outcome_ok).observe(took_ms)
-        done = OutcomeResponse(OUTCOME_RESPONSE, lookup.request.id, status)
-        return [Send(lookup.source, done)]
+        response = OutcomeResponse(OUTCOME_RESPONSE, lookup.request.id, status)
+        return [Send(lookup.source, response)]

@@ -19,13 +19,19 @@ from dynamo.component import AllAgree, Component, Decision, NeedsRepair
 from dynamo.coordination.decisions import PUTS, RequestIds
 from dynamo.coordination.failures import NO_OWNER, TIMED_OUT, UNREACHABLE, quorum_error_code
 from dynamo.coordination.peers import NOTICED_AFTER_MS, SILENT_AFTER_MS
-from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.fallbacks import Fallbacks
-from dynamo.coordination.writes.non_owner import HintKeeper, alone, is_old
-from dynamo.coordination.writes.record_builder import BEHIND, BuiltRecord, composed, refusal
+from dynamo.coordination.writes.non_owner import HintStore, assign_non_owner_slots, is_old
+from dynamo.coordination.writes.record_builder import (
+    BEHIND,
+    BuiltRecord,
+    composed,
+    refusal,
+    report_future_stamp,
+)
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.events import Send, Source
-from dynamo.messages.factories import broadcast, put_done, replica_put, send
+from dynamo.messages.factories import broadcast, put_response, replica_put, send
 from dynamo.messages.kv import HINT_PUT, HintPut, Put, failed
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId
@@ -49,13 +55,13 @@ class _PendingPut:
         "causes",
         "composed",
         "differs",
+        "fallbacks",
         "key",
         "needed",
         "pending",
         "request_id",
         "sloppy",
         "source",
-        "stand_ins",
         "started_ms",
         "whole",
     )
@@ -79,22 +85,22 @@ class _PendingPut:
         self.asked = self.acknowledged = 0
         self.answered = self.differs = False
         self.whole = True
-        self.stand_ins: Fallbacks | None = None
+        self.fallbacks: Fallbacks | None = None
 
     def is_non_owner(self, me: NodeId) -> bool:
         """Return whether `me` coordinates as a fallback, in which case it starts no repair."""
-        return self.stand_ins is not None and me in self.stand_ins.owner_of
+        return self.fallbacks is not None and me in self.fallbacks.owner_of
 
 
 class PutCoordinator(Component):
-    """Coordinates single puts and deletes."""
+    """Coordinates single puts and deletes. The kernel calls `acknowledge` directly."""
 
     tag = PUTS
 
-    def __init__(self, scope: CoordinatorState, keeper: HintKeeper) -> None:
+    def __init__(self, state: CoordinatorState, hints: HintStore) -> None:
         """`hints` stores the local copy of a write coordinated while no owner is reachable."""
-        self._scope, self._keeper = scope, keeper
-        self._ids = RequestIds(PUTS, scope.identity.first_request())
+        self._state, self._hints = state, hints
+        self._ids = RequestIds(PUTS, state.identity.first_request())
         self._open: dict[int, _PendingPut] = {}
         self._settling: dict[int, _PendingPut] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
@@ -102,27 +108,20 @@ class PutCoordinator(Component):
 
     def begin(self, source: Source, request: Put, now: Instant) -> list[Decision]:
         """Start a client's write, or reject it without writing anything."""
-        failure = refusal(self._scope, request, now.wall_ms)
+        failure = refusal(self._state, request, now.wall_ms)
         prepared = failure or self._prepare(source, request, now)
         if isinstance(prepared, Failure):
             if self._is_open(source, request.id):
                 return []  # A duplicate: only the original's response is accurate.
-            self._scope.metrics.put_failed.observe(0.0)
-            self._scope.count_refusal(prepared)
+            self._state.metrics.put_failed.observe(0.0)
+            self._state.count_refusal(prepared)
             unknown = prepared.unknown or self.is_applied_locally(request)
             answer = Send(source, failed(request.id, prepared._replace(unknown=unknown)))
             if prepared.code is not Code.CORRUPT_DATA and prepared is not BEHIND:
                 return [answer]
-            _, key = self._scope.place(request.table, request.key, request.sort_key)
+            _, key = self._state.place(request.table, request.key, request.sort_key)
             return [answer, NeedsRepair(key)]
         return self._replicate(prepared, request, now.monotonic_ms)
-
-    def acknowledged(
-        self, node: NodeId, id: int, record: bytes | None, whole: bool, now_ms: float
-    ) -> list[Decision]:
-        if record is not None:
-            self._inspect_merged(id, record)
-        return self.acknowledge(node, id, now_ms, record is None, whole)
 
     def acknowledge(
         self, node: NodeId, id: int, now_ms: float, identical: bool = True, whole: bool = True
@@ -139,22 +138,22 @@ class PutCoordinator(Component):
         put.acknowledged += 1
         put.differs |= not identical
         put.whole &= whole
-        hint_puts = [] if put.stand_ins is None else self._fill_slot(id, put, node)
+        hint_puts = [] if put.fallbacks is None else self._fill_slot(id, put, node)
         if put.acknowledged == put.needed and not put.answered:
             return hint_puts + self._respond(id, put, now_ms)
         if put.answered:
             return hint_puts if put.pending else hint_puts + self._settle(id, put)
-        return (
-            hint_puts
-            if put.stand_ins is None
-            else hint_puts + self._fail_if_unreachable(id, put, now_ms)
-        )
+        if put.fallbacks is None:
+            return []
+        return hint_puts + self._fail_if_unreachable(id, put, now_ms)
 
-    def _inspect_merged(self, id: int, record: bytes) -> None:
+    def note_merged(self, id: int, record: bytes, wall_ms: int) -> None:
         """Inspect a replica's merged record before its acknowledgement is counted.
 
         A write that this node lacks may be a duplicate, so the increment stays unconfirmed."""
         put = self._open.get(id) or self._settling.get(id)
+        if put is not None and not put.answered:
+            report_future_stamp(self._state, put.key, put.composed, record, wall_ms)
         if put is None or not put.composed.counted:
             return
         try:
@@ -188,13 +187,15 @@ class PutCoordinator(Component):
         for id, put in (self._open | self._settling).items():
             if node in put.pending:
                 decisions += self.refused(node, id, reason, now_ms)
-            elif put.stand_ins is not None and put.stand_ins.absent and not put.answered:
+            elif put.fallbacks is not None and put.fallbacks.absent and not put.answered:
                 decisions += self._fail_if_unreachable(id, put, now_ms)  # One fallback fewer.
         return decisions
 
     def give_up(self, now_ms: float) -> list[Decision]:
-        open_ = list(self._open.items())
-        return [made for id, put in open_ for made in self._fail(id, put, Code.WRONG_RING, now_ms)]
+        pending = list(self._open.items())
+        return [
+            each for id, put in pending for each in self._fail(id, put, Code.WRONG_RING, now_ms)
+        ]
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Add fallbacks for slow owners and fail writes that timed out."""
@@ -222,17 +223,17 @@ class PutCoordinator(Component):
         assert len(self._settling) <= SETTLING_MAX, "too many answered puts are watched"
 
     def _local_record(self, key: ItemKey) -> Record:
-        data = self._scope.store.get(key)
+        data = self._state.store.get(key)
         return NOTHING if data is None else decode_record(data)
 
     def is_applied_locally(self, request: Put) -> bool:
         """Return whether the local record shows that another attempt of this write was applied."""
-        scope = self._scope
-        if scope.refusal(request.table, request.key, request.sort_key, 0) is not None:
+        state = self._state
+        if state.refusal(request.table, request.key, request.sort_key, 0) is not None:
             return False
         try:
             record = self._local_record(
-                scope.place(request.table, request.key, request.sort_key)[1]
+                state.place(request.table, request.key, request.sort_key)[1]
             )
         except CorruptData:
             return False
@@ -240,39 +241,39 @@ class PutCoordinator(Component):
 
     def _is_open(self, source: Source, request_id: int) -> bool:
         """Return whether this request is in flight. Batch items are never duplicated."""
-        return source != self._scope.me and any(
+        return source != self._state.me and any(
             put.request_id == request_id and put.source == source and not put.answered
             for put in self._open.values()
         )
 
     def _prepare(self, source: Source, request: Put, now: Instant) -> _PendingPut | Failure:
         """Admit the write and build its record, or return why it is not applied."""
-        scope = self._scope
-        table = scope.tables[request.table]
-        partition, key = scope.place(request.table, request.key, request.sort_key)
-        owners, up, me = scope.owners(partition, table), scope.peers.up, scope.me
+        state = self._state
+        table = state.tables[request.table]
+        partition, key = state.place(request.table, request.key, request.sort_key)
+        owners, up, me = state.owners(partition, table), state.peers.up, state.me
         if me not in owners:
             return self._prepare_as_fallback(source, request, now, owners)
         absent = [node for node in owners if node not in up and node != me]
-        needed = scope.needed(partition, table, request.w or table.w)
-        present, stand_ins = len(owners) - len(absent), None
+        needed = state.needed(partition, table, request.w or table.w)
+        present, fallbacks = len(owners) - len(absent), None
         sloppy = table.sloppy and not request.strict
-        if (absent or scope.peers.silent) and sloppy:
-            stand_ins = Fallbacks(scope.stand_ins(partition, table))
-            stand_ins.absent = [n for n in owners if n in absent or n in scope.peers.silent]
-        candidates = present + (stand_ins.left(up) if stand_ins is not None and absent else 0)
+        if (absent or state.peers.silent) and sloppy:
+            fallbacks = Fallbacks(state.fallbacks(partition, table))
+            fallbacks.absent = [n for n in owners if n in absent or n in state.peers.silent]
+        candidates = present + (fallbacks.left(up) if fallbacks is not None and absent else 0)
         if candidates < needed:
             causes = tuple((node, UNREACHABLE) for node in absent)
             return Failure(Code.QUORUM_NOT_REACHED, "", needed, 0, candidates, causes)
-        if (full := scope.gate.enter(source)) is not None:
+        if (full := state.gate.enter(source)) is not None:
             return full
-        built = composed(scope, request, partition, key, now.wall_ms)
+        built = composed(state, request, partition, key, now.wall_ms)
         if isinstance(built, Failure):
-            scope.gate.leave(source)
+            state.gate.leave(source)
             return built
         put = _PendingPut(source, request.id, needed, key, built, now.monotonic_ms, sloppy)
         put.pending = [node for node in owners if node not in absent] if absent else list(owners)
-        put.asked, put.stand_ins = present, stand_ins
+        put.asked, put.fallbacks = present, fallbacks
         put.causes = [(node, UNREACHABLE) for node in absent]
         return put
 
@@ -280,102 +281,102 @@ class PutCoordinator(Component):
         self, source: Source, request: Put, now: Instant, owners: tuple[NodeId, ...]
     ) -> _PendingPut | Failure:
         """Like `_prepare`, when no owner is reachable and this node takes the first one's slot."""
-        scope, me, keeper = self._scope, self._scope.me, self._keeper
-        table = scope.tables[request.table]
-        partition, key = scope.place(request.table, request.key, request.sort_key)
-        causes, skew_ms = tuple((node, UNREACHABLE) for node in owners), scope.timing.skew_ms_max
-        needed = scope.needed(partition, table, request.w or table.w)
-        stand_ins = alone(me, owners, scope.stand_ins(partition, table))
-        candidates = stand_ins.possible([me], scope.peers.up)
+        state, me, hints = self._state, self._state.me, self._hints
+        table = state.tables[request.table]
+        partition, key = state.place(request.table, request.key, request.sort_key)
+        causes, skew_ms = tuple((node, UNREACHABLE) for node in owners), state.timing.skew_ms_max
+        needed = state.needed(partition, table, request.w or table.w)
+        fallbacks = assign_non_owner_slots(me, owners, state.fallbacks(partition, table))
+        candidates = fallbacks.possible([me], state.peers.up)
         if candidates < needed:
             return Failure(Code.QUORUM_NOT_REACHED, "", needed, 0, candidates, causes)
         no_owner = Failure(Code.NOT_SERVING, NO_OWNER, causes=causes)
-        scope.denied.begin(now.wall_ms)
-        if scope.denied.may_cover(key, request.operation, skew_ms):
+        state.fenced.begin(now.wall_ms)
+        if state.fenced.may_cover(key, request.operation, skew_ms):
             return no_owner
-        if is_old(request.operation, now.wall_ms - scope.timing.tombstone_age_ms + skew_ms):
+        if is_old(request.operation, now.wall_ms - state.timing.tombstone_age_ms + skew_ms):
             message = "the operation is too old to deduplicate here; retry when an owner is up"
             return Failure(Code.WRITE_TOO_OLD, message)
-        record, error = keeper.everything(key)
+        record, error = hints.everything(key)
         if error:
             return no_owner._replace(message=f"{no_owner.message}; this node: {error}")
-        built = composed(scope, request, partition, key, now.wall_ms, lambda _: record)
+        built = composed(state, request, partition, key, now.wall_ms, lambda _: record)
         if isinstance(built, Failure):
             # A fallback cannot repair its copy, so the client should try another node.
             lacking = built.code is Code.CORRUPT_DATA or built is BEHIND
             return built._replace(code=Code.NOT_SERVING) if lacking else built
-        if cause := keeper.refuses(owners[0], key, len(built.data)):
+        if cause := hints.refuses(owners[0], key, len(built.data)):
             return no_owner._replace(message=f"{no_owner.message}; this node: {cause}")
-        if (full := scope.gate.enter(source)) is not None:
+        if (full := state.gate.enter(source)) is not None:
             return full
         put = _PendingPut(source, request.id, needed, key, built, now.monotonic_ms, True)
-        put.pending, put.asked, put.stand_ins, put.causes = [me], 1, stand_ins, list(causes)
-        scope.identity.went_away(partition)
-        scope.metrics.coordinated_away += 1
+        put.pending, put.asked, put.fallbacks, put.causes = [me], 1, fallbacks, list(causes)
+        state.identity.note_hinted_dot(partition)
+        state.metrics.coordinated_away += 1
         return put
 
     def _replicate(self, put: _PendingPut, request: Put, now_ms: float) -> list[Decision]:
         """Store the record locally and send it to the other owners."""
-        scope = self._scope
+        state = self._state
         id = self._ids.next()
         self._open[id] = put
-        timeout_ms = scope.timeout_ms(request.deadline_ms)
+        timeout_ms = state.timeout_ms(request.deadline_ms)
         self._timers.add(now_ms + timeout_ms, id)
         if self._slow_check_ms is None:
             self._slow_check_ms = now_ms + NOTICED_AFTER_MS
         data, base = put.composed.data, put.composed.base
-        if put.is_non_owner(scope.me):
+        if put.is_non_owner(state.me):
             assert put.fallbacks is not None
-            self._keeper.keep_own(put.stand_ins.slot(scope.me), put.key, data, base, id)
+            self._hints.keep_own(put.fallbacks.slot(state.me), put.key, data, base, id)
             return []
-        scope.store.put(put.key, data, id)
-        others = tuple([node for node in put.pending if node != scope.me])
+        state.store.put(put.key, data, id)
+        others = tuple([node for node in put.pending if node != state.me])
         if not others:
             return []
         return [broadcast(others, replica_put(id, put.key, put.composed.patch or data, base))]
 
     def _fill_slot(self, id: int, put: _PendingPut, node: NodeId) -> list[Decision]:
         """Stop waiting for other nodes in this node's slot. The local copy releases the hints."""
-        stand_ins = put.stand_ins
+        fallbacks = put.fallbacks
         assert fallbacks is not None
-        owner = stand_ins.slot(node)
-        for other in stand_ins.in_slot(owner, put.pending):
+        owner = fallbacks.slot(node)
+        for other in fallbacks.in_slot(owner, put.pending):
             put.pending.remove(other)
             put.causes.append((other, "slow"))
-        if owner in stand_ins.absent:
-            stand_ins.absent.remove(owner)
-        return self._send_hints(id, put) if node == self._scope.me else []
+        if owner in fallbacks.absent:
+            fallbacks.absent.remove(owner)
+        return self._send_hints(id, put) if node == self._state.me else []
 
     def _replace_node(self, id: int, put: _PendingPut, node: NodeId) -> list[Decision]:
         """Hint the next fallback in place of a failed node, unless its slot has another pending."""
-        if node == self._scope.me or not self._ensure_fallbacks(put):
+        if node == self._state.me or not self._ensure_fallbacks(put):
             return []
-        stand_ins = put.stand_ins
+        fallbacks = put.fallbacks
         assert fallbacks is not None
-        owner = stand_ins.slot(node)
-        if owner not in stand_ins.absent and not stand_ins.in_slot(owner, put.pending):
-            stand_ins.absent.append(owner)
+        owner = fallbacks.slot(node)
+        if owner not in fallbacks.absent and not fallbacks.in_slot(owner, put.pending):
+            fallbacks.absent.append(owner)
         return self._send_hints(id, put)
 
     def _ensure_fallbacks(self, put: _PendingPut) -> bool:
         """Create the fallback list of a sloppy write if needed; return whether there is one."""
-        scope = self._scope
-        if put.stand_ins is None and put.sloppy:
-            table = scope.tables[table_of_key(put.key)]
-            put.stand_ins = Fallbacks(scope.stand_ins(partition_of_key(put.key), table))
-        return put.stand_ins is not None
+        state = self._state
+        if put.fallbacks is None and put.sloppy:
+            table = state.tables[table_of_key(put.key)]
+            put.fallbacks = Fallbacks(state.fallbacks(partition_of_key(put.key), table))
+        return put.fallbacks is not None
 
     def _send_hints(self, id: int, put: _PendingPut) -> list[Decision]:
         """Send a hint for each absent owner, provided that the local copy is durable."""
-        stand_ins, scope = put.stand_ins, self._scope
+        fallbacks, state = put.fallbacks, self._state
         decisions: list[Decision] = []
-        if stand_ins is None or not stand_ins.absent or scope.me in put.pending:
+        if fallbacks is None or not fallbacks.absent or state.me in put.pending:
             return decisions
-        absent, stand_ins.absent = stand_ins.absent, []
+        absent, fallbacks.absent = fallbacks.absent, []
         for owner in absent:
-            if (fallback := stand_ins.next(scope.peers.up, scope.peers.silent)) is None:
+            if (fallback := fallbacks.next(state.peers.up, state.peers.silent)) is None:
                 break
-            stand_ins.owner_of[fallback] = owner
+            fallbacks.owner_of[fallback] = owner
             put.pending.append(fallback)
             put.asked += 1
             record, base = put.composed.data, put.composed.base
@@ -383,15 +384,15 @@ class PutCoordinator(Component):
         return decisions
 
     def _possible_acks(self, put: _PendingPut) -> int:
-        if put.stand_ins is None:
+        if put.fallbacks is None:
             return len(put.pending)
-        return put.stand_ins.possible(put.pending, self._scope.peers.up)
+        return put.fallbacks.possible(put.pending, self._state.peers.up)
 
     def _fail_if_unreachable(self, id: int, put: _PendingPut, now_ms: float) -> list[Decision]:
         """Fail the write if it can no longer get W acknowledgements."""
         if put.acknowledged + self._possible_acks(put) >= put.needed:
             return []
-        return self._fail(id, put, short_of_quorum(put.causes), now_ms)
+        return self._fail(id, put, quorum_error_code(put.causes), now_ms)
 
     def _check_slow_owners(self, now_ms: float) -> list[Decision]:
         """Track owners that delay writes. Relies on both dicts being ordered oldest first."""
@@ -401,8 +402,8 @@ class PutCoordinator(Component):
                 if now_ms - put.started_ms < NOTICED_AFTER_MS:
                     break
                 for node in put.pending:
-                    if node != self._scope.me:
-                        self._scope.peers.keeps_waiting(node, now_ms)
+                    if node != self._state.me:
+                        self._state.peers.note_slow_write(node, now_ms)
                 if now_ms - put.started_ms >= SILENT_AFTER_MS:
                     decisions += self._hint_for_slow_owners(id, put)
         self._slow_check_ms = now_ms + NOTICED_AFTER_MS if self._open or self._settling else None
@@ -410,23 +411,23 @@ class PutCoordinator(Component):
 
     def _hint_for_slow_owners(self, id: int, put: _PendingPut) -> list[Decision]:
         """Add fallbacks for slow owners, whose own acknowledgements still count."""
-        scope = self._scope
-        if not self._ensure_fallbacks(put) or scope.me in put.pending:
+        state = self._state
+        if not self._ensure_fallbacks(put) or state.me in put.pending:
             return []
-        stand_ins = put.stand_ins
+        fallbacks = put.fallbacks
         assert fallbacks is not None
-        lagging = stand_ins.lagging(put.pending, scope.peers.silent)
-        stand_ins.absent += [owner for owner in lagging if owner not in stand_ins.absent]
+        lagging = fallbacks.lagging(put.pending, state.peers.silent)
+        fallbacks.absent += [owner for owner in lagging if owner not in fallbacks.absent]
         return self._send_hints(id, put)
 
     def _respond(self, id: int, put: _PendingPut, now_ms: float) -> list[Decision]:
         """Acknowledge the write to the client and keep tracking the remaining replicas."""
         put.answered = True
         del self._open[id]
-        self._scope.gate.leave(put.source)
-        self._scope.metrics.put_ok.observe(now_ms - put.started_ms)
-        done = put_done(put.request_id, put.composed.context, put.composed.stamp)
-        decisions: list[Decision] = [send(put.source, done)]
+        self._state.gate.leave(put.source)
+        self._state.metrics.put_ok.observe(now_ms - put.started_ms)
+        response = put_response(put.request_id, put.composed.context, put.composed.stamp)
+        decisions: list[Decision] = [send(put.source, response)]
         if not put.pending:
             return decisions + self._settle(id, put)
         if len(self._settling) >= SETTLING_MAX:
@@ -437,18 +438,18 @@ class PutCoordinator(Component):
     def _fail(self, id: int, put: _PendingPut, code: Code, now_ms: float) -> list[Decision]:
         """Report an unknown outcome: some replicas may hold the write."""
         del self._open[id]
-        self._scope.gate.leave(put.source)
-        self._scope.metrics.put_unknown.observe(now_ms - put.started_ms)
-        causes = (*put.causes, *((node, "no answer in time") for node in put.pending))
+        self._state.gate.leave(put.source)
+        self._state.metrics.put_unknown.observe(now_ms - put.started_ms)
+        causes = (*put.causes, *((node, TIMED_OUT) for node in put.pending))
         failure = Failure(code, "", put.needed, put.acknowledged, put.asked, causes, unknown=True)
         answer = Send(put.source, failed(put.request_id, failure))
-        return [answer] if put.is_non_owner(self._scope.me) else [answer, NeedsRepair(put.key)]
+        return [answer] if put.is_non_owner(self._state.me) else [answer, NeedsRepair(put.key)]
 
     def _settle(self, id: int, put: _PendingPut) -> list[Decision]:
         """After the last replica responds or fails, request read repair or gap compaction."""
         self._settling.pop(id, None)
         if put.composed.counted and put.whole and not put.causes:
-            self._scope.confirmations.confirm(put.key, put.composed.counted)
+            self._state.confirmations.confirm(put.key, put.composed.counted)
         if put.differs:
             return [NeedsRepair(put.key)]
         if put.composed.gaps >= GAPS_MAX and put.whole and not put.causes:

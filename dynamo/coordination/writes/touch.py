@@ -20,7 +20,7 @@ from dynamo.component import Component, Decision, Handler
 from dynamo.coordination.decisions import EXPIRY, RequestIds
 from dynamo.coordination.failures import TIMED_OUT, UNREACHABLE, quorum_error_code
 from dynamo.coordination.reads.quorum_read import QuorumRead
-from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.events import Broadcast, Send, Source
 from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut, failed
@@ -37,10 +37,9 @@ class _PendingTouch:
     """A touch in flight: it reads first, then replicates the extended record."""
 
     __slots__ = (
-        "acknowledged",
-        "started",
-        "causes",
         "ack_deadline_ms",
+        "acknowledged",
+        "causes",
         "is_sent",
         "key",
         "needed",
@@ -49,6 +48,7 @@ class _PendingTouch:
         "read",
         "request",
         "source",
+        "started",
     )
 
     def __init__(
@@ -76,10 +76,10 @@ class TouchCoordinator(Component):
 
     tag = EXPIRY
 
-    def __init__(self, scope: CoordinatorState, ready: AbstractSet[PartitionId]) -> None:
+    def __init__(self, state: CoordinatorState, ready: AbstractSet[PartitionId]) -> None:
         """`ready`: the partitions whose local copies count for reads."""
-        self._scope, self._ready = scope, ready
-        self._ids = RequestIds(EXPIRY, scope.identity.first_request())
+        self._state, self._ready = state, ready
+        self._ids = RequestIds(EXPIRY, state.identity.first_request())
         self._open: dict[int, _PendingTouch] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
 
@@ -88,32 +88,34 @@ class TouchCoordinator(Component):
 
     def begin(self, source: Source, request: Touch, now: Instant) -> list[Decision]:
         """Start a client's touch."""
-        scope = self._scope
+        state = self._state
         if (failure := self._admit(source, request)) is not None:
-            scope.metrics.touch_failed.observe(0.0)
-            scope.count_refusal(failure)
+            state.metrics.touch_failed.observe(0.0)
+            state.count_refusal(failure)
             return [Send(source, failed(request.id, failure))]
-        table = scope.tables[request.table]
-        partition, key = scope.place(request.table, request.key, request.sort_key)
-        owners = scope.owners(partition, table)
-        read = QuorumRead(scope.needed(partition, table, table.r_whole))
-        needed = scope.needed(partition, table, request.w or table.w)
+        table = state.tables[request.table]
+        partition, key = state.place(request.table, request.key, request.sort_key)
+        owners = state.owners(partition, table)
+        read = QuorumRead(state.needed(partition, table, table.r_whole))
+        needed = state.needed(partition, table, request.w or table.w)
         touch = _PendingTouch(source, request, now, key, owners, read, needed)
         id, now_ms = self._ids.next(), now.monotonic_ms
         self._open[id] = touch
-        self._timers.add(now_ms + scope.timeout_ms(request.deadline_ms), id)
-        if scope.me in owners:
-            self._read_here(touch, partition)
+        self._timers.add(now_ms + state.timeout_ms(request.deadline_ms), id)
+        if state.me in owners:
+            self._read_local(touch, partition)
         asked: list[Decision] = []
         if not read.reached:
-            peers = tuple(node for node in owners if node in scope.peers.up and node != scope.me)
+            peers = tuple(node for node in owners if node in state.peers.up and node != state.me)
             for node in peers:
                 read.ask(node)
-            read.causes += [(n, "unreachable") for n in owners if n not in (*peers, scope.me)]
+            read.causes += [(n, UNREACHABLE) for n in owners if n not in (*peers, state.me)]
             asked = [Broadcast(peers, ReplicaGet(REPLICA_GET, id, key, None))]
         return asked + self._proceed(id, touch, now_ms)
 
-    def answered(self, node: NodeId, id: int, record: bytes | None, now_ms: float) -> list[Any]:
+    def answered(
+        self, node: NodeId, id: int, record: bytes | None, now_ms: float
+    ) -> list[Decision]:
         touch = self._open.get(id)
         if touch is None or touch.is_sent or not touch.read.answer(node, record):
             return []
@@ -121,7 +123,7 @@ class TouchCoordinator(Component):
 
     def acknowledged(
         self, node: NodeId, id: int, record: bytes | None, whole: bool, now_ms: float
-    ) -> list[Any]:
+    ) -> list[Decision]:
         touch = self._open.get(id)
         if touch is None or node not in touch.pending:
             return []
@@ -134,7 +136,7 @@ class TouchCoordinator(Component):
             return self._fail(id, Code.DEADLINE_EXCEEDED, now_ms, message)
         return self._close(id, found=True, now_ms=now_ms)
 
-    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Any]:
+    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
         touch = self._open.get(id)
         if touch is None:
             return []
@@ -144,18 +146,18 @@ class TouchCoordinator(Component):
             touch.pending.remove(node)
             touch.causes.append((node, cause))
             if touch.acknowledged + len(touch.pending) < touch.needed:
-                return self._fail(id, short_of_quorum(touch.causes), now_ms)
+                return self._fail(id, quorum_error_code(touch.causes), now_ms)
         return []
 
-    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Any]:
-        return [made for id in list(self._open) for made in self.refused(node, id, reason, now_ms)]
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
+        return [each for id in list(self._open) for each in self.refused(node, id, reason, now_ms)]
 
-    def give_up(self, now_ms: float) -> list[Any]:
-        return [made for id in list(self._open) for made in self._fail(id, Code.WRONG_RING, now_ms)]
+    def give_up(self, now_ms: float) -> list[Decision]:
+        return [each for id in list(self._open) for each in self._fail(id, Code.WRONG_RING, now_ms)]
 
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Any]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         due = [id for id in self._timers.due(now_ms) if id in self._open]
-        return [made for id in due for made in self._fail(id, Code.DEADLINE_EXCEEDED, now_ms)]
+        return [each for id in due for each in self._fail(id, Code.DEADLINE_EXCEEDED, now_ms)]
 
     def deadline(self) -> float | None:
         return self._timers.deadline()
@@ -165,27 +167,27 @@ class TouchCoordinator(Component):
 
     def validate(self) -> None:
         for touch in self._open.values():
-            assert touch.pending or touch.read.pending, "a touch waits for nobody"
+            assert touch.pending or touch.read.pending, "a touch has no pending replica"
 
     def _admit(self, source: Source, request: Touch) -> Failure | None:
-        scope = self._scope
-        failure = scope.misses(request.deadline_ms, request.epoch)
-        failure = failure or scope.refusal(request.table, request.key, request.sort_key, request.w)
+        state = self._state
+        failure = state.check_deadline_and_epoch(request.deadline_ms, request.epoch)
+        failure = failure or state.refusal(request.table, request.key, request.sort_key, request.w)
         if failure is not None:
             return failure
-        wrong = wrong_touch(request.ttl_ms, scope.tables[request.table].ttl_ms)
-        return wrong or scope.gate.enter(source)
+        wrong = wrong_touch(request.ttl_ms, state.tables[request.table].ttl_ms)
+        return wrong or state.gate.enter(source)
 
-    def _read_here(self, touch: _PendingTouch, partition: PartitionId) -> None:
-        scope, read = self._scope, touch.read
-        read.ask(scope.me)
+    def _read_local(self, touch: _PendingTouch, partition: PartitionId) -> None:
+        state, read = self._state, touch.read
+        read.ask(state.me)
         if partition not in self._ready:
-            read.refuse(scope.me, "rebuilding")
+            read.refuse(state.me, "rebuilding")
             return
         try:
-            read.answer(scope.me, scope.store.get(touch.key))
+            read.answer(state.me, state.store.get(touch.key))
         except CorruptData:
-            read.refuse(scope.me, CORRUPT)
+            read.refuse(state.me, CORRUPT)
 
     def _proceed(self, id: int, touch: _PendingTouch, now_ms: float) -> list[Decision]:
         """Extend the record once the read quorum is met, or fail if it cannot be met."""
@@ -193,20 +195,20 @@ class TouchCoordinator(Component):
         if read.reached:
             return self._extend(id, touch, now_ms)
         if read.short_by > 0:
-            return self._fail(id, short_of_quorum(read.causes), now_ms)
+            return self._fail(id, quorum_error_code(read.causes), now_ms)
         return []
 
     def _extend(self, id: int, touch: _PendingTouch, now_ms: float) -> list[Decision]:
-        scope, request = self._scope, touch.request
-        table = scope.tables[request.table]
+        state, request = self._state, touch.request
+        table = state.tables[request.table]
         try:
-            record, _ = touch.read.merged(table.conflict_rule, scope.window)
+            record, _ = touch.read.merged(table.conflict_rule, state.window)
         except CorruptData as error:
             return self._fail(id, Code.CORRUPT_DATA, now_ms, str(error))
         wall_ms = touch.started.wall_ms + int(now_ms - touch.started.monotonic_ms)
-        after_ms = cutoff_ms = wall_ms + scope.timing.skew_ms_max
+        after_ms = cutoff_ms = wall_ms + state.timing.skew_ms_max
         if table.conflict_rule == "crdt":
-            after_ms += scope.timing.skew_ms_max  # An update this near expiry restarts the CRDT.
+            after_ms += state.timing.skew_ms_max  # An update this near expiry restarts the CRDT.
             record = ending_together(record)
             cutoff_ms = judged_at(record, after_ms)
         alive = living(record, cutoff_ms)
@@ -216,7 +218,7 @@ class TouchCoordinator(Component):
         touch.ack_deadline_ms = now_ms + first_end - after_ms
         ttl_ms = request.ttl_ms or table.ttl_ms
         later = extended(record, cutoff_ms, wall_ms + ttl_ms if ttl_ms > 0 else NEVER)
-        to = [node for node in touch.owners if node in scope.peers.up or node == scope.me]
+        to = [node for node in touch.owners if node in state.peers.up or node == state.me]
         if len(to) < touch.needed:
             return self._fail(id, Code.QUORUM_NOT_REACHED, now_ms)
         touch.pending, touch.is_sent = to, True
@@ -227,19 +229,19 @@ class TouchCoordinator(Component):
 
     def _close(self, id: int, *, found: bool, now_ms: float) -> list[Decision]:
         touch = self._open.pop(id)
-        self._scope.gate.leave(touch.source)
-        self._scope.metrics.touch_ok.observe(now_ms - touch.started.monotonic_ms)
+        self._state.gate.leave(touch.source)
+        self._state.metrics.touch_ok.observe(now_ms - touch.started.monotonic_ms)
         return [Send(touch.source, TouchResponse(TOUCH_RESPONSE, touch.request.id, found))]
 
     def _fail(self, id: int, code: Code, now_ms: float, message: str = "") -> list[Decision]:
         """Report a failure, whose outcome is unknown if the record was already sent."""
         touch = self._open.pop(id)
-        scope, read, unknown = self._scope, touch.read, touch.is_sent
-        scope.gate.leave(touch.source)
-        meter = scope.metrics.touch_unknown if unknown else scope.metrics.touch_failed
+        state, read, unknown = self._state, touch.read, touch.is_sent
+        state.gate.leave(touch.source)
+        meter = state.metrics.touch_unknown if unknown else state.metrics.touch_failed
         meter.observe(now_ms - touch.started.monotonic_ms)
         silent = touch.pending if unknown else read.pending
-        causes = (*read.causes, *touch.causes, *((node, "no answer in time") for node in silent))
+        causes = (*read.causes, *touch.causes, *((node, TIMED_OUT) for node in silent))
         counts = read.needed, len(read.answers), len(read.asked)
         if unknown:
             counts = touch.needed, touch.acknowledged, len(touch.owners)
