@@ -29,7 +29,7 @@ def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(governor, "SLICE_MS", HOUR_MS)
 
 
-def new_cluster(nodes: int = 3) -> KernelCluster:
+def new_cluster(nodes: int = 3, later_ms: int = 0) -> KernelCluster:
     config = small(nodes)
     rare = int(HOUR_MS)
     timing = replace(
@@ -39,7 +39,7 @@ def new_cluster(nodes: int = 3) -> KernelCluster:
         ping_interval_ms=rare,
         idle_timeout_ms=2 * rare,
     )
-    return KernelCluster(nodes, replace(config, timing=timing))
+    return KernelCluster(nodes, replace(config, timing=timing), later_ms=later_ms)
 
 
 def raw(cluster: KernelCluster, at: str, key: bytes, table: TableId = CART) -> bytes | None:
