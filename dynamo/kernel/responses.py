@@ -99,7 +99,7 @@ class ResponseRouter:
 
     def _route_refused(self, node: NodeId, message: ReplicaRefused, now: Instant) -> list[Decision]:
         if message.cause == BEHIND and self._reconfiguration.adopted:
-            return []  # The new epoch arrived with the refusal and will fail all requests in flight.
+            return []  # The new epoch arrived with the refusal and will fail the request.
         decisions: list[Decision] = []
         for component in self._wake_recipients(message.id):
             decisions += component.refused(node, message.id, message.cause, now.monotonic_ms)

@@ -114,7 +114,7 @@ CLUSTER_REQUEST = declare(ClusterRequest, 14, from_clients=True)
 
 
 class CompactRequest(NamedTuple):
-    """Start compaction; answered by `StatusResponse`. Send only to nodes whose status has `disk`."""
+    """Start compaction; returns `StatusResponse`. Send only to nodes whose status has `disk`."""
 
     kind: int
     id: int

@@ -1,8 +1,7 @@
-"""Whatever arrives, the kernel does not raise, and nobody answers another's request.
+"""No input makes the kernel raise or lets one sender answer another's request.
 
-A frame's messages are any msgpack values; those that pass `parse` have the right types and the
-wildest values: ids that others wait for, sound digests over nonsense, forged contexts, item keys of
-unknown tables, counters at the edge of 64 bits.
+Inputs are arbitrary msgpack values and well-typed messages with extreme contents: other requests'
+ids, garbage with valid digests, forged contexts, unknown tables and 64-bit boundary values.
 """
 
 from itertools import islice
@@ -53,13 +52,12 @@ OPERATIONS = [
 ]
 
 
-def digested(body: bytes) -> bytes:
-    """A record whose digest is right, whatever its body."""
+def with_digest(body: bytes) -> bytes:
     return mmh3.mmh3_x64_128_digest(body)[:DIGEST_BYTES] + body
 
 
 def checked(content: Any, table: TableId = CART) -> bytes:
-    """A context whose checks are right, whatever its content."""
+    """Encode any content as a context with valid checksums."""
     item = WORLD.place(OWNED[0], table)[1]
     body: bytes = CONTEXT_FORMAT + mmh3.mmh3_32_digest(item) + msgpack.packb(content)
     return body + mmh3.mmh3_32_digest(body)
@@ -117,7 +115,7 @@ bodies = st.tuples(st.just(1), values, values, values, values, values) | st.tupl
     st.lists(st.tuples(st.just("n2/a"), integers, values, values, values), max_size=2).map(tuple),
 )
 records = st.one_of(
-    st.sampled_from(RECORDS), bodies.map(lambda body: digested(msgpack.packb(body)))
+    st.sampled_from(RECORDS), bodies.map(lambda body: with_digest(msgpack.packb(body)))
 )
 contents = st.tuples(values, values, integers, values | st.just(()))
 contexts = st.sampled_from(CONTEXTS) | contents.map(checked)
@@ -146,7 +144,7 @@ BY_TYPE: dict[type, st.SearchStrategy[Any]] = {
 
 
 def well_typed(kind: int) -> st.SearchStrategy[tuple[Any, ...]]:
-    """Messages of one kind that `parse` lets through, or nearly."""
+    """Generate messages of one kind that mostly pass `parse`."""
     spec = SPECS[kind]
     make, types, others = spec.message_type, spec.types, spec.alternatives
     fields: list[st.SearchStrategy[Any]] = [st.just(kind)]
@@ -182,8 +180,7 @@ def answers_to(effects: list[Any], source: int) -> list[Any]:
     return [e for e in effects if isinstance(e, Send) and e.to == source]
 
 
-def ended(world: KernelWorld) -> None:
-    """Everything in flight comes to its end, and the gate knows."""
+def assert_drains(world: KernelWorld) -> None:
     for _ in range(3):
         world.persist()
         world.pass_ms(60_001)
@@ -192,7 +189,7 @@ def ended(world: KernelWorld) -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(st.booleans(), st.lists(frames, min_size=1, max_size=3))
-def test_no_client_brings_the_kernel_down_or_answers_for_others(
+def test_clients_cannot_crash_the_kernel_or_answer_for_replicas(
     rebuilding: bool, sends: list[list[tuple[Any, ...]]]
 ) -> None:
     world, _ = busy_world(rebuilding)
@@ -200,12 +197,12 @@ def test_no_client_brings_the_kernel_down_or_answers_for_others(
         effects = world.hear(STRANGER, *frame)
         assert not answers_to(effects, CLIENT)
         world.persist()
-    ended(world)
+    assert_drains(world)
 
 
 @settings(max_examples=200, deadline=None)
 @given(st.booleans(), st.lists(frames, min_size=1, max_size=3))
-def test_no_peer_brings_the_kernel_down_or_answers_what_it_was_not_asked(
+def test_peers_cannot_crash_the_kernel_or_acknowledge_unsent_writes(
     rebuilding: bool, sends: list[list[tuple[Any, ...]]]
 ) -> None:
     world, _ = busy_world(rebuilding)
@@ -221,19 +218,19 @@ def test_no_peer_brings_the_kernel_down_or_answers_what_it_was_not_asked(
         effects = world.hear(unasked, *frame)
         assert not sent(answers_to(effects, CLIENT), PutResponse)
         world.persist()
-    ended(world)
+    assert_drains(world)
 
 
 @settings(max_examples=150, deadline=None)
 @given(st.lists(frames, min_size=1, max_size=3))
-def test_after_anything_from_peers_and_clients_honest_clients_are_served(
+def test_valid_requests_are_served_after_arbitrary_input(
     sends: list[list[tuple[Any, ...]]],
 ) -> None:
     world, _ = busy_world(rebuilding=False)
     for number, frame in enumerate(sends):
         world.hear(STRANGER if number % 2 else NodeId("n2"), *frame)
         world.persist()
-    ended(world)
+    assert_drains(world)
     fresh = b"a key that nobody has touched"
     assert sent(world.hear(CLIENT, world.get(next(_untouched(world)), r=1)), GetResponse, CLIENT)
     world.hear(CLIENT, world.put(next(_untouched(world)), fresh, w=1))

@@ -1,4 +1,4 @@
-"""The pages of a span are one read of all of it, wherever the replicas' answers were cut."""
+"""Consecutive pages equal one read of the range, wherever replica responses are truncated."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -23,15 +23,15 @@ RECORDS = st.builds(
 REPLICAS = st.lists(st.dictionaries(st.sampled_from(KEYS), RECORDS), min_size=1, max_size=4)
 
 
-def answer(held: dict[ItemKey, bytes], span: KeyRange, most: int) -> Answer:
+def answer(held: dict[ItemKey, bytes], span: KeyRange, limit: int) -> Answer:
     inside = [key for key in held if span.after < key < span.until]
     inside.sort(reverse=span.reverse)
-    items = tuple((key, held[key]) for key in inside[:most])
-    return Answer(items, len(inside) > most)
+    items = tuple((key, held[key]) for key in inside[:limit])
+    return Answer(items, len(inside) > limit)
 
 
 def live(replicas: list[dict[ItemKey, bytes]], key: ItemKey) -> list[bytes]:
-    """The values of an item, by the naive way."""
+    """Return an item's values according to a naive merge."""
     joined = NOTHING
     for held in replicas:
         if key in held:
@@ -54,18 +54,18 @@ def test_pages_are_the_naive_merge(
             for place, held in enumerate(replicas)
         ]
         page = merged_page(answers, "siblings", WINDOW, reverse=reverse)
-        told = shown(page, limit, bytes_max, "siblings")
-        assert len(told.items) <= limit
-        found += [(key, sorted(payloads)) for key, payloads, _ in told.items]
-        if not told.upto:
+        visible = shown(page, limit, bytes_max, "siblings")
+        assert len(visible.items) <= limit
+        found += [(key, sorted(payloads)) for key, payloads, _ in visible.items]
+        if not visible.upto:
             break
-        assert span.holds([told.upto]), "each page goes on"
-        span = span.behind(told.upto)
+        assert span.holds([visible.upto]), "each page goes on"
+        span = span.behind(visible.upto)
     expected = [(key, values) for key in KEYS if (values := live(replicas, key))]
     assert found == (expected[::-1] if reverse else expected)
 
 
-def test_who_lacks_something_is_told_by_item() -> None:
+def test_divergent_items_are_listed() -> None:
     old, new = record(1), record(2)
     mine = {KEYS[0]: new, KEYS[1]: new, KEYS[2]: new}
     theirs = {KEYS[0]: new, KEYS[1]: old}

@@ -1,4 +1,4 @@
-"""Who may ask by which ring: links and clients that have not spoken for the newest joint epoch."""
+"""The epoch check: replicas refuse senders that have not announced the latest joint epoch."""
 
 import pytest
 from brain_cluster import CLIENT, KEYS, N1, N2, N3, N4, joining_cluster
@@ -23,21 +23,21 @@ from dynamo.repair.handoff.hints import Hint
 
 
 @pytest.mark.parametrize("kind", [REPLICA_GET, REPLICA_PUT])
-def test_a_link_that_has_not_spoken_for_the_joint_epoch_is_refused(kind: int) -> None:
+def test_a_sender_without_the_joint_epoch_is_refused(kind: int) -> None:
     cluster = joining_cluster()
     _, item = cluster.key_of(KEYS[0])
     record = cluster.stores[N1].get(item)
     assert record is not None
-    stranger = {
+    request = {
         REPLICA_GET: ReplicaGet(REPLICA_GET, 99, item, None),
         REPLICA_PUT: ReplicaPut(REPLICA_PUT, 99, item, record, b""),
     }[kind]
-    answer = cluster.ask(N1, stranger)
+    answer = cluster.ask(N1, request)
     assert (answer.kind, answer.cause) == (REPLICA_REFUSED, BEHIND)
 
 
-def test_the_first_word_on_a_link_is_by_which_epoch_a_node_asks() -> None:
-    """What came before it was refused as asked by an older ring: a hint waited five seconds."""
+def test_the_epoch_is_the_first_message_on_a_link() -> None:
+    """Anything sent earlier, such as a hint, would fail the epoch check."""
     cluster = joining_cluster()
     _, item = cluster.key_of(KEYS[0])
     record = cluster.stores[N1].get(item)
@@ -46,13 +46,15 @@ def test_the_first_word_on_a_link_is_by_which_epoch_a_node_asks() -> None:
     cluster.feed(N1, PeerDown(N2, "cut"))
     now = Instant(cluster.now_ms, 0)
     effects = cluster.cores[N1].handle(PeerUp(N2), now)
-    said = [effect.message for effect in effects if isinstance(effect, Send) and effect.to == N2]
-    assert isinstance(said[0], EpochMessage)
-    assert any(isinstance(message, ReplicaPut) for message in said)
+    messages = [
+        effect.message for effect in effects if isinstance(effect, Send) and effect.to == N2
+    ]
+    assert isinstance(messages[0], EpochMessage)
+    assert any(isinstance(message, ReplicaPut) for message in messages)
 
 
-def test_who_is_refused_as_behind_and_learns_of_no_newer_ring_counts_it() -> None:
-    """The newer ring has not come here yet; whoever wrote asks again until it has."""
+def test_stale_epoch_refusals_become_wrong_ring() -> None:
+    """The client retries until the newer ring reaches the coordinator."""
     cluster = joining_cluster()
     for name in (N2, N3, N4):
         cluster.hold(name)
@@ -66,7 +68,7 @@ def test_who_is_refused_as_behind_and_learns_of_no_newer_ring_counts_it() -> Non
     assert {(N2, BEHIND), (N3, BEHIND)} <= {*failed.causes}
 
 
-def test_a_client_that_says_its_epoch_reads_replicas_itself() -> None:
+def test_a_client_can_read_replicas_after_announcing_the_epoch() -> None:
     cluster = joining_cluster()
     _, item = cluster.key_of(KEYS[0])
     cluster.feed(N1, Received(CLIENT, (tuple(ClientEpoch(CLIENT_EPOCH, 1)),)))
@@ -75,7 +77,7 @@ def test_a_client_that_says_its_epoch_reads_replicas_itself() -> None:
     assert cluster.ask(N1, ReplicaGet(REPLICA_GET, 99, item, None)).record is not None
 
 
-def test_the_end_of_a_change_bars_nobody_who_knew_its_beginning() -> None:
+def test_the_joint_epoch_stays_valid_after_the_change_ends() -> None:
     cluster = joining_cluster()
     _, item = cluster.key_of(KEYS[0])
     cluster.feed(N1, Received(CLIENT, (tuple(ClientEpoch(CLIENT_EPOCH, 2)),)))
@@ -85,8 +87,8 @@ def test_the_end_of_a_change_bars_nobody_who_knew_its_beginning() -> None:
 
 
 @pytest.mark.parametrize("was_member", [False, True])
-def test_what_a_stranger_said_counts_from_the_epoch_that_names_it(was_member: bool) -> None:
-    """It may know that epoch first, and does not say twice that it holds it."""
+def test_a_non_members_announcement_counts_once_it_joins(was_member: bool) -> None:
+    """It may learn the epoch first, and announces it only once."""
     cluster = joining_cluster()
     core = cluster.cores[N1]
     joining = core.topology
@@ -94,14 +96,14 @@ def test_what_a_stranger_said_counts_from_the_epoch_that_names_it(was_member: bo
     without = cancelled(joining, {})
     again = joint(without, joining.target, "join n4 again")
 
-    def told(word: Decided | Holds) -> None:
-        message = EpochMessage(EPOCH_MESSAGE, *as_fields(word))
+    def deliver(step: Decided | Holds) -> None:
+        message = EpochMessage(EPOCH_MESSAGE, *as_fields(step))
         core.handle(Received(N4, (tuple(message),)), Instant(cluster.now_ms, 0))
 
-    words = [Holds(again.epoch), Decided(without.epoch, without.encoded())]
-    for word in words if was_member else reversed(words):
-        told(word)
+    steps = [Holds(again.epoch), Decided(without.epoch, without.encoded())]
+    for step in steps if was_member else reversed(steps):
+        deliver(step)
     assert core.reconfiguration.is_barred(N4), "whatever it says, it is no member"
-    told(Decided(again.epoch, again.encoded()))
+    deliver(Decided(again.epoch, again.encoded()))
     assert core.reconfiguration.holds(N4)
     assert not core.reconfiguration.is_barred(N4)

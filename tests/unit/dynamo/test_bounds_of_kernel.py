@@ -1,7 +1,4 @@
-"""Each queue of the core filled to its bound: what is promised there happens, and nothing grows.
-
-The registry is architecture/bounds/registry.py.
-"""
+"""The behaviour of each core queue at its bound (listed in tests/architecture/bounds)."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -55,8 +52,8 @@ def codes(effects: list[object], to: int = CLIENT) -> list[Code]:
     return [Code(answer.code) for answer in sent(effects, Failed, to)]  # type: ignore[arg-type]
 
 
-def stored(key: bytes = b"v", stamp: int = WALL_MS << 16, number: int = 1) -> bytes:
-    """A record of n2."""
+def make_record(key: bytes = b"v", stamp: int = WALL_MS << 16, number: int = 1) -> bytes:
+    """Return a record written by n2."""
     dot = Actor("n2/a"), number
     value = Value(*dot, Stamp(stamp), operation_id(stamp, 2, number), key)
     return encode_record(Record(History({dot[0]: number}, NO_GAPS), 0, {}, (value,)))
@@ -99,23 +96,22 @@ def test_forwards() -> None:
     assert world.kernel.in_flight() == 0
 
 
-def test_a_put_that_comes_twice_is_not_refused_the_second_time() -> None:
-    """The refusal would be taken for the answer to the first, which may well be applied: seeds 90,
-    118, 119 and 122 read writes that had been told not to be."""
+def test_a_duplicate_put_is_not_rejected_at_the_limit() -> None:
+    """The client would take the rejection as the result of the original, which may be applied."""
     world = linked(KernelWorld(config=with_limits(builtin(), operations_per_client_max=1)))
     put = world.put(b"key")
     assert sent(world.hear(CLIENT, put), ReplicaPut, N2)
     assert not world.hear(CLIENT, put)
 
 
-def test_a_put_that_comes_twice_is_passed_on_once() -> None:
+def test_a_duplicate_put_is_forwarded_once() -> None:
     world = linked(KernelWorld(config=with_limits(builtin(5), forwards_max=1)))
     put = world.put(next(iter(world.some_keys(owned=False))))
     assert world.hear(CLIENT, put)
     assert not world.hear(CLIENT, put)
 
 
-def test_puts_that_settle(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tracked_acknowledged_puts_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(puts, "SETTLING_MAX", 10)
     world = linked(KernelWorld())
     for number in range(30):
@@ -128,7 +124,7 @@ def test_puts_that_settle(monkeypatch: pytest.MonkeyPatch) -> None:
     world.hear(N3, ReplicaStored(REPLICA_STORED, tuple(range(200)), True))
 
 
-def test_repairs_that_wait() -> None:
+def test_queued_repairs_are_bounded() -> None:
     world = linked(KernelWorld(config=with_limits(builtin(), repairs_queued_max=5)))
     keys = [world.place(b"%d" % number)[1] for number in range(20)]
     for key in (*keys, *keys[:5]):
@@ -137,7 +133,7 @@ def test_repairs_that_wait() -> None:
     assert world.metrics.repairs_dropped == 15, "those that wait already are no more"
 
 
-def test_repairs_that_run(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_running_repairs_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(repairs, "RUNNING_MAX", 3)
     world = linked(KernelWorld())
     keys = [world.place(b"%d" % number)[1] for number in range(10)]
@@ -164,7 +160,7 @@ def test_scans_of_a_rebuild() -> None:
 
 
 @pytest.mark.parametrize(("count", "size"), [(PAGE_ITEMS_MAX + 50, 10), (60, 100_000)])
-def test_a_page(count: int, size: int) -> None:
+def test_scan_pages_are_bounded(count: int, size: int) -> None:
     world = linked(KernelWorld())
     partition, _ = world.place(b"x")
     first, _ = partition_bounds(partition)
@@ -194,7 +190,7 @@ def few_siblings() -> KernelWorld:
 
 
 def blind_puts(world: KernelWorld, count: int) -> Iterator[list[object]]:
-    """One after the other at this node alone."""
+    """Yield the effects of sequential W=1 puts without a context."""
     for number in range(count):
         world.now_ms += 1000
         effects = world.hear(CLIENT, world.put(b"key", b"%d" % number, w=1))
@@ -209,7 +205,7 @@ def test_siblings(few_siblings: KernelWorld) -> None:
         assert codes(effects) == [Code.TOO_MANY_SIBLINGS]
     assert world.metrics.too_many_siblings == 3
     key = world.place(b"key")[1]
-    world.hear(N2, ReplicaPut(REPLICA_PUT, 1, key, stored(b"another"), b""))
+    world.hear(N2, ReplicaPut(REPLICA_PUT, 1, key, make_record(b"another"), b""))
     world.persist()
     (read,) = sent(world.hear(CLIENT, world.get(b"key", r=1)), GetResponse)
     assert len(read.payloads) == 5, "a merge is never refused"
@@ -238,20 +234,20 @@ def test_operations_of_a_record(few_siblings: KernelWorld) -> None:
 
 
 def test_a_full_store() -> None:
-    """At the bound a node takes nothing more, as coordinator or as replica; reads go on."""
+    """A full node refuses writes as coordinator and as replica, but serves reads."""
     world = linked(KernelWorld(memory_bytes_max=50_000))
     key = world.place(b"other")[1]
     sizes = []
     for number in range(40):
         world.hear(CLIENT, world.put(b"%d" % number, bytes(5000), w=1))
-        world.hear(N2, ReplicaPut(REPLICA_PUT, number, key, stored(bytes(5000)), b""))
+        world.hear(N2, ReplicaPut(REPLICA_PUT, number, key, make_record(bytes(5000)), b""))
         world.persist()
         sizes.append(world.store.figures().memory_bytes)
     assert max(sizes) < 50_000 + 2 * 6000
     assert codes(world.hear(CLIENT, world.put(b"new", b"v"))) == [Code.OVERLOADED]
     assert codes(world.hear(CLIENT, world.put(b"0", None))) == [Code.OVERLOADED]
     (refused,) = sent(
-        world.hear(N2, ReplicaPut(REPLICA_PUT, 1, key, stored(bytes(9000), number=2), b"")),
+        world.hear(N2, ReplicaPut(REPLICA_PUT, 1, key, make_record(bytes(9000), number=2), b"")),
         ReplicaRefused,
         N2,
     )
@@ -264,7 +260,7 @@ def test_a_full_disk_takes_deletes_from_coordinators(monkeypatch: pytest.MonkeyP
     world = linked(KernelWorld())
     monkeypatch.setattr(world.store, "refusal", lambda: "disk full")
     key = world.place(b"key")[1]
-    put = ReplicaPut(REPLICA_PUT, 1, key, stored(), b"")
+    put = ReplicaPut(REPLICA_PUT, 1, key, make_record(), b"")
     (refused,) = sent(world.hear(N2, put), ReplicaRefused, N2)
     assert refused.cause == "disk full"
     gone = encode_record(Record(History({Actor("n2/a"): 2}, NO_GAPS), 0, {}, ()))
@@ -276,11 +272,11 @@ def test_a_full_disk_takes_deletes_from_coordinators(monkeypatch: pytest.MonkeyP
     assert sent(world.persist(), PutResponse)
 
 
-def test_every_operation_is_counted_in_its_meter() -> None:
+def test_replica_operations_update_their_metrics() -> None:
     world = linked(KernelWorld())
     metrics = world.metrics
     key = world.place(b"key")[1]
-    world.hear(N2, ReplicaPut(REPLICA_PUT, 1, key, stored(), b""))
+    world.hear(N2, ReplicaPut(REPLICA_PUT, 1, key, make_record(), b""))
     world.now_ms += 7
     world.persist()
     world.hear(N2, ReplicaGet(REPLICA_GET, 1, key, None))

@@ -30,7 +30,7 @@ FOURTH = Member(N4, "n4", "", 1.0)
 
 
 def moving_key(cluster: BrainCluster) -> bytes:
-    """A key whose partition n4 gains."""
+    """Return a key whose partition n4 gains."""
     rings = cluster.cores[N1].kernel.scope.rings
     return next(key for key in KEYS if rings.extra(cluster.key_of(key)[0], 3))
 
@@ -50,7 +50,7 @@ def test_a_node_joins_and_everything_is_readable_through_it() -> None:
             assert cluster.stores[N4].get(item) is not None
 
 
-def test_writes_and_reads_go_on_while_the_data_moves() -> None:
+def test_writes_and_reads_continue_during_a_transfer() -> None:
     cluster = joining_cluster()
     for number, key in enumerate(KEYS):
         node = (N1, N2, N3, N4)[number % 4]
@@ -62,7 +62,7 @@ def test_writes_and_reads_go_on_while_the_data_moves() -> None:
         assert b"new" in cluster.read(N4, key)
 
 
-def test_a_member_leaves_and_is_a_stranger_then() -> None:
+def test_a_member_leaves() -> None:
     cluster = joining_cluster()
     cluster.pass_ms(2000)
     answer = cluster.order(N1, "leave", N2)
@@ -73,13 +73,11 @@ def test_a_member_leaves_and_is_a_stranger_then() -> None:
     assert cluster.cores[N1].topology.members == (N1, N3, N4)
     for key in KEYS:
         assert cluster.read(N1, key) == (b"old",)
-    # Who has left holds no partition; what it is asked it passes on to an owner.
+    # A removed node owns nothing and forwards requests.
     assert cluster.read(N2, KEYS[0]) == (b"old",)
 
 
-def test_who_was_held_suspect_and_has_left_is_held_no_more() -> None:
-    """Found by seed 9 of a swarm of joins and leaves: the detector of the new ring met a stranger
-    among those that the old one held."""
+def test_a_removed_member_is_dropped_from_the_flapping_set() -> None:
     cluster = joining_cluster()
     cluster.pass_ms(2000)
     cluster.order(N1, "leave", N2)
@@ -93,7 +91,7 @@ def test_who_was_held_suspect_and_has_left_is_held_no_more() -> None:
         assert not cluster.cores[name].kernel.scope.peers.held
 
 
-def test_what_a_node_thinks_of_the_others_outlives_a_change() -> None:
+def test_failure_detector_state_survives_a_ring_change() -> None:
     cluster = written_cluster()
     cluster.pass_ms(1000)
     cluster.stop(N3)
@@ -111,7 +109,7 @@ def test_what_a_node_thinks_of_the_others_outlives_a_change() -> None:
 
 
 def test_during_a_change_a_write_needs_both_sides() -> None:
-    """With n4 and one more away, three of the four owners cannot be had."""
+    """With n4 and another node down, the joint quorum of three is unreachable."""
     cluster = joining_cluster()
     key = moving_key(cluster)
     cluster.stop(N4)
@@ -122,40 +120,42 @@ def test_during_a_change_a_write_needs_both_sides() -> None:
     assert answer.needed == 3
 
 
-def test_what_is_under_way_when_a_ring_comes_is_to_be_asked_again() -> None:
+def test_an_epoch_change_fails_puts_in_flight() -> None:
     cluster = written_cluster()
     cluster.hold(N2)
     cluster.hold(N3)
     put = cluster.put(N1, KEYS[0], b"waits for an acknowledgement")
     assert put is None
     topology_before = cluster.cores[N1].topology
-    # The others decide without n1 having heard of it; then it hears of the epoch.
+    # Drop the held replica writes, so the put is still open when the epoch changes.
     waiting = {name: cluster.held.pop(name) for name in (N2, N3)}
     answer = cluster.join(N2, N4)
     assert answer is not None
     assert answer.verdict == "won"
     assert cluster.cores[N1].topology.epoch == topology_before.epoch + 1
-    (told,) = [word for word in cluster.answers.values() if is_ring_error(word, unknown=True)]
-    assert told.id == max(id for id in cluster.answers if id < answer.id)
+    (result,) = [
+        message for message in cluster.answers.values() if is_ring_error(message, unknown=True)
+    ]
+    assert result.id == max(id for id in cluster.answers if id < answer.id)
     assert waiting
 
 
-def test_who_has_not_heard_of_the_change_gets_no_quorum_and_hears_of_it() -> None:
+def test_a_stale_coordinator_is_refused_and_learns_the_epoch() -> None:
     cluster = written_cluster()
     cluster.hold(N3)
     answer = cluster.join(N1, N4)
     assert answer is not None
     assert answer.verdict == "won"
     assert cluster.epochs() == {N1: 2, N2: 2, N3: 1, N4: 2}
-    # n3 still coordinates by the old ring: its replicas refuse, and tell it.
+    # n3 coordinates by the old ring; the replicas refuse and send it the new one.
     cluster.put(N3, moving_key(cluster), b"by the old ring")
     assert cluster.epochs()[N3] == 1
     cluster.release(N3)
     assert cluster.epochs()[N3] == 2
-    assert [word for word in cluster.answers.values() if is_ring_error(word, unknown=True)]
+    assert [message for message in cluster.answers.values() if is_ring_error(message, unknown=True)]
 
 
-def test_of_two_joins_ordered_at_once_one_wins_and_the_other_is_told() -> None:
+def test_one_of_two_concurrent_joins_wins() -> None:
     cluster = written_cluster()
     cluster.add(N5)
     fields = {node: (node, "", "", 1.0, *place_of(node)) for node in (N4, N5)}
@@ -166,13 +166,13 @@ def test_of_two_joins_ordered_at_once_one_wins_and_the_other_is_told() -> None:
     for node in (N1, N2, N3):
         cluster.release(node)
     cluster.pass_ms(3000)
-    told = [word for word in cluster.answers.values() if hasattr(word, "verdict")]
-    assert sorted(word.verdict for word in told) == ["lost", "won"]
-    assert len({word.text.partition(": ")[2] for word in told}) == 1
+    results = [message for message in cluster.answers.values() if hasattr(message, "verdict")]
+    assert sorted(message.verdict for message in results) == ["lost", "won"]
+    assert len({message.text.partition(": ")[2] for message in results}) == 1
     assert len(cluster.cores[N1].topology.members) == 4
 
 
-def test_a_newcomer_that_starts_again_goes_on_where_it_was() -> None:
+def test_a_joining_node_resumes_transfers_after_a_restart() -> None:
     cluster = joining_cluster()
     transfers = cluster.cores[N4].kernel.status()["transfers"]
     cluster.pass_ms(1)
@@ -188,8 +188,7 @@ def test_a_newcomer_that_starts_again_goes_on_where_it_was() -> None:
         assert cluster.read(N4, key) == (b"old",)
 
 
-def strays(cluster: BrainCluster) -> int:
-    """Records that nodes hold of items that they do not own."""
+def count_unowned_records(cluster: BrainCluster) -> int:
     ring = cluster.cores[N1].topology.ring
     return sum(
         cluster.stores[name].get(item) is not None
@@ -200,19 +199,19 @@ def strays(cluster: BrainCluster) -> int:
     )
 
 
-def test_former_owners_drop_what_they_own_no_more() -> None:
+def test_former_owners_drop_their_records() -> None:
     cluster = joining_cluster()
     cluster.pass_ms(5000)
     assert set(cluster.epochs().values()) == {3}
-    assert strays(cluster) == 0
+    assert count_unowned_records(cluster) == 0
     metrics = [cluster.cores[name].kernel.scope.metrics for name in (N1, N2, N3)]
     assert sum(each.strays_dropped for each in metrics) > 20
     for key in KEYS:
         assert cluster.read(N1, key) == (b"old",)
 
 
-def test_what_only_a_former_owner_holds_comes_to_the_present_owners() -> None:
-    """The last copy of a sloppy write whose hint was on a disk that is lost (P1)."""
+def test_a_former_owner_hands_off_the_only_copy() -> None:
+    """Such as the last copy of a sloppy write whose hint was lost with a disk."""
     cluster = joining_cluster()
     cluster.pass_ms(1000)
     assert set(cluster.epochs().values()) == {3}
@@ -233,7 +232,7 @@ def test_what_only_a_former_owner_holds_comes_to_the_present_owners() -> None:
     assert cluster.stores[N1].get(item) is None
 
 
-def test_a_change_waits_for_a_newcomer_that_is_away_says_so_and_can_be_cancelled() -> None:
+def test_a_join_of_a_down_node_waits_and_can_be_cancelled() -> None:
     cluster = written_cluster()
     del cluster.cores[N4]
     assert cluster.join(N1, N4) is not None
@@ -250,7 +249,7 @@ def test_a_change_waits_for_a_newcomer_that_is_away_says_so_and_can_be_cancelled
     cluster.written(N1, KEYS[0], b"goes on")
 
 
-def test_a_forced_end_is_a_ring_without_proof_and_what_was_not_copied_is_rebuilt() -> None:
+def test_forcing_a_change_removes_the_lost_voters() -> None:
     cluster = joining_cluster()
     cluster.stop(N3)
     cluster.stop(N2)
@@ -258,7 +257,7 @@ def test_a_forced_end_is_a_ring_without_proof_and_what_was_not_copied_is_rebuilt
     assert answer is not None
     assert answer.epoch == 3 + FORCED_STEP
     cluster.pass_ms(100)
-    # Nothing was heard of n4 before the end was forced; now it has asked for its vote.
+    # n4 had not reported before the forced epoch, so it became a voter in the next one.
     assert cluster.epochs() == {N1: 4 + FORCED_STEP, N4: 4 + FORCED_STEP}
     assert [voter.node for voter in cluster.cores[N1].topology.voters] == [N1, N4]
 
@@ -266,17 +265,17 @@ def test_a_forced_end_is_a_ring_without_proof_and_what_was_not_copied_is_rebuilt
 @pytest.mark.parametrize(
     "key", [b"\x00\x01\x55\x00\x00\x01k\x00\x01", b"\xff\x01\x00\x00\x00\x01k\x00\x01"]
 )
-def test_a_key_that_is_damaged_itself_is_repaired_by_nobody_and_stops_nothing(key: bytes) -> None:
-    """Of no table, or of no partition: a flipped byte in a key of LMDB."""
+def test_read_repair_skips_a_corrupt_key(key: bytes) -> None:
+    """A flipped byte in an LMDB key can name a table or partition that does not exist."""
     cluster = written_cluster()
-    repairs = cluster.cores[N1].kernel._repairs
+    repairs = cluster.cores[N1].kernel.components.read_repair
     repairs.request(ItemKey(key), cluster.now_ms)
     cluster.pass_ms(1000)
     assert repairs.queued() == 0
     cluster.written(N1, KEYS[0], b"goes on")
 
 
-def test_a_lost_disk_takes_no_vote_along() -> None:
+def test_a_node_regains_its_vote_after_disk_loss() -> None:
     cluster = written_cluster()
     for name in (N1, N2, N3):
         cluster.lose_disk(name)
@@ -288,7 +287,7 @@ def test_a_lost_disk_takes_no_vote_along() -> None:
     assert topology.epoch == 4
     assert [voter.incarnation for voter in topology.voters] == ["b", "b", "b"]
     rings = cluster.cores[N1].kernel.scope.rings
-    assert rings.never_changed, "tombstones still go, for nobody else ever held anything"
+    assert rings.never_changed, "ownership never changed, so tombstone GC continues"
     answer = cluster.join(N1, N4)
     assert answer is not None
     assert answer.verdict == "won"
@@ -296,7 +295,7 @@ def test_a_lost_disk_takes_no_vote_along() -> None:
         assert cluster.read(N1, key) == (b"old",)
 
 
-def test_a_new_life_with_another_cluster_yml_takes_over_the_ring_that_is_in_force() -> None:
+def test_a_new_incarnation_prefers_the_current_ring_to_its_config() -> None:
     cluster = written_cluster()
     ring = cluster.cores[N1].topology.ring
     members = [m._replace(weight=3.0 if m.node == N2 else 1.0) for m in (*ring.members, FOURTH)]
@@ -312,7 +311,7 @@ def test_a_new_life_with_another_cluster_yml_takes_over_the_ring_that_is_in_forc
         assert cluster.read(N2, key) == (b"old",)
 
 
-def test_no_reader_is_refused_for_lost_disks_alone() -> None:
+def test_disk_loss_epochs_do_not_bar_clients() -> None:
     cluster = written_cluster()
     for name in (N1, N2):
         cluster.lose_disk(name)
@@ -321,16 +320,15 @@ def test_no_reader_is_refused_for_lost_disks_alone() -> None:
     assert not any(cluster.cores[name].reconfiguration.is_barred(CLIENT) for name in (N1, N2, N3))
 
 
-def test_what_is_vouched_for_is_durable_in_the_next_ring_too() -> None:
-    """A settled vector that no sync has reached yet when an epoch is adopted (P6)."""
+def test_an_unsynced_stable_vector_becomes_durable_in_the_next_epoch() -> None:
     cluster = written_cluster()
     kernel = cluster.cores[N1].kernel
-    name = next(iter(kernel._known.trees.names()))
-    kernel._known.settled.take(name, {Actor("n9/a"): 7})
-    topology = sworn_in(kernel._tenure.reconfiguration.topology, Voter(N2, "b"))  # type: ignore[union-attr]
-    word = EpochMessage(EPOCH_MESSAGE, *as_fields(Decided(topology.epoch, topology.encoded())))
-    cluster.feed(N1, Received(N2, (tuple(word),)))
-    settled = cluster.cores[N1].kernel._known.settled
+    name = next(iter(kernel.components.repair.trees.names()))
+    kernel.components.repair.settled.take(name, {Actor("n9/a"): 7})
+    topology = sworn_in(cluster.cores[N1].topology, Voter(N2, "b"))
+    message = EpochMessage(EPOCH_MESSAGE, *as_fields(Decided(topology.epoch, topology.encoded())))
+    cluster.feed(N1, Received(N2, (tuple(message),)))
+    settled = cluster.cores[N1].kernel.components.repair.settled
     assert cluster.cores[N1].kernel is not kernel
     assert settled.taken(name) == {"n9/a": 7}
     assert settled.durable(name) == {}
@@ -338,7 +336,7 @@ def test_what_is_vouched_for_is_durable_in_the_next_ring_too() -> None:
     assert settled.durable(name) == {"n9/a": 7}
 
 
-def test_a_disk_lost_while_a_newcomer_is_waited_for_takes_no_vote_along_either() -> None:
+def test_votes_are_regained_during_a_stalled_join() -> None:
     cluster = written_cluster()
     del cluster.cores[N4]
     assert cluster.join(N1, N4) is not None
@@ -353,7 +351,7 @@ def test_a_disk_lost_while_a_newcomer_is_waited_for_takes_no_vote_along_either()
     assert answer.verdict == "won"
 
 
-def test_where_most_voters_lost_their_disks_at_once_an_operator_takes_their_votes() -> None:
+def test_force_recovers_from_the_loss_of_most_voters() -> None:
     cluster = written_cluster()
     cluster.stop(N3)
     cluster.lose_disk(N2)
@@ -367,9 +365,7 @@ def test_where_most_voters_lost_their_disks_at_once_an_operator_takes_their_vote
     assert [voter.node for voter in cluster.cores[N1].topology.voters] == [N1, N2]
 
 
-def test_where_more_disks_were_lost_than_w_allows_what_is_left_counts_once_they_are_given_up() -> (
-    None
-):
+def test_force_lets_a_rebuild_finish_from_the_remaining_copies() -> None:
     cluster = written_cluster()
     del cluster.cores[N4]
     for name in (N2, N3):
@@ -389,7 +385,7 @@ def test_where_more_disks_were_lost_than_w_allows_what_is_left_counts_once_they_
     assert cluster.cores[N2].kernel.missing_partitions(), "another loss has not been given up"
 
 
-def test_who_was_called_lost_and_is_not_gets_its_vote_again() -> None:
+def test_a_node_wrongly_declared_lost_regains_its_vote() -> None:
     cluster = written_cluster()
     assert cluster.order(N2, "force", N1, N2, N3) is not None
     cluster.pass_ms(3000)
@@ -398,7 +394,7 @@ def test_who_was_called_lost_and_is_not_gets_its_vote_again() -> None:
     assert [voter.node for voter in topology.voters] == [N1, N2, N3]
 
 
-def test_what_cannot_be_is_refused_with_a_sentence() -> None:
+def test_conflicting_commands_are_refused() -> None:
     cluster = joining_cluster()
     for fields, reason in (
         (("join", N5, "", "", 1.0, *place_of(N5)), "a change is under way (join n4"),
@@ -430,21 +426,15 @@ def test_what_cannot_be_is_refused_with_a_sentence() -> None:
     ],
     ids=str,
 )
-def test_an_order_that_anybody_may_have_sent_is_checked(
-    fields: tuple[object, ...], reason: str
-) -> None:
+def test_invalid_admin_commands_are_refused(fields: tuple[object, ...], reason: str) -> None:
     answer = BrainCluster().order(N1, *fields)  # type: ignore[arg-type]
     assert answer is not None
     assert answer.verdict == "refused"
     assert answer.text.startswith(reason)
 
 
-def test_a_newcomer_may_listen_where_the_dead_one_did() -> None:
+def test_a_replacement_can_reuse_the_dead_nodes_address() -> None:
     cluster = written_cluster()
     cluster.stop(N3)
     answer = cluster.order(N1, "replace", N3, N4, "", "", 1.0, "127.0.0.1", 7402)
     assert answer is None or answer.verdict == "won"
-
-
-def received(message: ClientEpoch) -> Received:
-    return Received(CLIENT, (tuple(message),))

@@ -1,4 +1,4 @@
-"""What a node that lost its disk answers and acknowledges, and to whom, while it is unsure."""
+"""What a node refuses after disk loss, until it has confirmed the epoch."""
 
 from typing import Any
 
@@ -15,7 +15,7 @@ from dynamo.coordination.decisions import (
     TAG_BITS,
 )
 from dynamo.errors import Code
-from dynamo.kernel.recovery_guard import declined, unsure
+from dynamo.kernel.recovery_guard import check_request, downgrade_acks
 from dynamo.messages.batch import (
     BATCH_GET,
     BATCH_PUT,
@@ -45,7 +45,7 @@ from dynamo.ports import UNSURE
 
 N1 = NodeId("n1")
 SLOPPY, STRICT = TableId(1), TableId(2)
-GET_SLOPPILY = Get(GET, 5, 0, 0, SLOPPY, b"key", b"", 0)
+SLOPPY_GET = Get(GET, 5, 0, 0, SLOPPY, b"key", b"", 0)
 BATCH = BatchGet(BATCH_GET, 5, 0, 0, SLOPPY, ((b"key", b""),), 0)
 
 
@@ -57,8 +57,8 @@ def _id(tag: int) -> int:
     return 1 << TAG_BITS | tag
 
 
-def test_who_counts_copies_is_told_and_all_others_are_acknowledged() -> None:
-    effects = unsure([stored(PUTS, REPAIRS, OUTCOMES, DURABLE_GETS, HANDOFF, EXPIRY)])
+def test_only_quorum_acknowledgements_are_downgraded() -> None:
+    effects = downgrade_acks([stored(PUTS, REPAIRS, OUTCOMES, DURABLE_GETS, HANDOFF, EXPIRY)])
     refused = [
         Send(N1, ReplicaRefused(REPLICA_REFUSED, _id(tag), UNSURE))
         for tag in (PUTS, OUTCOMES, DURABLE_GETS, EXPIRY)
@@ -66,23 +66,23 @@ def test_who_counts_copies_is_told_and_all_others_are_acknowledged() -> None:
     assert effects == [*refused, stored(REPAIRS, HANDOFF)]
 
 
-def test_a_group_of_copies_is_not_acknowledged_either() -> None:
+def test_batch_acknowledgements_are_downgraded() -> None:
     group = ReplicaPutsStored(REPLICA_PUTS_STORED, _id(BATCHES), True, (), ())
     refused = ReplicaRefused(REPLICA_REFUSED, _id(BATCHES), UNSURE)
-    assert unsure([Send(N1, group)]) == [Send(N1, refused)]
+    assert downgrade_acks([Send(N1, group)]) == [Send(N1, refused)]
 
 
-def test_what_nobody_counts_stays_as_it_is() -> None:
+def test_repair_acknowledgements_are_unchanged() -> None:
     effects = [stored(REPAIRS), stored(HANDOFF)]
-    assert unsure(effects) == effects
+    assert downgrade_acks(effects) == effects
 
 
 @pytest.mark.parametrize(
     "asked",
     [
-        GET_SLOPPILY._replace(table=STRICT),
-        GET_SLOPPILY._replace(strict=True),
-        GET_SLOPPILY._replace(blocking_repair=True),
+        SLOPPY_GET._replace(table=STRICT),
+        SLOPPY_GET._replace(strict=True),
+        SLOPPY_GET._replace(blocking_repair=True),
         BATCH._replace(table=STRICT),
         BATCH._replace(blocking_repair=True),
         BatchPut(BATCH_PUT, 5, 0, 0, SLOPPY, (), 0, strict=True),
@@ -90,27 +90,27 @@ def test_what_nobody_counts_stays_as_it_is() -> None:
         Query(QUERY, 5, 0, 0, *table_bounds(PartitionId(3), SLOPPY), False, 10, 0),
     ],
 )
-def test_another_owner_coordinates_what_owners_alone_can_answer(asked: Any) -> None:
-    answer = declined(tuple(asked), frozenset((SLOPPY,)))
+def test_requests_that_need_owners_are_refused(request: Any) -> None:
+    answer = check_request(tuple(request), frozenset((SLOPPY,)))
     assert isinstance(answer, Failed)
     assert (answer.id, answer.code) == (5, Code.NOT_SERVING)
 
 
-def test_its_records_stand_in_no_page_of_a_query() -> None:
+def test_replica_queries_are_refused() -> None:
     span = table_bounds(PartitionId(3), SLOPPY)
-    asked = ReplicaQuery(REPLICA_QUERY, 5, *span, False, 10, b"")
+    request = ReplicaQuery(REPLICA_QUERY, 5, *span, False, 10, b"")
     refused = ReplicaRefused(REPLICA_REFUSED, 5, UNSURE)
-    assert declined(tuple(asked), frozenset((SLOPPY,))) == refused
+    assert check_request(tuple(request), frozenset((SLOPPY,))) == refused
 
 
-def test_clients_count_its_records_neither_alone_nor_in_batches() -> None:
+def test_single_and_batch_replica_reads_are_refused() -> None:
     key = item_key(PartitionId(3), SLOPPY, b"key", b"")
     refused = ReplicaRefused(REPLICA_REFUSED, 5, UNSURE)
-    assert declined((REPLICA_GET, 5, key, None), frozenset((SLOPPY,))) == refused
-    asked = ReplicaGets(REPLICA_GETS, 5, 0, (key,))
-    assert declined(tuple(asked), frozenset((SLOPPY,))) == refused
+    assert check_request((REPLICA_GET, 5, key, None), frozenset((SLOPPY,))) == refused
+    request = ReplicaGets(REPLICA_GETS, 5, 0, (key,))
+    assert check_request(tuple(request), frozenset((SLOPPY,))) == refused
 
 
-def test_sloppy_reads_go_on() -> None:
-    for asked in (GET_SLOPPILY, BATCH):
-        assert declined(tuple(asked), frozenset((SLOPPY,))) is None
+def test_sloppy_reads_are_served() -> None:
+    for request in (SLOPPY_GET, BATCH):
+        assert check_request(tuple(request), frozenset((SLOPPY,))) is None

@@ -12,6 +12,6 @@ from dynamo_client._requests import operations
 
 
 @pytest.mark.parametrize("module", [kernel, registry, puts, replica, operations])
-def test_the_core_under_test_is_the_one_that_was_asked_for(module: object) -> None:
+def test_the_requested_build_is_under_test(module: object) -> None:
     file = str(getattr(module, "__file__", ""))
     assert file.endswith(".so") == (os.environ.get("DYNAMO_COMPILED") == "1"), file

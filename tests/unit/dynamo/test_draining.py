@@ -1,4 +1,4 @@
-"""A node that stops says so in its very next Tick: there may be no other."""
+"""A draining node announces its departure on the next Tick, which may be its last."""
 
 import pytest
 from kernel_cluster import KernelCluster
@@ -10,18 +10,18 @@ from dynamo.model.types import Instant, NodeId
 
 
 @pytest.mark.parametrize("quiet_ms", range(0, 40, 3))
-def test_all_peers_are_told_at_the_next_tick(quiet_ms: int) -> None:
+def test_all_peers_are_notified_on_the_next_tick(quiet_ms: int) -> None:
     cluster = KernelCluster()
     cluster.pass_ms(500 + quiet_ms)
     kernel = cluster.kernel("n1")
     kernel.deadline()
     kernel.drain()
     effects = kernel.handle(Tick(), Instant(cluster.now_ms, 0))
-    told = {
+    notified = {
         effect.to
         for effect in effects
         if isinstance(effect, Send)
         and isinstance(effect.message, GossipPush)
         and any(name == "n1" and status == LEFT for name, _, status in effect.message.news)
     }
-    assert told == {NodeId("n2"), NodeId("n3")}
+    assert notified == {NodeId("n2"), NodeId("n3")}

@@ -1,4 +1,4 @@
-"""What clients and peers may say wrongly, message by message, and the answer to each."""
+"""The kernel's responses to invalid input from clients and peers."""
 
 import mmh3
 import msgpack
@@ -46,9 +46,9 @@ STAMP = (WALL_MS + 1000) << 16
 
 @pytest.fixture
 def world() -> KernelWorld:
-    made = KernelWorld()
-    made.link_all()
-    return made
+    linked = KernelWorld()
+    linked.link_all()
+    return linked
 
 
 def failure(world: KernelWorld, message: Put | object) -> Failed:
@@ -59,14 +59,14 @@ def failure(world: KernelWorld, message: Put | object) -> Failed:
 
 
 def context(vector: dict[str, int], table: TableId = CART) -> bytes:
-    """A sound context for the item `key`, whatever it claims."""
+    """Encode any vector as a context for the item `key`, with valid checksums."""
     item = KernelWorld().place(b"key", table)[1]
     body = CONTEXT_FORMAT + mmh3.mmh3_32_digest(item) + msgpack.packb((vector, None, 0, ()))
     return body + mmh3.mmh3_32_digest(body)
 
 
 def finish(world: KernelWorld, message: Put) -> PutResponse:
-    """The put, durable here and acknowledged by n2."""
+    """Complete a put with the local copy and n2's acknowledgement."""
     effects = world.hear(CLIENT, message)
     (shipped,) = sent(effects, ReplicaPut, N2)
     done = sent(world.persist(), PutResponse, CLIENT)
@@ -76,7 +76,7 @@ def finish(world: KernelWorld, message: Put) -> PutResponse:
     return answer
 
 
-# what a caller may get wrong
+# invalid client requests
 
 
 @pytest.mark.parametrize(
@@ -104,7 +104,7 @@ def finish(world: KernelWorld, message: Put) -> PutResponse:
     ],
     ids=lambda each: each.name if isinstance(each, Code) else next(iter(each)),
 )
-def test_a_wrong_put_changes_nothing_and_says_why(
+def test_an_invalid_put_is_rejected_without_writing(
     world: KernelWorld, code: Code, changes: dict[str, object]
 ) -> None:
     answer = failure(world, world.put(b"key")._replace(**changes))
@@ -113,7 +113,7 @@ def test_a_wrong_put_changes_nothing_and_says_why(
     assert world.store.scan(ItemKey(b""), ItemKey(b"\xff" * 9), 10) == []
 
 
-def test_the_contexts_above_are_wrong_in_what_they_claim_only(world: KernelWorld) -> None:
+def test_the_context_helper_builds_valid_contexts(world: KernelWorld) -> None:
     assert sent(world.hear(CLIENT, world.put(b"key", context=context({"n2/a": 5}))), ReplicaPut)
 
 
@@ -123,26 +123,28 @@ def test_a_read_quorum_outside_1_to_n_is_refused(world: KernelWorld, r: int) -> 
 
 
 @pytest.mark.parametrize("operation", [b"", b"x" * 4096, operation_id((1 << 63) - 1, 1, 1)])
-def test_no_outcome_of_what_is_no_operation(world: KernelWorld, operation: bytes) -> None:
-    """Records remember ids: a long one, or one from the future, would stay in them for ever."""
+def test_an_outcome_lookup_rejects_invalid_operation_ids(
+    world: KernelWorld, operation: bytes
+) -> None:
+    """A fence would keep an oversized or future id in the record indefinitely."""
     ask = OutcomeRequest(OUTCOME_REQUEST, 1, 0, 0, CART, b"key", b"", operation)  # type: ignore[arg-type]
     assert failure(world, ask).code == Code.INVALID_REQUEST
 
 
-def test_an_endless_deadline_has_an_end(world: KernelWorld) -> None:
+def test_the_timeout_is_capped(world: KernelWorld) -> None:
     world.hear(CLIENT, world.get(b"key", deadline_ms=1 << 62))
     assert sent(world.pass_ms(60_100), Failed, CLIENT)
     world.pass_ms(1000)
-    assert world.kernel._gets.deadline() is None, "and no timer is left"
+    assert world.kernel.components.gets.deadline() is None, "and no timer is left"
 
 
-def test_an_unknown_table_is_told_by_a_rebuilding_node_too() -> None:
+def test_a_rebuilding_node_reports_unknown_tables() -> None:
     world = KernelWorld(rebuilding=True)
     world.link_all()
     assert failure(world, world.get(b"key", table=TableId(-1))).code == Code.UNKNOWN_TABLE
 
 
-# what only members may say
+# member-only messages
 
 
 @pytest.mark.parametrize(
@@ -156,24 +158,24 @@ def test_an_unknown_table_is_told_by_a_rebuilding_node_too() -> None:
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_a_client_that_plays_a_member_is_cut_off(world: KernelWorld, message: object) -> None:
+def test_a_member_only_message_disconnects_a_client(world: KernelWorld, message: object) -> None:
     world.hear(CLIENT, world.put(b"key"), world.get(b"key"))
     (effect,) = world.hear(OTHER, message)
     assert isinstance(effect, Disconnect)
     assert effect.to == OTHER
-    assert world.kernel.in_flight() == 2, "nobody was answered by a stranger"
+    assert world.kernel.in_flight() == 2, "the message completed a request"
 
 
-def test_a_repair_is_not_asked_for_keys_that_cannot_be(world: KernelWorld) -> None:
-    most = item_key_bytes_max(world.config.limits)
+def test_a_repair_request_rejects_oversized_keys(world: KernelWorld) -> None:
+    limit = item_key_bytes_max(world.config.limits)
     key = world.place(b"key")[1]
-    for size, cut_off in ((most, False), (most + 1, True)):
+    for size, cut_off in ((limit, False), (limit + 1, True)):
         long = ItemKey(key.ljust(size, b"x"))
         effects = world.hear(CLIENT, RepairRequest(REPAIR_REQUEST, long))
         assert bool(effects) is cut_off
 
 
-def test_same_as_nothing_is_no_answer(world: KernelWorld) -> None:
+def test_replica_same_without_a_digest_does_not_count(world: KernelWorld) -> None:
     (asked,) = sent(world.hear(CLIENT, world.get(b"key")), ReplicaGet)
     for node in (N2, N3):
         effects = world.hear(node, ReplicaSame(REPLICA_SAME, asked.id))
@@ -204,7 +206,7 @@ def test_a_record_whose_digest_is_wrong_ends_the_link(world: KernelWorld) -> Non
     assert isinstance(effect, Disconnect)
 
 
-def test_a_page_with_a_record_that_is_none_ends_the_link_and_counts_for_nothing() -> None:
+def test_a_page_with_a_corrupt_record_is_discarded_and_disconnects() -> None:
     world = KernelWorld(rebuilding=True)
     peer, scan = _scans_of(world, world.peers[0])[0]
     missing = world.kernel.missing_partitions()
@@ -242,7 +244,7 @@ def _scans_of(world: KernelWorld, peer: NodeId) -> list[tuple[NodeId, ReplicaSca
 
 
 class DamagedStore:
-    """Damages what a world's store holds under some keys."""
+    """Makes reads of `keys` raise CorruptData until they are rewritten."""
 
     def __init__(self, world: KernelWorld) -> None:
         self.world, self.keys = world, set[bytes]()
@@ -263,13 +265,11 @@ class DamagedStore:
 
 
 @pytest.mark.parametrize("asked_by", ["a client through here", "a replica read", "a put"])
-def test_a_damaged_record_is_repaired_by_whatever_meets_it(
-    world: KernelWorld, asked_by: str
-) -> None:
+def test_any_access_repairs_a_corrupt_record(world: KernelWorld, asked_by: str) -> None:
     finish(world, world.put(b"key", b"value"))
     key = world.place(b"key")[1]
-    sound = world.store.get(key)
-    assert sound is not None
+    intact = world.store.get(key)
+    assert intact is not None
     damage = DamagedStore(world)
     damage.keys.add(key)
     if asked_by == "a put":
@@ -281,19 +281,19 @@ def test_a_damaged_record_is_repaired_by_whatever_meets_it(
     else:
         asked = sent(world.hear(CLIENT, world.get(b"key")), ReplicaGet)
         for node in (N2, N3):
-            answer = ReplicaRecord(REPLICA_RECORD, asked[0].id, sound)
+            answer = ReplicaRecord(REPLICA_RECORD, asked[0].id, intact)
             done = sent(world.hear(node, answer), GetResponse, CLIENT)
         assert done[0].payloads == (b"value",)
     repair = sent(world.pass_ms(500), ReplicaGet)
     for node in (N2, N3):
-        world.hear(node, ReplicaRecord(REPLICA_RECORD, repair[0].id, sound))
+        world.hear(node, ReplicaRecord(REPLICA_RECORD, repair[0].id, intact))
     assert not damage.keys, "the record was written anew"
     assert world.metrics.corrupt_records + world.metrics.read_repairs >= 1
     got = sent(world.hear(CLIENT, world.get(b"key", r=1)), GetResponse, CLIENT)
     assert got[0].payloads == (b"value",)
 
 
-def test_records_are_told_apart_from_bytes_that_only_look_like_one() -> None:
+def test_malformed_records_with_valid_digests_are_rejected() -> None:
     mark = bytes(8)
     parts = [
         (2, mark, {"n1/a": -1}, None, 0, {}, ()),
@@ -319,7 +319,7 @@ def test_records_are_told_apart_from_bytes_that_only_look_like_one() -> None:
             decode_record(mmh3.mmh3_x64_128_digest(body)[:DIGEST_BYTES] + body)
 
 
-def test_every_kind_of_message_is_taken_by_somebody() -> None:
-    """An answer that nobody asked for ended the kernel: it was in no table."""
+def test_every_message_has_a_handler() -> None:
+    """An unsolicited response must not crash the kernel."""
     taken = KernelWorld().kernel._handlers.keys()
     assert {spec.message_type for spec in registry.SPECS.values()} - taken == set()

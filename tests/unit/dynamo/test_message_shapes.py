@@ -1,4 +1,4 @@
-"""`parse` takes every message that a type can express and refuses every other shape."""
+"""`parse` accepts every declared message and rejects every other shape."""
 
 from contextlib import suppress
 from typing import Any
@@ -139,10 +139,10 @@ def test_a_message_is_parsed_as_itself(sample: Any) -> None:
 
 
 @pytest.mark.parametrize("sample", SAMPLES, ids=IDS)
-def test_a_field_more_or_less_is_refused(sample: Any) -> None:
+def test_a_wrong_field_count_is_rejected(sample: Any) -> None:
     raw = tuple(sample)
     for wrong in (raw[:-1], (*raw, 0), raw[:1], (*raw, None)):
-        refuses(wrong)
+        assert_rejected(wrong)
 
 
 @pytest.mark.parametrize("sample", SAMPLES, ids=IDS)
@@ -155,11 +155,11 @@ def test_a_field_of_another_type_is_refused(sample: Any) -> None:
         for value in WRONG:
             changed = (*raw[:place], value, *raw[place + 1 :])
             if tuple(map(type, changed)) not in allowed:
-                refuses(changed)
+                assert_rejected(changed)
 
 
 def optional_shapes(raw: tuple[Any, ...]) -> set[tuple[type, ...]]:
-    """What fields that may be absent allow beside the samples."""
+    """Return the type signatures that optional fields allow."""
     optional = {m.PUT: (7, 8), m.REPLICA_GET: (3,), m.REPLICA_RECORD: (2,), m.REPLICA_DIGEST: (2,)}
     shapes = {tuple(map(type, raw))}
     for place in optional.get(raw[0], ()):
@@ -280,8 +280,8 @@ def test_every_kind_has_a_sample_and_a_parser() -> None:
     ],
     ids=repr,
 )
-def test_what_types_alone_do_not_say_is_checked_too(raw: tuple[Any, ...]) -> None:
-    refuses(raw)
+def test_invalid_ranges_and_nested_values_are_rejected(raw: tuple[Any, ...]) -> None:
+    assert_rejected(raw)
 
 
 anything = st.recursive(
@@ -295,12 +295,12 @@ anything = st.recursive(
 
 @pytest.mark.slow
 @given(st.sampled_from(sorted(SPECS)), st.lists(anything, max_size=12))
-def test_whatever_follows_a_kind_is_parsed_or_refused(kind: int, fields: list[Any]) -> None:
+def test_arbitrary_fields_are_parsed_or_rejected(kind: int, fields: list[Any]) -> None:
     raw = (kind, *fields)
     with suppress(ProtocolViolation):
         assert tuple(parse(raw)) == raw
 
 
-def refuses(raw: tuple[Any, ...]) -> None:
+def assert_rejected(raw: tuple[Any, ...]) -> None:
     with pytest.raises(ProtocolViolation):
         parse(raw)

@@ -1,6 +1,11 @@
-"""When operations may have been denied on a node's word, and the slots of who owns nothing."""
+"""Fence tracking and slot assignment for non-owner coordination."""
 
-from dynamo.coordination.writes.non_owner import DENIED_MAX, FencedKeys, alone, is_old
+from dynamo.coordination.writes.non_owner import (
+    DENIED_MAX,
+    FencedKeys,
+    assign_non_owner_slots,
+    is_old,
+)
 from dynamo.model.types import ItemKey, NodeId, OperationId
 from dynamo.records.record import operation_id
 
@@ -9,61 +14,61 @@ SKEW_MS = 500
 N1, N2, N3, N4, N5 = (NodeId(f"n{number}") for number in range(1, 6))
 
 
-def made_at(ms: int) -> OperationId:
+def stamped_at(ms: int) -> OperationId:
     return operation_id(ms << 16, 1, 1)
 
 
-def test_what_was_made_before_the_start_may_have_been_denied_by_an_earlier_one() -> None:
-    denied = FencedKeys()
-    denied.begin(10_000)
-    denied.begin(90_000)
-    assert denied.may_cover(KEY, made_at(10_000 + 2 * SKEW_MS), SKEW_MS)
-    assert not denied.may_cover(KEY, made_at(10_001 + 2 * SKEW_MS), SKEW_MS)
+def test_operations_from_before_startup_may_be_fenced() -> None:
+    fenced = FencedKeys()
+    fenced.begin(10_000)
+    fenced.begin(90_000)
+    assert fenced.may_cover(KEY, stamped_at(10_000 + 2 * SKEW_MS), SKEW_MS)
+    assert not fenced.may_cover(KEY, stamped_at(10_001 + 2 * SKEW_MS), SKEW_MS)
 
 
-def test_a_word_is_about_one_item() -> None:
-    denied = FencedKeys()
-    denied.begin(10_000)
-    denied.note(KEY, 20_000)
-    denied.note(KEY, 30_000)
-    assert denied.may_cover(KEY, made_at(30_000 + 2 * SKEW_MS), SKEW_MS)
-    assert not denied.may_cover(KEY, made_at(30_001 + 2 * SKEW_MS), SKEW_MS)
-    assert not denied.may_cover(OTHER, made_at(20_000), SKEW_MS)
+def test_a_lookup_covers_only_its_item() -> None:
+    fenced = FencedKeys()
+    fenced.begin(10_000)
+    fenced.note(KEY, 20_000)
+    fenced.note(KEY, 30_000)
+    assert fenced.may_cover(KEY, stamped_at(30_000 + 2 * SKEW_MS), SKEW_MS)
+    assert not fenced.may_cover(KEY, stamped_at(30_001 + 2 * SKEW_MS), SKEW_MS)
+    assert not fenced.may_cover(OTHER, stamped_at(20_000), SKEW_MS)
 
 
-def test_beyond_the_bound_a_word_is_taken_to_have_been_about_all() -> None:
-    denied = FencedKeys()
-    denied.begin(10_000)
-    denied.note(KEY, 20_000)
+def test_an_evicted_lookup_covers_all_items() -> None:
+    fenced = FencedKeys()
+    fenced.begin(10_000)
+    fenced.note(KEY, 20_000)
     for number in range(DENIED_MAX - 1):
-        denied.note(ItemKey(b"%d" % number), 30_000)
-    assert not denied.may_cover(OTHER, made_at(20_000), SKEW_MS)
-    denied.note(KEY, 40_000)
-    denied.note(ItemKey(b"one more"), 40_000)
-    assert denied.may_cover(OTHER, made_at(30_000 + 2 * SKEW_MS), SKEW_MS), "the oldest word"
-    assert not denied.may_cover(OTHER, made_at(30_001 + 2 * SKEW_MS), SKEW_MS)
-    assert denied.may_cover(KEY, made_at(40_000), SKEW_MS), "the newest are known by item"
+        fenced.note(ItemKey(b"%d" % number), 30_000)
+    assert not fenced.may_cover(OTHER, stamped_at(20_000), SKEW_MS)
+    fenced.note(KEY, 40_000)
+    fenced.note(ItemKey(b"one more"), 40_000)
+    assert fenced.may_cover(OTHER, stamped_at(30_000 + 2 * SKEW_MS), SKEW_MS), "the evicted lookup"
+    assert not fenced.may_cover(OTHER, stamped_at(30_001 + 2 * SKEW_MS), SKEW_MS)
+    assert fenced.may_cover(KEY, stamped_at(40_000), SKEW_MS), "the newest are known by item"
 
 
-def test_a_clock_that_steps_back_takes_no_word_back() -> None:
-    denied = FencedKeys()
-    denied.begin(10_000)
-    denied.note(KEY, 30_000)
-    denied.note(KEY, 20_000)
-    assert denied.may_cover(KEY, made_at(30_000), SKEW_MS)
-    denied.renew(50_000)
-    denied.renew(40_000)
-    assert denied.may_cover(OTHER, made_at(50_000), SKEW_MS), "fences were dropped since"
+def test_a_clock_step_back_does_not_reduce_coverage() -> None:
+    fenced = FencedKeys()
+    fenced.begin(10_000)
+    fenced.note(KEY, 30_000)
+    fenced.note(KEY, 20_000)
+    assert fenced.may_cover(KEY, stamped_at(30_000), SKEW_MS)
+    fenced.renew(50_000)
+    fenced.renew(40_000)
+    assert fenced.may_cover(OTHER, stamped_at(50_000), SKEW_MS), "fences were dropped since"
 
 
-def test_age_is_by_the_operations_own_stamp() -> None:
-    assert is_old(made_at(5000), 5000)
-    assert not is_old(made_at(5001), 5000)
+def test_age_uses_the_operation_stamp() -> None:
+    assert is_old(stamped_at(5000), 5000)
+    assert not is_old(stamped_at(5001), 5000)
 
 
 def test_a_node_takes_the_first_owners_slot_and_fallbacks_the_others() -> None:
-    stand_ins = alone(N4, (N1, N2, N3), (N4, N5))
-    assert stand_ins.slot(N4) == N1
-    assert stand_ins.possible([N4], {N5}) == 2
-    assert stand_ins.possible([N4], set()) == 1
-    assert stand_ins.next({N5}, set()) == N5
+    fallbacks = assign_non_owner_slots(N4, (N1, N2, N3), (N4, N5))
+    assert fallbacks.slot(N4) == N1
+    assert fallbacks.possible([N4], {N5}) == 2
+    assert fallbacks.possible([N4], set()) == 1
+    assert fallbacks.next({N5}, set()) == N5

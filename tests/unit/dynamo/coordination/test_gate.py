@@ -1,4 +1,4 @@
-"""Admission counts operations in and out, in all and per client."""
+"""Admission control per node and per client."""
 
 import pytest
 from hypothesis import given
@@ -9,7 +9,7 @@ from dynamo.errors import Code, Overloaded
 from dynamo.model.types import NodeId
 
 
-def test_at_the_nodes_bound_everybody_is_refused() -> None:
+def test_the_node_limit_rejects_all_clients() -> None:
     gate = AdmissionControl(3, 2)
     assert gate.enter(1) is None
     assert gate.enter(1) is None
@@ -22,7 +22,7 @@ def test_at_the_nodes_bound_everybody_is_refused() -> None:
     assert isinstance(failure.error(), Overloaded)
 
 
-def test_at_a_clients_bound_others_go_on() -> None:
+def test_the_client_limit_does_not_affect_other_clients() -> None:
     gate = AdmissionControl(10, 2)
     gate.enter(1)
     gate.enter(1)
@@ -32,7 +32,7 @@ def test_at_a_clients_bound_others_go_on() -> None:
     assert gate.enter(NodeId("n2")) is None
 
 
-def test_who_leaves_makes_room() -> None:
+def test_leaving_frees_a_slot() -> None:
     gate = AdmissionControl(1, 1)
     gate.enter(1)
     assert gate.enter(2) is not None
@@ -40,14 +40,14 @@ def test_who_leaves_makes_room() -> None:
     assert gate.enter(2) is None
 
 
-def test_leaving_without_having_entered_is_our_mistake() -> None:
+def test_leaving_without_entering_raises() -> None:
     with pytest.raises(KeyError):
         AdmissionControl(1, 1).leave(5)
 
 
 @pytest.mark.slow
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 3)), max_size=60))
-def test_it_holds_what_a_list_of_those_inside_holds(moves: list[tuple[bool, int]]) -> None:
+def test_admission_matches_a_list_model(moves: list[tuple[bool, int]]) -> None:
     gate, inside = AdmissionControl(6, 3), list[int]()
     for enters, client in moves:
         if enters:
@@ -58,4 +58,4 @@ def test_it_holds_what_a_list_of_those_inside_holds(moves: list[tuple[bool, int]
             gate.leave(client)
             inside.remove(client)
         assert gate.inside == len(inside)
-    assert len(gate._of) == len(set(inside)), "clients that are gone leave nothing behind"
+    assert len(gate._by_source) == len(set(inside)), "clients that are gone leave nothing behind"

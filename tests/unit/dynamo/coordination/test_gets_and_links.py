@@ -1,4 +1,4 @@
-"""Reads while links come and go: failure is said as soon as success is impossible."""
+"""Failover and hedging of coordinated gets."""
 
 from kernel_cluster import CART, CLIENT, KernelCluster, done
 
@@ -10,8 +10,8 @@ N1 = NodeId("n1")
 KEY = b"alice"
 
 
-def begun(cluster: KernelCluster, at: str = "n1", r: int = 2) -> int:
-    """A read under way whose questions are on the wires."""
+def start_get(cluster: KernelCluster, at: str = "n1", r: int = 2) -> int:
+    """Start a get without delivering its replica requests."""
     cluster.hear(at, Get(GET, 500, 0, 0, CART, KEY, b"", r))
     return 500
 
@@ -19,18 +19,18 @@ def begun(cluster: KernelCluster, at: str = "n1", r: int = 2) -> int:
 def test_a_replica_that_is_lost_is_replaced_by_the_next() -> None:
     cluster = KernelCluster()
     done(cluster.put("n1", KEY, b"v"))
-    id = begun(cluster)
+    id = start_get(cluster)
     (asked,) = [to for source, to, _ in cluster.wires if source == "n1"]
     cluster.crash(str(asked))
     cluster.settle()
     assert isinstance(cluster.answers[id], GetResponse)
 
 
-def test_both_others_lost_is_a_failure_at_once() -> None:
-    """The second was no candidate any more when the first one was lost."""
+def test_losing_both_peers_fails_immediately() -> None:
+    """The spare candidate disconnects before the replica that was asked."""
     cluster = KernelCluster()
     done(cluster.put("n1", KEY, b"v"))
-    id = begun(cluster)
+    id = start_get(cluster)
     (asked,) = [to for source, to, _ in cluster.wires if source == "n1"]
     (other,) = {"n2", "n3"} - {str(asked)}
     cluster.crash(other)
@@ -47,7 +47,7 @@ def test_both_others_lost_is_a_failure_at_once() -> None:
 def test_a_hedge_goes_to_a_linked_node_only() -> None:
     cluster = KernelCluster()
     done(cluster.put("n1", KEY, b"v"))
-    begun(cluster)
+    start_get(cluster)
     (asked,) = [to for source, to, _ in cluster.wires if source == "n1"]
     (other,) = {"n2", "n3"} - {str(asked)}
     cluster.hold("n1", str(asked))
@@ -56,20 +56,20 @@ def test_a_hedge_goes_to_a_linked_node_only() -> None:
     assert not [to for _, to, _ in cluster.wires if to == other]
 
 
-def test_a_read_that_nobody_else_is_needed_for_sends_nothing() -> None:
+def test_a_local_read_contacts_no_peer() -> None:
     cluster = KernelCluster()
     done(cluster.put("n1", KEY, b"v"))
-    id = begun(cluster, r=1)
-    assert [(to, message.id) for _, to, message in cluster.wires] == [(CLIENT, id)]  # type: ignore[union-attr]
+    id = start_get(cluster, r=1)
+    assert [(to, message.id) for _, to, message in cluster.wires] == [(CLIENT, id)]  # type: ignore[attr-defined]
 
 
-def test_no_hedge_is_spent_on_one_that_owes_a_word_but_in_place_of_another_such() -> None:
+def test_an_overdue_peer_is_hedged_to_only_in_place_of_a_suspect() -> None:
     cluster = KernelCluster()
     done(cluster.put("n1", KEY, b"v"))
     cluster.hold("n1", "n3")
     cluster.hold("n3", "n1")
     cluster.pass_ms(1500)
-    begun(cluster)
+    start_get(cluster)
     cluster.hold("n1", "n2")
     cluster.hold("n2", "n1")
     waiting = len(cluster.wires)
@@ -78,4 +78,4 @@ def test_no_hedge_is_spent_on_one_that_owes_a_word_but_in_place_of_another_such(
     asked = [to for _, to, message in list(cluster.wires)[waiting:] if type(message) is ReplicaGet]
     assert asked == [], "n2 is slow, but n3 does not answer at all"
     cluster.pass_ms(200)
-    assert cluster.machines[N1].metrics.hedges == 1, "now n2 owes a word as well"
+    assert cluster.machines[N1].metrics.hedges == 1, "now n2 is overdue as well"

@@ -1,4 +1,4 @@
-"""Puts counted together, and how they go on alone when an owner is lost, silent or refuses."""
+"""Grouped batch puts and their fallback to single puts."""
 
 from itertools import islice
 from typing import Any
@@ -30,8 +30,8 @@ CLIENT = 7
 N2, N3 = NodeId("n2"), NodeId("n3")
 
 
-def begun(world: KernelWorld, items: int, w: int = 2) -> ReplicaPuts:
-    """A batch of items that n1 owns: what it sends to the other owners."""
+def start_batch(world: KernelWorld, items: int, w: int = 2) -> ReplicaPuts:
+    """Start a batch of items that n1 owns; return its replica request."""
     world.link_all()
     keys = islice(world.some_keys(), items)
     stamp = (WALL_MS + int(world.now_ms)) << 16
@@ -39,73 +39,70 @@ def begun(world: KernelWorld, items: int, w: int = 2) -> ReplicaPuts:
         (key, b"", None, b"v", operation_id(stamp, 1, n), False, 0) for n, key in enumerate(keys)
     ]
     effects = world.hear(CLIENT, BatchPut(BATCH_PUT, 1, 1000, 0, CART, tuple(writes), w))
-    (together,) = sent(effects, ReplicaPuts, N2)
-    assert isinstance(together, ReplicaPuts)
-    return together
+    (group,) = sent(effects, ReplicaPuts, N2)
+    assert isinstance(group, ReplicaPuts)
+    return group
 
 
 def stored(
-    together: ReplicaPuts, merged: tuple[int, ...] = (), refused: tuple[int, ...] = ()
+    group: ReplicaPuts, merged: tuple[int, ...] = (), refused: tuple[int, ...] = ()
 ) -> ReplicaPutsStored:
-    return ReplicaPutsStored(REPLICA_PUTS_STORED, together.id, True, merged, refused)
+    return ReplicaPutsStored(REPLICA_PUTS_STORED, group.id, True, merged, refused)
 
 
 def answers(effects: Any) -> list[Any]:
-    """What the client is told in the end."""
+    """Return the item responses sent to the client."""
     (done,) = sent(effects, BatchResponse, CLIENT)
     return list(done.answers)
 
 
-def test_it_is_answered_at_w_of_distinct_nodes() -> None:
+def test_a_group_is_acknowledged_at_w_distinct_nodes() -> None:
     world = KernelWorld()
-    together = begun(world, 3)
-    assert not sent(world.hear(N2, stored(together)), BatchResponse)
-    assert not sent(world.hear(N2, stored(together)), BatchResponse), "the same node again"
+    group = start_batch(world, 3)
+    assert not sent(world.hear(N2, stored(group)), BatchResponse)
+    assert not sent(world.hear(N2, stored(group)), BatchResponse), "the same node again"
     assert [type(answer) for answer in answers(world.persist())] == [PutResponse] * 3
-    assert not world.hear(N3, stored(together))
+    assert not world.hear(N3, stored(group))
 
 
-def test_a_refused_item_goes_on_alone_and_the_others_are_not_held_up() -> None:
+def test_a_refused_item_continues_as_a_single_put() -> None:
     world = KernelWorld()
-    together = begun(world, 3)
+    group = start_batch(world, 3)
     assert not sent(world.persist(), BatchResponse)
-    effects = world.hear(N2, stored(together, refused=(1,)))
-    (alone,) = sent(effects, ReplicaPut, N3)
-    assert alone.key == together.items[1][0]
+    effects = world.hear(N2, stored(group, refused=(1,)))
+    (single,) = sent(effects, ReplicaPut, N3)
+    assert single.key == group.items[1][0]
     world.persist()
-    told = answers(world.hear(N3, ReplicaStored(REPLICA_STORED, (alone.id,), True)))
-    assert [type(answer) for answer in told] == [PutResponse] * 3
+    responses = answers(world.hear(N3, ReplicaStored(REPLICA_STORED, (single.id,), True)))
+    assert [type(answer) for answer in responses] == [PutResponse] * 3
 
 
-def test_what_replicas_have_otherwise_is_repaired() -> None:
+def test_merged_items_are_repaired() -> None:
     world = KernelWorld()
-    together = begun(world, 2)
+    group = start_batch(world, 2)
     world.persist()
-    world.hear(N2, stored(together, merged=(1,)))
+    world.hear(N2, stored(group, merged=(1,)))
     assert world.kernel.status()["repairs_queued"] == 0
-    world.hear(N3, stored(together))
+    world.hear(N3, stored(group))
     assert world.kernel.status()["repairs_queued"] == 1
 
 
-def test_with_no_quorum_left_the_fate_is_open() -> None:
+def test_losing_the_quorum_gives_unknown_outcomes() -> None:
     world = KernelWorld()
-    begun(world, 2)
+    start_batch(world, 2)
     world.persist()
     world.feed(PeerDown(N2, "killed"))
-    told = answers(world.feed(PeerDown(N3, "killed")))
-    assert all(isinstance(answer, Failed) and answer.unknown for answer in told)
+    responses = answers(world.feed(PeerDown(N3, "killed")))
+    assert all(isinstance(answer, Failed) and answer.unknown for answer in responses)
 
 
-def test_of_three_nodes_two_go_on_together() -> None:
-    """Nobody can stand in for the third, so nothing is gained by writing each item alone."""
+def test_a_group_without_fallbacks_survives_a_lost_owner() -> None:
     world = KernelWorld()
-    together = begun(world, 2)
+    group = start_batch(world, 2)
     world.persist()
     assert not world.feed(PeerDown(N3, "killed"))
-    assert [type(answer) for answer in answers(world.hear(N2, stored(together)))] == [
-        PutResponse
-    ] * 2
-    world.kernel.scope.peers.silent.add(N3)  # as the detector soon finds
+    assert [type(answer) for answer in answers(world.hear(N2, stored(group)))] == [PutResponse] * 2
+    world.kernel.scope.peers.silent.add(N3)  # as the failure detector would
     world.now_ms += 10
     stamp = (WALL_MS + int(world.now_ms)) << 16
     write = (b"key-0", b"", None, b"new", operation_id(stamp, 1, 9), False, 0)
@@ -114,20 +111,22 @@ def test_of_three_nodes_two_go_on_together() -> None:
     assert not sent(effects, ReplicaPuts, N3)
 
 
-def test_another_node_stands_in_for_a_silent_owner() -> None:
+def test_a_silent_owner_gets_a_fallback() -> None:
     world = KernelWorld(nodes=4)
-    together = begun(world, 1, w=3)
+    group = start_batch(world, 1, w=3)
     world.persist()
-    effects = world.hear(N3, stored(together))
+    effects = world.hear(N3, stored(group))
     for _ in range(8):
         effects += world.pass_ms(100)
         effects += world.persist()
     assert sent(effects, HintPut)
 
 
-def test_at_the_deadline_the_fate_is_open() -> None:
+def test_a_timeout_gives_unknown_outcomes() -> None:
     world = KernelWorld()
-    begun(world, 2)
+    start_batch(world, 2)
     world.persist()
-    told = answers(world.pass_ms(1100))
-    assert {(answer.code, answer.unknown) for answer in told} == {(Code.DEADLINE_EXCEEDED, True)}
+    responses = answers(world.pass_ms(1100))
+    assert {(answer.code, answer.unknown) for answer in responses} == {
+        (Code.DEADLINE_EXCEEDED, True)
+    }

@@ -1,4 +1,4 @@
-"""Which keys a node names as its hottest, from one message in 64."""
+"""Hot key sampling and reporting."""
 
 from typing import Any
 
@@ -25,12 +25,12 @@ def world() -> KernelWorld:
 
 
 def hottest(world: KernelWorld) -> list[dict[str, Any]]:
-    told: list[dict[str, Any]] = world.kernel.status()["hottest"]
-    return told
+    items: list[dict[str, Any]] = world.kernel.status()["hottest"]
+    return items
 
 
-def ask(world: KernelWorld, every: int, *, frame: int = 10, count: int = 20_000) -> None:
-    """Gets of many keys, each `every`th of them of the hot one, in a minute."""
+def send_gets(world: KernelWorld, every: int, *, frame: int = 10, count: int = 20_000) -> None:
+    """Send a minute of gets, of which one in `every` is for the hot key."""
     for first in range(0, count, frame):
         numbers = range(first, first + frame)
         keys = [HOT if number % every == 0 else b"%d" % number for number in numbers]
@@ -39,56 +39,55 @@ def ask(world: KernelWorld, every: int, *, frame: int = 10, count: int = 20_000)
 
 
 @pytest.mark.parametrize("frame", [1, 10, 200])
-def test_a_hot_key_is_named_with_its_share(world: KernelWorld, frame: int) -> None:
-    """However many messages come at once."""
-    ask(world, 4, frame=frame)
+def test_a_hot_key_is_reported_at_any_frame_size(world: KernelWorld, frame: int) -> None:
+    send_gets(world, 4, frame=frame)
     (item,) = hottest(world)
     assert (item["table"], item["key"], item["sort_key"]) == ("cart", HOT, b"")
     assert 0.15 < item["share"] < 0.35
     assert 40 < item["per_second"] < 120, "a quarter of 333, as far as a minute shows it"
 
 
-def test_a_rhythm_of_the_clients_is_not_taken_for_heat(world: KernelWorld) -> None:
-    ask(world, SAMPLED)
+def test_periodic_requests_do_not_bias_sampling(world: KernelWorld) -> None:
+    send_gets(world, SAMPLED)
     assert hottest(world) == []
 
 
-def test_writes_count_as_well_and_replicas_questions(world: KernelWorld) -> None:
+def test_puts_and_replica_reads_are_sampled(world: KernelWorld) -> None:
     _, place = world.place(b"bob")
     for number in range(3000):
-        question = ReplicaGet(REPLICA_GET, number, place, None)
-        world.hear(CLIENT, world.put(HOT, b"", context=b""), question)
+        request = ReplicaGet(REPLICA_GET, number, place, None)
+        world.hear(CLIENT, world.put(HOT, b"", context=b""), request)
         world.persist()
     assert {item["key"] for item in hottest(world)} == {HOT, b"bob"}
 
 
-def test_what_was_hot_fades(world: KernelWorld) -> None:
-    ask(world, 2)
+def test_old_samples_decay(world: KernelWorld) -> None:
+    send_gets(world, 2)
     assert hottest(world)
     world.pass_ms(10 * HALF_LIFE_MS)
     assert hottest(world) == []
     world.pass_ms(10_000_000 * HALF_LIFE_MS)
-    ask(world, 2)
+    send_gets(world, 2)
     assert [item["key"] for item in hottest(world)] == [HOT]
 
 
-def test_what_can_be_no_item_is_not_counted(world: KernelWorld) -> None:
+def test_invalid_keys_are_ignored(world: KernelWorld) -> None:
     unknown = TableId(99)
     broken = ItemKey(b"\x00\x00\x00\x00\x00\x01without end")
     for number in range(2000):
-        question = ReplicaGet(REPLICA_GET, number, broken, None)
-        world.hear(CLIENT, world.get(HOT, table=unknown), question)
+        request = ReplicaGet(REPLICA_GET, number, broken, None)
+        world.hear(CLIENT, world.get(HOT, table=unknown), request)
     assert hottest(world) == []
 
 
-def test_keys_without_end() -> None:
+def test_the_counters_are_bounded() -> None:
     hitters = HeavyHitters()
     for number in range(10 * COUNTERS_MAX):
         hitters.add(ItemKey(b"%d" % number))
     assert len(hitters.counters) == COUNTERS_MAX
 
 
-def test_no_more_are_shown_than_an_operator_reads(world: KernelWorld) -> None:
+def test_the_report_is_bounded(world: KernelWorld) -> None:
     for number in range(20_000):
         world.hear(CLIENT, world.get(b"%d" % (number * 7919 % (SHOWN_MAX + 3))))
     assert len(hottest(world)) == SHOWN_MAX

@@ -1,4 +1,4 @@
-"""Queries and scans among whole kernels: order, pages, quorums, repair, and who does not count."""
+"""Queries and scans on an in-memory cluster: order, paging, quorums and repair."""
 
 import pytest
 from kernel_cluster import CART, KernelCluster
@@ -33,7 +33,7 @@ def test_items_come_in_the_order_of_their_sort_keys(shelf: Shelf) -> None:
     assert shelf.names("n1", shelf.walk(prefix=b"figs", reverse=True)) == [b"figs\x00", b"figs"]
 
 
-def test_pages_have_bounds_and_go_on_at_any_node(shelf: Shelf) -> None:
+def test_pages_are_bounded_and_resume_on_any_node(shelf: Shelf) -> None:
     names = shelf.fill("n1", SPAN_ITEMS_MAX + 5)
     first = shelf.page("n1", shelf.walk(), limit=10_000)
     assert len(first.items) == SPAN_ITEMS_MAX
@@ -43,7 +43,7 @@ def test_pages_have_bounds_and_go_on_at_any_node(shelf: Shelf) -> None:
     assert shelf.names("n3", limit=7) == names
 
 
-def test_a_replicas_answer_has_a_bound_in_number_and_in_bytes() -> None:
+def test_a_replica_response_is_bounded_in_items_and_bytes() -> None:
     store = MemoryEngine()
     reader = RangeReader(store, {PartitionId(1)}, lambda key: True, [])
     keys = [item_key(PartitionId(1), CART, SHELF, b"%03d" % n) for n in range(2 * SPAN_ITEMS_MAX)]
@@ -69,8 +69,8 @@ def test_a_page_has_a_bound_in_bytes() -> None:
     big = decode_record(record(1, bytes(PAGE_BYTES_MAX // 2)))
     keys = [item_key(PartitionId(1), CART, SHELF, b"%d" % number) for number in range(4)]
     page = Page([(key, big) for key in keys], ItemKey(b""), [])
-    told = shown(page, 100, PAGE_BYTES_MAX, "siblings")
-    assert ([key for key, *_ in told.items], told.upto) == (keys[:2], keys[1])
+    visible = shown(page, 100, PAGE_BYTES_MAX, "siblings")
+    assert ([key for key, *_ in visible.items], visible.upto) == (keys[:2], keys[1])
 
 
 def test_siblings_come_together_and_their_context_replaces_them(shelf: Shelf) -> None:
@@ -91,8 +91,8 @@ def test_deleted_items_leave_no_gap(shelf: Shelf) -> None:
     assert shelf.names("n1", shelf.walk(reverse=True), limit=4) == left[::-1]
 
 
-def test_the_first_item_behind_many_deleted_ones_costs_one_page(shelf: Shelf) -> None:
-    """As in a queue. A small limit was a page for each of them."""
+def test_leading_tombstones_do_not_count_towards_the_limit(shelf: Shelf) -> None:
+    """A queue has this access pattern."""
     names = shelf.fill("n1", 50)
     for key, _, context in shelf.page("n1", shelf.walk()).items[:40]:
         shelf.put("n2", sort_key_of(key), None, context)
@@ -102,14 +102,14 @@ def test_the_first_item_behind_many_deleted_ones_costs_one_page(shelf: Shelf) ->
         assert sort_key_of(found.upto) == names[41]
 
 
-def test_equal_replicas_say_only_that_they_are(shelf: Shelf) -> None:
+def test_identical_replicas_send_no_records(shelf: Shelf) -> None:
     shelf.fill("n1", 20)
     shelf.cluster.sent.clear()
     assert len(shelf.names("n1")) == 20
     assert dict(shelf.cluster.sent) == {"ReplicaQuery": 1, "ReplicaSame": 1}
 
 
-def test_what_one_replica_missed_is_shown_and_repaired(shelf: Shelf) -> None:
+def test_missed_items_are_returned_and_repaired(shelf: Shelf) -> None:
     cluster = shelf.cluster
     cluster.crash("n1")
     names = shelf.fill("n2", 3)
@@ -123,7 +123,7 @@ def test_what_one_replica_missed_is_shown_and_repaired(shelf: Shelf) -> None:
     assert [sort_key_of(key) for key, _ in engine.scan(*span[:2], 9)] == names
 
 
-def test_one_of_three_may_be_away_but_not_two(shelf: Shelf) -> None:
+def test_a_query_tolerates_one_failure_but_not_two(shelf: Shelf) -> None:
     names = shelf.fill("n1", 5)
     shelf.cluster.crash("n2")
     assert shelf.names("n1") == names
@@ -133,7 +133,7 @@ def test_one_of_three_may_be_away_but_not_two(shelf: Shelf) -> None:
     assert dict(answer.causes) == {"n2": "unreachable", "n3": "unreachable"}
 
 
-def test_who_is_silent_is_joined_by_another_and_lost_ones_are_replaced(shelf: Shelf) -> None:
+def test_slow_replicas_are_hedged_and_lost_ones_replaced(shelf: Shelf) -> None:
     names = shelf.fill("n1", 5)
     cluster = shelf.cluster
     cluster.hold("n2", "n1")
@@ -154,7 +154,7 @@ def test_who_is_silent_is_joined_by_another_and_lost_ones_are_replaced(shelf: Sh
     assert [sort_key_of(key) for key, *_ in cluster.answers[id].items] == names
 
 
-def test_a_page_ends_with_its_deadline_and_frees_its_place(shelf: Shelf) -> None:
+def test_a_timeout_releases_the_admission_slot(shelf: Shelf) -> None:
     cluster = shelf.cluster
     cluster.hold("n2", "n1")
     cluster.hold("n3", "n1")
@@ -166,7 +166,7 @@ def test_a_page_ends_with_its_deadline_and_frees_its_place(shelf: Shelf) -> None
     assert cluster.kernel("n1").in_flight() == 0
 
 
-def test_who_owns_nothing_of_it_puts_pages_together_too() -> None:
+def test_a_non_owner_can_coordinate() -> None:
     shelf = Shelf(KernelCluster(5))
     outsider = next(name for name in shelf.cluster.machines if name not in shelf.owners)
     names = shelf.fill(shelf.owners[0], 9)
@@ -184,7 +184,7 @@ def test_a_scan_has_every_item_of_one_table(shelf: Shelf) -> None:
     assert sorted(values) == sorted(expected)
 
 
-def test_who_rebuilds_the_partition_does_not_count(shelf: Shelf) -> None:
+def test_a_rebuilding_replica_does_not_count(shelf: Shelf) -> None:
     names = shelf.fill("n1", 5)
     cluster = shelf.cluster
     cluster.lose_disk("n1")
@@ -220,7 +220,7 @@ def test_a_damaged_record_is_not_a_deleted_one(shelf: Shelf) -> None:
         (TableId(99), 0, {}, Code.UNKNOWN_TABLE),
     ],
 )
-def test_what_cannot_be_is_refused(
+def test_invalid_queries_are_rejected(
     shelf: Shelf, table: TableId, partition: int, fields: dict[str, int], code: Code
 ) -> None:
     walk = query_of(PartitionId(partition), table, SHELF, sort_key_bytes_max=9)

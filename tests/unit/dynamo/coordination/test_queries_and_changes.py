@@ -1,4 +1,4 @@
-"""A scan that begins by one ring and ends by another has every item once."""
+"""A scan that spans a ring change returns every item once."""
 
 from typing import Any
 
@@ -24,20 +24,20 @@ from dynamo.model.ranges import RangeScan, encode_cursor, scan_of
 from dynamo.model.types import Instant, NodeId
 
 
-def asked(cluster: BrainCluster, walk: RangeScan) -> Query:
+def make_query(cluster: BrainCluster, walk: RangeScan) -> Query:
     return Query(QUERY, cluster.next_id(), 0, 0, *walk.span, 2, 0)
 
 
-def read_on(
+def read_pages(
     cluster: BrainCluster, node: NodeId, walk: RangeScan, pages: int
 ) -> tuple[list[bytes], RangeScan | None]:
-    """The keys of so many pages, and what is left."""
+    """Return the keys of the next pages and the remaining scan."""
     found: list[bytes] = []
     left: RangeScan | None = walk
     for _ in range(pages):
         if left is None:
             break
-        answer: Any = cluster.ask(node, asked(cluster, left))
+        answer: Any = cluster.ask(node, make_query(cluster, left))
         assert isinstance(answer, QueryResponse), answer
         found += [parse_item_key(key)[2] for key, *_ in answer.items]
         left = left.behind(answer.upto)
@@ -45,17 +45,17 @@ def read_on(
     return found, left
 
 
-def test_a_scan_goes_on_through_a_change_of_members() -> None:
+def test_a_scan_continues_across_a_join() -> None:
     cluster = written_cluster()
-    found, left = read_on(cluster, N1, scan_of(CART, PARTITIONS), 8)
+    found, left = read_pages(cluster, N1, scan_of(CART, PARTITIONS), 8)
     assert left is not None
     cluster.join(N2, N4)
     assert {cluster.cores[node].topology.epoch for node in (N1, N2)} == {2}
-    some, left = read_on(cluster, N2, left, 4)
+    some, left = read_pages(cluster, N2, left, 4)
     assert left is not None
     cluster.pass_ms(20_000)
     assert not cluster.cores[N4].topology.is_joint
-    rest, left = read_on(cluster, N4, left, 100)
+    rest, left = read_pages(cluster, N4, left, 100)
     assert left is None
     assert sorted(found + some + rest) == sorted(KEYS)
 
@@ -63,15 +63,15 @@ def test_a_scan_goes_on_through_a_change_of_members() -> None:
 def test_an_owner_that_has_not_copied_yet_does_not_count() -> None:
     cluster = joining_cluster()
     for node in cluster.cores:
-        found, _ = read_on(cluster, node, scan_of(CART, PARTITIONS), 100)
+        found, _ = read_pages(cluster, node, scan_of(CART, PARTITIONS), 100)
         assert sorted(found) == sorted(KEYS), node
 
 
-def test_a_page_under_way_is_given_up_with_its_ring() -> None:
+def test_an_epoch_change_fails_a_page_in_flight() -> None:
     cluster = written_cluster()
     cluster.hold(N2)
     cluster.hold(N3)
-    query = asked(cluster, scan_of(CART, PARTITIONS))
+    query = make_query(cluster, scan_of(CART, PARTITIONS))
     assert cluster.ask(N1, query) is None
     kernel = cluster.cores[N1].kernel
     (answer,) = kernel.give_up(Instant(cluster.now_ms, WALL_MS))

@@ -1,4 +1,4 @@
-"""One quorum read as verbs: who counts, when it is enough, who is behind."""
+"""Counting, digest resolution and merging in a quorum read."""
 
 import pytest
 
@@ -21,7 +21,7 @@ WINDOW = RetryWindow(64, 10_000)
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
-def wrote(record: Record, name: str, counter: int, *, blind: bool = False) -> Record:
+def apply_write(record: Record, name: str, counter: int, *, blind: bool = False) -> Record:
     stamp = 1000 + counter << 16
     operation = operation_id(stamp, ord(name), counter)
     value = Value(Actor(name), counter, Stamp(stamp), operation, f"{name}{counter}".encode())
@@ -29,20 +29,20 @@ def wrote(record: Record, name: str, counter: int, *, blind: bool = False) -> Re
     return written(record, seen, value, "siblings", WINDOW)
 
 
-OLD = wrote(NOTHING, "a", 1)
-NEW = wrote(OLD, "a", 2)
-BESIDE = wrote(OLD, "b", 1)
+OLD = apply_write(NOTHING, "a", 1)
+NEW = apply_write(OLD, "a", 2)
+CONCURRENT = apply_write(OLD, "b", 1)
 
 
-def asked(needed: int, *nodes: NodeId) -> QuorumRead:
+def start_read(needed: int, *nodes: NodeId) -> QuorumRead:
     read = QuorumRead(needed)
     for node in nodes:
         read.ask(node)
     return read
 
 
-def test_the_answer_that_completes_the_quorum_says_so_once() -> None:
-    read = asked(2, N1, N2, N3)
+def test_quorum_completion_is_reported_once() -> None:
+    read = start_read(2, N1, N2, N3)
     assert read.answer(N1, None) is False
     assert not read.reached
     assert read.answer(N2, None) is True
@@ -50,8 +50,8 @@ def test_the_answer_that_completes_the_quorum_says_so_once() -> None:
     assert read.answer(N3, None) is False
 
 
-def test_nobody_counts_twice_or_unasked() -> None:
-    read = asked(2, N1)
+def test_duplicate_and_unsolicited_responses_are_ignored() -> None:
+    read = start_read(2, N1)
     read.answer(N1, None)
     assert read.answer(N1, None) is False
     assert read.answer(N2, None) is False
@@ -59,7 +59,7 @@ def test_nobody_counts_twice_or_unasked() -> None:
 
 
 def test_a_refusal_leaves_the_read_short() -> None:
-    read = asked(2, N1, N2)
+    read = start_read(2, N1, N2)
     assert read.short_by == 0
     assert read.refuse(N1, "rebuilding") is True
     assert read.refuse(N1, "rebuilding") is False
@@ -70,7 +70,7 @@ def test_a_refusal_leaves_the_read_short() -> None:
 
 
 def test_an_answer_before_a_refusal_counts() -> None:
-    read = asked(1, N1)
+    read = start_read(1, N1)
     read.answer(N1, None)
     assert read.refuse(N1, "link lost") is False
     assert read.reached
@@ -80,8 +80,8 @@ def digest(record: Record) -> bytes:
     return encode_record(record)[:DIGEST_BYTES]
 
 
-def test_a_digest_counts_for_the_record_that_it_is_of() -> None:
-    read = asked(2, N1, N2)
+def test_a_matching_digest_counts_as_the_record() -> None:
+    read = start_read(2, N1, N2)
     assert read.answer_digest(N2, digest(NEW)) is False
     assert read.answer(N1, encode_record(NEW)) is True
     assert read.settle() == []
@@ -89,8 +89,8 @@ def test_a_digest_counts_for_the_record_that_it_is_of() -> None:
     assert read.answers == [(N1, encode_record(NEW)), (N2, encode_record(NEW))]
 
 
-def test_nothing_has_a_digest_too() -> None:
-    read = asked(2, N1, N2)
+def test_absent_records_match_by_digest() -> None:
+    read = start_read(2, N1, N2)
     read.answer(N1, None)
     read.answer_digest(N2, None)
     assert read.settle() == []
@@ -98,8 +98,8 @@ def test_nothing_has_a_digest_too() -> None:
 
 
 @pytest.mark.parametrize("other", [None, digest(OLD)], ids=["nothing", "older"])
-def test_who_has_another_digest_is_waited_for_again(other: bytes | None) -> None:
-    read = asked(2, N1, N2, N3)
+def test_a_digest_mismatch_makes_the_replica_pending_again(other: bytes | None) -> None:
+    read = start_read(2, N1, N2, N3)
     read.answer(N1, encode_record(NEW))
     assert read.answer_digest(N2, other) is True
     assert read.settle() == [N2]
@@ -110,8 +110,8 @@ def test_who_has_another_digest_is_waited_for_again(other: bytes | None) -> None
     assert read.merged("siblings", WINDOW).behind == (N2,)
 
 
-def test_a_digest_counts_once_and_only_of_who_was_asked() -> None:
-    read = asked(3, N1)
+def test_duplicate_and_unsolicited_digests_are_ignored() -> None:
+    read = start_read(3, N1)
     assert read.answer_digest(N2, None) is False
     read.answer_digest(N1, None)
     assert read.answer_digest(N1, None) is False
@@ -120,14 +120,14 @@ def test_a_digest_counts_once_and_only_of_who_was_asked() -> None:
 
 def merged(*records: Record | None) -> tuple[set[bytes | None], list[str]]:
     nodes = [N1, N2, N3][: len(records)]
-    read = asked(len(records), *nodes)
+    read = start_read(len(records), *nodes)
     for node, record in zip(nodes, records, strict=True):
         read.answer(node, None if record is None else encode_record(record))
     result = read.merged("siblings", WINDOW)
     return {value.payload for value in result.record.values}, sorted(result.behind)
 
 
-def test_equal_answers_are_decoded_once_and_nobody_is_behind() -> None:
+def test_identical_records_need_no_repair() -> None:
     assert merged(NEW, NEW, NEW) == ({b"a2"}, [])
     assert merged(None, None) == (set(), [])
 
@@ -136,17 +136,17 @@ def test_the_newer_wins_and_the_older_is_behind() -> None:
     assert merged(NEW, OLD, NEW) == ({b"a2"}, ["n2"])
 
 
-def test_who_has_nothing_is_behind() -> None:
+def test_a_replica_without_the_record_is_stale() -> None:
     assert merged(None, OLD, OLD) == ({b"a1"}, ["n1"])
 
 
 def test_concurrent_records_are_joined_and_all_are_behind() -> None:
-    assert merged(NEW, BESIDE, OLD) == ({b"a2", b"b1"}, ["n1", "n2", "n3"])
+    assert merged(NEW, CONCURRENT, OLD) == ({b"a2", b"b1"}, ["n1", "n2", "n3"])
 
 
-def test_other_bytes_for_the_same_record_are_no_difference() -> None:
-    read = asked(2, N1, N2)
-    two = wrote(wrote(NOTHING, "b", 1, blind=True), "a", 1, blind=True)
+def test_different_encodings_of_one_record_need_no_repair() -> None:
+    read = start_read(2, N1, N2)
+    two = apply_write(apply_write(NOTHING, "b", 1, blind=True), "a", 1, blind=True)
     vector = dict(sorted(two.history.vector.items()))
     other = two._replace(history=two.history._replace(vector=vector))
     assert encode_record(two) != encode_record(other)
@@ -155,8 +155,8 @@ def test_other_bytes_for_the_same_record_are_no_difference() -> None:
     assert read.merged("siblings", WINDOW).behind == ()
 
 
-def test_a_record_that_is_none_is_told() -> None:
-    read = asked(2, N1, N2)
+def test_an_undecodable_record_raises() -> None:
+    read = start_read(2, N1, N2)
     read.answer(N1, encode_record(OLD))
     read.answer(N2, b"garbage!garbage!")
     with pytest.raises(CorruptData):

@@ -1,4 +1,4 @@
-"""Compositions are remembered within bounds, and only for the very bytes that the store holds."""
+"""Bounds and invalidation of the record cache."""
 
 from dynamo.coordination.writes.record_cache import (
     RECENT_MAX,
@@ -10,26 +10,25 @@ from dynamo.model.types import ItemKey
 from dynamo.records.record import NOTHING, UNSEEN
 
 
-def composition(data: bytes) -> CachedRecord:
-    """One with these bytes; the rest does not matter here."""
+def make_entry(data: bytes) -> CachedRecord:
     return CachedRecord(data, NOTHING, UNSEEN, b"")
 
 
-def test_it_is_bounded_in_number_and_in_bytes() -> None:
-    recent = RecordCache()
+def test_the_cache_bounds_entry_count_and_size() -> None:
+    cache = RecordCache()
     for number in range(RECENT_MAX + 10):
-        recent.remember(ItemKey(b"key-%d" % number), composition(b"record"))
-    assert len(recent) == RECENT_MAX
-    assert recent.find(ItemKey(b"key-0"), b"record") is None
+        cache.remember(ItemKey(b"key-%d" % number), make_entry(b"record"))
+    assert len(cache) == RECENT_MAX
+    assert cache.find(ItemKey(b"key-0"), b"record") is None
     large = bytes(RECENT_RECORD_BYTES_MAX + 1)
-    recent.remember(ItemKey(b"key-%d" % RECENT_MAX), composition(large))
-    assert len(recent) == RECENT_MAX - 1
+    cache.remember(ItemKey(b"key-%d" % RECENT_MAX), make_entry(large))
+    assert len(cache) == RECENT_MAX - 1
 
 
-def test_other_bytes_of_the_store_are_not_found() -> None:
-    recent, key = RecordCache(), ItemKey(b"key")
+def test_an_entry_requires_the_identical_bytes_object() -> None:
+    cache, key = RecordCache(), ItemKey(b"key")
     data = bytes(bytearray(b"a record"))
-    recent.remember(key, composition(data))
-    assert recent.find(key, data) is not None
-    assert recent.find(key, bytes(bytearray(b"a record"))) is None, "equal is not the same"
-    assert recent.find(key, None) is None
+    cache.remember(key, make_entry(data))
+    assert cache.find(key, data) is not None
+    assert cache.find(key, bytes(bytearray(b"a record"))) is None, "equal is not the same"
+    assert cache.find(key, None) is None

@@ -1,4 +1,4 @@
-"""Changes are told whoever is asked, through deaths, restarts, lost disks, hints and a full log."""
+"""Change streams across crashes, restarts, disk loss, hints and log truncation."""
 
 from typing import Any
 
@@ -22,7 +22,7 @@ def put(cluster: KernelCluster, at: str, *keys: bytes, value: bytes = b"value") 
         done(cluster.put(at, key, value))
 
 
-def test_every_write_of_the_table_is_told_once_by_any_node() -> None:
+def test_any_node_reports_each_write_once() -> None:
     cluster = KernelCluster()
     follower = Follower(cluster)
     put(cluster, "n1", b"a", b"b")
@@ -44,7 +44,7 @@ def test_a_deletion_is_a_change() -> None:
     assert follower.shown == {b"a": []}
 
 
-def test_who_waits_is_told_when_something_is_written() -> None:
+def test_a_write_completes_a_long_poll() -> None:
     cluster = KernelCluster()
     follower = Follower(cluster)
     id = follower.begin("n1", 2000)
@@ -58,7 +58,7 @@ def test_who_waits_is_told_when_something_is_written() -> None:
     assert id in cluster.answers
 
 
-def test_nothing_is_lost_with_the_node_that_was_asked() -> None:
+def test_a_coordinator_crash_loses_no_change() -> None:
     cluster = KernelCluster()
     follower = Follower(cluster)
     id = follower.begin("n1", 2000)
@@ -87,7 +87,7 @@ def test_a_cursor_outlives_a_restart_of_all_nodes(clean: bool) -> None:
     assert sorted(follower.page("n3")) == [b"a", b"b"]
 
 
-def test_a_node_with_a_new_disk_is_taken_up_again_and_tells_no_copies() -> None:
+def test_a_rebuilt_node_rejoins_the_stream_without_reporting_copies() -> None:
     cluster = KernelCluster()
     put(cluster, "n1", *(b"old-%d" % number for number in range(20)))
     follower = Follower(cluster)
@@ -105,7 +105,7 @@ def test_a_node_with_a_new_disk_is_taken_up_again_and_tells_no_copies() -> None:
         assert follower.page(node) == [node.encode()]
 
 
-def test_of_strong_items_one_owner_alone_may_have_missed_something() -> None:
+def test_a_strong_cursor_expires_when_only_one_owner_covers_it() -> None:
     cluster = KernelCluster()
     weak, strong = Follower(cluster), Follower(cluster, table=TableId(8))
     for node in ("n1", "n2"):
@@ -118,7 +118,7 @@ def test_of_strong_items_one_owner_alone_may_have_missed_something() -> None:
     assert answer.code == Code.CURSOR_TOO_OLD
 
 
-def test_what_a_stand_in_has_taken_is_told_when_an_owner_has_it() -> None:
+def test_a_hinted_write_is_reported_after_handoff() -> None:
     config = small(5)
     cluster = KernelCluster(5, config)
     follower = Follower(cluster)
@@ -129,7 +129,7 @@ def test_what_a_stand_in_has_taken_is_told_when_an_owner_has_it() -> None:
     put(cluster, owners[2], b"a")
     answer = follower.ask(others[-1])
     assert isinstance(answer, WatchResponse)
-    follower.cursor = answer.cursor  # it was told, but one owner is no quorum
+    follower.cursor = answer.cursor  # One owner cannot serve the quorum read of the value.
     for node in away:
         cluster.start(node)
     cluster.pass_ms(3000)
@@ -137,8 +137,8 @@ def test_what_a_stand_in_has_taken_is_told_when_an_owner_has_it() -> None:
     assert follower.shown == {b"a": [b"value"]}
 
 
-def test_nobody_begins_at_fewer_owners_than_a_quorum() -> None:
-    """Else a write that just this one has missed would be lost to followers with its disk."""
+def test_starting_a_stream_needs_a_quorum() -> None:
+    """Otherwise a write that this one owner missed could be lost to the stream."""
     cluster = KernelCluster()
     for node in ("n2", "n3"):
         cluster.hold(node, "n1")
@@ -148,7 +148,7 @@ def test_nobody_begins_at_fewer_owners_than_a_quorum() -> None:
     assert cluster.answers[id].code == Code.NOT_SERVING
 
 
-def test_who_was_away_for_too_long_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cursor_expires_when_the_log_is_truncated(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = KernelCluster()
     follower = Follower(cluster)
     monkeypatch.setattr(changed_keys, "KEYS_MAX", 5)
@@ -173,7 +173,7 @@ def test_refusals() -> None:
         assert cluster.answers[id].code == code
 
 
-def test_only_so_many_wait_at_a_coordinator(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watches_per_coordinator_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = KernelCluster()
     follower = Follower(cluster)
     monkeypatch.setattr(watches, "WATCHES_MAX", 2)
@@ -182,20 +182,20 @@ def test_only_so_many_wait_at_a_coordinator(monkeypatch: pytest.MonkeyPatch) -> 
     assert cluster.answers[ids[2]].code == Code.OVERLOADED
 
 
-def test_only_so_many_wait_at_a_member(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_polls_per_member_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = KernelCluster()
     follower = Follower(cluster)
     monkeypatch.setattr(change_reader, "WAITING_MAX", 1)
     cluster.sent.clear()
     first, second = follower.begin("n1", 1000), follower.begin("n2", 1000)
-    assert cluster.sent[ChangesResponse.__name__] == 2  # its own is not sent
+    assert cluster.sent[ChangesResponse.__name__] == 2  # The local one is not sent.
     cluster.pass_ms(900)
-    assert not {first, second} & cluster.answers.keys()  # else it would ask again at once
+    assert not {first, second} & cluster.answers.keys()  # Prevents a busy loop in the client.
     cluster.pass_ms(300)
     assert isinstance(cluster.answers[second], WatchResponse)
 
 
-def test_those_who_wait_at_one_place_are_looked_at_as_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_polls_at_one_position_share_a_log_read(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = KernelCluster()
     follower = Follower(cluster)
     ids = [follower.begin("n1", 1000) for _ in range(20)]
@@ -203,7 +203,7 @@ def test_those_who_wait_at_one_place_are_looked_at_as_one(monkeypatch: pytest.Mo
     look = change_reader.ChangeReader
     monkeypatch.setattr(look, "_answer", lambda *a: asked.append(a) or answer(*a))
     cluster.pass_ms(100)
-    assert 0 < len(asked) <= 3 * 10  # of each node once in 10 ms
+    assert 0 < len(asked) <= 3 * 10  # Once per node per 10 ms.
     put(cluster, "n3", b"a")
     cluster.pass_ms(50)
     assert all(len(cluster.answers[id].keys) == 1 for id in ids)

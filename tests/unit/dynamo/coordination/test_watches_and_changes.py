@@ -1,4 +1,4 @@
-"""A cursor goes on through changes of members; what moves to new owners is not told again."""
+"""Cursors survive ring changes, and transferred records are not reported as changes."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ N6 = NodeId("n6")
 
 
 def ask(cluster: BrainCluster, at: NodeId, cursor: bytes) -> Any:
-    """What a node says to who asks for changes."""
+    """Send a Watch and return the response."""
     id = cluster.next_id()
     cluster.ask(at, Watch(WATCH, id, 300, CART, cursor))
     cluster.pass_ms(400)
@@ -21,34 +21,34 @@ def ask(cluster: BrainCluster, at: NodeId, cursor: bytes) -> Any:
 
 
 def page(cluster: BrainCluster, at: NodeId, cursor: bytes) -> tuple[list[bytes], bytes]:
-    """The keys behind a cursor, and the next one."""
+    """Return the keys changed after `cursor`, and the next cursor."""
     answer = ask(cluster, at, cursor)
     assert isinstance(answer, WatchResponse), answer
     return [parse_item_key(key)[2] for key in answer.keys], answer.cursor
 
 
-def test_changes_are_told_through_changes_of_members() -> None:
+def test_a_stream_continues_across_a_join_and_a_leave() -> None:
     cluster = written_cluster()
     _, cursor = page(cluster, N1, b"")
     cluster.written(N2, b"before", b"new")
     cluster.join(N2, N4)
     cluster.written(N1, b"meanwhile", b"new")
-    told, cursor = page(cluster, N3, cursor)
-    assert sorted(told) == [b"before", b"meanwhile"]
+    keys, cursor = page(cluster, N3, cursor)
+    assert sorted(keys) == [b"before", b"meanwhile"]
     cluster.pass_ms(20_000)
     assert not cluster.cores[N4].topology.is_joint
-    told, cursor = page(cluster, N4, cursor)
-    assert told == []
+    keys, cursor = page(cluster, N4, cursor)
+    assert keys == []
     cluster.written(N4, b"after", b"new")
     cluster.order(N2, "leave", N1)
     cluster.pass_ms(20_000)
     assert N1 not in cluster.cores[N4].topology.members
     cluster.written(N3, KEYS[0], b"new")
-    told, cursor = page(cluster, N4, cursor)
-    assert sorted(told) == [b"after", KEYS[0]]
+    keys, cursor = page(cluster, N4, cursor)
+    assert sorted(keys) == [b"after", KEYS[0]]
 
 
-def test_a_page_under_way_is_asked_for_again_by_the_new_ring() -> None:
+def test_a_watch_in_flight_is_retried_after_a_ring_change() -> None:
     cluster = written_cluster()
     _, cursor = page(cluster, N1, b"")
     id = cluster.next_id()
@@ -59,7 +59,7 @@ def test_a_page_under_way_is_asked_for_again_by_the_new_ring() -> None:
     assert page(cluster, N1, cursor)[0] == [b"new"]
 
 
-def test_a_cursor_is_too_old_once_all_who_had_a_write_have_left() -> None:
+def test_a_cursor_expires_when_all_owners_of_a_write_leave() -> None:
     cluster = BrainCluster(founding=6, partitions=32)
     _, cursor = page(cluster, N4, b"")
     for key in KEYS:
@@ -72,8 +72,8 @@ def test_a_cursor_is_too_old_once_all_who_had_a_write_have_left() -> None:
     assert ask(cluster, N4, cursor).code == Code.CURSOR_TOO_OLD
 
 
-def test_a_cursor_is_too_old_once_all_owners_are_others() -> None:
-    """They cannot go on from it, and nobody else hears of what is written."""
+def test_a_cursor_expires_when_all_owners_are_new() -> None:
+    """The cursor has no position for them, and no other node sees their writes."""
     cluster = BrainCluster(partitions=32)
     _, cursor = page(cluster, N1, b"")
     for newcomer in (N4, N5, N6):

@@ -10,6 +10,7 @@ from dynamo.messages.batch import BATCH_PUT
 from dynamo.messages.events import Received, Send
 from dynamo.messages.kv import PUT, failed
 from dynamo.messages.strong import STRONG_PUT
+from dynamo.model.types import NodeId
 
 VALUE = bytes(1 << 20)
 CLIENT, OTHER_CLIENT = 1, 2
@@ -57,3 +58,16 @@ def test_a_full_queue_rejects_and_a_disconnect_empties_it() -> None:
     window.disconnect(CLIENT)
     event, rejections = window.admit(Received(OTHER_CLIENT, burst), 0.0)
     assert (len(event.messages), rejections) == (1, [])
+
+
+def test_forwarded_writes_pass_a_full_window_one_at_a_time() -> None:
+    """The window may be full of writes that are waiting in the peer's own queue."""
+    window, peer = full_window(), NodeId("n2")
+    window.admit(Received(CLIENT, [put(1)]), 0.0)
+    window.admit(Received(peer, [put(2), put(3), put(4)]), 0.0)
+    for id in (2, 3):
+        assert window.release(0.0) == Received(peer, (put(id),))
+        assert window.release(0.0) is None
+        window.complete([Send(peer, failed(id, Failure(Code.DEADLINE_EXCEEDED)))])
+    window.disconnect(peer)
+    assert window.release(0.0) is None
