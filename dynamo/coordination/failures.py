@@ -10,6 +10,8 @@ from dynamo.ports import BEHIND, UNKNOWN_TABLE
 UNREACHABLE: Final = "unreachable"
 TIMED_OUT: Final = "no answer in time"
 UNEXPECTED_SAME: Final = "reported a match although no digest was sent"
+EPOCH_MISMATCH: Final = (BEHIND, UNKNOWN_TABLE)
+"""Causes with which a healthy replica rejects requests while a new epoch propagates."""
 
 NO_OWNER: Final = "no owner of the key is reachable"
 RING_CHANGED: Final = Failure(Code.WRONG_RING, "the ring has changed; refresh it and retry")
@@ -20,7 +22,7 @@ ARRIVED_LATE: Final = Failure(
 
 def quorum_error_code(causes: Iterable[tuple[str, str]]) -> Code:
     """Classify a missed quorum. If a replica is at another epoch, the client should retry."""
-    epochs_differ = any(cause in (BEHIND, UNKNOWN_TABLE) for _, cause in causes)
+    epochs_differ = any(cause in EPOCH_MISMATCH for _, cause in causes)
     return Code.WRONG_RING if epochs_differ else Code.QUORUM_NOT_REACHED
 
 

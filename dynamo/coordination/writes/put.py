@@ -17,7 +17,7 @@ from typing import Final
 
 from dynamo.component import AllAgree, Component, Decision, NeedsRepair
 from dynamo.coordination.decisions import PUTS, RequestIds
-from dynamo.coordination.failures import NO_OWNER, TIMED_OUT, UNREACHABLE, quorum_error_code
+from dynamo.coordination.failures import EPOCH_MISMATCH, NO_OWNER, TIMED_OUT, UNREACHABLE, quorum_error_code
 from dynamo.coordination.peers import NOTICED_AFTER_MS, SILENT_AFTER_MS
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.fallbacks import Fallbacks
@@ -81,7 +81,7 @@ class _PendingPut:
         self.sloppy = sloppy
         self.composed, self.started_ms = composed, now_ms
         self.pending: list[NodeId] = []
-        self.causes: list[tuple[str, str]] = []
+        self.causes: list[tuple[NodeId, str]] = []
         self.asked = self.acknowledged = 0
         self.answered = self.differs = False
         self.whole = True
@@ -177,7 +177,9 @@ class PutCoordinator(Component):
             return self.acknowledge(node, id, now_ms, whole=False)
         put.pending.remove(node)
         put.causes.append((node, cause))
-        hint_puts = self._replace_node(id, put, node)
+        # A node on another epoch is about to serve reads, so a hint for it must not count toward W.
+        defer_hint = cause in EPOCH_MISMATCH and not put.answered
+        hint_puts = [] if defer_hint else self._replace_node(id, put, node)
         if not put.answered:
             return hint_puts + self._fail_if_unreachable(id, put, now_ms)
         return hint_puts if put.pending else hint_puts + self._settle(id, put)
@@ -428,6 +430,9 @@ class PutCoordinator(Component):
         self._state.metrics.put_ok.observe(now_ms - put.started_ms)
         response = put_response(put.request_id, put.composed.context, put.composed.stamp)
         decisions: list[Decision] = [send(put.source, response)]
+        for node, cause in put.causes:
+            if cause in EPOCH_MISMATCH:  # Send the hints that `refused` deferred.
+                decisions += self._replace_node(id, put, node)
         if not put.pending:
             return decisions + self._settle(id, put)
         if len(self._settling) >= SETTLING_MAX:

@@ -5,7 +5,7 @@ from dynamo.messages.events import PeerDown
 from dynamo.messages.kv import Failed, Put, PutResponse
 from dynamo.model.types import NodeId, Stamp
 from dynamo.records.idempotency import keyed_operation
-from support.kernel_world import WALL_MS, KernelWorld, sent
+from kernel_world import WALL_MS, KernelWorld, sent
 
 CLIENT, N2 = 7, NodeId("n2")
 

@@ -16,7 +16,7 @@ from dynamo.messages.kv import PUT, REPLICA_GET, REPLICA_RECORD, STATUS_RESPONSE
 from dynamo.messages.registry import SPECS, Recovery, declare
 from dynamo.messages.versions import STRONG_VERSIONS
 from dynamo.model.types import Instant, ItemKey, NodeId
-from support.kernel_world import KernelWorld, sent
+from kernel_world import KernelWorld, sent
 
 CLIENT, PEER = 7, NodeId("n2")
 SIZE_REQUEST = 999
