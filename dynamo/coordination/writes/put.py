@@ -17,7 +17,13 @@ from typing import Final
 
 from dynamo.component import AllAgree, Component, Decision, NeedsRepair
 from dynamo.coordination.decisions import PUTS, RequestIds
-from dynamo.coordination.failures import EPOCH_MISMATCH, NO_OWNER, TIMED_OUT, UNREACHABLE, quorum_error_code
+from dynamo.coordination.failures import (
+    EPOCH_MISMATCH,
+    NO_OWNER,
+    TIMED_OUT,
+    UNREACHABLE,
+    quorum_error_code,
+)
 from dynamo.coordination.peers import NOTICED_AFTER_MS, SILENT_AFTER_MS
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.fallbacks import Fallbacks

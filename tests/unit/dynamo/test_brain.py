@@ -21,7 +21,7 @@ from dynamo.membership.reconfiguration.paxos import Decided, Voter
 from dynamo.membership.topology import FORCED_STEP, founding, sworn_in
 from dynamo.messages.events import Received
 from dynamo.messages.kv import FAILED, REPLICA_PUT, ReplicaPut
-from dynamo.messages.membership import EPOCH_MESSAGE, ClientEpoch, EpochMessage
+from dynamo.messages.membership import EPOCH_MESSAGE, EpochMessage
 from dynamo.model.types import Actor, ItemKey
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member

@@ -1,11 +1,12 @@
 """A rejected put reports its real cause and outcome."""
 
+from kernel_world import WALL_MS, KernelWorld, sent
+
 from dynamo.errors import Code
 from dynamo.messages.events import PeerDown
 from dynamo.messages.kv import Failed, Put, PutResponse
 from dynamo.model.types import NodeId, Stamp
 from dynamo.records.idempotency import keyed_operation
-from kernel_world import WALL_MS, KernelWorld, sent
 
 CLIENT, N2 = 7, NodeId("n2")
 

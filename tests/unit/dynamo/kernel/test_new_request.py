@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import pytest
+from kernel_world import KernelWorld, sent
 
 from dynamo.component import Component, Decision, Handler
 from dynamo.coordination.decisions import SHARED, TAG_MASK
@@ -12,11 +13,19 @@ from dynamo.errors import Code
 from dynamo.kernel.recovery_guard import check_request
 from dynamo.kernel.wiring import Components
 from dynamo.messages.events import Disconnect, Received, Send, Source
-from dynamo.messages.kv import PUT, REPLICA_GET, REPLICA_RECORD, STATUS_RESPONSE, Failed, ReplicaGet, ReplicaRecord, StatusResponse
+from dynamo.messages.kv import (
+    PUT,
+    REPLICA_GET,
+    REPLICA_RECORD,
+    STATUS_RESPONSE,
+    Failed,
+    ReplicaGet,
+    ReplicaRecord,
+    StatusResponse,
+)
 from dynamo.messages.registry import SPECS, Recovery, declare
 from dynamo.messages.versions import STRONG_VERSIONS
 from dynamo.model.types import Instant, ItemKey, NodeId
-from kernel_world import KernelWorld, sent
 
 CLIENT, PEER = 7, NodeId("n2")
 SIZE_REQUEST = 999
@@ -48,7 +57,9 @@ class SizeCoordinator(Component):
         self._open[id] = source, request.id
         return [Send(PEER, ReplicaGet(REPLICA_GET, id, request.key, None))]
 
-    def answered(self, node: NodeId, id: int, record: bytes | None, now_ms: float) -> list[Decision]:
+    def answered(
+        self, node: NodeId, id: int, record: bytes | None, now_ms: float
+    ) -> list[Decision]:
         if id not in self._open:
             return []
         source, request_id = self._open.pop(id)
