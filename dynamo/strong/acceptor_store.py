@@ -72,7 +72,6 @@ class Acceptors(Component):
     """This node as an owner."""
 
     # Read-only. From protocol 10, an export uses it to read expiry times.
-    serves = frozenset((AcceptorStateRequest,))
 
     def __init__(
         self,

@@ -63,8 +63,6 @@ class _Reading:
 class StrongCoordinator(Component):
     """This node as a coordinator of strong items."""
 
-    serves = frozenset((StrongPut, StrongGet, StrongTouch, StrongVersions))
-
     def __init__(
         self,
         around: Surroundings,

@@ -25,7 +25,6 @@ PACKAGES = (
 FLOORS: dict[int, tuple[str, ...]] = {
     0: (
         "aliases",
-        "component",
         "config",
         "errors",
         "limits",
@@ -36,7 +35,7 @@ FLOORS: dict[int, tuple[str, ...]] = {
         "util",
     ),
     1: ("ring", "records", "merkle", "crdt"),
-    2: ("messages",),
+    2: ("messages", "component"),
     3: ("coordination", "membership", "repair", "replica", "strong"),
     4: ("kernel",),
     5: ("wire", "storage", "inputs", "terminal", "operations", "process"),

@@ -344,5 +344,5 @@ def test_who_was_asked_itself_remembers_its_word_too() -> None:
     world = Away()
     cluster, operation = world.cluster, world.cluster.operation()
     assert cluster.outcome(world.owners[0], KEY, operation) == NOT_APPLIED
-    denied = cluster.kernel(world.owners[0]).scope.denied
+    denied = cluster.kernel(world.owners[0]).scope.fenced
     assert denied.may_cover(cluster.place(KEY)[1], operation, 0)

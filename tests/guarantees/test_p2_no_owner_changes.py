@@ -92,7 +92,7 @@ def test_who_drops_records_drops_the_fences_in_them() -> None:
 
 
 def _may_deny(cluster: BrainCluster, node: NodeId, item: ItemKey, operation: OperationId) -> bool:
-    return cluster.cores[node].kernel.scope.denied.may_cover(item, operation, 0)
+    return cluster.cores[node].kernel.scope.fenced.may_cover(item, operation, 0)
 
 
 def _dropped(cluster: BrainCluster, node: NodeId) -> int:

@@ -371,7 +371,7 @@ def test_only_members_hand_hints() -> None:
     cluster.hold(owners[0], fallbacks[0])
     cluster.begin_put(owners[0], KEY, NEW, settle=True)
     (hint,) = [message for _, _, message in cluster.wires if isinstance(message, HintPut)]
-    with pytest.raises(AssertionError, match="not for you to send here"):
+    with pytest.raises(AssertionError, match="not allowed on this connection"):
         cluster.hear(fallbacks[1], hint)
     assert cluster.place(KEY, CART)[1] == hint.key
 

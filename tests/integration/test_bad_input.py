@@ -277,8 +277,11 @@ async def test_a_frame_that_is_none(port: int, data: bytes, words: str) -> None:
         ((GET, 1, 0, 0, 1, "text for bytes", b"", 0), "malformed Get"),
         ((GET, 1, 0, 0, 1, b"k", b"", {"r": 1}), "malformed Get"),
         ((GET, True, 0, 0, 1, b"k", b"", 0), "malformed Get"),
-        (ReplicaPut(REPLICA_PUT, 1, ItemKey(b"12345678"), b"r", b""), "not for you"),
-        (ReplicaStored(REPLICA_STORED, (1, 2, 3), True), "not for you"),
+        (
+            ReplicaPut(REPLICA_PUT, 1, ItemKey(b"12345678"), b"r", b""),
+            "not allowed on this connection",
+        ),
+        (ReplicaStored(REPLICA_STORED, (1, 2, 3), True), "not allowed on this connection"),
         ((REPLICA_STORED, (1, "two", None), True), "malformed ReplicaStored"),
         ((REPLICA_STORED, ((1,), {}), True), "malformed ReplicaStored"),
     ],

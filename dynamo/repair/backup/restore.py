@@ -47,8 +47,6 @@ _EVERYTHING = ItemKey(b""), ItemKey(b"\xff" * 8)
 class RestoreService(Component):
     """One node's part in it."""
 
-    serves = frozenset((BeginRestore, PutRestored, EndRestore))
-
     def __init__(
         self,
         store: RecordStore,

@@ -57,7 +57,6 @@ class Snapshots(Component):
     """Those of one node."""
 
     kind = "snapshot"
-    serves = frozenset((BeginSnapshot, ReadSnapshot, DigestsRequest))
 
     def __init__(
         self,

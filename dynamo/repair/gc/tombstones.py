@@ -15,9 +15,9 @@ age spares what clients may still ask about (`outcome`, retries); it proves noth
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import Any
 
-from dynamo.component import Component, Handler
+from dynamo.component import Component, Handler, NeedsRepair
 from dynamo.errors import CorruptData
 from dynamo.limits import Timing
 from dynamo.merkle.tree import ROOT
@@ -58,12 +58,6 @@ EMPTY_ROOT = 1
 
 _ENDS_OF_TOMBSTONES = (0x90, 0xC0)
 """How the bytes of a record end that holds no value, or a last one that is none."""
-
-
-class Damaged(NamedTuple):
-    """For the kernel: this item's record cannot be read here; have the other owners send theirs."""
-
-    key: ItemKey
 
 
 class TombstoneGc(Component):
@@ -118,7 +112,7 @@ class TombstoneGc(Component):
             GcSafetyResponse: self._left,
         }
 
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect | Damaged]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect | NeedsRepair]:
         """A slice of the sweep, and what was found damaged; claims about tombstones that wait."""
         interval_ms = float(self._timing.exchange_interval_ms)
         if self._sweep_ms is None:
@@ -126,7 +120,7 @@ class TombstoneGc(Component):
         if now_ms >= self._sweep_ms:
             self._sweep_ms = now_ms + (self._pause_ms if self._swept(up) else interval_ms)
             damaged = islice(self._trees.damaged_keys, DAMAGED_AT_ONCE_MAX)
-            return [*self._burials.made(), *(Damaged(ItemKey(key)) for key in damaged)]
+            return [*self._burials.made(), *(NeedsRepair(ItemKey(key)) for key in damaged)]
         if self._ask_ms is not None and now_ms >= self._ask_ms:
             self._ask_ms = now_ms + interval_ms
             return self._claims(up)
@@ -186,7 +180,7 @@ class TombstoneGc(Component):
 
     # claims
 
-    def _claims(self, up: set[NodeId]) -> list[Effect | Damaged]:
+    def _claims(self, up: set[NodeId]) -> list[Effect | NeedsRepair]:
         """A round of questions about the partitions in which tombstones wait."""
         self._round, self._losses = self._round + 1, self._settled.losses
         self._cleared, self._equal = self._bystanders.cleared(), {}
@@ -198,9 +192,9 @@ class TombstoneGc(Component):
         self._waiting = {name: waiting for name, waiting in self._waiting.items() if waiting}
         return effects
 
-    def _ask(self, names: AbstractSet[TreeName], up: set[NodeId]) -> list[Effect | Damaged]:
+    def _ask(self, names: AbstractSet[TreeName], up: set[NodeId]) -> list[Effect | NeedsRepair]:
         """What this node claims of these partitions, to each co-owner."""
-        effects: list[Effect | Damaged] = []
+        effects: list[Effect | NeedsRepair] = []
         for peer in self._in_sync.co_owners():
             if peer in up:
                 claims = [self._claim(name) for name in self._in_sync.names(peer) if name in names]

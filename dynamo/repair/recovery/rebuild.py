@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Any, NamedTuple
 
-from dynamo.component import Component
+from dynamo.component import Component, Rebuilt
 from dynamo.config import TableConfig
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.kv import REPLICA_PARTIAL_PAGE, REPLICA_SCAN, ReplicaPage, ReplicaScan
@@ -37,12 +37,6 @@ PAUSE_MS = 5.0
 at the source; a later end."""
 MISSING = "missing partitions"
 """The name under which a store keeps the partitions that do not count yet."""
-
-
-class Rebuilt(NamedTuple):
-    """For the kernel: the partition counts again; make that durable after its records."""
-
-    partition: PartitionId
 
 
 class _Scan:

@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
+from dynamo.component import AllAgree
 from dynamo.config import ConflictRule
-from dynamo.coordination.decisions import REPAIRS, TAG_MASK, AllAgree
+from dynamo.coordination.decisions import REPAIRS, TAG_MASK
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.reads import query as queries
 from dynamo.coordination.reads.pages import Answer, Page, merged_page
@@ -187,7 +188,7 @@ _new_kernel = Kernel.__init__
 
 def _always_ready(self: Kernel, *arguments: Any) -> None:
     _new_kernel(self, *arguments)
-    self._counting.ready |= self._mine
+    self._readable.ready |= self.components.owned
 
 
 _ship = OutcomeCoordinator._ship

@@ -79,7 +79,7 @@ def _refusal_counts(
 def _refused_is_nothing(
     self: GetCoordinator, node: Any, id: int, cause: str, now_ms: float
 ) -> list[Any]:
-    return self.answer(node, id, None, False, now_ms)
+    return self.answered(node, id, None, now_ms)
 
 
 _new_kernel = Kernel.__init__
@@ -87,7 +87,7 @@ _new_kernel = Kernel.__init__
 
 def _counts_unconfirmed(self: Kernel, *arguments: Any) -> None:
     _new_kernel(self, *arguments)
-    self._counting.confirm()
+    self._readable.confirm()
 
 
 # bounds
@@ -95,7 +95,7 @@ def _counts_unconfirmed(self: Kernel, *arguments: Any) -> None:
 
 def _queue_without_end(self: ReadRepair, key: Any, now_ms: float) -> None:
     if key not in self._waiting:
-        self._waiting[key] = now_ms + self._scope.timing.repair_delay_ms
+        self._waiting[key] = now_ms + self._state.timing.repair_delay_ms
         self._timers.add(self._waiting[key], 0)
 
 
@@ -155,12 +155,12 @@ BUGS = {
     ),
     "refusal counted as an acknowledgement": Mutation(
         "A replica that is full says no, and the writer is told that it has the write.",
-        ((PutCoordinator, "refuse", _refusal_counts),),
+        ((PutCoordinator, "refused", _refusal_counts),),
         _FULL,
     ),
     "refusal counted as nothing found": Mutation(
         "A replica that may not answer a read answers that there is nothing.",
-        ((GetCoordinator, "refuse", _refused_is_nothing),),
+        ((GetCoordinator, "refused", _refused_is_nothing),),
         _LOST,
         seed=1,
     ),

@@ -59,7 +59,7 @@ def fill(world: KernelWorld, places: Iterable[ItemKey], payload: bytes = b"value
 
 
 def part(world: KernelWorld) -> Snapshots:
-    (found,) = [p for p in world.kernel._background._parts if isinstance(p, Snapshots)]
+    (found,) = [p for p in world.kernel.components.scheduler.components if isinstance(p, Snapshots)]
     return found
 
 

@@ -107,5 +107,5 @@ def test_only_so_many_wait_to_be_mended(monkeypatch: Any) -> None:
     monkeypatch.setattr(strong, "MENDING_MAX", 3)
     cluster = written()
     for key in KEYS:
-        cluster.cores[N3].kernel._strong.mend(item(cluster, key), cluster.now_ms)
-    assert len(cluster.cores[N3].kernel._strong._mending) == 3
+        cluster.cores[N3].kernel.components.strong.mend(item(cluster, key), cluster.now_ms)
+    assert len(cluster.cores[N3].kernel.components.strong._mending) == 3

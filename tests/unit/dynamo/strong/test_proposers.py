@@ -16,7 +16,7 @@ from dynamo.strong.requests import Request
 def test_only_so_many_items_are_remembered(monkeypatch: Any) -> None:
     monkeypatch.setattr(proposers, "LED_MAX", 3)
     world = KernelWorld()
-    strong = world.kernel._background._by_tag[10]
+    strong = world.kernel.components.strong
     leading = strong._proposers  # type: ignore[attr-defined]
     electorate = VoterSet([(NodeId("n1"),)])
     for number in range(5):
@@ -27,7 +27,7 @@ def test_only_so_many_items_are_remembered(monkeypatch: Any) -> None:
 
 
 def test_what_was_written_is_not_kept_until_the_deadline_of_its_request() -> None:
-    strong = written().cores[N1].kernel._strong
+    strong = written().cores[N1].kernel.components.strong
     waiting = [then.args[0] for due in strong._timers._buckets.values() for then in due]  # type: ignore[attr-defined]
     answered = [request for request in waiting if isinstance(request, Request)]
     assert answered
