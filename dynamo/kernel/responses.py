@@ -73,7 +73,7 @@ class ResponseRouter:
     def _route_merged(self, node: NodeId, message: ReplicaMerged, now: Instant) -> list[Decision]:
         if message.id & TAG_MASK == PUTS:
             self._puts.note_merged(message.id, message.record, now.wall_ms)
-            return self._puts.acknowledge(node, message.id, now.monotonic_ms, identical=False)
+            return self._puts.acknowledge(node, message.id, now.monotonic_ms, False)
         decisions: list[Decision] = []
         for component in self._wake_recipients(message.id):
             decisions += component.acknowledged(
