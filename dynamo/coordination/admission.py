@@ -11,12 +11,12 @@ RETRY_AFTER_MS: Final = 50
 class AdmissionControl:
     """Counts operations in flight and rejects those over a limit without queueing."""
 
-    __slots__ = ("_by_source", "_is_shut", "_me", "_most", "_most_each", "inside")
+    __slots__ = ("_by_source", "_client_limit", "_is_shut", "_limit", "_me", "inside")
 
     def __init__(self, limit: int, client_limit: int, me: Source = "") -> None:  # type: ignore[assignment]
         """`me` is exempt from the per-client limit: it is the source of all batch items, which
         `dynamo.coordination.batch` limits per client."""
-        self._most, self._most_each, self._me = limit, client_limit, me
+        self._limit, self._client_limit, self._me = limit, client_limit, me
         self._by_source: dict[Source, int] = {}
         self._is_shut = False
         self.inside = 0
@@ -24,11 +24,11 @@ class AdmissionControl:
     def enter(self, source: Source) -> Failure | None:
         """Admit one operation, or return the failure to send."""
         count = self._by_source.get(source, 0)
-        if self.inside >= self._most:
+        if self.inside >= self._limit:
             if self._is_shut:
                 return Failure(Code.NOT_SERVING, "this node is stopping; use another node")
             return overloaded(f"{self.inside} operations in flight at this node")
-        if count >= self._most_each and source != self._me:
+        if count >= self._client_limit and source != self._me:
             return overloaded(f"{count} operations in flight from this client")
         self._by_source[source] = count + 1
         self.inside += 1
@@ -36,7 +36,7 @@ class AdmissionControl:
 
     def shut(self) -> None:
         """Reject all further operations, because the node is stopping."""
-        self._is_shut, self._most = True, 0
+        self._is_shut, self._limit = True, 0
 
     def leave(self, source: Source, operations: int = 1) -> None:
         """Release admitted operations once they are answered."""

@@ -64,7 +64,7 @@ class BatchCoordinator(Component):
     def handlers(self) -> dict[type[Any], Handler]:
         return {BatchPut: self._put, BatchGet: self._get, ReplicaPutsStored: self._count_stored}
 
-    def settled(self, answer: Any) -> list[Send]:
+    def complete_item(self, answer: Any) -> list[Send]:
         """Record the response to an item's single request; the last one completes the batch."""
         id = answer[1]
         found = self._items.pop(id, None)

@@ -330,7 +330,7 @@ class Kernel:
     def _relay_response(self, source: NodeId, message: Any, now: Instant) -> Sequence[Decision]:
         """Route the response to a batch item or to a forwarded request."""
         if source == self._me:
-            return self.components.batches.settled(message)
+            return self.components.batches.complete_item(message)
         return self.components.forwarder.answer(source, message)
 
     def _reject(self, source: Source, message: Message, now: Instant) -> list[Effect]:

@@ -97,16 +97,16 @@ class RequestRouter:
     def _get(self, source: Source, message: Get, now: Instant) -> list[Decision]:
         if (decisions := self._reject_or_forward(source, message, now)) is not None:
             return decisions
-        return self._gets.begin(source, message, now, self._counts(message))
+        return self._gets.begin(source, message, now, self._is_readable(message))
 
     def _look_up_outcome(
         self, source: Source, message: OutcomeRequest, now: Instant
     ) -> list[Decision]:
         if (decisions := self._reject_or_forward(source, message, now)) is not None:
             return decisions
-        return self._outcomes.begin(source, message, now, self._counts(message))
+        return self._outcomes.begin(source, message, now, self._is_readable(message))
 
-    def _counts(self, message: Get | OutcomeRequest) -> bool:
+    def _is_readable(self, message: Get | OutcomeRequest) -> bool:
         """Return whether the local copy of the item counts for reads."""
         if not self.is_recovering() or message.table not in self._state.tables:
             return True

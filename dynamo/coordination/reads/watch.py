@@ -95,7 +95,7 @@ class WatchCoordinator(Component):
         """Cached replica layout of each watched table."""
 
     def handlers(self) -> dict[type[Any], Handler]:
-        return {Watch: self.begin, ChangesResponse: self._told}
+        return {Watch: self.begin, ChangesResponse: self._receive_changes}
 
     def begin(self, source: Source, request: Watch, now: Instant) -> list[Decision]:
         """Start collecting the changes after the request's cursor."""
@@ -181,7 +181,9 @@ class WatchCoordinator(Component):
             for node in sorted(watch.pending)
         ]
 
-    def _told(self, source: NodeId, changes: ChangesResponse, now: Instant) -> list[Decision]:
+    def _receive_changes(
+        self, source: NodeId, changes: ChangesResponse, now: Instant
+    ) -> list[Decision]:
         watch = self._open.get(changes.id)
         if watch is None or source not in watch.pending:
             return []

@@ -241,10 +241,10 @@ class OutcomeCoordinator(Component):
             return self._close(id, UNKNOWN)
         status = fate(record, resolve_operation(record, operation))
         if status == VOID and read.reached and lookup.may_fence:
-            return self._ship(id, lookup, record, NOT_APPLIED, len(lookup.owners))
+            return self._replicate(id, lookup, record, NOT_APPLIED, len(lookup.owners))
         if status not in (VOID, None):
             needed = state.needed(lookup.partition, table, table.w)
-            return self._ship(id, lookup, record, APPLIED, needed)
+            return self._replicate(id, lookup, record, APPLIED, needed)
         # While N is changing, an owner may not know the watermark of collected tombstones.
         removed = table.extra or may_be_forgotten(state.nothing(lookup.key), operation)
         if (
@@ -259,9 +259,9 @@ class OutcomeCoordinator(Component):
         dot = state.identity.next_dot(lookup.partition, above)
         forgotten_up_to = state.identity.forgotten_up_to(lookup.partition)
         fence = voided(record, operation, dot.actor, dot.counter, state.window, forgotten_up_to)
-        return self._ship(id, lookup, fence, NOT_APPLIED, len(lookup.owners))
+        return self._replicate(id, lookup, fence, NOT_APPLIED, len(lookup.owners))
 
-    def _ship(
+    def _replicate(
         self, id: int, lookup: _PendingLookup, record: Record, verdict: str, needed: int
     ) -> list[Decision]:
         """Replicate the record that proves the verdict; `needed` owners must acknowledge it."""

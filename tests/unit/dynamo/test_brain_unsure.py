@@ -78,7 +78,7 @@ def test_repair_acknowledgements_are_unchanged() -> None:
 
 
 @pytest.mark.parametrize(
-    "asked",
+    "request",
     [
         SLOPPY_GET._replace(table=STRICT),
         SLOPPY_GET._replace(strict=True),

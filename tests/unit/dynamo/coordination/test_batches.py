@@ -4,8 +4,6 @@ from itertools import islice
 from typing import Any
 
 import pytest
-from dynamo.read_replica.codec import DIGEST_BYTES
-from dynamo.read_replica.record import operation_id
 from kernel_world import CART, WALL_MS, KernelWorld, sent, with_limits
 
 from dynamo.config import builtin
@@ -28,6 +26,8 @@ from dynamo.messages.batch import (
 )
 from dynamo.messages.events import Disconnect, Effect, Received, Send
 from dynamo.messages.kv import Failed, GetResponse, PutResponse
+from dynamo.records.codec import DIGEST_BYTES
+from dynamo.records.record import operation_id
 
 CLIENT, OTHER = 7, 8
 
