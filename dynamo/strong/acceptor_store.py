@@ -206,7 +206,7 @@ class Acceptors(Component):
 
     def _once_durable(self, key: ItemKey, answer: OnDurable, now: Instant) -> list[Any]:
         if self._store.is_durable(register_key(key)):
-            return answer.then(now.monotonic_ms)
+            return list(answer.then(now.monotonic_ms))
         self._store.put_meta(BARRIER, b"", answer)
         return []
 

@@ -8,7 +8,7 @@ No records, no disks, no clients: only who believes what of whom, and since when
 change of mind.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from heapq import heappop, heappush
 from itertools import count
 from random import Random
@@ -158,8 +158,9 @@ class Neighbourhood:
         node.swim.validate()
         self._perform(node, effects)
 
-    def _perform(self, node: Neighbour, effects: list[Send]) -> None:
+    def _perform(self, node: Neighbour, effects: Sequence[object]) -> None:
         for effect in effects:
+            assert isinstance(effect, Send)
             to = NodeId(str(effect.to))
             if to in node.up and (node.name, to) not in self.cut:
                 self._send(node.name, to, effect.message)

@@ -7,7 +7,7 @@ from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.workloads.workload import Mix
 from mutations.mutation import Mutation
 
-_settled = BatchCoordinator.settled
+_settled = BatchCoordinator.complete_item
 
 
 def _as_they_come(self: BatchCoordinator, answer: Any) -> list[Any]:
@@ -20,7 +20,7 @@ def _as_they_come(self: BatchCoordinator, answer: Any) -> list[Any]:
 BUGS = {
     "a batch is answered in the order of arrival": Mutation(
         "A slow item's writer takes another item's acknowledgement for its own.",
-        ((BatchCoordinator, "settled", _as_they_come),),
+        ((BatchCoordinator, "complete_item", _as_they_come),),
         ScenarioConfig(mix=Mix(batch=80)),
     ),
 }

@@ -191,7 +191,7 @@ def _always_ready(self: Kernel, *arguments: Any) -> None:
     self._readable.ready |= self.components.owned
 
 
-_ship = OutcomeCoordinator._ship
+_ship = OutcomeCoordinator._replicate
 
 
 def _no_fence(
@@ -344,7 +344,7 @@ BUGS = {
     ),
     "rebuilding node counts for reads": Mutation(
         "The same, in the one set that says which partitions count.",
-        ((Kernel, "__init__", _always_ready), (RequestRouter, "_counts", lambda *_: True)),
+        ((Kernel, "__init__", _always_ready), (RequestRouter, "_is_readable", lambda *_: True)),
         _DISKS,
         seed=5,
     ),
@@ -433,7 +433,7 @@ BUGS = {
     ),
     "not applied without a fence": Mutation(
         "A write that was still on its way appears after its author was told it never will.",
-        ((OutcomeCoordinator, "_ship", _no_fence),),
+        ((OutcomeCoordinator, "_replicate", _no_fence),),
         ScenarioConfig(hasty=0.5),
     ),
     "removal by clock": Mutation(

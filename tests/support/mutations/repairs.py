@@ -103,9 +103,9 @@ _enter = AdmissionControl.enter
 
 
 def _let_all_in(self: AdmissionControl, source: Source) -> Any:
-    bounds, self._most, self._most_each = (self._most, self._most_each), 1 << 30, 1 << 30
+    bounds, self._limit, self._client_limit = (self._limit, self._client_limit), 1 << 30, 1 << 30
     entered = _enter(self, source)
-    self._most, self._most_each = bounds
+    self._limit, self._client_limit = bounds
     return entered
 
 

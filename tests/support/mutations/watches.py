@@ -6,7 +6,7 @@ from dynamo.coordination.reads.watch import WatchCoordinator
 from dynamo.testing.runner.scenario import ScenarioConfig
 from mutations.mutation import Mutation
 
-_told = WatchCoordinator._told
+_told = WatchCoordinator._receive_changes
 
 
 def _first_for_all(self: WatchCoordinator, source: Any, told: Any, now: Any) -> list[Any]:
@@ -18,7 +18,7 @@ def _first_for_all(self: WatchCoordinator, source: Any, told: Any, now: Any) -> 
 BUGS = {
     "one member's changes for those of all": Mutation(
         "What that one has missed is passed over at those that have it.",
-        ((WatchCoordinator, "_told", _first_for_all),),
+        ((WatchCoordinator, "_receive_changes", _first_for_all),),
         ScenarioConfig(
             nodes=5, keys=12, tracks=4, kinds=("pause", "loss", "partition", "crash"), watchers=2
         ),
