@@ -78,7 +78,7 @@ def test_repair_acknowledgements_are_unchanged() -> None:
 
 
 @pytest.mark.parametrize(
-    "request",
+    "message",
     [
         SLOPPY_GET._replace(table=STRICT),
         SLOPPY_GET._replace(strict=True),
@@ -90,27 +90,27 @@ def test_repair_acknowledgements_are_unchanged() -> None:
         Query(QUERY, 5, 0, 0, *table_bounds(PartitionId(3), SLOPPY), False, 10, 0),
     ],
 )
-def test_requests_that_need_owners_are_refused(request: Any) -> None:
-    answer = check_request(tuple(request), frozenset((SLOPPY,)))
+def test_requests_that_need_owners_are_refused(message: Any) -> None:
+    answer = check_request(tuple(message), frozenset((SLOPPY,)))
     assert isinstance(answer, Failed)
     assert (answer.id, answer.code) == (5, Code.NOT_SERVING)
 
 
 def test_replica_queries_are_refused() -> None:
     span = table_bounds(PartitionId(3), SLOPPY)
-    request = ReplicaQuery(REPLICA_QUERY, 5, *span, False, 10, b"")
+    message = ReplicaQuery(REPLICA_QUERY, 5, *span, False, 10, b"")
     refused = ReplicaRefused(REPLICA_REFUSED, 5, UNSURE)
-    assert check_request(tuple(request), frozenset((SLOPPY,))) == refused
+    assert check_request(tuple(message), frozenset((SLOPPY,))) == refused
 
 
 def test_single_and_batch_replica_reads_are_refused() -> None:
     key = item_key(PartitionId(3), SLOPPY, b"key", b"")
     refused = ReplicaRefused(REPLICA_REFUSED, 5, UNSURE)
     assert check_request((REPLICA_GET, 5, key, None), frozenset((SLOPPY,))) == refused
-    request = ReplicaGets(REPLICA_GETS, 5, 0, (key,))
-    assert check_request(tuple(request), frozenset((SLOPPY,))) == refused
+    message = ReplicaGets(REPLICA_GETS, 5, 0, (key,))
+    assert check_request(tuple(message), frozenset((SLOPPY,))) == refused
 
 
 def test_sloppy_reads_are_served() -> None:
-    for request in (SLOPPY_GET, BATCH):
-        assert check_request(tuple(request), frozenset((SLOPPY,))) is None
+    for message in (SLOPPY_GET, BATCH):
+        assert check_request(tuple(message), frozenset((SLOPPY,))) is None
