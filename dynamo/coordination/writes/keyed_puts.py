@@ -179,4 +179,6 @@ class KeyedPuts(Component):
     def _fail(self, source: Source, request: Put, failure: Failure) -> list[Decision]:
         self._state.metrics.put_failed.observe(0.0)
         self._state.count_refusal(failure)
+        if self._puts.is_applied_locally(request):
+            failure = failure._replace(unknown=True)
         return [Send(source, failed(request.id, failure))]
