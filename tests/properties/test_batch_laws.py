@@ -1,4 +1,4 @@
-"""A batch is its single operations: same answers, same records, whoever is away.
+"""A batch is its single operations: same responses and records, even with nodes down.
 
 The oracle is a second cluster that is asked for each item alone, in the same order.
 """
@@ -30,12 +30,12 @@ steps = st.lists(st.tuples(st.sampled_from(NODES), writes), min_size=1, max_size
 
 
 def ttl_ms(key: bytes) -> int:
-    """Some end within the day, some never, and one asks for what there is not."""
+    """Return a finite, unlimited or invalid TTL, depending on the key."""
     return {b"key-1": 86_400_000, b"key-2": 86_400_000, b"key-3": 999}.get(key, 0)
 
 
 def ask(cluster: KernelCluster, at: str, message: Message) -> Any:
-    """What is told once time enough has passed for whatever is slow."""
+    """Send a request and advance time until slow replicas have been handled."""
     cluster.hear(at, message)
     cluster.settle()
     cluster.pass_ms(400)
@@ -48,7 +48,7 @@ def plain(answer: Any) -> tuple[Any, ...]:
 
 
 def singles(cluster: KernelCluster, at: str, requests: list[Any]) -> list[Any]:
-    """All at once, each by itself."""
+    """Send the requests concurrently as single operations."""
     for request in requests:
         cluster.hear(at, request)
     cluster.settle()
@@ -74,11 +74,11 @@ def test_a_batch_is_its_single_operations(
     for number, (at, step) in enumerate(script):
         if at in dead:
             continue
-        made: list[tuple[bytes, bytes | None, bytes | None, OperationId]] = []
+        prepared: list[tuple[bytes, bytes | None, bytes | None, OperationId]] = []
         for key, value, replaces in step:
             operation = alone.operation()
             batched.now_ms = alone.now_ms
-            made.append((key, contexts.get(key) if replaces else None, value, operation))
+            prepared.append((key, contexts.get(key) if replaces else None, value, operation))
         puts = [
             Put(
                 PUT,
@@ -96,20 +96,20 @@ def test_a_batch_is_its_single_operations(
                 False,
                 ttl_ms(key),
             )
-            for place, (key, context, value, operation) in enumerate(made)
+            for place, (key, context, value, operation) in enumerate(prepared)
         ]
         together = tuple(
-            (k, b"", context, value, o, False, ttl_ms(k)) for k, context, value, o in made
+            (k, b"", context, value, o, False, ttl_ms(k)) for k, context, value, o in prepared
         )
         expected = singles(alone, at, puts)
-        told = ask(
+        response = ask(
             batched, at, BatchPut(BATCH_PUT, 200 + number, 300, 0, table, together, 0, strict)
         )
-        assert isinstance(told, BatchResponse)
-        answers = [*told.answers]
+        assert isinstance(response, BatchResponse)
+        answers = [*response.answers]
         assert [*map(plain, answers)] == [*map(plain, expected)]
         assert all(isinstance(answer, PutResponse | Failed) for answer in answers)
-        for (key, *_), answer in zip(made, answers, strict=True):
+        for (key, *_), answer in zip(prepared, answers, strict=True):
             if isinstance(answer, PutResponse):
                 contexts[key] = answer.context
     at = next(node for node in NODES if node not in dead)

@@ -13,10 +13,10 @@ STREAMS = st.lists(st.tuples(KEYS, st.integers(1, 8)), min_size=1, max_size=300)
 
 @LAWS
 @given(STREAMS, st.integers(1, 12), st.integers(0, 300))
-def test_a_key_over_its_share_is_listed_and_no_error_is_larger(
+def test_heavy_keys_are_tracked_within_the_error_bound(
     stream: list[tuple[ItemKey, int]], most: int, halved_after: int
 ) -> None:
-    """Also if everything fades on the way. The weights are exact in binary."""
+    """The bound survives rescaling. The weights are exact in binary floating point."""
     hitters = HeavyHitters(most)
     weights: dict[ItemKey, float] = {}
     for place, (key, weight) in enumerate(stream):
