@@ -340,5 +340,5 @@ def test_outcome_coordinator_also_remembers_the_fence() -> None:
     world = OwnerOutage()
     cluster, operation = world.cluster, world.cluster.operation()
     assert cluster.outcome(world.owners[0], KEY, operation) == NOT_APPLIED
-    denied = cluster.kernel(world.owners[0]).scope.denied
+    denied = cluster.kernel(world.owners[0]).scope.fenced
     assert denied.may_cover(cluster.place(KEY)[1], operation, 0)

@@ -92,7 +92,7 @@ def test_dropping_records_fences_earlier_operations() -> None:
 
 
 def _may_deny(cluster: BrainCluster, node: NodeId, item: ItemKey, operation: OperationId) -> bool:
-    return cluster.cores[node].kernel.scope.denied.may_cover(item, operation, 0)
+    return cluster.cores[node].kernel.scope.fenced.may_cover(item, operation, 0)
 
 
 def _dropped(cluster: BrainCluster, node: NodeId) -> int:

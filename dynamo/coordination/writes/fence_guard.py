@@ -7,8 +7,11 @@ is then older than this process or its membership, or this process took part in 
 
 from collections.abc import Set as AbstractSet
 
+from dynamo.coordination.failures import UNREACHABLE
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.non_owner import is_old
+from dynamo.errors import Code, Failure
+from dynamo.messages.events import Source
 from dynamo.messages.kv import Put
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.records.idempotency import is_keyed
@@ -16,24 +19,37 @@ from dynamo.records.record import OPERATION_BYTES
 
 
 def find_fence_holders(
-    scope: CoordinatorState, ready: AbstractSet[PartitionId], request: Put
+    state: CoordinatorState, ready: AbstractSet[PartitionId], request: Put
 ) -> tuple[NodeId, ...]:
     """Return the owners that must coordinate `request` instead of this node, or () if it may.
 
     `ready` holds the partitions whose local copies count for reads.
     """
-    table = scope.tables.get(request.table)
+    table = state.tables.get(request.table)
     if table is None or len(request.operation) != OPERATION_BYTES:
         return ()  # validation rejects it
-    if not scope.peers.up and (request.w or table.w) > 1:
+    if not state.peers.up and (request.w or table.w) > 1:
         return ()  # it fails for lack of a quorum before anything is written
-    partition, key = scope.place(request.table, request.key, request.sort_key)
-    established = scope.ring.preference_list(partition, table.n - table.extra)
-    if scope.me in established and partition in ready:
+    partition, key = state.place(request.table, request.key, request.sort_key)
+    established = state.ring.preference_list(partition, table.n - table.extra)
+    if state.me in established and partition in ready:
         return ()
-    skew_ms = scope.timing.skew_ms_max
-    predates_start = is_old(request.operation, scope.identity.started_ms + 2 * skew_ms)
+    skew_ms = state.timing.skew_ms_max
+    predates_start = is_old(request.operation, state.identity.started_ms + 2 * skew_ms)
     age_is_unknown = is_keyed(request.operation)  # each attempt has a new stamp
-    if age_is_unknown or predates_start or scope.denied.may_cover(key, request.operation, skew_ms):
-        return tuple(node for node in established if node != scope.me)
+    if age_is_unknown or predates_start or state.fenced.may_cover(key, request.operation, skew_ms):
+        return tuple(node for node in established if node != state.me)
     return ()
+
+
+def build_fence_rejection(
+    state: CoordinatorState, source: Source, holders: tuple[NodeId, ...]
+) -> Failure:
+    """Return the failure for a guarded write that cannot be forwarded to any of `holders`."""
+    causes = [(node, "recovering") for node in holders if node == source]
+    causes += [(node, UNREACHABLE) for node in holders if node not in state.peers.up]
+    message = (
+        f"{state.me} has no complete copy of this partition yet and cannot check whether the write"
+        " was already reported as not applied; retry at another owner or after recovery"
+    )
+    return Failure(Code.NOT_SERVING, message, causes=tuple(causes))

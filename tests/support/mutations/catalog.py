@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
+from dynamo.component import AllAgree
 from dynamo.config import ConflictRule
-from dynamo.coordination.decisions import REPAIRS, TAG_MASK, AllAgree
+from dynamo.coordination.decisions import REPAIRS, TAG_MASK
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.reads import query as queries
 from dynamo.coordination.reads.pages import Answer, Page, merged_page
@@ -187,10 +188,10 @@ _new_kernel = Kernel.__init__
 
 def _always_ready(self: Kernel, *arguments: Any) -> None:
     _new_kernel(self, *arguments)
-    self._counting.ready |= self._mine
+    self._readable.ready |= self.components.owned
 
 
-_ship = OutcomeCoordinator._ship
+_ship = OutcomeCoordinator._replicate
 
 
 def _no_fence(
@@ -343,7 +344,7 @@ BUGS = {
     ),
     "rebuilding node counts for reads": Mutation(
         "The same, in the one set that says which partitions count.",
-        ((Kernel, "__init__", _always_ready), (RequestRouter, "_counts", lambda *_: True)),
+        ((Kernel, "__init__", _always_ready), (RequestRouter, "_is_readable", lambda *_: True)),
         _DISKS,
         seed=5,
     ),
@@ -432,7 +433,7 @@ BUGS = {
     ),
     "not applied without a fence": Mutation(
         "A write that was still on its way appears after its author was told it never will.",
-        ((OutcomeCoordinator, "_ship", _no_fence),),
+        ((OutcomeCoordinator, "_replicate", _no_fence),),
         ScenarioConfig(hasty=0.5),
     ),
     "removal by clock": Mutation(
