@@ -1,8 +1,7 @@
-"""What a cluster is: its nodes, tables, limits and timing, as values that validate themselves.
+"""Cluster, node and table configuration, as immutable values validated on construction.
 
-Parsed once, at the edge, from `cluster.yml`; nothing below reads a file. What must be equal on all
-nodes (cluster id, Q, ring hash, `Limits`) has a fingerprint that two sides compare when they meet.
-N, R and W stand always in this order.
+The settings that must match on all nodes (cluster id, Q, hash and `Limits`) form a fingerprint that
+is compared in the handshake. Field docstrings generate docs/reference/configuration.md.
 """
 
 import re
@@ -49,10 +48,10 @@ ConflictRule = Literal["siblings", "lww", "crdt", "strong"]
 Durability = Literal["fsync", "interval", "memory"]
 
 LOCAL_ID = "local"
-"""The id of a file that is a template: `dynamo-node` puts a random one in its place."""
+"""A placeholder cluster id, which `dynamo-node` replaces with a random one."""
 
 NODES_MAX = 100
-"""Members of the built-in configuration: their three port ranges are 100 apart."""
+"""The largest built-in cluster: its three port ranges are 100 apart."""
 
 PARTITIONS_MAX = 1 << 16
 """Item keys hold a partition in two bytes."""
@@ -64,31 +63,33 @@ _CLUSTER_ID = re.compile(r"[0-9a-f]{16,64}")
 
 @dataclass(frozen=True)
 class TableConfig:
-    """One table: how many copies, how many answers, and what becomes of concurrent writes."""
+    """A table's replication, quorums and conflict resolution."""
 
     name: str
     id: TableId
-    """Data is keyed by it: never reuse the id of a dropped table, never renumber."""
+    """Part of every stored key: never change or reuse it. In cluster.yml it defaults to the table's
+    position, counting from 1."""
     n: int = 3
-    """Copies. Raising it: more disks may be lost, more disk and traffic; at most all nodes."""
+    """Replicas, at most the number of nodes. Raising it tolerates more lost disks and costs space
+    and traffic."""
     r: int = 2
-    """Answers a get waits for. Raising it: fresher, slower, less available reads; at most N."""
+    """Read quorum, at most N. Raising it makes reads fresher, slower and less available."""
     w: int = 2
-    """Durable copies a put waits for: it survives the loss of W-1 disks. Raising it: slower, less
-    available writes; at most N. Reads see every acknowledged write when R + W > N."""
+    """Write quorum, at most N; a write survives the loss of W-1 disks. Raising it makes writes
+    slower and less available. Read and write quorums overlap when R + W > N."""
     conflict_rule: ConflictRule = "siblings"
-    """`siblings`: concurrent writes are all kept until merged; `lww`: the latest stamp wins;
-    `crdt`: items are counters, sets, maps …, which merge by themselves; `strong`: there are none,
-    for a majority of the N owners decides each write, whatever R, W and `sloppy` say."""
+    """`siblings` keeps concurrent writes until a client merges them; `lww` keeps the latest; `crdt`
+    merges counters, sets and maps; `strong` decides each write by a majority of the N owners and
+    ignores R, W and `sloppy`."""
     sloppy: bool = True
-    """Whether fallback nodes may stand in for unreachable owners (available) or not (strict)."""
+    """Use fallback nodes when owners are unreachable. False means strict quorums."""
     value_bytes_max: int | None = None
-    """A bound below the cluster's for this table's values; None: the cluster's."""
+    """Lowers `limits.value_bytes_max` for this table."""
     siblings_max: int | None = None
-    """A bound below the cluster's for this table's siblings; None: the cluster's."""
+    """Lowers `limits.siblings_max` for this table."""
     ttl: str | None = None
-    """How long a value lives after its put or last touch, as `90s`, `15m`, `12h` or `30d`, unless
-    the put says otherwise; None: for ever. Raising it: more is kept; lowering it: sooner gone."""
+    """Default time to live after a put or touch, such as `90s`, `15m`, `12h` or `30d`. If unset,
+    values do not expire."""
 
     def __post_init__(self) -> None:
         self.validate()
@@ -103,17 +104,17 @@ class TableConfig:
 
     @cached_property
     def extra(self) -> int:
-        """How many answers more than R and W are needed, while N changes (dynamo.model.schema)."""
+        """Responses needed in addition to R and W while N changes (dynamo.model.schema)."""
         return 0
 
     @property
     def w_least(self) -> int:
-        """How many of its owners hold a write that was acknowledged, at least."""
+        """The minimum number of owners that hold an acknowledged write."""
         return self.w
 
     @property
     def r_whole(self) -> int:
-        """The R that shows every write that was acknowledged, whatever the table's own is."""
+        """The smallest R that overlaps every write quorum."""
         return max(self.n - self.w_least + 1 - self.extra, 1)
 
     def validate(self) -> None:
@@ -124,13 +125,9 @@ class TableConfig:
         for letter in "nrw":
             check_integer(f"{path}.{letter}", getattr(self, letter), 1)
         if self.r > self.n:
-            raise ConfigError(
-                f"{path}.r", f"R={self.r} is above N={self.n}; a read could never be answered"
-            )
+            raise ConfigError(f"{path}.r", f"R={self.r} is above N={self.n}; lower R or raise N")
         if self.w > self.n:
-            raise ConfigError(
-                f"{path}.w", f"W={self.w} is above N={self.n}; a write could never be acknowledged"
-            )
+            raise ConfigError(f"{path}.w", f"W={self.w} is above N={self.n}; lower W or raise N")
         check_choice(f"{path}.conflict_rule", self.conflict_rule, get_args(ConflictRule))
         check_boolean(f"{path}.sloppy", self.sloppy)
         for name in ("value_bytes_max", "siblings_max"):
@@ -147,28 +144,29 @@ class TableConfig:
 
     @cached_property
     def ttl_ms(self) -> int:
-        """The same in milliseconds; 0: for ever."""
+        """The TTL in milliseconds, or 0 for no expiry."""
         return 0 if self.ttl is None else duration_ms(self.ttl)
 
 
 @dataclass(frozen=True)
 class Shaping:
-    """For experiments: a node holds back the frames it sends, as a slower network would."""
+    """Artificial delays on a node's outgoing frames, for experiments."""
 
     delays_ms: Mapping[str, float] = field(default_factory=dict, hash=False)
-    """One way, by the name of the node, or that with which a client introduces itself."""
+    """One-way delay by node or client name, such as `{n2: 35}`."""
     clients_ms: float = 0
-    """To all other clients. They delay nothing themselves, so this is their whole round trip."""
+    """Delay to all other clients. Clients add none, so this is their round-trip time."""
     scatter_ms: float = 0
-    """Each message to a node takes longer by a time of its own, exponential with this mean."""
+    """Mean of an additional, exponentially distributed delay per message to a node."""
     lost_share: float = 0
-    """Of what goes to nodes: it is sent again 200 ms later, and all behind it waits."""
+    """Fraction of traffic to nodes that is resent after 200 ms, blocking what follows it."""
 
     def validate(self, path: str) -> None:
-        """Raise ConfigError unless delays are a minute at most, and the share is one."""
+        """Raise ConfigError for a delay above one minute or a fraction outside 0 to 1."""
         if not isinstance(self.delays_ms, Mapping):
             raise ConfigError(
-                f"{path}.delays_ms", f"{self.delays_ms!r} must say to whom, as {{n2: 35, n3: 40}}"
+                f"{path}.delays_ms",
+                f"{self.delays_ms!r} must map names to delays, such as {{n2: 35, n3: 40}}",
             )
         for name, delay_ms in self.delays_ms.items():
             _check_number(f"{path}.delays_ms.{name}", delay_ms, 60_000)
@@ -179,35 +177,36 @@ class Shaping:
 
 @dataclass(frozen=True)
 class NodeConfig:
-    """One member: where it listens, where it stands, what it keeps and how safely."""
+    """A node's addresses, placement and storage."""
 
     name: NodeId
     port: int
-    """Frames: clients in Python and the other nodes."""
+    """Native protocol port, for peers and Python clients."""
     grpc_port: int = 0
-    """gRPC for every language; 0: port + 100."""
+    """gRPC port; 0 means `port` + 100."""
     metrics_port: int = 0
-    """Prometheus over HTTP; 0: port + 200."""
+    """HTTP port for /metrics and /health; 0 means `port` + 200."""
     address: str = "127.0.0.1"
-    """Where it is reached, and listens. Anything but loopback is for a trusted network only."""
+    """Advertised address. Use a non-loopback address only on a trusted network."""
     listen_address: str = ""
-    """Where it listens if it is reached elsewhere (in a container, behind NAT or a proxy); empty:
-    `address`."""
+    """Address to bind, if it differs from `address` (containers, NAT, proxies)."""
     listen_port: int = 0
-    """Where it listens for frames if `port` is another's that passes them on; 0: `port`."""
+    """Native protocol port to bind, if it differs from `port`."""
     host: str = ""
-    """Nodes with one label fail together, so copies avoid sharing it; empty: the node's name."""
+    """Failure domain: replicas avoid sharing a host. Defaults to the node's name."""
     zone: str = ""
-    """A room or data centre; copies go to distinct zones as far as there are some."""
+    """Rack or data centre: replicas are spread over zones where possible."""
     weight: float = 1
-    """Share of the data relative to others. Raising it: more data and load; 0: none."""
+    """Relative share of the data and load; 0 means none."""
     data: str = ""
-    """Its directory, one per node, as seen from where the node starts; empty: data/NAME."""
+    """Data directory, relative to the working directory. Defaults to `data/NAME`."""
     durability: Durability = "fsync"
-    """When a put counts: `fsync` after the disk has it, `interval` before (at most `interval_ms`
-    are lost in a power loss), `memory` never on disk. P1 and P5 hold for `fsync` only."""
+    """`fsync` acknowledges writes after syncing them; `interval` before, so a power loss can lose
+    `interval_ms` of writes; `memory` never writes to disk. The durability and convergence
+    guarantees require `fsync`."""
     interval_ms: int = 100
-    """Pause between syncs under `interval`. Raising it: more to lose; lowering it: more syncs."""
+    """Time between syncs in `interval` mode. Raising it risks more writes; lowering it syncs more
+    often."""
     limits: NodeLimits = field(default_factory=NodeLimits)
     shaping: Shaping = field(default_factory=Shaping)
 
@@ -220,7 +219,7 @@ class NodeConfig:
         self.validate()
 
     def validate(self) -> None:
-        """Raise ConfigError if a field is illegal by itself."""
+        """Raise ConfigError if a field is invalid."""
         path = f"nodes.{self.name}"
         check_name(path, self.name)
         for name in ("port", "grpc_port", "metrics_port"):
@@ -239,7 +238,7 @@ class NodeConfig:
         self.shaping.validate(f"{path}.shaping")
 
     def ports(self) -> tuple[int, int, int]:
-        """(frames, gRPC, metrics), all of them on `listens_at`."""
+        """Return the native, gRPC and metrics ports to bind."""
         return self.listen_port or self.port, self.grpc_port, self.metrics_port
 
     @property
@@ -249,7 +248,7 @@ class NodeConfig:
 
     @property
     def seed(self) -> str:
-        """HOST:PORT as clients write it."""
+        """The advertised HOST:PORT of the native protocol."""
         return self.place(self.port)
 
     def place(self, port: int) -> str:
@@ -259,17 +258,20 @@ class NodeConfig:
 
 @dataclass(frozen=True)
 class ClusterConfig:
-    """A whole cluster, valid as soon as it exists."""
+    """A cluster's identity, ring and initial nodes and tables."""
 
     name: str
+    """Display name."""
     id: str
-    """Random hex digits, chosen once: nodes and clients of another cluster are refused."""
+    """16 to 64 random hex digits, or `local` for a cluster on one machine. Peers with a different
+    id are rejected."""
     nodes: tuple[NodeConfig, ...]
     tables: tuple[TableConfig, ...]
     partitions: int = 256
-    """Q, the ring's equal parts: a power of two, at least 4 x the nodes, fixed at creation.
-    Raising it: finer balance, room to grow, longer ring; lowering it: coarser moves."""
+    """Q: a power of two, at least 4 x the number of nodes, fixed at creation. Raising it balances
+    more finely and leaves room to grow, at the cost of a larger ring."""
     hash: str = HASH
+    """Key hash function. Only the default is supported."""
     limits: Limits = field(default_factory=Limits)
     timing: Timing = field(default_factory=Timing)
 
@@ -282,10 +284,10 @@ class ClusterConfig:
         if found is not None:
             return found
         known = ", ".join(node.name for node in self.nodes)
-        raise ConfigError("nodes", f"no node is called {name}; there are {known}")
+        raise ConfigError("nodes", f"unknown node {name}; choose from {known}")
 
     def addresses(self) -> dict[NodeId, tuple[str, int]]:
-        """Where each node is reached."""
+        """Return each node's advertised host and port."""
         return {node.name: (node.address, node.port) for node in self.nodes}
 
     def table(self, name: str) -> TableConfig | None:
@@ -309,21 +311,20 @@ class ClusterConfig:
         return {table.id: table for table in self.tables}
 
     def with_tables(self, tables: tuple[TableConfig, ...]) -> "ClusterConfig":
-        """The same cluster with the tables that are in force. They were agreed on by nodes that
-        this configuration need not name, so they are not held against those."""
-        made = copy(self)
+        """Return a copy with other tables, unvalidated: N may count nodes that joined later."""
+        updated = copy(self)
         for name in ("_tables", "_tables_by_id"):
-            made.__dict__.pop(name, None)
-        object.__setattr__(made, "tables", tables)
-        return made
+            updated.__dict__.pop(name, None)
+        object.__setattr__(updated, "tables", tables)
+        return updated
 
     def fingerprint(self) -> bytes:
-        """16 bytes, equal on all that belong together: cluster id, Q, hash and `Limits`."""
+        """Return a 16-byte digest of the cluster id, Q, hash and `Limits`."""
         parts = (self.id, self.partitions, self.hash, *astuple(self.limits))
         return blake2b(repr(parts).encode(), digest_size=16).digest()
 
     def validate(self) -> None:
-        """Raise ConfigError with the path of the first field that cannot be."""
+        """Raise ConfigError for the first invalid field."""
         check_name("cluster.name", self.name)
         check_cluster_id(self.id)
         self._validate_ring()
@@ -337,7 +338,8 @@ class ClusterConfig:
             raise ConfigError(path, f"Q={self.partitions} must be a power of two")
         if self.partitions < 4 * members:
             raise ConfigError(
-                path, f"Q={self.partitions} is below 4 x {members} nodes; load would be uneven"
+                path,
+                f"Q={self.partitions} is below 4 x {members} nodes; raise it to balance the load",
             )
         check_choice("cluster.hash", self.hash, (HASH,))
 
@@ -353,57 +355,60 @@ class ClusterConfig:
                     (node.address, node.listens_at, port), f"{node.name}'s {kind}"
                 )
                 if other != f"{node.name}'s {kind}":
-                    raise ConfigError(f"{path}.{kind}", f"{port} is already {other}")
+                    raise ConfigError(
+                        f"{path}.{kind}", f"{port} is already {other}; choose another port"
+                    )
             if node.limits.link_bytes_max < self.limits.frame_bytes_max:
                 raise ConfigError(
                     f"{path}.limits.link_bytes_max",
                     f"{node.limits.link_bytes_max} is below frame_bytes_max="
-                    f"{self.limits.frame_bytes_max}; the largest frame could never be sent",
+                    f"{self.limits.frame_bytes_max}; raise it to fit the largest frame",
                 )
             if node.limits.memory_table_bytes_max < 2 * self.limits.record_bytes_max:
                 raise ConfigError(
                     f"{path}.limits.memory_table_bytes_max",
                     f"{node.limits.memory_table_bytes_max} is below 2 x record_bytes_max="
-                    f"{self.limits.record_bytes_max}; the largest record could never be stored",
+                    f"{self.limits.record_bytes_max}; raise it to fit the largest record",
                 )
-        _check_unique("place", ((f"nodes.{node.name}.port", node.seed) for node in self.nodes))
+        _check_unique("address", ((f"nodes.{node.name}.port", node.seed) for node in self.nodes))
 
     def _validate_tables(self) -> None:
         _check_unique("name", ((f"tables.{table.name}", table.name) for table in self.tables))
         _check_unique("id", ((f"tables.{table.name}.id", table.id) for table in self.tables))
-        able = sum(node.weight > 0 for node in self.nodes)
+        data_nodes = sum(node.weight > 0 for node in self.nodes)
         for table in self.tables:
             path = f"tables.{table.name}"
-            if table.n > able:
+            if table.n > data_nodes:
                 raise ConfigError(
-                    f"{path}.n", f"N={table.n} is above the {able} nodes that can hold a copy"
+                    f"{path}.n",
+                    f"N={table.n} is above the {data_nodes} nodes that can hold a copy; "
+                    "lower N or add nodes",
                 )
             for name in ("value_bytes_max", "siblings_max"):
-                bound, most = getattr(table, name), getattr(self.limits, name)
-                if bound is not None and bound > most:
-                    raise ConfigError(f"{path}.{name}", f"{bound} is above limits.{name}={most}")
+                bound, maximum = getattr(table, name), getattr(self.limits, name)
+                if bound is not None and bound > maximum:
+                    raise ConfigError(f"{path}.{name}", f"{bound} is above limits.{name}={maximum}")
 
 
 def builtin(
     nodes: int = 3, data: str = "data", port: int = 7400, id: str = LOCAL_ID
 ) -> ClusterConfig:
-    """The built-in cluster: n1, n2, … on loopback, with example tables.
+    """Return the built-in cluster: n1, n2, … on loopback, with example tables.
 
-    Node i speaks frames on port+i-1, gRPC on port+100+i-1, serves metrics on port+200+i-1 and
-    keeps its data in DATA/ni. With fewer than three nodes N is the number of nodes and R and W
-    are at most N; above 64 nodes Q grows to the next power of two that is 4 x the nodes.
+    Node i listens on port+i-1 (gRPC +100, metrics +200) and stores data in DATA/ni. N, R and W are
+    capped at the number of nodes. Above 64 nodes, Q grows to stay at least 4 x that number.
     """
     check_integer("nodes", nodes, 1, NODES_MAX)
     members = tuple(
         NodeConfig(NodeId(f"n{i + 1}"), port + i, data=f"{data}/n{i + 1}") for i in range(nodes)
     )
-    n, two = min(3, nodes), min(2, nodes)
+    n, quorum = min(3, nodes), min(2, nodes)
     tables = (
-        TableConfig("cart", TableId(1), n, two, two, "siblings"),
-        TableConfig("session", TableId(2), n, two, two, "lww"),
-        TableConfig("catalog", TableId(3), n, 1, two, "lww"),
-        TableConfig("document", TableId(7), n, two, two, "crdt"),
-        TableConfig("ledger", TableId(8), n, two, two, "strong"),
+        TableConfig("cart", TableId(1), n, quorum, quorum, "siblings"),
+        TableConfig("session", TableId(2), n, quorum, quorum, "lww"),
+        TableConfig("catalog", TableId(3), n, 1, quorum, "lww"),
+        TableConfig("document", TableId(7), n, quorum, quorum, "crdt"),
+        TableConfig("ledger", TableId(8), n, quorum, quorum, "strong"),
     )
     partitions = max(256, 1 << (4 * nodes - 1).bit_length())
     return ClusterConfig("local", id, members, tables, partitions, timing=PRESETS["local"])
@@ -419,14 +424,14 @@ def check_cluster_id(id: object, path: str = "cluster.id") -> None:
         )
 
 
-def _check_number(path: str, value: object, most: int) -> None:
-    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= most:
-        raise ConfigError(path, f"{value!r} must be a number from 0 to {most}")
+def _check_number(path: str, value: object, maximum: int) -> None:
+    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= maximum:
+        raise ConfigError(path, f"{value!r} must be a number from 0 to {maximum}")
 
 
 def _check_unique(what: str, values: Iterable[tuple[str, object]]) -> None:
     seen: set[object] = set()
     for path, value in values:
         if value in seen:
-            raise ConfigError(path, f"another has the {what} {value}; each must have its own")
+            raise ConfigError(path, f"duplicate {what} {value}; choose a unique one")
         seen.add(value)

@@ -1,9 +1,7 @@
-"""Where the console commands begin (pyproject.toml): Ctrl-C ends each quietly, at any moment.
+"""Console script entry points. Ctrl-C exits with status 130 and no traceback at any moment,
+including imports and interpreter shutdown.
 
-    loading, for a second or so ──► the command ──► the end of Python
-    Ctrl-C: 130, at once            KeyboardInterrupt: 130        at once
-
-A command that has something to finish first, such as a node, handles the signal by itself.
+A command that must clean up first, such as a node, installs its own handler.
 """
 
 import os
@@ -14,32 +12,32 @@ from importlib import import_module
 from typing import NoReturn
 
 INTERRUPTED = 130
-"""The exit status, as a shell gives it to what SIGINT ended."""
+"""The shell's exit status for SIGINT."""
 
 
-def begin(module: str) -> NoReturn:
-    """Load the command line `module`, run its `main` and exit."""
-    is_heard = signal.getsignal(signal.SIGINT) is signal.default_int_handler
-    if is_heard:  # not of a background job, to which a Ctrl-C does not apply
-        signal.signal(signal.SIGINT, _leave)
+def run_command(module: str) -> NoReturn:
+    """Import `module`, run its `main` and exit."""
+    handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    if handles_sigint:  # Background jobs ignore SIGINT.
+        signal.signal(signal.SIGINT, _exit_immediately)
     try:
         main = import_module(module).main
-        if is_heard:
+        if handles_sigint:
             signal.signal(signal.SIGINT, signal.default_int_handler)
         sys.exit(main())
     except KeyboardInterrupt:
         sys.exit(INTERRUPTED)
     finally:
-        if is_heard:
-            signal.signal(signal.SIGINT, _leave)
+        if handles_sigint:
+            signal.signal(signal.SIGINT, _exit_immediately)
 
 
-def _leave(*_: object) -> NoReturn:
-    """An exception would be told by whatever it hits; there is nothing to tidy up."""
+def _exit_immediately(*_: object) -> NoReturn:
+    """Raising would print a traceback from a finalizer or exit hook, and no cleanup is due."""
     os._exit(INTERRUPTED)
 
 
-dynamo = partial(begin, "dynamo_client.cli")
-dynamo_node = partial(begin, "dynamo_node.cli")
-dynamo_shop = partial(begin, "dynamo_shop.cli")
-dynamo_bench = partial(begin, "dynamo_bench.cli")
+dynamo = partial(run_command, "dynamo_client.cli")
+dynamo_node = partial(run_command, "dynamo_node.cli")
+dynamo_shop = partial(run_command, "dynamo_shop.cli")
+dynamo_bench = partial(run_command, "dynamo_bench.cli")

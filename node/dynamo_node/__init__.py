@@ -1,4 +1,4 @@
-"""The storage node: an asyncio shell around the kernel; `dynamo-node`; `LocalCluster` for tests."""
+"""The storage node: its asyncio runtime, the `dynamo-node` command and `LocalCluster`."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -11,7 +11,7 @@ __all__ = ["LocalCluster"]
 
 
 def __getattr__(name: str) -> Any:
-    """Import the cluster only when it is asked for: the command line starts faster without."""
+    """Import `LocalCluster` lazily, so that the command line starts faster."""
     if name == "LocalCluster":
         try:
             from dynamo_node.local.cluster import LocalCluster

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.process.files import create_directory
 from dynamo_node.runtime.directory import cluster_id, node_directory
-from dynamo_shop.runtime.durable import create_directory
 from dynamo_shop.vault.encryption import KEY_BYTES, key_of
 
 

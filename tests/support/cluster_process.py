@@ -1,12 +1,11 @@
-"""A real cluster: `dynamo-node up` as a process of its own, its nodes killed, stopped and watched.
+"""Run `dynamo-node up` as a subprocess, and kill, freeze or inspect its nodes.
 
     async with ClusterProcess(tmp_path / "data") as cluster:
         async with connect(cluster.seeds) as db: ...
-        cluster.kill("n2")                      # kill -9; `up` starts it again
-        await cluster.until_serving()
+        killed = cluster.kill("n2")             # `up` restarts it
+        await cluster.until_serving(not_by=killed)
 
-Every process ends by itself after `LIFE_S`, whatever becomes of the test. Waiting is for a
-condition, with a deadline; what was said until then stands in the failure.
+Every process is terminated after `LIFE_S`, even if the test hangs or is killed.
 """
 
 import asyncio
@@ -14,18 +13,17 @@ import json
 import os
 import random
 import signal
-import socket
-import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from threading import Thread
 from types import TracebackType
-from typing import IO, Any
+from typing import Any
 
 from dynamo.config import builtin
+from dynamo.process.child import ChildProcess
+from dynamo.process.ports import find_base_port
 from dynamo_node.config.renderer import render
 
 LIFE_S = 150
@@ -33,17 +31,17 @@ DEADLINE_S = 30.0
 STOP_S = 20.0
 GRAIN_S = 0.02
 PORTS = range(21_000, 31_000)
-"""Below those that the system hands out to outgoing connections."""
+"""Below the ephemeral port range."""
 
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
 NODE_COMMAND = (sys.executable, "-P", "-m", "dynamo_node")
 SMALL_NODE = (sys.executable, "-P", str(Path(__file__).with_name("small_node.py")))
-"""The same with short log segments: what `ClusterProcess` runs unless a test is about the other."""
+"""`dynamo-node` with small log segments, which starts faster."""
 CLIENT_COMMAND = (sys.executable, "-P", "-m", "dynamo_client.cli")
 
 
 async def pause() -> None:
-    """A moment between two looks at a condition."""
+    """Wait for one polling interval."""
     with suppress(TimeoutError):
         async with asyncio.timeout(GRAIN_S):
             await asyncio.Event().wait()
@@ -58,54 +56,33 @@ async def until(condition: Callable[[], object], what: str, seconds: float = DEA
         await pause()
 
 
-class Program:
-    """A started process and the lines that it has written; it lives LIFE_S at most."""
+class Program(ChildProcess):
+    """A child process with a time limit, whose output is kept in full."""
 
     def __init__(self, *command: str, cwd: Path | None = None) -> None:
         self.out: list[str] = []
         self.err: list[str] = []
-        self._process = subprocess.Popen(
+        super().__init__(
             ["timeout", "--kill-after=5", str(LIFE_S), *command],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            errors="replace",
+            on_stdout=self.out.append,
+            on_stderr=self.err.append,
+            line_bytes=sys.maxsize,
             cwd=cwd,
             env=ENVIRONMENT,
-            start_new_session=True,
         )
-        assert self._process.stdout is not None, "made with a pipe"
-        assert self._process.stderr is not None, "made with a pipe"
-        self._readers = (
-            _reader(self._process.stdout, self.out),
-            _reader(self._process.stderr, self.err),
-        )
-
-    @property
-    def status(self) -> int | None:
-        """How it ended; None while it runs."""
-        return self._process.poll()
-
-    def signal(self, number: signal.Signals) -> None:
-        """Send a signal, unless it has ended."""
-        self._process.send_signal(number)
 
     async def ended(self, seconds: float = STOP_S) -> int:
-        """Its exit status, once it has ended and all its lines are here."""
-        await until(lambda: self.status is not None, "the end of a process", seconds)
-        for reader in self._readers:
-            reader.join(timeout=5)
-        assert self.status is not None, "it has ended"
-        return self.status
+        """Wait for the exit and all output; return the exit status."""
+        await until(lambda: self.status is not None, "the process exits", seconds)
+        return await self.wait()
 
     def told(self) -> str:
-        """Everything it wrote, for a failure's message."""
+        """Return stdout followed by stderr."""
         return "\n".join([*self.out, *self.err])
 
 
 class ClusterProcess:
-    """`dynamo-node up` on free ports, and a way to start single nodes again by hand."""
+    """`dynamo-node up` on free ports. Nodes can also be started outside its supervision."""
 
     def __init__(
         self,
@@ -115,9 +92,10 @@ class ClusterProcess:
         idle_timeout_ms: int | None = None,
         command: tuple[str, ...] = SMALL_NODE,
     ) -> None:
-        """`options`: more of them for `up`, such as --no-restart. `idle_timeout_ms`: how long a
-        node that stands still counts as alive, when a test wants to be sure of it. `command`: what
-        the nodes and their `up` are started with."""
+        """Run `command up` with the extra `options`.
+
+        `idle_timeout_ms` sets how long peers keep their links to a frozen node.
+        """
         self.data = data
         self.names = [f"n{number}" for number in range(1, nodes + 1)]
         self.ready_file = data.with_name(f"{data.name}.ready")
@@ -131,7 +109,7 @@ class ClusterProcess:
         try:
             await self.start()
         except BaseException:
-            await self._end()
+            await self._stop_all()
             raise
         return self
 
@@ -143,10 +121,10 @@ class ClusterProcess:
     ) -> None:
         if error is not None:
             print("\n".join(self.up.err[-60:]))
-        await self._end()
+        await self._stop_all()
 
     async def start(self) -> None:
-        """Start it, on the same ports as before if there was a before, and wait until it serves."""
+        """Start the cluster, on its previous ports if possible, and wait until it is ready."""
         while True:
             self.port = self.port or free_port(len(self.names))
             self._up = Program(
@@ -156,31 +134,31 @@ class ClusterProcess:
                 str(self.data),
                 "--ready-file",
                 str(self.ready_file),
-                *self._wanted(),
+                *self._cluster_options(),
                 *self._options,
             )
             await until(lambda: self.facts or self.up.status is not None, "the cluster serves")
             if self.up.status is None:
                 return
             await self.up.ended()
-            if "is in use; stop what listens" not in self.up.told():
+            if "is in use; stop the listener" not in self.up.told():
                 raise AssertionError(f"up ended with {self.up.status}:\n{self.up.told()}")
             self.port = 0
 
     async def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
-        """Ask `up` to stop; its exit status."""
+        """Signal `up` and return its exit status."""
         os.kill(self._up_pid(), number)
         return await self.up.ended()
 
     @property
     def up(self) -> Program:
         """The process of `dynamo-node up`."""
-        assert self._up is not None, "the cluster was started"
+        assert self._up is not None, "the cluster was never started"
         return self._up
 
     @property
     def facts(self) -> dict[str, Any]:
-        """What the ready file says now; empty while there is none."""
+        """The content of the ready file; empty if there is none."""
         try:
             facts: dict[str, Any] = json.loads(self.ready_file.read_text())
         except FileNotFoundError:
@@ -189,26 +167,26 @@ class ClusterProcess:
 
     @property
     def seeds(self) -> str:
-        """What `connect` and `--seeds` take."""
+        """Comma-separated node addresses."""
         return ",".join(f"127.0.0.1:{self.port + i}" for i in range(len(self.names)))
 
     def pid(self, name: str) -> int:
-        """The node's process, as its directory tells; 0 if it stopped cleanly."""
+        """Return the pid in the node's pid file, or 0 after a clean stop."""
         try:
             return int((self.data / name / "node.pid").read_text())
         except FileNotFoundError:
             return 0
 
     def kill(self, *names: str) -> list[int]:
-        """kill -9, all at once; the processes that were killed."""
+        """Send SIGKILL to the nodes and return their pids."""
         return self._signal(signal.SIGKILL, names)
 
     def stop_node(self, name: str) -> None:
-        """SIGTERM to a node of `up`, which takes it as the end of this one."""
+        """Send SIGTERM to a supervised node."""
         self._signal(signal.SIGTERM, (name,))
 
     async def freeze(self, *names: str) -> None:
-        """SIGSTOP; returns when every thread of them stands still."""
+        """Send SIGSTOP and wait until all the nodes' threads have stopped."""
         pids = self._signal(signal.SIGSTOP, names)
         await until(lambda: all(_is_stopped(pid) for pid in pids), f"{names} stand still")
 
@@ -217,7 +195,7 @@ class ClusterProcess:
         self._signal(signal.SIGCONT, names)
 
     async def until_serving(self, *, not_by: list[int]) -> None:
-        """Wait until the ready file tells of new processes in place of those in `not_by`."""
+        """Wait until the ready file lists none of the pids in `not_by`."""
 
         def serves() -> bool:
             pids = [node["pid"] for node in self.facts.get("nodes", [])]
@@ -247,21 +225,20 @@ class ClusterProcess:
             assert program.status is None, program.told()
 
     async def stop_by_hand(self, name: str) -> int:
-        """SIGTERM to a node that was started by hand; its exit status."""
+        """Stop a manually started node and return its exit status."""
         program = self._by_hand.pop(name)
         os.kill(self.pid(name), signal.SIGTERM)
         return await program.ended()
 
     def events(self, name: str) -> list[dict[str, Any]]:
-        """What the node has logged, in order, over all its lives."""
+        """Return the node's log events in order, across restarts."""
         prefix = f"{name} | "
         lines = [line.removeprefix(prefix) for line in self.up.err if line.startswith(prefix)]
         if name in self._by_hand:
             lines += self._by_hand[name].err
         return [json.loads(line) for line in lines if line.startswith("{")]
 
-    def _wanted(self) -> tuple[str, ...]:
-        """The options that say which cluster."""
+    def _cluster_options(self) -> tuple[str, ...]:
         if self._idle_timeout_ms is None:
             return ("--nodes", str(len(self.names)), "--port", str(self.port))
         config = builtin(len(self.names), str(self.data), self.port)
@@ -280,8 +257,7 @@ class ClusterProcess:
     def _up_pid(self) -> int:
         return int((self.data / "up.lock").read_text())
 
-    async def _end(self) -> None:
-        """End everything that this cluster started."""
+    async def _stop_all(self) -> None:
         for name in self.names:
             with suppress(ProcessLookupError):
                 if self._is_ours(pid := self.pid(name)):
@@ -293,7 +269,7 @@ class ClusterProcess:
             await program.ended(STOP_S + 10)
 
     def _is_ours(self, pid: int) -> bool:
-        """Whether the process that the pid file names is still a node of this directory."""
+        """Guard against a stale pid file whose pid has been reused."""
         try:
             return str(self.data).encode() in Path(f"/proc/{pid}/cmdline").read_bytes()
         except OSError:
@@ -301,38 +277,17 @@ class ClusterProcess:
 
 
 async def run(*command: str, seconds: float = DEADLINE_S, cwd: Path | None = None) -> Program:
-    """A command, run to its end."""
+    """Run a command to completion."""
     program = Program(*command, cwd=cwd)
     await program.ended(seconds)
     return program
 
 
-def _reader(stream: IO[str], lines: list[str]) -> Thread:
-    def read() -> None:
-        with stream:
-            lines.extend(line.rstrip("\n") for line in stream)
-
-    thread = Thread(target=read, daemon=True)
-    thread.start()
-    return thread
-
-
 def free_port(nodes: int) -> int:
-    """A first port such that `up` finds all it wants free."""
-    for port in random.SystemRandom().sample(PORTS, 100):
-        wanted = [port + part + i for part in (0, 100, 200) for i in range(nodes)]
-        if all(_is_free(each) for each in wanted):
-            return port
-    raise AssertionError(f"no free ports in {PORTS}")
-
-
-def _is_free(port: int) -> bool:
-    with socket.socket() as taken:
-        try:
-            taken.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-    return True
+    """Return a base port at which `up` can start `nodes` nodes."""
+    port = find_base_port(random.SystemRandom().sample(PORTS, 100), (0, 100, 200), nodes)
+    assert port is not None, f"no free ports in {PORTS}"
+    return port
 
 
 def _is_stopped(pid: int) -> bool:

@@ -1,6 +1,6 @@
-"""The door of `dynamo-node`: runs the command line and turns errors into exit statuses.
+"""The entry point of `dynamo-node`, which maps errors to exit statuses.
 
-0 done · 1 it failed · 2 wrong usage or a wrong configuration · 3 the node has left the cluster
+0 success · 1 failure · 2 invalid usage or configuration · 3 the node has left the cluster
 """
 
 import sys
@@ -11,7 +11,7 @@ from typing import NoReturn
 from dynamo.terminal import escape_controls
 
 _EXTRA = ("yaml", "structlog", "uvloop", "lmdb", "grpc", "prometheus_client")
-"""What `dynamo-kv[node]` installs beyond `dynamo-kv`."""
+"""Modules installed by the `node` extra."""
 
 
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
@@ -38,6 +38,6 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     sys.exit(0)
 
 
-def _exit(status: int, sentence: str) -> NoReturn:
-    print(f"dynamo-node: {escape_controls(sentence)}", file=sys.stderr)
+def _exit(status: int, message: str) -> NoReturn:
+    print(f"dynamo-node: {escape_controls(message)}", file=sys.stderr)
     sys.exit(status)

@@ -1,4 +1,4 @@
-"""The command line of `dynamo-node`: what may be said and what it means."""
+"""The commands and options of `dynamo-node`."""
 
 from functools import partial
 from pathlib import Path
@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from dynamo.config import NODES_MAX, ClusterConfig, builtin
+from dynamo.terminal.help import group_commands
 from dynamo.wire.version import version_of
 from dynamo_node.config.loader import load
 from dynamo_node.config.renderer import render
@@ -18,7 +19,7 @@ from dynamo_node.runtime.join import with_newcomer
 
 app = typer.Typer(
     name="dynamo-node",
-    help="Storage nodes of dynamo-kv: a whole cluster on this machine, or one daemon.",
+    cls=group_commands({"Run nodes": ("up", "run"), "Offline maintenance": ("verify", "recover")}),
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
@@ -30,25 +31,25 @@ Bootstrap = Annotated[
     bool,
     typer.Option(
         "--bootstrap",
-        help="Take an empty directory for complete: only when the whole cluster is new. "
-        "Without it, the node copies its data from the others first.",
+        help="Start a new cluster: treat an empty directory as complete. "
+        "Without this flag, an empty node first rebuilds from its peers.",
     ),
 ]
 JoinSeed = Annotated[
     str | None,
     typer.Option(
         metavar="HOST:PORT[,…]",
-        help="Any members of a running cluster: be a new node of it, which `dynamo member commit "
-        "join` then makes a member. Name several, so that it starts again after one has left.",
+        help="Members of a running cluster to join; finish with `dynamo member commit join`. "
+        "List several, in case one is unavailable.",
     ),
 ]
-Place = Annotated[
-    str, typer.Option(metavar="HOST:PORT", help="Where a node listens that the file does not name.")
+NodeAddress = Annotated[
+    str, typer.Option(metavar="HOST:PORT", help="Address of a joining node not listed in --config.")
 ]
 
 
-def _say_version(asked: bool) -> None:
-    if asked:
+def _print_version(requested: bool) -> None:
+    if requested:
         typer.echo(version_of("dynamo-node"))
         raise typer.Exit
 
@@ -58,77 +59,74 @@ def options(
     version: Annotated[
         bool,
         typer.Option(
-            "--version", callback=_say_version, is_eager=True, help="Say which version this is."
+            "--version", callback=_print_version, is_eager=True, help="Show the version and exit."
         ),
     ] = False,
 ) -> None:
-    """Storage nodes of dynamo-kv: a whole cluster on this machine, or one daemon."""
+    """Run and maintain dynamo-kv storage nodes."""
 
 
 @app.command()
 def up(
     nodes: Annotated[
         int | None,
-        typer.Option(min=1, max=NODES_MAX, help="How many nodes: n1, n2, … [default: 3]"),
+        typer.Option(min=1, max=NODES_MAX, help="Number of nodes, named n1, n2, … [default: 3]"),
     ] = None,
     data: Annotated[
-        Path, typer.Option(help="Directory of the cluster; node ni keeps its data in DATA/ni.")
+        Path, typer.Option(help="Data directory, with one subdirectory per node.")
     ] = Path("data"),
     port: Annotated[
         int | None,
         typer.Option(
             min=1,
             max=65_535,
-            help="Node i: frames PORT+i-1, gRPC +100, metrics +200 [default: 7400]",
+            help="Base port. Node i listens on PORT+i-1, gRPC +100, metrics +200. [default: 7400]",
         ),
     ] = None,
     config: Annotated[
-        Path | None, typer.Option(help="A cluster.yml instead of --nodes and --port.")
+        Path | None, typer.Option(help="Configuration file; replaces --nodes and --port.")
     ] = None,
     ready_file: Annotated[
         Path | None,
-        typer.Option(help="Written when all nodes serve: one JSON object; removed at the end."),
+        typer.Option(help="Write addresses and pids here as JSON when ready; removed on exit."),
     ] = None,
     restart: Annotated[
-        bool, typer.Option("--restart/--no-restart", help="Start a node that dies again.")
+        bool, typer.Option("--restart/--no-restart", help="Restart nodes that exit.")
     ] = True,
     verbose: Annotated[
-        bool, typer.Option("--verbose", help="All the nodes' log on a terminal, not warnings only.")
+        bool, typer.Option("--verbose", help="Show all log events, not only warnings.")
     ] = False,
     print_config: Annotated[
-        bool, typer.Option("--print-config", help="Write the configuration to stdout and stop.")
+        bool, typer.Option("--print-config", help="Print the configuration and exit.")
     ] = False,
 ) -> None:
     """Run a cluster on this machine until Ctrl-C or SIGTERM.
 
-    The data is found again next time. Exit status: 0 stopped cleanly, 1 something failed, 2 wrong
-    usage.
+    Data is kept between runs. Exit status: 0 clean stop, 1 failure, 2 invalid usage.
     """
-    wanted = _configuration(nodes, data, port, config)
+    cluster = _choose_config(nodes, data, port, config)
     if print_config:
-        typer.echo(render(wanted), nl=False)
+        typer.echo(render(cluster), nl=False)
         return
-    raise typer.Exit(run_cluster(UpOptions(wanted, data, ready_file, restart, verbose)))
+    raise typer.Exit(run_cluster(UpOptions(cluster, data, ready_file, restart, verbose)))
 
 
 @app.command()
 def run(
-    config: Annotated[Path, typer.Option(help="The cluster's cluster.yml.")],
-    name: Annotated[str, typer.Option(help="Which of its nodes to be.")],
+    config: Annotated[Path, typer.Option(help="Configuration file (cluster.yml).")],
+    name: Annotated[str, typer.Option(help="Name of the node to run.")],
     bootstrap: Bootstrap = False,
     join: JoinSeed = None,
-    address: Place = "",
-    data: Annotated[
-        Path | None, typer.Option(help="The node's directory, instead of the file's.")
-    ] = None,
+    address: NodeAddress = "",
+    data: Annotated[Path | None, typer.Option(help="Override the node's data directory.")] = None,
     cluster_id: Annotated[
-        str | None, typer.Option(metavar="HEX", help="The cluster's id, instead of the file's.")
+        str | None, typer.Option(metavar="HEX", help="Override the cluster id.")
     ] = None,
     log_format: Annotated[
         str, typer.Option(metavar="auto|json|text", help="auto: text on a terminal, else json.")
     ] = "auto",
     log_level: Annotated[
-        str, typer.Option(metavar="info|warning", help="The least that is logged.")
+        str, typer.Option(metavar="info|warning", help="Minimum log level.")
     ] = "info",
     lifeline_fd: Annotated[int | None, typer.Option(hidden=True)] = None,
 ) -> None:
@@ -143,21 +141,21 @@ def run(
     if join is not None:
         cluster = with_newcomer(cluster, name, address)
 
-    # Here, because only a node needs the storage engine and the servers.
+    # Imported late: only this command needs the servers.
     from dynamo_node.runtime.daemon import serve
     from dynamo_node.runtime.run import RunOptions
     from dynamo_node.runtime.run import run as run_node
 
     options = RunOptions(
-        cluster,
-        name,
-        bootstrap,
-        data,
-        cluster_id,
-        lifeline_fd,
-        formats[log_format],
-        levels[log_level],
-        join,
+        config=cluster,
+        name=name,
+        bootstrap=bootstrap,
+        data=data,
+        cluster_id=cluster_id,
+        lifeline_fd=lifeline_fd,
+        log_format=formats[log_format],
+        log_level=levels[log_level],
+        join=join,
     )
     raise typer.Exit(run_node(options, partial(serve, join=join)))
 
@@ -166,14 +164,14 @@ app.command()(verify)
 app.command()(recover)
 
 
-def _configuration(
+def _choose_config(
     nodes: int | None, data: Path, port: int | None, config: Path | None
 ) -> ClusterConfig:
-    """The file's cluster, or the built-in one."""
     if config is None:
         return builtin(3 if nodes is None else nodes, str(data), 7400 if port is None else port)
     if nodes is not None or port is not None:
         raise typer.BadParameter(
-            "says nodes and ports already; leave --nodes and --port out", param_hint="--config"
+            "cannot be combined with --nodes or --port; set those in the file",
+            param_hint="--config",
         )
     return load(config)

@@ -15,7 +15,7 @@ _NUMERIC_PATH = re.compile(r"(^|\.)(limits|delays_ms)\.\w+$|(_ms|_max|_min|_shar
 
 
 class ConfigFileError(ConfigError):
-    """A wrong configuration file: `cluster.yml:17: tables.cart.w: W=4 is above N=3; …`."""
+    """An error with its location: `cluster.yml:17: tables.cart.w: W=4 is above N=3; …`."""
 
     def __init__(self, file: str, line: int, path: str, sentence: str) -> None:
         super().__init__(path, sentence)
@@ -28,7 +28,7 @@ class ConfigFileError(ConfigError):
 
 
 @dataclass(frozen=True)
-class Tree:
+class ConfigTree:
     """The file's values, and the lines of their keys by path."""
 
     file: str
@@ -36,7 +36,7 @@ class Tree:
     lines: dict[str, int]
 
     def line(self, path: str) -> int:
-        """Where `path` is written, or else what it stems from, or else its nearest parent."""
+        """Return the line of `path`, of the default it inherits, or of its nearest parent."""
         kind, _, rest = path.partition(".")
         if path not in self.lines and kind in ("nodes", "tables") and "." in rest:
             default = f"defaults.{kind[:-1]}.{rest.rpartition('.')[2]}"
@@ -47,12 +47,12 @@ class Tree:
         return self.lines.get(path, 1)
 
 
-def read_tree(text: str, file: str) -> Tree:
-    """Parse `text`. Raises ConfigFileError for bad YAML, repeated keys and keys not text."""
+def read_tree(text: str, file: str) -> ConfigTree:
+    """Parse `text`. Raises ConfigFileError for invalid YAML and duplicate or non-string keys."""
     try:
         values, lines = parse_yaml(text, file, lambda path: bool(_NUMERIC_PATH.search(path)))
     except YamlError as error:
         raise ConfigFileError(file, error.line or 1, error.path, error.problem) from error
     if not isinstance(values, dict):
         raise ConfigFileError(file, 1, "", "expected `cluster:`, `nodes:` and `tables:`")
-    return Tree(file, values, lines)
+    return ConfigTree(file, values, lines)

@@ -1,0 +1,1 @@
+"""Clusters on one machine: `dynamo-node up` and `LocalCluster`."""

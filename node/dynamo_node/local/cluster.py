@@ -1,18 +1,18 @@
-"""A real cluster inside the calling process, for applications' own tests.
+"""An in-process cluster for application tests.
 
     async with LocalCluster(nodes=3) as cluster:
         async with connect(cluster.seeds) as db: ...
-        await cluster.stop("n2")      # reads and writes go on
-        await cluster.start("n2")     # it catches up
+        await cluster.stop("n2")      # reads and writes continue
+        await cluster.start("n2")     # n2 catches up
 
-The nodes are those of the daemon: kernel, engine, frames on loopback. Without a path they keep
-everything in memory, and a stopped node comes back empty and copies its data from the others.
+The nodes run the production code and speak the native protocol on loopback. Without a path they
+keep data in memory, so a restarted node rebuilds from its peers.
 """
 
 import asyncio
 import logging
 import socket
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
@@ -28,7 +28,7 @@ READY_TIMEOUT_S = 30.0
 
 
 class LocalCluster:
-    """Some nodes on free ports of 127.0.0.1, all running inside the context."""
+    """Runs nodes on free ports of 127.0.0.1 for the duration of an `async with` block."""
 
     def __init__(
         self,
@@ -36,16 +36,18 @@ class LocalCluster:
         path: str | Path | None = None,
         config: ClusterConfig | None = None,
     ) -> None:
-        """`path`: where the nodes keep their data; None: memory only. `config`: tables, limits
-        and timing other than the built-in ones; its ports and directories are replaced."""
+        """Store data under `path`, or in memory if it is None.
+
+        `config` replaces the built-in configuration; its ports and directories are ignored.
+        """
         self._path = None if path is None else Path(path)
-        self.config = self._placed(config or builtin(nodes))
+        self.config = self._assign_ports_and_paths(config or builtin(nodes))
         self._running: dict[str, AsyncExitStack] = {}
         self._nodes: dict[str, Node] = {}
 
     @property
     def seeds(self) -> str:
-        """What `connect` takes: all addresses, separated by commas."""
+        """Comma-separated node addresses, for `connect`."""
         return ",".join(node.seed for node in self.config.nodes)
 
     @property
@@ -54,13 +56,13 @@ class LocalCluster:
         return [node.name for node in self.config.nodes]
 
     async def __aenter__(self) -> "LocalCluster":
-        if not structlog.is_configured():  # an application's tests want to see its own words
+        if not structlog.is_configured():  # Keep info logs out of the application's tests.
             quiet = structlog.make_filtering_bound_logger(logging.WARNING)
             structlog.configure(wrapper_class=quiet)
         new = self._is_new()
         try:
             for name in self.names:
-                await self._enter(name, bootstrap=new)
+                await self._start_node(name, bootstrap=new)
             await self.settled()
         except BaseException:
             await self.__aexit__(None, None, None)
@@ -82,18 +84,18 @@ class LocalCluster:
         await self._running.pop(name).aclose()
 
     async def start(self, name: str) -> None:
-        """Start a stopped node again, and wait until it is linked and counts."""
+        """Restart a stopped node and wait until it is connected and serving."""
         if name in self._running:
-            raise ValueError(f"{name} is running")
-        await self._enter(name, bootstrap=False)
+            raise ValueError(f"{name} is running; stop it first")
+        await self._start_node(name, bootstrap=False)
         await self.settled()
 
     def node(self, name: str) -> Node:
-        """A running node, for tests that look inside."""
+        """Return a running node, for tests that inspect its state."""
         return self._nodes[name]
 
     async def settled(self) -> None:
-        """Wait until all running nodes are linked with each other and rebuild nothing."""
+        """Wait until all running nodes are connected to each other and none is rebuilding."""
         async with asyncio.timeout(READY_TIMEOUT_S):
             while not all(self._is_settled(node) for node in self._nodes.values()):
                 await asyncio.sleep(READY_POLL_S)
@@ -103,19 +105,17 @@ class LocalCluster:
         return linked and (node.is_serving() or len(self._nodes) == 1)
 
     def _is_new(self) -> bool:
-        """Whether no node has ever kept anything here."""
         return self._path is None or not any((self._path / name).exists() for name in self.names)
 
-    async def _enter(self, name: str, *, bootstrap: bool) -> None:
+    async def _start_node(self, name: str, *, bootstrap: bool) -> None:
         stack = AsyncExitStack()
         running = running_node(self.config, name, bootstrap=bootstrap)
         self._nodes[name] = await stack.enter_async_context(running)
         self._running[name] = stack
 
-    def _placed(self, config: ClusterConfig) -> ClusterConfig:
-        """The configuration on free ports, in this cluster's directories."""
-        ports = iter(_free_ports(3 * len(config.nodes)))
-        placed = tuple(
+    def _assign_ports_and_paths(self, config: ClusterConfig) -> ClusterConfig:
+        ports = iter(_find_free_ports(3 * len(config.nodes)))
+        nodes = tuple(
             replace(
                 node,
                 port=next(ports),
@@ -128,18 +128,12 @@ class LocalCluster:
             for node in config.nodes
         )
         timing = PRESETS["test"] if config.timing == PRESETS["local"] else config.timing
-        return replace(config, nodes=placed, timing=timing)
+        return replace(config, nodes=nodes, timing=timing)
 
 
-def _free_ports(count: int) -> list[int]:
-    """Ports that nobody uses now."""
-    sockets = []
-    try:
-        for _ in range(count):
-            taken = socket.socket()
-            taken.bind(("127.0.0.1", 0))
-            sockets.append(taken)
-        return [taken.getsockname()[1] for taken in sockets]
-    finally:
-        for taken in sockets:
-            taken.close()
+def _find_free_ports(count: int) -> list[int]:
+    with ExitStack() as stack:
+        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
+        for probe in sockets:
+            probe.bind(("127.0.0.1", 0))
+        return [probe.getsockname()[1] for probe in sockets]

@@ -1,45 +1,33 @@
-"""Whether the ports of a cluster are free, asked before anything is started."""
+"""Check a cluster's ports before starting any node."""
 
 import errno
 import socket
 from collections.abc import Sequence
 
 from dynamo.config import NodeConfig
+from dynamo.process.ports import probe_port
 from dynamo_node.runtime.directory import CannotStart
 
 
 def require_free(nodes: Sequence[NodeConfig]) -> None:
-    """Raise CannotStart for the first port that a node could not listen on.
-
-    Asks without SO_REUSEPORT, with which gRPC would quietly share a port with a stranger.
-    """
+    """Raise CannotStart for the first port that a node could not listen on."""
     for node in nodes:
-        for kind, port in zip(("frames", "gRPC", "metrics"), node.ports(), strict=True):
+        for kind, port in zip(("native", "gRPC", "metrics"), node.ports(), strict=True):
             try:
-                _listen_once(node.listens_at, port)
+                probe_port(node.listens_at, port)
             except OSError as error:
-                raise CannotStart(_sentence(node, kind, port, error)) from error
+                raise CannotStart(_explain(node, kind, port, error)) from error
 
 
-def _listen_once(address: str, port: int) -> None:
-    family, kind, protocol, _, place = socket.getaddrinfo(
-        address, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-    )[0]
-    with socket.socket(family, kind, protocol) as listener:
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.bind(place)
-        listener.listen(1)
-
-
-def _sentence(node: NodeConfig, kind: str, port: int, error: OSError) -> str:
-    place = f"port {port} on {node.listens_at}, for {kind} of {node.name},"
+def _explain(node: NodeConfig, kind: str, port: int, error: OSError) -> str:
+    subject = f"{node.name}'s {kind} port {port} on {node.listens_at}"
     if error.errno == errno.EADDRINUSE:
         return (
-            f"{place} is in use; stop what listens there (`ss -ltnp 'sport = :{port}'` shows it) "
-            "or choose other ports with --port (a node that joins: --address)"
+            f"{subject} is in use; stop the listener (see `ss -ltnp 'sport = :{port}'`) "
+            "or choose other ports with --port (--address for a joining node)"
         )
     if error.errno == errno.EACCES:
-        return f"{place} is reserved for root; choose ports above 1023 with --port"
+        return f"{subject} is reserved for root; choose ports above 1023 with --port"
     if error.errno == errno.EADDRNOTAVAIL or isinstance(error, socket.gaierror):
-        return f"{place} cannot be used: {node.listens_at} is no address of this machine"
-    return f"{place} cannot be used: {error.strerror}"
+        return f"{subject} cannot be used: not a local address; set address or listen_address"
+    return f"{subject} cannot be used: {error.strerror}"

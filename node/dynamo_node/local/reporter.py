@@ -1,9 +1,7 @@
-"""What `up` tells people and scripts: addresses, the first commands to try, the ready file."""
+"""The output of `dynamo-node up`: node logs, the startup banner and the ready file."""
 
 import json
 import os
-import shutil
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -11,25 +9,25 @@ from typing import Any
 from rich.text import Text
 
 from dynamo.config import ClusterConfig, NodeConfig
-from dynamo.terminal.console import SafeConsole
+from dynamo.process.files import write_atomically
+from dynamo.process.reporter import Reporter, locate_command, shorten_path
 from dynamo_node.local.cluster_directory import ClusterDirectory
-from dynamo_node.runtime.directory import CannotStart, write_atomically
+from dynamo_node.runtime.directory import CannotStart
 
 _COLOURS = ("cyan", "magenta", "green", "yellow", "blue", "red")
 _DEFAULT_SEED = "127.0.0.1:7400"
 
 
-class StatusReporter:
-    """The `Audience` of a terminal; plain text where there is none."""
+class StatusReporter(Reporter):
+    """Reports the state of a local cluster to the terminal and the ready file."""
 
     def __init__(
         self, config: ClusterConfig, directory: ClusterDirectory, ready_file: Path | None
     ) -> None:
+        super().__init__("dynamo-node up")
         self._config = config
         self._directory = directory
         self._ready_file = ready_file.absolute() if ready_file else None
-        self._out = SafeConsole(soft_wrap=True)
-        self._err = SafeConsole(stderr=True, soft_wrap=True)
         names = [str(node.name) for node in config.nodes]
         self._width = max(len(name) for name in names)
         self._colour: dict[str, str] = {
@@ -37,58 +35,58 @@ class StatusReporter:
         }
         self._announced = False
         self._members: Mapping[str, str] = {}
-        """Of the cluster, as the last node that began to serve knows them; not all are ours."""
+        """Addresses of all members, as reported by the node that became ready last."""
         self._left: set[str] = set()
 
     def prepare(self) -> None:
-        """Remove what an earlier run left. Raises CannotStart if it could not be written."""
+        """Remove a stale ready file. Raises CannotStart if its directory is missing."""
         if self._ready_file is None:
             return
         if not self._ready_file.parent.is_dir():
-            raise CannotStart(f"--ready-file: {self._ready_file.parent} is no directory")
-        self.withdraw()
+            raise CannotStart(
+                f"--ready-file: {self._ready_file.parent} is not a directory; create it first"
+            )
+        self.remove_ready_file()
 
-    def withdraw(self) -> None:
-        """The cluster is no longer ready."""
+    def remove_ready_file(self) -> None:
+        """Remove the ready file, if there is one."""
         if self._ready_file is not None:
             self._ready_file.unlink(missing_ok=True)
 
-    def say(self, text: str) -> None:
-        """A sentence of `up` itself, on stderr."""
-        self._err.print(Text(f"dynamo-node up: {text}"))
+    def on_stopping(self) -> None:
+        """Remove the ready file before the nodes begin to drain."""
+        self.remove_ready_file()
+        super().on_stopping()
 
-    def line(self, name: str, text: str) -> None:
-        """A node's line, with its name before it, on stderr."""
+    def on_output(self, name: str, line: str) -> None:
+        """Print the line with a coloured node name."""
         prefix = (f"{name:<{self._width}} | ", self._colour[name])
-        self._err.print(Text.assemble(prefix, Text.from_ansi(text)))
+        self._err.print(Text.assemble(prefix, Text.from_ansi(line.rstrip())))
 
-    def serves(self, node: NodeConfig, members: Mapping[str, str]) -> None:
-        """A founder that has served is a founder no more."""
-        self._members = members
-        self._directory.has_served(node.name)
-        if self._announced:
-            self.say(f"{node.name} serves again")
+    def on_ready(self, name: str, details: Mapping[str, Any]) -> None:
+        """Record that the node must never be bootstrapped again."""
+        self._members = details.get("members", {})
+        self._directory.mark_bootstrapped(name)
 
-    def has_left(self, node: NodeConfig) -> None:
-        """Say so, and how it comes back."""
-        self._left.add(node.name)
-        seeds = [other.seed for other in self._ours()]
-        again = f"{_program('dynamo-node')} run --config {_shown(self._directory.config_file)}"
-        self.say(
-            f"{node.name} has left the cluster and stays stopped; to have it back as a new member: "
-            f"{again} --name {node.name} --join {','.join(seeds) or 'HOST:PORT'}"
+    def on_retired(self, name: str) -> None:
+        """Print how to bring back a node that has left the cluster."""
+        self._left.add(name)
+        seeds = ",".join(node.seed for node in self._supervised_nodes()) or "HOST:PORT"
+        config = shorten_path(self._directory.config_file)
+        self.print_status(
+            f"{name} has left the cluster and stays stopped; to rejoin as a new member, run: "
+            f"{locate_command('dynamo-node')} run --config {config} --name {name} --join {seeds}"
         )
 
-    def all_serve(self, pids: dict[str, int]) -> None:
-        """Write the ready file, each time with the present pids; greet once."""
+    def on_all_ready(self, pids: dict[str, int]) -> None:
+        """Update the ready file, and print the banner the first time."""
         if self._ready_file is not None:
-            write_atomically(self._ready_file, json.dumps(self.facts(pids), indent=2) + "\n")
+            write_atomically(self._ready_file, json.dumps(self._describe(pids), indent=2) + "\n")
         if not self._announced:
             self._announced = True
-            self._greet()
+            self._print_banner()
 
-    def facts(self, pids: dict[str, int]) -> dict[str, Any]:
-        """The ready file's object, of the nodes that serve."""
+    def _describe(self, pids: dict[str, int]) -> dict[str, Any]:
         nodes = [node for node in self._config.nodes if node.name in pids]
         return {
             "cluster": self._config.name,
@@ -109,52 +107,42 @@ class StatusReporter:
             ],
         }
 
-    def _greet(self) -> None:
-        config, say = self._config, self._out.print
-        say(Text(f"cluster {config.name} serves; its data is in {self._directory.path}", "bold"))
-        for node in self._ours():
+    def _print_banner(self) -> None:
+        config, show = self._config, self._out.print
+        show(Text(f"cluster {config.name} is ready; data is in {self._directory.path}", "bold"))
+        for node in self._supervised_nodes():
             grpc, metrics = node.place(node.grpc_port), node.place(node.metrics_port)
             colour = self._colour[node.name]
-            say(
+            show(
                 Text.assemble((f"  {node.name:<{self._width}}", colour), f"  {node.seed}"),
                 Text(f"  gRPC {grpc}  metrics http://{metrics}/metrics", "dim"),
                 sep="",
             )
-        self._greet_changed()
+        self._print_membership_changes()
         if config.tables:
             table = config.tables[0].name
-            say(Text.assemble("try  ", (f"{self._command()} put {table} alice 'a book'", "bold")))
-            say(Text.assemble("     ", (f"{self._command()} get {table} alice", "bold")))
-        say(Text("Ctrl-C stops it."))
+            show(
+                Text.assemble(
+                    "try  ", (f"{self._client_command()} put {table} alice 'a book'", "bold")
+                )
+            )
+            show(Text.assemble("     ", (f"{self._client_command()} get {table} alice", "bold")))
+        show(Text("Press Ctrl-C to stop."))
 
-    def _greet_changed(self) -> None:
-        """Who has joined or left since the cluster was founded; `up` starts its founders only."""
-        founders = [node.name for node in self._config.nodes]
+    def _print_membership_changes(self) -> None:
+        """List nodes that have joined or left; `up` starts only those in cluster.yml."""
+        configured = [node.name for node in self._config.nodes]
         for name, seed in self._members.items():
-            if name not in founders:
-                how = f"joined later; started by its own `dynamo-node run --name {name} --join …`"
-                self._out.print(Text(f"  {name:<{self._width}}  {seed}  {how}"))
-        ours = [node.name for node in self._ours()]
-        if left := [name for name in ours if self._members and name not in self._members]:
+            if name not in configured:
+                note = f"joined later; start it with `dynamo-node run --name {name} --join …`"
+                self._out.print(Text(f"  {name:<{self._width}}  {seed}  {note}"))
+        supervised = [node.name for node in self._supervised_nodes()]
+        if left := [name for name in supervised if self._members and name not in self._members]:
             self._out.print(Text(f"  {', '.join(left)}: no longer a member, keeps no data"))
 
-    def _command(self) -> str:
-        """`dynamo`, and where the cluster is."""
-        command, seed = _program("dynamo"), self._ours()[0].seed
+    def _client_command(self) -> str:
+        command, seed = locate_command("dynamo"), self._supervised_nodes()[0].seed
         return command if seed == _DEFAULT_SEED else f"{command} --seeds {seed}"
 
-    def _ours(self) -> list[NodeConfig]:
-        """Those that `up` runs."""
+    def _supervised_nodes(self) -> list[NodeConfig]:
         return [node for node in self._config.nodes if node.name not in self._left]
-
-
-def _program(name: str) -> str:
-    """A command of ours as this shell would find it."""
-    beside = Path(sys.executable).with_name(name)
-    return name if shutil.which(name) or not beside.exists() else _shown(beside)
-
-
-def _shown(path: Path) -> str:
-    """A path as short as it can be said here."""
-    here = Path.cwd()
-    return str(path.relative_to(here) if path.is_relative_to(here) else path)

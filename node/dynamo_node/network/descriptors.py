@@ -38,8 +38,8 @@ class ConnectionBudget(NamedTuple):
 def raise_open_files_limit() -> None:
     """Raise this process's soft limit towards its hard limit, as far as the system allows."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for wanted in SOFT_LIMITS:
-        soft = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    for target in SOFT_LIMITS:
+        soft = target if hard == resource.RLIM_INFINITY else min(target, hard)
         if soft > open_files_limit():
             with suppress(OSError, ValueError):
                 resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
@@ -59,13 +59,13 @@ def budget_of(node: Node) -> ConnectionBudget:
 
 def plan_connections(limit: int, members: int, clients_max: int) -> ConnectionBudget:
     """Return the budget within `limit` open files. Raises CannotStart if the limit is too low."""
-    wanted = ConnectionBudget(clients_max)
+    target = ConnectionBudget(clients_max)
     available = limit - RESERVED - PER_MEMBER * members - limit // GROWTH_DIVISOR
-    spare = available - PER_USE_MIN * len(wanted)
+    spare = available - PER_USE_MIN * len(target)
     if spare < 0:
         raise CannotStart(
             f"the open-files limit of {limit} is too low for this node; "
             "raise it to 4096 (ulimit -n, or LimitNOFILE in a systemd unit)"
         )
-    shares = [min(count, PER_USE_MIN + spare * count // sum(wanted)) for count in wanted]
+    shares = [min(count, PER_USE_MIN + spare * count // sum(target)) for count in target]
     return ConnectionBudget(*shares)

@@ -1,10 +1,10 @@
-"""The smallest HTTP server that Prometheus and a health check need, and no more.
+"""A minimal HTTP server for Prometheus and health checks.
 
     GET /metrics -> 200 text       GET /health -> 200 or 503 JSON
-    other path -> 404 · other method -> 405 · no HTTP -> 400 · head above 8 KiB -> 431
+    other path -> 404 · other method -> 405 · not HTTP -> 400 · headers above 8 KiB -> 431
 
-One request per connection. Nobody can hold it: a head must arrive, and an answer be taken, within
-`TIMEOUT_S` each, and at `CONNECTIONS_MAX` the oldest connection is cut off for the newest.
+Each connection serves one request. Reading it and writing the response each time out after
+`TIMEOUT_S`. At `CONNECTIONS_MAX`, a new connection evicts the oldest.
 """
 
 import asyncio
@@ -26,8 +26,8 @@ TIMEOUT_S = 5.0
 _JSON, _TEXT = "application/json", "text/plain; charset=utf-8"
 
 
-class Reply(NamedTuple):
-    """One HTTP answer."""
+class HttpResponse(NamedTuple):
+    """A complete HTTP response."""
 
     status: HTTPStatus
     body: bytes
@@ -35,7 +35,7 @@ class Reply(NamedTuple):
     allow: str = ""
 
     def encode(self) -> bytes:
-        """Its bytes on the wire."""
+        """Serialize the response."""
         lines = [
             f"HTTP/1.1 {self.status.value} {self.status.phrase}",
             f"Content-Type: {self.type}",
@@ -48,7 +48,7 @@ class Reply(NamedTuple):
 
 
 class MetricsHttp:
-    """A listening server; `start_metrics_http` makes it."""
+    """The server returned by `start_metrics_http`."""
 
     def __init__(
         self,
@@ -64,14 +64,14 @@ class MetricsHttp:
 
     @property
     def port(self) -> int:
-        """Where it listens, also where port 0 was asked for."""
-        assert self._server is not None, "it is started"
+        """The bound port, useful after listening on port 0."""
+        assert self._server is not None, "the server was never started"
         port: int = self._server.sockets[0].getsockname()[1]
         return port
 
     async def stop(self) -> None:
-        """Listen no more and cut off whoever is connected."""
-        assert self._server is not None, "it is started"
+        """Stop listening and abort open connections."""
+        assert self._server is not None, "the server was never started"
         self._server.close()
         tasks = [task for task in self._open.values() if task is not None]
         for writer in self._open:
@@ -81,10 +81,14 @@ class MetricsHttp:
 
     async def listen(self, host: str, port: int) -> Self:
         """Start. Raises OSError."""
-        self._server = await asyncio.start_server(self._connected, host, port, limit=HEAD_BYTES_MAX)
+        self._server = await asyncio.start_server(
+            self._on_connection, host, port, limit=HEAD_BYTES_MAX
+        )
         return self
 
-    async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _on_connection(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         self._open[writer] = asyncio.current_task()
         if len(self._open) > self._connections_max:
             oldest = next(iter(self._open))
@@ -101,33 +105,32 @@ class MetricsHttp:
         try:
             async with asyncio.timeout(self._timeout_s):
                 head = await reader.readexactly(4)
-                if head in HTTP_METHODS:  # who speaks otherwise may wait for our word
+                if head in HTTP_METHODS:  # Other protocols may never send a blank line.
                     head += await reader.readuntil(b"\r\n\r\n")
         except asyncio.LimitOverrunError:
-            reply = _words(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
+            reply = _error_response(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
         else:
-            reply = self._reply(head)
+            reply = self._route(head)
         writer.write(reply.encode())
         async with asyncio.timeout(self._timeout_s):
             await writer.drain()
             writer.close()
             await writer.wait_closed()
 
-    def _reply(self, head: bytes) -> Reply:
-        """The answer to one request, from its first line."""
+    def _route(self, head: bytes) -> HttpResponse:
         words = head.split(b"\r\n", 1)[0].split(b" ")
         if len(words) != 3 or not words[2].startswith(b"HTTP/1."):
-            return _words(HTTPStatus.BAD_REQUEST)
+            return _error_response(HTTPStatus.BAD_REQUEST)
         path = words[1].partition(b"?")[0]
         if path not in (b"/metrics", b"/health"):
-            return _words(HTTPStatus.NOT_FOUND, "; there are /metrics and /health")
+            return _error_response(HTTPStatus.NOT_FOUND, "; use /metrics or /health")
         if words[0] != b"GET":
-            return _words(HTTPStatus.METHOD_NOT_ALLOWED, "; only GET is")._replace(allow="GET")
+            return _error_response(HTTPStatus.METHOD_NOT_ALLOWED, "; use GET")._replace(allow="GET")
         if path == b"/metrics":
-            return Reply(HTTPStatus.OK, generate_latest(self._registry), CONTENT_TYPE_LATEST)
+            return HttpResponse(HTTPStatus.OK, generate_latest(self._registry), CONTENT_TYPE_LATEST)
         ready = bool(self._ready())
         status = HTTPStatus.OK if ready else HTTPStatus.SERVICE_UNAVAILABLE
-        return Reply(status, json.dumps({"ready": ready}).encode() + b"\n", _JSON)
+        return HttpResponse(status, json.dumps({"ready": ready}).encode() + b"\n", _JSON)
 
 
 async def start_metrics_http(
@@ -144,9 +147,9 @@ async def start_metrics_http(
     try:
         return await server.listen(host, port)
     except OSError as error:
-        place = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        raise CannotStart(f"{place} cannot be used for metrics: {error.strerror}") from error
+        address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        raise CannotStart(f"{address} cannot be used for metrics: {error.strerror}") from error
 
 
-def _words(status: HTTPStatus, more: str = "") -> Reply:
-    return Reply(status, f"{status.phrase.lower()}{more}\n".encode())
+def _error_response(status: HTTPStatus, hint: str = "") -> HttpResponse:
+    return HttpResponse(status, f"{status.phrase.lower()}{hint}\n".encode())

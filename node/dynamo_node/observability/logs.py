@@ -1,6 +1,6 @@
-"""Structured logs on stderr: JSON lines for machines, colours for a terminal.
+"""Rate-limited structured logs on stderr, as JSON lines or coloured text.
 
-Own code logs through `structlog.get_logger()`; libraries that use `logging` come out the same way.
+Libraries that use `logging` get the same format as `structlog` events.
 """
 
 import logging
@@ -20,29 +20,27 @@ LogLevel = Literal["info", "warning"]
 
 PERIOD_S = 10.0
 SAME_MAX = 20
-"""So often an event is logged in one period; more often it tells nothing, and fills a disk."""
+"""How often one event is logged per period, so that a repeating error cannot fill the disk."""
 OF_CLIENT_MAX, CLIENT_PERIOD_S = 1, 60.0
-"""The same for what a client did wrong, for each address that clients come from: anybody may
-connect and say anything."""
+"""The same for client errors, per client host. It is stricter because anyone can connect."""
 KINDS_MAX = 1000
-"""Events whose repetitions are counted; own code has about thirty, the others are of clients."""
+"""Distinct events tracked by the rate limiter; each client host counts separately."""
 
 _LEVELS: dict[LogLevel, int] = {"info": logging.INFO, "warning": logging.WARNING}
 
 
 def configure(node: str, log_format: LogFormat = "auto", level: LogLevel = "info") -> None:
-    """Set the process up for logging as `node`; `auto` asks whether stderr is a terminal."""
+    """Configure logging for this process. The format `auto` is text on a terminal, else JSON."""
     terminal = sys.stderr.isatty()
     text = log_format == "text" or (log_format == "auto" and terminal)
     shared: list[Processor] = [
-        Repetitions(),
-        # People see the node's name before each line.
-        *([] if text else [partial(_named, node)]),
+        # `up` already prefixes text lines with the node's name.
+        *([] if text else [partial(_add_node_name, node)]),
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
     ]
     structlog.configure(
-        processors=[*shared, *_rendering(text, terminal)],
+        processors=[RateLimiter(), *shared, *_build_renderers(text, terminal)],
         wrapper_class=structlog.make_filtering_bound_logger(_LEVELS[level]),
         logger_factory=structlog.PrintLoggerFactory(sys.stderr),
         cache_logger_on_first_use=True,
@@ -50,36 +48,44 @@ def configure(node: str, log_format: LogFormat = "auto", level: LogLevel = "info
     _configure_libraries(shared, text, terminal)
 
 
-class Repetitions:
-    """Lets an event through so often in a period; the next that comes through afterwards says how
-    many were left out."""
+class RateLimiter:
+    """Drops repeated events. The first one of the next period reports how many were dropped."""
 
     def __init__(self, clock_s: Callable[[], float] = time.monotonic) -> None:
         self._clock_s = clock_s
-        self._seen: dict[str, tuple[float, int]] = {}
+        self._counts: dict[str, tuple[float, int]] = {}
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Act as a `logging` filter. `logging` would pass a processor's DropEvent to its caller."""
+        try:
+            event = self(None, record.levelname, {"event": str(record.msg)})
+        except structlog.DropEvent:
+            return False
+        vars(record).update(event)
+        return True
 
     def __call__(self, logger: object, method: str, event: EventDict) -> EventDict:
-        """A processor of structlog. `client`: the HOST:PORT of who is to blame for the event."""
-        name, most, period_s = str(event.get("event", "")), SAME_MAX, PERIOD_S
+        """Act as a structlog processor. An event with a `client` address is limited per host."""
+        name, limit, period_s = str(event.get("event", "")), SAME_MAX, PERIOD_S
         if "client" in event:
             name = f"{name} {str(event['client']).rpartition(':')[0]}"
-            most, period_s = OF_CLIENT_MAX, CLIENT_PERIOD_S
+            limit, period_s = OF_CLIENT_MAX, CLIENT_PERIOD_S
         now_s = self._clock_s()
-        begun_s, count = self._seen.get(name, (now_s, 0))
-        if now_s - begun_s >= period_s:
-            if count > most:
-                event["left_out_before"] = count - most
-            begun_s, count = now_s, 0
-        if len(self._seen) >= KINDS_MAX and name not in self._seen:
-            self._seen.clear()
-        self._seen[name] = (begun_s, count + 1)
-        if count >= most:
+        period_start_s, count = self._counts.get(name, (now_s, 0))
+        if now_s - period_start_s >= period_s:
+            if count > limit:
+                event["left_out_before"] = count - limit
+            period_start_s, count = now_s, 0
+        if len(self._counts) >= KINDS_MAX and name not in self._counts:
+            self._counts.clear()
+        self._counts[name] = (period_start_s, count + 1)
+        if count >= limit:
             raise structlog.DropEvent
         return event
 
 
-def _named(node: str, logger: object, method: str, event: EventDict) -> EventDict:
-    """Not a context variable: what a thread has the loop do is in no context of ours."""
+def _add_node_name(node: str, logger: object, method: str, event: EventDict) -> EventDict:
+    """A context variable would miss the callbacks that other threads schedule on the loop."""
     event["node"] = node
     return event
 
@@ -92,7 +98,7 @@ def _escape_fields(logger: object, method: str, event: EventDict) -> EventDict:
     }
 
 
-def _rendering(text: bool, terminal: bool) -> list[Processor]:
+def _build_renderers(text: bool, terminal: bool) -> list[Processor]:
     if text:
         return [_escape_fields, structlog.dev.ConsoleRenderer(colors=terminal)]
     return [
@@ -102,14 +108,19 @@ def _rendering(text: bool, terminal: bool) -> list[Processor]:
 
 
 def _configure_libraries(shared: list[Processor], text: bool, terminal: bool) -> None:
-    """Warnings and worse of grpc, asyncio and others, in the same form."""
+    """Log warnings and errors from gRPC, asyncio and other libraries in the same format."""
     handler = logging.StreamHandler(sys.stderr)
+    handler.addFilter(RateLimiter())
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
-            foreign_pre_chain=[*shared, structlog.stdlib.add_logger_name],
+            foreign_pre_chain=[
+                *shared,
+                structlog.stdlib.add_logger_name,
+                structlog.stdlib.ExtraAdder(["left_out_before"]),
+            ],
             processors=[
                 structlog.stdlib.ProcessorFormatter.remove_processors_meta,
-                *_rendering(text, terminal),
+                *_build_renderers(text, terminal),
             ],
         )
     )

@@ -1,15 +1,11 @@
-"""A node's numbers as Prometheus sees them, read when Prometheus asks.
+"""Export a node's metrics to Prometheus.
 
-    Meters (the kernel's) --.
-    NodeState, EngineState, |--> NodeCollector.collect() at scrape time --> families of samples
-    LinkState (callables) --'
-
-The hot path never meets a label or a lock: what is counted there are plain integers. Names are
-part of the public surface and listed in docs/reference/metrics.md; a test keeps the two equal.
+The hot path updates plain integers in `dynamo.metrics`. Names, labels and help texts come from
+`catalog` and are attached at scrape time.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import (
@@ -23,15 +19,16 @@ from prometheus_client.registry import Collector
 from dynamo.membership.swim.member_state import STATUS_NAMES
 from dynamo.metrics import Histogram, Metrics
 from dynamo.model.types import NodeId
+from dynamo_node.observability.catalog import CATALOG, MetricSpec
 from dynamo_node.observability.repair_rate import RepairRate
 
 MS_PER_S = 1000
 DIGITS = 9
-"""Of a bound in seconds, behind the point: 0.03 ms are 3e-05 s and not 2.9999999999999997e-05."""
+"""Decimal places of bucket bounds, so that 0.03 ms is 3e-05 s, not 2.9999999999999997e-05."""
 
 
 class NodeState(NamedTuple):
-    """What the kernel has in hand now."""
+    """Gauges read from the kernel."""
 
     operations_in_flight: int = 0
     repairs_queued: int = 0
@@ -47,7 +44,7 @@ class NodeState(NamedTuple):
 
 
 class EngineState(NamedTuple):
-    """What the engine has in hand now; the last two are counted from the start."""
+    """Gauges read from the storage engine, and two checkpoint counters."""
 
     memory_table_bytes: int = 0
     memory_table_bytes_max: int = 0
@@ -73,7 +70,7 @@ class LinkState(NamedTuple):
 
 
 class MemberState(NamedTuple):
-    """What this node thinks of another one."""
+    """This node's view of a peer."""
 
     peer: str
     state: str
@@ -82,7 +79,7 @@ class MemberState(NamedTuple):
 
 
 class Sources(NamedTuple):
-    """Where a collector reads; each is called once per scrape and must be quick."""
+    """Callbacks that read the node's state. Each runs once per scrape and must be fast."""
 
     node: Callable[[], NodeState] = NodeState
     engine: Callable[[], EngineState] = EngineState
@@ -92,185 +89,99 @@ class Sources(NamedTuple):
 
 
 class NodeCollector(Collector):
-    """Renders one node."""
+    """Collects every metric in the catalog, also under its deprecated name."""
 
     def __init__(self, metrics: Metrics, sources: Sources) -> None:
-        self._metrics, self._sources = metrics, sources
-        self._mending = RepairRate(metrics)
+        self._metrics = metrics
+        self._sources = sources
+        self._repair_rate = RepairRate(metrics)
 
     def collect(self) -> Iterator[Metric]:
-        """All families, in a fixed order."""
-        yield from _histograms(self._metrics)
-        for attribute, text in COUNTERS.items():
-            value = getattr(self._metrics, attribute)
-            yield CounterMetricFamily(f"dynamo_{attribute}", text, value=value)
-        node = self._sources.node()
-        yield from _gauges(NODE_GAUGES, node)
-        text = "What the governor gives to a kind of background work, of what it could take."
-        shares = GaugeMetricFamily("dynamo_background_share", text, labels=["kind"])
-        for kind, share in node.background_share:
-            shares.add_metric([kind], share)
-        yield shares
-        share, alarm = self._mending.lately()
-        text = "Hints and repairs per record served, over the last minute."
-        yield GaugeMetricFamily("dynamo_mended_share", text, value=share)
-        text = "1 while that is above 0.001: some node is away, slow or overloaded."
-        yield GaugeMetricFamily("dynamo_mended_alarm", text, value=float(alarm))
+        """Yield the metric families in catalog order."""
+        values = self._read_values()
+        for specs in CATALOG.values():
+            for spec in specs:
+                key = spec.source or spec.name
+                value = values[key] if key in values else getattr(self._metrics, key)
+                yield _build_family(spec, value)
+                if spec.old_name:
+                    yield _build_family(spec.as_deprecated(), value)
+
+    def _read_values(self) -> dict[str, Any]:
+        """Return everything that is not an attribute of `Metrics`.
+
+        The value of a labelled metric is a list of rows: the label values, then the sample.
+        """
         engine = self._sources.engine()
-        yield from _gauges(ENGINE_GAUGES, engine)
-        text = "Checkpoints completed."
-        yield CounterMetricFamily("dynamo_checkpoints", text, value=engine.checkpoints)
-        text = "Time spent in checkpoints."
-        seconds = engine.checkpoint_ms / MS_PER_S
-        yield CounterMetricFamily("dynamo_checkpoint_seconds", text, value=seconds)
-        yield from _links(list(self._sources.links()))
-        yield from _members(list(self._sources.members()))
-        text = "How long frames of a member were under way to this node."
-        family = HistogramMetricFamily("dynamo_link_journey_seconds", text, labels=["peer"])
-        for peer, journeys in self._sources.journeys().items():
-            _add(family, [peer], journeys, MS_PER_S)
-        yield family
-
-
-COUNTERS = {
-    "hedges": "Reads that asked one replica more because the first were slow.",
-    "read_repairs": "Items whose replicas were found to differ and repaired.",
-    "repairs_dropped": "Repairs not done because their queue was full.",
-    "forwards": "Requests passed on to an owner of the item.",
-    "coordinated_away": "Puts coordinated here, by no owner, because none was reached.",
-    "too_many_siblings": "Puts refused because the item had its maximum of siblings.",
-    "overloaded": "Operations refused because a bound was reached.",
-    "too_late": "Operations refused because they arrived after their deadline.",
-    "corrupt_records": "Records found damaged on this node's disk.",
-    "rebuilt_partitions": "Partitions copied back from their co-owners.",
-    "rebuilt_records": "Records copied back from co-owners.",
-    "exchanges": "Comparisons with co-owners that this node began and went through.",
-    "keys_compared": "Keys of differing leaves that were compared one by one.",
-    "keys_repaired": "Records that a comparison brought here or pushed to the other side.",
-    "exchange_bytes": "Bytes of the records that comparisons moved.",
-    "suspicions": "Times that a member became suspect here.",
-    "refutations": "Times that this node denied what was said of it.",
-    "probes": "Questions to silent members, and to others about them.",
-    "flaps": "Returns of members that had come and gone too often to be believed.",
-    "tombstones_removed": "Tombstones removed after all owners had had them.",
-    "values_expired": "Values that had ended and were deleted, by this node for all their owners.",
-    "strays_dropped": "Records of partitions owned once, dropped when a present owner had them.",
-    "hints_kept": "Records taken in for owners that were away.",
-    "hints_delivered": "Hints handed over: their owners have them durably.",
-    "hints_lost": "Hints that were damaged on this disk: copies lost before they were handed over.",
-    "hints_refused": "Hints not kept for want of room; the next fallback was asked.",
-}
-"""Attribute of `Metrics` -> HELP; the metric is `dynamo_ATTRIBUTE_total`."""
-
-NODE_GAUGES = {
-    "operations_in_flight": "Client operations not yet answered.",
-    "repairs_queued": "Repairs that wait for their turn.",
-    "partitions": "Partitions of which this node is a primary.",
-    "partitions_missing": "Partitions being rebuilt, which do not count yet.",
-    "trees_growing": "Partitions whose hash trees are still to be made from the store.",
-    "tombstones_waiting": "Tombstones old enough to go that some owner has not had yet.",
-    "in_sync_age_seconds": "Since when some partition was not found equal on all its owners.",
-    "hints": "Hints kept now, one for each owner and item.",
-    "hints_bytes": "Their keys and records.",
-    "hottest_key_share": "One key's share of what this node is asked; `dynamo status` names it.",
-}
-ENGINE_GAUGES = {
-    "memory_table_bytes": "Records not yet in a checkpoint.",
-    "memory_table_bytes_max": "Bound of dynamo_memory_table_bytes; at it puts are refused.",
-    "log_bytes": "Log that a start would replay.",
-    "log_segments": "Segments of the log that hold groups.",
-    "checkpoint_running": "1 while a checkpoint is written.",
-    "disk_free_bytes": "Free room where the data directory is.",
-    "refusing": "1 while memory or disk is full, so that client puts are refused.",
-    "damaged_keys": "Records found damaged and not repaired yet.",
-}
-"""Field of the state -> HELP; the metric is `dynamo_FIELD`."""
+        repair_ratio, repair_alarm = self._repair_rate.measure()
+        return {
+            **self._sources.node()._asdict(),
+            **engine._asdict(),
+            **_read_links(list(self._sources.links())),
+            **_read_members(list(self._sources.members())),
+            "operation_seconds": list(self._metrics.operations()),
+            "checkpoint_seconds": engine.checkpoint_ms / MS_PER_S,
+            "repair_ratio": repair_ratio,
+            "repair_alarm": repair_alarm,
+            "link_transit_seconds": list(self._sources.journeys().items()),
+        }
 
 
 def registry_of(metrics: Metrics, sources: Sources) -> CollectorRegistry:
-    """What a scrape shows: the node's own numbers, and its process's memory, CPU and files."""
+    """Build a registry with the node's metrics and the standard process metrics."""
     registry = CollectorRegistry()
     registry.register(NodeCollector(metrics, sources))
     ProcessCollector(registry=registry)
     return registry
 
 
-def _histograms(metrics: Metrics) -> Iterator[Metric]:
-    family = HistogramMetricFamily(
-        "dynamo_operation_seconds",
-        "Time to answer; failed: nothing was changed, unknown: a replica may hold the write.",
-        labels=["operation", "outcome"],
-    )
-    for operation, outcome, histogram in metrics.operations():
-        _add(family, [operation, outcome], histogram, MS_PER_S)
-    yield family
-    others: tuple[tuple[str, str, Histogram, int], ...] = (
-        ("fsync_seconds", "Time to make one group durable.", metrics.fsync_ms, MS_PER_S),
-        ("commit_group_writes", "Writes made durable by one sync.", metrics.commit_group, 1),
-        ("get_siblings", "Values that a get returned; 0: not found.", metrics.siblings, 1),
-        ("changes_left", "Writes that a follower of changes was behind.", metrics.changes_left, 1),
-    )
-    for name, text, data, unit in others:
-        family = HistogramMetricFamily(f"dynamo_{name}", text)
-        _add(family, [], data, unit)
-        yield family
+def _build_family(spec: MetricSpec, value: Any) -> Metric:
+    rows = value if spec.labels else [(value,)]
+    if spec.type == "histogram":
+        histograms = HistogramMetricFamily(spec.full_name, spec.help, labels=spec.labels)
+        divisor = MS_PER_S if spec.name.endswith("_seconds") else 1
+        for *labels, histogram in rows:
+            buckets = [
+                ("+Inf" if bound is None else repr(round(bound / divisor, DIGITS)), count)
+                for bound, count in histogram.cumulative()
+            ]
+            histograms.add_metric(labels, buckets, histogram.sum / divisor)
+        return histograms
+    family_type = CounterMetricFamily if spec.type == "counter" else GaugeMetricFamily
+    family = family_type(spec.full_name, spec.help, labels=spec.labels)
+    for *labels, number in rows:
+        family.add_metric(labels, float(number))
+    return family
 
 
-def _add(family: HistogramMetricFamily, labels: list[str], data: Histogram, unit: int) -> None:
-    buckets = [
-        ("+Inf" if bound is None else repr(round(bound / unit, DIGITS)), count)
-        for bound, count in data.cumulative()
-    ]
-    family.add_metric(labels, buckets, data.sum / unit)
-
-
-def _gauges(helps: dict[str, str], state: NodeState | EngineState) -> Iterator[Metric]:
-    for field, text in helps.items():
-        yield GaugeMetricFamily(f"dynamo_{field}", text, value=float(getattr(state, field)))
-
-
-def _links(links: list[LinkState]) -> Iterator[Metric]:
-    """Peers by name. Clients come and go, so only what is true now is told of them: a counter
-    summed over open connections would fall when one leaves."""
+def _read_links(links: list[LinkState]) -> dict[str, Any]:
+    """Clients get only gauges: a sum over open connections would fall when one closes."""
     clients = [link for link in links if not link.peer]
-    waiting = sum(link.queued_bytes for link in clients)
-    yield GaugeMetricFamily("dynamo_clients", "Client connections.", value=len(clients))
-    text = "Bytes that wait to be sent to clients."
-    yield GaugeMetricFamily("dynamo_client_queued_bytes", text, value=waiting)
-    up = GaugeMetricFamily("dynamo_link_up", "1 for each member linked.", labels=["peer"])
-    text = "Bytes that wait to be sent to a member."
-    queued = GaugeMetricFamily("dynamo_link_queued_bytes", text, labels=["peer"])
-    labels, text = ["peer", "direction"], "Messages since the link opened."
-    messages = CounterMetricFamily("dynamo_link_messages", text, labels=labels)
-    text = "Bytes since the link opened."
-    moved = CounterMetricFamily("dynamo_link_bytes", text, labels=labels)
-    for link in links:
-        if link.peer:
-            up.add_metric([link.peer], 1)
-            queued.add_metric([link.peer], link.queued_bytes)
-            messages.add_metric([link.peer, "in"], link.messages_in)
-            messages.add_metric([link.peer, "out"], link.messages_out)
-            moved.add_metric([link.peer, "in"], link.bytes_in)
-            moved.add_metric([link.peer, "out"], link.bytes_out)
-    yield from (up, queued, messages, moved)
+    peers = [link for link in links if link.peer]
+    messages, traffic = [], []
+    for link in peers:
+        messages += [(link.peer, "in", link.messages_in), (link.peer, "out", link.messages_out)]
+        traffic += [(link.peer, "in", link.bytes_in), (link.peer, "out", link.bytes_out)]
+    return {
+        "clients": len(clients),
+        "client_queued_bytes": sum(link.queued_bytes for link in clients),
+        "link_up": [(link.peer, 1) for link in peers],
+        "link_queued_bytes": [(link.peer, link.queued_bytes) for link in peers],
+        "link_messages": messages,
+        "link_bytes": traffic,
+    }
 
 
-def _members(members: list[MemberState]) -> Iterator[Metric]:
-    """One sample per member and state, so that a graph shows when it changed."""
-    labels, text = ["peer", "state"], "1 for the state that a member is in here."
-    states = GaugeMetricFamily("dynamo_member_state", text, labels=labels)
-    for member in members:
-        for state in STATUS_NAMES:
-            states.add_metric([member.peer, state], member.state == state)
-    yield states
-    text = "How far a member's wall clock is ahead of this node's."
-    clocks = GaugeMetricFamily("dynamo_clock_ahead_seconds", text, labels=["peer"])
-    for member in members:
-        clocks.add_metric([member.peer], member.clock_ahead_ms / MS_PER_S)
-    yield clocks
-    unreached = sum(not member.answers for member in members)
-    text = "Members that do not answer this node."
-    yield GaugeMetricFamily("dynamo_members_silent", text, value=unreached)
-    unsteady = sum(member.answers and member.state == "suspect" for member in members)
-    text = "Members that answer but come and go too often to be trusted."
-    yield GaugeMetricFamily("dynamo_members_unsteady", text, value=unsteady)
+def _read_members(members: list[MemberState]) -> dict[str, Any]:
+    return {
+        "member_state": [
+            (member.peer, state, member.state == state)
+            for member in members
+            for state in STATUS_NAMES
+        ],
+        "clock_ahead_seconds": [
+            (member.peer, member.clock_ahead_ms / MS_PER_S) for member in members
+        ],
+        "members_unreachable": sum(not member.answers for member in members),
+        "members_flapping": sum(member.answers and member.state == "suspect" for member in members),
+    }

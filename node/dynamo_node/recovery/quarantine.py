@@ -9,9 +9,9 @@ DIR/recovered-N/       the same, after `dynamo-node recover` has processed it
 import re
 from pathlib import Path
 
+from dynamo.process.files import write_atomically
 from dynamo.storage.files import make_directory, sync_names
 from dynamo.storage.offline import verify_store
-from dynamo_node.runtime.directory import write_atomically
 
 CONDEMNED = "damaged"
 _STAGING = "quarantining"
@@ -57,8 +57,8 @@ def move_aside(root: Path, reason: str) -> None:
 def list_stores(root: Path, *, include_recovered: bool = False) -> list[Path]:
     """Return the quarantined stores, most recent first."""
     stores = [path for path in root.glob("*-*") if _STORE_NAME.fullmatch(path.name)]
-    wanted = [store for store in stores if include_recovered or not is_recovered(store)]
-    return sorted(wanted, key=_number, reverse=True)
+    selected = [store for store in stores if include_recovered or not is_recovered(store)]
+    return sorted(selected, key=_number, reverse=True)
 
 
 def is_recovered(store: Path) -> bool:

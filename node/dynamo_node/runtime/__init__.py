@@ -1,0 +1,1 @@
+"""The asyncio runtime around the core: startup, links, storage threads and shutdown."""

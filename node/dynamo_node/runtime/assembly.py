@@ -1,7 +1,7 @@
-"""Puts one node together from its parts, and takes it apart again.
+"""Start and stop one node.
 
-engine opened ─▶ boot decided and made durable ─▶ kernel ─▶ store driver ─▶ links ─▶ edges
-stop:  refuse new work ─▶ wait for what is in flight ─▶ close links ─▶ final checkpoint
+start: open store ─▶ persist boot ─▶ core ─▶ storage driver ─▶ links
+stop:  reject new work ─▶ drain ─▶ close links ─▶ final checkpoint
 """
 
 import asyncio
@@ -59,18 +59,17 @@ from dynamo_node.runtime.storage_driver import StoreDriver
 
 log = structlog.get_logger()
 
-FORGOTTEN_BOOTSTRAP = {
-    "if_the_cluster_never_held_data": "nobody has anything to copy: stop all nodes, remove "
+BOOTSTRAP_HINT = {
+    "if_the_cluster_never_held_data": "there is nothing to copy: stop all nodes, remove "
     "their data directories, and start each with --bootstrap"
 }
-"""What is told beside the warning of a node that may wait for ever."""
+"""Extra log field for a node that may be waiting for data that never existed."""
 
-Joins = Callable[[], Awaitable[Topology]]
-"""Tells the epoch of a running cluster."""
+TopologyFetcher = Callable[[], Awaitable[Topology]]
 
 
-def initial_ring(config: ClusterConfig) -> Ring:
-    """The ring of a static cluster: every node computes the same one from cluster.yml."""
+def build_initial_ring(config: ClusterConfig) -> Ring:
+    """Compute the first ring from cluster.yml. The result is the same on every node."""
     members = tuple(
         Member(node.name, node.host, node.zone, float(node.weight)) for node in config.nodes
     )
@@ -85,84 +84,90 @@ async def running_node(
     *,
     bootstrap: bool,
     engine: Engine | None = None,
-    joins: Joins | None = None,
+    joins: TopologyFetcher | None = None,
 ) -> AsyncIterator[Node]:
-    """A node that serves frames inside the context, and drains and stops cleanly at its end.
+    """Serve the native protocol inside the context; drain and stop cleanly on exit.
 
-    `engine`: an unopened one to use instead of the node's own directory. `joins`: tells
-    the epoch of a running cluster, if this node is no founder and was never told.
+    `engine` is an unopened engine to use instead of the node's directory. `joins` fetches the
+    topology of a running cluster, for a joining node that has none stored.
     """
     me, metrics = config.node(name), Metrics()
     try:
-        opened, decided, core = await _begun(config, me, bootstrap, engine, joins, metrics)
+        store, this_boot, core = await _open_core(config, me, bootstrap, engine, joins, metrics)
     except CorruptData as error:
         if engine is not None:
             raise
-        condemn(me, str(error))  # one of the node's own states: what it was nobody knows any more
-        opened, decided, core = await _begun(config, me, bootstrap, None, joins, metrics)
-    node = Node(config, core, opened, decided, me.name, metrics)
+        condemn(me, str(error))  # The node's own metadata is unreadable.
+        store, this_boot, core = await _open_core(config, me, bootstrap, None, joins, metrics)
+    node = Node(config, core, store, this_boot, me.name, metrics)
     async with AsyncExitStack() as stack:
         interval = me.interval_ms if me.durability == "interval" else None
-        driver = StoreDriver(opened, node.persisted, node.fail, metrics, interval)
-        stack.push_async_callback(_close_engine, opened, node)
+        driver = StoreDriver(store, node.persisted, node.fail, metrics, interval)
+        stack.push_async_callback(_close_engine, store, node)
         await stack.enter_async_context(driver)
         node.driver = driver
         budget, discovery = budget_of(node), Discovery(node)
-        limits = _limits(config, me, budget)
+        limits = _build_link_limits(config, me, budget)
         relays = await stack.enter_async_context(Relays(node, discovery, limits, budget.relays))
-        links = LinkSet(relays.wrap(discovery.wrap(_callbacks(node, me.shaping))), limits)
+        links = LinkSet(relays.wrap(discovery.wrap(_build_callbacks(node, me.shaping))), limits)
         await stack.enter_async_context(links)
         try:
             await links.listen(me.listens_at, me.ports()[0])
         except OSError as error:
-            place = f"{me.listens_at}:{me.ports()[0]}"
-            raise CannotStart(f"{place} cannot be used for frames: {_why(error)}") from error
+            address = f"{me.listens_at}:{me.ports()[0]}"
+            raise CannotStart(
+                f"{address} cannot be used for the native protocol: {_describe_error(error)}"
+            ) from error
         dialing = asyncio.create_task(keep_linked(node, links, discovery, config.timing))
-        stack.push_async_callback(_cancelled, dialing)
+        stack.push_async_callback(_cancel_and_wait, dialing)
         yield node
         await _drain(node, config.timing.drain_timeout_ms)
 
 
-async def _begun(
+async def _open_core(
     config: ClusterConfig,
     me: NodeConfig,
     bootstrap: bool,
     engine: Engine | None,
-    joins: Joins | None,
+    joins: TopologyFetcher | None,
     metrics: Metrics,
 ) -> tuple[Engine, Boot, NodeCore]:
-    """The store, opened, and who the node is by what is in it. Raises CorruptData."""
+    """Open the store and build the core from its metadata. Raises CorruptData."""
     loop = asyncio.get_running_loop()
-    opened, recovery = await loop.run_in_executor(None, opened_engine, me, engine)
+    store, recovery = await loop.run_in_executor(None, opened_engine, me, engine)
     try:
-        if joins is None or opened.get_meta(STATE) is not None:
-            first = build_initial_topology(initial_ring(config), config)
+        if joins is None or store.get_meta(STATE) is not None:
+            initial = build_initial_topology(build_initial_ring(config), config)
         else:
-            first = await joins()
-        decided, known = _boot(opened, recovery, first, me.name, bootstrap)
+            initial = await joins()
+        this_boot, stored = _persist_boot(store, recovery, initial, me.name, bootstrap)
         identity = Identity(
             me.name,
-            decided.incarnation,
-            decided.epoch,
-            decided.unclean_epoch,
+            this_boot.incarnation,
+            this_boot.epoch,
+            this_boot.unclean_epoch,
             config.partitions,
-            decided.wall_ms,
+            this_boot.wall_ms,
         )
-        return opened, decided, NodeCore(config, identity, opened, metrics, known, decided.missing)
+        return (
+            store,
+            this_boot,
+            NodeCore(config, identity, store, metrics, stored, this_boot.missing),
+        )
     except BaseException:
-        opened.close()
+        store.close()
         raise
 
 
-def _boot(
-    engine: Engine, recovery: Recovery, first: Topology, me: NodeId, bootstrap: bool
+def _persist_boot(
+    engine: Engine, recovery: Recovery, initial: Topology, me: NodeId, bootstrap: bool
 ) -> tuple[Boot, StoredMembership]:
-    """Decide who starts in which epoch, and make it durable before anything else happens."""
-    lost = recovery.damaged or bool(engine.get_meta(ROLLED_BACK))
-    known = load_membership(
-        engine.get_meta, first, founder=bootstrap or not (recovery.fresh or lost)
+    """Choose this boot's identity and ring epoch, and sync them before any other write."""
+    lost_data = recovery.damaged or bool(engine.get_meta(ROLLED_BACK))
+    stored = load_membership(
+        engine.get_meta, initial, founder=bootstrap or not (recovery.fresh or lost_data)
     )
-    found = DiskState(
+    disk = DiskState(
         recovery.fresh,
         recovery.clean and not engine.get_meta(FORGOT),
         recovery.damaged,
@@ -171,24 +176,24 @@ def _boot(
         bool(engine.get_meta(ROLLED_BACK)),
         read_boot_history(engine.get_meta),
     )
-    ring = known.state.topology.ring
-    mine = ring.primaries_of(me, ring.n_max)
-    decided = boot(found, mine, bootstrap, time.time_ns() // 1_000_000)
-    if lost:
-        known = known.in_another_life()
-    for name, value in {**decided.meta(), STATE: known.state.encoded()}.items():
+    ring = stored.state.topology.ring
+    owned = ring.primaries_of(me, ring.n_max)
+    this_boot = boot(disk, owned, bootstrap, time.time_ns() // 1_000_000)
+    if lost_data:
+        stored = stored.in_another_life()
+    for name, value in {**this_boot.meta(), STATE: stored.state.encoded()}.items():
         engine.put_meta(name, value, None)
     while (group := engine.take_group()) is not None:
         group.run()
         engine.sync()
         engine.synced(group)
-    _tell_differences(known.state.topology, first)
-    if decided.missing:
-        never_served = (recovery.fresh or bootstrap) and not lost
+    _log_ignored_config(stored.state.topology, initial)
+    if this_boot.missing:
+        never_served = (recovery.fresh or bootstrap) and not lost_data
         log.warning(
-            "copying what is missing from the others",
-            partitions=len(decided.missing),
-            **(FORGOTTEN_BOOTSTRAP if never_served else {}),
+            "rebuilding missing partitions from peers",
+            partitions=len(this_boot.missing),
+            **(BOOTSTRAP_HINT if never_served else {}),
         )
     log.info(
         "store opened",
@@ -197,39 +202,38 @@ def _boot(
         damaged=recovery.damaged,
         groups_replayed=recovery.groups_replayed,
         torn_bytes=recovery.torn_bytes,
-        epoch=decided.epoch,
-        partitions_missing=len(decided.missing),
+        epoch=this_boot.epoch,
+        partitions_missing=len(this_boot.missing),
     )
-    return decided, known
+    return this_boot, stored
 
 
-def _tell_differences(known: Topology, first: Topology) -> None:
-    """What is in force and what cluster.yml says."""
-    if set(known.ring.members) != set(first.ring.members):
+def _log_ignored_config(stored: Topology, initial: Topology) -> None:
+    """cluster.yml only initializes members and tables; log where it has since diverged."""
+    if set(stored.ring.members) != set(initial.ring.members):
         log.info(
-            "the members are those of the ring, not of cluster.yml, which only founds a cluster",
-            ring=[_told(member) for member in known.ring.members],
-            cluster_yml=[_told(member) for member in first.ring.members],
+            "ignoring the members in cluster.yml; use `dynamo member` to change them",
+            ring=[_describe_member(member) for member in stored.ring.members],
+            cluster_yml=[_describe_member(member) for member in initial.ring.members],
         )
-    if known.schema.tables != first.schema.tables:
+    if stored.schema.tables != initial.schema.tables:
         log.info(
-            "the tables are those that were agreed on, not those of cluster.yml, which only founds "
-            "a cluster; `dynamo table` changes them",
-            tables=[table.name for table in known.schema.tables],
-            cluster_yml=[table.name for table in first.schema.tables],
+            "ignoring the tables in cluster.yml; use `dynamo table` to change them",
+            tables=[table.name for table in stored.schema.tables],
+            cluster_yml=[table.name for table in initial.schema.tables],
         )
 
 
-def _told(member: Member) -> str:
+def _describe_member(member: Member) -> str:
     return f"{member.node} (host {member.host}, zone {member.zone or '-'}, weight {member.weight})"
 
 
-def _callbacks(node: Node, shaping: Shaping) -> Callbacks:
-    """What links tell goes to the node; those that it keeps are shaped, if any are to be."""
+def _build_callbacks(node: Node, shaping: Shaping) -> Callbacks:
+    """Route link events to the node, adding artificial delays if `shaping` is configured."""
     plain = Callbacks(node.hello, node.opened, node.received, node.lost)
     if shaping == Shaping():
         return plain
-    log.warning("what this node sends is delayed on purpose (`shaping`)", **vars(shaping))
+    log.warning("traffic shaping is enabled; outgoing frames are delayed", **vars(shaping))
 
     def opened(link: Link, hello: Hello) -> None:
         node.opened(link, hello)
@@ -240,7 +244,9 @@ def _callbacks(node: Node, shaping: Shaping) -> Callbacks:
     return plain._replace(on_open=opened)
 
 
-def _limits(config: ClusterConfig, me: NodeConfig, budget: ConnectionBudget) -> LinkLimits:
+def _build_link_limits(
+    config: ClusterConfig, me: NodeConfig, budget: ConnectionBudget
+) -> LinkLimits:
     timing = config.timing
     return LinkLimits(
         outgoing_bytes_max=me.limits.link_bytes_max,
@@ -255,27 +261,26 @@ def _limits(config: ClusterConfig, me: NodeConfig, budget: ConnectionBudget) -> 
     )
 
 
-def _why(error: OSError) -> str:
-    """The system's own words; asyncio's repeat the address in them."""
+def _describe_error(error: OSError) -> str:
+    """Return the OS error text; asyncio's version repeats the address."""
     return os.strerror(error.errno) if error.errno and error.errno > 0 else str(error.strerror)
 
 
 async def _drain(node: Node, timeout_ms: int) -> None:
-    """Take no new clients, finish what is in flight, within bounds."""
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_ms / 1000):
             await node.drained()
 
 
-async def _cancelled(task: "asyncio.Task[None]") -> None:
+async def _cancel_and_wait(task: "asyncio.Task[None]") -> None:
     task.cancel()
     await asyncio.wait([task])
 
 
 async def _close_engine(engine: Engine, node: Node) -> None:
-    """A final checkpoint, unless the store is what failed; what cannot be used any more is left
-    with a word.
-    Raises what kept a node that had not failed from it; a full disk is no reason, the log has it.
+    """Write a final checkpoint unless the store has failed; mark a suspect store for verification.
+
+    Errors that first occur here are raised, except a full disk: the log still holds the data.
     """
     loop = asyncio.get_running_loop()
     error = node.failed.exception() if node.failed.done() else None

@@ -1,9 +1,8 @@
-"""The daemon: one node with its gRPC edge and metrics, until SIGTERM."""
+"""Run one node with its gRPC and metrics servers until SIGTERM."""
 
 import asyncio
 import ctypes
 import gc
-import signal
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -13,6 +12,7 @@ from typing import Any
 import structlog
 
 from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.process.signals import stop_signal
 from dynamo_node.api.servers import open_edges
 from dynamo_node.network import descriptors
 from dynamo_node.runtime.assembly import running_node
@@ -21,16 +21,14 @@ from dynamo_node.runtime.join import topology_at
 from dynamo_node.runtime.node import Node
 
 SWITCH_INTERVAL_S = 0.0005
-"""How long the event loop may keep the interpreter from the log and checkpoint threads. Python's
-default of 5 ms makes a checkpoint beside a busy loop take 20 times as long (5.5 s instead of 0.27 s
-for 28 MB), because LMDB hands the interpreter back after every item."""
-LINKED_WITHIN_S = 2.0
-"""How long a starting node waits for peers that neither answer nor refuse before it says that it
-serves. Raising it: beside machines that are off it is announced later; lowering it: who begins at
-once may find no quorum yet."""
-LINKED_POLL_S = 0.005
+"""How long the event loop may hold the GIL while a storage thread waits. LMDB releases the GIL
+after every item, so Python's default of 5 ms makes checkpoints under load 20 times slower."""
+PEER_WAIT_S = 2.0
+"""How long startup waits for unresponsive peers before reporting readiness. Raising it slows
+startup while a host is down; lowering it lets the first requests fail for lack of a quorum."""
+PEER_POLL_S = 0.005
 MALLOC_KEEP_BYTES = 32 << 20
-GARBAGE_OBJECTS = 50_000
+GC_THRESHOLD = 50_000
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
 
 log = structlog.get_logger()
@@ -44,24 +42,24 @@ async def serve(
     ready: Callable[[dict[str, Any]], None],
     join: str | None = None,
 ) -> None:
-    """Serve as node `name` until SIGTERM or Ctrl-C, then drain. Raises what ends the node; HasLeft,
-    at once or at the end, if it is no member any more and does not join.
+    """Serve as node `name` until SIGTERM or Ctrl-C, then drain. Fatal node errors propagate.
 
-    `join`: HOST:PORT[,…] of members of the cluster that this node is to join.
+    `join` lists members of the cluster to join, as HOST:PORT[,…]. Without it, HasLeft is raised at
+    startup or shutdown if the node is no longer a member.
     """
     me = config.node(name)
     descriptors.raise_open_files_limit()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     _keep_freed_memory()
-    _collect_seldom()
-    stop = _stop_signal()
+    _tune_garbage_collector()
+    stop = stop_signal()
     joins = None if join is None else partial(topology_at, join, config)
     async with (
         running_node(config, name, bootstrap=bootstrap, joins=joins) as node,
         open_edges(node, me),
     ):
         _warn_of_reduced_budget(node, me)
-        await _linked(node, stop)
+        await _wait_for_peers(node, stop)
         if join is None:
             _require_member(node, me)
         members = {name: "{}:{}".format(*at) for name, at in node.core.members().items()}
@@ -69,7 +67,7 @@ async def serve(
         ready({**ports, "members": members})
         if name not in members:
             command = f"dynamo member commit join {name} --address {me.seed}"
-            log.info("no member yet; this makes it one", command=command)
+            log.info("not a member yet; run the command to join", command=command)
         await asyncio.wait([stop, node.failed], return_when=asyncio.FIRST_COMPLETED)
         if node.failed.done():
             node.failed.result()
@@ -88,52 +86,36 @@ def _warn_of_reduced_budget(node: Node, me: NodeConfig) -> None:
 
 
 def _require_member(node: Node, me: NodeConfig) -> None:
-    """Raise HasLeft unless the ring in force, or the change under way, has the node."""
+    """Raise HasLeft unless the node is in the current ring or a pending change."""
     if node.me not in node.core.topology.members:
         others = ",".join("{}:{}".format(*at) for at in node.core.members().values())
         raise HasLeft(
-            f"{me.name} has left the cluster; --join {others} starts it to be a new member of it"
+            f"{me.name} has left the cluster; use --join {others} to rejoin as a new member"
         )
 
 
-async def _linked(node: Node, stop: "asyncio.Future[None]") -> None:
-    """Return when every peer is linked or known to be away, or it is not worth waiting any longer.
+async def _wait_for_peers(node: Node, stop: "asyncio.Future[None]") -> None:
+    """Wait up to PEER_WAIT_S until every peer is connected or known to be unreachable.
 
-    Of two that start at once the later finds the earlier: when both have said that they serve, they
-    are linked.
+    When two nodes start together the later one finds the earlier, so they are connected by the time
+    both report readiness.
     """
     with suppress(TimeoutError):
-        async with asyncio.timeout(LINKED_WITHIN_S):
+        async with asyncio.timeout(PEER_WAIT_S):
             while not (node.has_met_all() or stop.done() or node.failed.done()):
-                await asyncio.sleep(LINKED_POLL_S)
+                await asyncio.sleep(PEER_POLL_S)
 
 
 def _keep_freed_memory() -> None:
-    """Ask glibc not to give freed buffers back to the kernel at once: a frame's buffer lives for a
-    moment, and under load nearly all page faults came from asking for the same pages again."""
+    """Stop glibc from returning freed frame buffers to the OS, which causes most page faults."""
     with suppress(OSError, AttributeError):
         mallopt = ctypes.CDLL(None).mallopt
         mallopt(_TRIM_THRESHOLD, MALLOC_KEEP_BYTES)
         mallopt(_MMAP_THRESHOLD, MALLOC_KEEP_BYTES)
 
 
-def _collect_seldom() -> None:
-    """The hot path makes many tuples and no cycles: look for cycles seldom, and not among what was
-    there at the start."""
+def _tune_garbage_collector() -> None:
+    """Collect rarely and skip startup objects: the hot path creates many tuples but no cycles."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(GARBAGE_OBJECTS, 20, 20)
-
-
-def _stop_signal() -> "asyncio.Future[None]":
-    """Done at the first SIGTERM or SIGINT."""
-    loop = asyncio.get_running_loop()
-    stop: asyncio.Future[None] = loop.create_future()
-
-    def stopped() -> None:
-        if not stop.done():
-            stop.set_result(None)
-
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stopped)
-    return stop
+    gc.set_threshold(GC_THRESHOLD, 20, 20)

@@ -6,13 +6,13 @@ import structlog
 
 from dynamo.config import NodeConfig
 from dynamo.errors import CorruptData, StorageFailed
+from dynamo.process.files import write_atomically
 from dynamo.storage.offline import verify_store
 from dynamo.storage.opening import open_engine
 from dynamo.storage.port import Engine, EngineOptions
 from dynamo.storage.wal.recovery import Recovery
 from dynamo_node.recovery import quarantine
 from dynamo_node.recovery.quarantine import CONDEMNED
-from dynamo_node.runtime.directory import write_atomically
 
 log = structlog.get_logger()
 
@@ -48,7 +48,7 @@ def opened_engine(node: NodeConfig, engine: Engine | None = None) -> tuple[Engin
             if stores and recovery.fresh:  # stopped right after the move: never a new cluster
                 recovery = recovery._replace(damaged=True, fresh=False)
             return opened, recovery
-    log.error("the data is put aside; rebuilding from the other nodes", reason=reason)
+    log.error("store quarantined; rebuilding from peers", reason=reason)
     quarantine.move_aside(root, reason)
     opened, recovery = open_engine(node.data, options)
     return opened, recovery._replace(damaged=True, fresh=False)

@@ -1,12 +1,12 @@
-"""A node on asyncio: kernel, store and links joined; it decides nothing.
+"""Connect the I/O-free core to links, storage and timers on an asyncio loop.
 
-    link ─ messages ─▶ kernel.handle ─▶ effects ─▶ links
-                             ▲ │
-                   Persisted │ ▼ writes
-                          store driver
+    link ─ messages ─▶ core.handle ─▶ effects ─▶ links
+                            ▲ │
+                  Persisted │ ▼ writes
+                       storage driver
 
-Whatever happens is handed to the kernel in one call with one reading of the clocks, and its
-effects are performed at once; a message for several peers is packed once.
+Each event is handled with one reading of the clocks, and its effects are performed immediately. A
+broadcast is encoded once.
 """
 
 import asyncio
@@ -59,21 +59,20 @@ from dynamo_node.runtime.peer_boots import PeerBoots
 from dynamo_node.runtime.storage_driver import StoreDriver
 
 TICK_S: Final = 0.005
-"""How precisely deadlines are kept while there are any. Lower: more wake-ups under load."""
+"""Timer resolution. Lowering it causes more wake-ups under load."""
 
 MESSAGES_AT_ONCE_MAX: Final = 32
-"""Of a longer frame, so many messages are answered before it is seen whether the answers are taken.
-Higher: a client that reads nothing makes this node hold more for a moment (at worst so many records
-of the largest size); lower: more calls of the kernel under load."""
+"""Messages of one frame handled between checks that the link is still open. Raising it buffers more
+responses for a client that has stopped reading; lowering it means more calls into the core."""
 
 LOCAL_CALLS: Final = 0
-"""The source of requests that come through this node's own door."""
+"""The source id of requests from this node's own API servers."""
 
 log = structlog.get_logger()
 
 
 class Node:
-    """The running node: reports of links and store go in, what the kernel wants comes out."""
+    """A running node: feeds link and storage events to the core and performs its effects."""
 
     def __init__(
         self,
@@ -87,42 +86,42 @@ class Node:
         self.core, self.engine, self.me, self.metrics = core, engine, me, metrics
         self.config, self._boot = config, boot
         self._boots = PeerBoots(engine)
-        self._old_copies: dict[NodeId, int] = {}
+        self._rolled_back_peers: dict[NodeId, int] = {}
         self._links: dict[Source, Link] = {}
         self.journeys: dict[NodeId, Histogram] = {}
-        """How long frames of each member were under way to this node, in ms."""
-        self._numbers = count(1)
+        """One-way transit times of frames from each member, in ms."""
+        self._client_ids = count(1)
         self._calls: dict[int, asyncio.Future[Answer]] = {}
-        self._call_numbers = count(1)
+        self._call_ids = count(1)
         # The rest of a link's send buffer is for small writes, reads and repair.
         self._window = WriteWindow(config.node(me).limits.link_bytes_max // 3)
         self._ticking = False
-        self._alarm: asyncio.TimerHandle | None = None
+        self._wakeup: asyncio.TimerHandle | None = None
         self._epoch = core.epoch
         self.members_changed = asyncio.Event()
-        """Set when an epoch with other members may be in force."""
+        """Set when the ring epoch changes."""
         self.link_lost = asyncio.Event()
-        """Set when the next link to a member is lost; another one takes its place then."""
-        self.knocked = asyncio.Event()
-        """Set when the next member knocks: it has just started, and is this node's to dial."""
-        self.absent: set[NodeId] = set()
-        """Members that could not be reached when they were last tried."""
+        """Set, then replaced by a new event, when a peer link is lost."""
+        self.probe_received = asyncio.Event()
+        """Set, then replaced, when a peer's reconnect probe asks this node to dial it."""
+        self.unreachable: set[NodeId] = set()
+        """Members whose last connection attempt failed."""
         self._rebuilding = core.kernel.missing_partitions()
         self._loop = asyncio.get_running_loop()
         self.driver: StoreDriver | None = None
         self._drained: asyncio.Event | None = None
         self.failed: asyncio.Future[None] = self._loop.create_future()
-        """Ends with the error that ends the node."""
+        """Completes with the node's fatal error."""
 
     @property
     def kernel(self) -> Kernel:
-        """That of the present epoch."""
+        """The kernel of the current ring epoch."""
         return self.core.kernel
 
     # links
 
     def hello(self, theirs: Hello | None) -> Hello:
-        """This node's introduction."""
+        """Build this node's handshake message."""
         is_client = theirs is not None and theirs.role == "client"
         return Hello(
             role="node",
@@ -133,28 +132,28 @@ class Node:
             boot=self._boot.number,
             boot_history=self._boot.history if theirs is None or theirs.role == "node" else (),
             durability=self.config.node(self.me).durability,
-            boot_remembered=None if theirs is None else self._boots.above(theirs),
+            boot_remembered=None if theirs is None else self._boots.later_boot(theirs),
             epoch=self.core.topology.epoch,
-            learns=theirs is not None and (self._learns_from(theirs) or self._teaches(theirs)),
+            learns=theirs is not None
+            and (self._offers_newer_ring(theirs) or self._missed_own_removal(theirs)),
         )
 
     def hello_to(self, peer: NodeId) -> Hello:
-        """The introduction to a peer that this node dials: also, if its disk turned out to be an
-        old copy, word of the later start, so that it can rebuild."""
-        return self.hello(None)._replace(boot_remembered=self._old_copies.pop(peer, None))
+        """Build the handshake for dialing `peer`, telling it if its disk was found rolled back."""
+        return self.hello(None)._replace(boot_remembered=self._rolled_back_peers.pop(peer, None))
 
     def opened(self, link: Link, hello: Hello) -> None:
-        """A link is open: a peer takes the place of its older link, a client gets a number."""
+        """Register a new link. A peer's link replaces its previous one; a client gets an id."""
         if self._drained is not None:
             link.close(f"{self.me} is stopping")
         elif hello.role == "client":
-            link.tag = next(self._numbers)
+            link.tag = next(self._client_ids)
             self._links[link.tag] = link
         else:
             self._peer_opened(link, hello)
 
     def received(self, link: Link, messages: list[Any]) -> None:
-        """A frame's messages."""
+        """Feed the messages of one frame to the core."""
         for first in range(0, len(messages), MESSAGES_AT_ONCE_MAX):
             if link.tag is None or not link.is_open:
                 return
@@ -164,7 +163,7 @@ class Node:
             self.feed(made(Received, (link.tag, part, link.age_ms)))
 
     def lost(self, link: Link, reason: str | None) -> None:
-        """A link has ended."""
+        """Unregister a closed link and notify the core."""
         source = link.tag
         if link.violation is not None and not isinstance(source, str):
             log.warning("protocol violation", client=link.address, reason=reason)
@@ -173,7 +172,7 @@ class Node:
         del self._links[source]  # type: ignore[arg-type]
         if isinstance(source, int):
             if not (reason is None or reason.startswith("goodbye") or link.violation):
-                log.info("client cut off", address=link.address, reason=reason)
+                log.info("client disconnected", address=link.address, reason=reason)
             self.feed(ClientGone(source))
             return
         lost, self.link_lost = self.link_lost, asyncio.Event()
@@ -186,13 +185,13 @@ class Node:
         return node in self._links
 
     def has_met_all(self) -> bool:
-        """Whether every other member is linked, or was tried and is away."""
+        """Return whether every other member is connected or known to be unreachable."""
         members = self.core.topology.members
         others = [member for member in members if member != self.me] if self.me in members else []
-        return all(other in self._links or other in self.absent for other in others)
+        return all(other in self._links or other in self.unreachable for other in others)
 
     def is_serving(self) -> bool:
-        """Whether requests are taken and all partitions count."""
+        """Return whether the node accepts requests and has no partitions left to rebuild."""
         return self._drained is None and not self.kernel.missing_partitions()
 
     def links(self) -> dict[Source, Link]:
@@ -202,7 +201,7 @@ class Node:
     # events and effects
 
     def feed(self, event: Event) -> None:
-        """Hand an event to the kernel and perform what it wants; nothing once the node failed."""
+        """Pass an event to the core and perform its effects, unless the node has failed."""
         if self.failed.done():
             if self._drained is not None:
                 self._drained.set()
@@ -211,8 +210,8 @@ class Node:
         try:
             self._handle(event, now)
         except (CorruptData, StorageFailed, RejoinRequired) as error:
-            # Damage not of a record, which the kernel bears, but of a whole table, or no answer at
-            # all from the disk: a node that went on would fail every link that asks for anything.
+            # The core tolerates a corrupt record, but not a corrupt table or a failed disk: every
+            # later request would fail too.
             self.fail(error)
             return
         if self.core.epoch != self._epoch:
@@ -232,12 +231,12 @@ class Node:
         self.feed(Persisted(tokens))
 
     def fail(self, error: BaseException) -> None:
-        """Something happened after which the node must end."""
+        """Stop the node with a fatal error. The first error wins."""
         if not self.failed.done():
             self.failed.set_exception(error)
 
     async def drained(self) -> None:
-        """Take nothing new; return when every operation in flight is answered."""
+        """Reject new operations and wait for those in flight."""
         self._drained = asyncio.Event()
         self.core.drain()
         self.feed(Tick())
@@ -249,7 +248,7 @@ class Node:
         return await asked_through(self._call, message, deadline_ms)
 
     async def _call(self, message: Request, deadline_ms: int) -> Answer:
-        id = next(self._call_numbers)
+        id = next(self._call_ids)
         answer: asyncio.Future[Answer] = self._loop.create_future()
         self._calls[id] = answer
         try:
@@ -264,20 +263,22 @@ class Node:
             del self._calls[id]
 
     def part_with_strangers(self) -> None:
-        """Close the links to who is no member any more."""
+        """Close links to nodes that are no longer members."""
         members = self.core.topology.members
-        self.absent.intersection_update(members)
-        self.journeys = {node: seen for node, seen in self.journeys.items() if node in members}
+        self.unreachable.intersection_update(members)
+        self.journeys = {
+            node: histogram for node, histogram in self.journeys.items() if node in members
+        }
         for source, link in list(self._links.items()):
             if isinstance(source, str) and source not in members:
-                link.close(f"{source} is no member any more")
+                link.close(f"{source} is no longer a member")
 
     def table_by_name(self, name: str) -> TableConfig | None:
         """The table called `name`, if any."""
         return self.core.config.table(name)
 
     def tables(self) -> tuple[TableConfig, ...]:
-        """All that are in force."""
+        """Return the current tables."""
         return self.core.config.tables
 
     def _handle(self, event: Event, now: Instant) -> None:
@@ -315,8 +316,8 @@ class Node:
             else:
                 assert type(effect) is Disconnect, f"an unknown effect {effect}"
                 if (link := links.get(effect.to)) is not None:
-                    who = {"client" if isinstance(effect.to, int) else "peer": link.address}
-                    log.warning("protocol violation", **who, reason=effect.reason)
+                    sender = {"client" if isinstance(effect.to, int) else "peer": link.address}
+                    log.warning("protocol violation", **sender, reason=effect.reason)
                     link.close(effect.reason)
 
     def _answer_call(self, message: Any) -> None:
@@ -325,16 +326,17 @@ class Node:
             answer.set_result(message)
 
     def _tick(self) -> None:
-        """Time passes, as long as somebody waits for it and the store is there. An idle node sleeps
-        until its next deadline; an event before that looks again, it may have made an earlier one.
+        """Fire due timers, or sleep until the next deadline.
+
+        Every event schedules this check, because it may have added an earlier deadline.
         """
         self._ticking = False
         if self._rebuilding and not self.kernel.missing_partitions():
-            log.info("rebuilt; this node counts for reads again", partitions=self._rebuilding)
+            log.info("rebuild complete", partitions=self._rebuilding)
             self._rebuilding = 0
-        if self._alarm is not None:
-            self._alarm.cancel()
-            self._alarm = None
+        if self._wakeup is not None:
+            self._wakeup.cancel()
+            self._wakeup = None
         due_ms = self.kernel.deadline()
         if due_ms is None or (self.driver is not None and self.driver.is_closing):
             return
@@ -342,36 +344,41 @@ class Node:
         if left_s <= 0:
             self.feed(Tick())
         else:
-            self._alarm = self._loop.call_later(max(left_s, TICK_S), self._woken)
+            self._wakeup = self._loop.call_later(max(left_s, TICK_S), self._on_wakeup)
 
-    def _woken(self) -> None:
+    def _on_wakeup(self) -> None:
         if not self._ticking:
             self._tick()
 
     def _peer_opened(self, link: Link, hello: Hello) -> None:
-        """A member introduces itself: check that neither disk is an old copy, then link it."""
+        """Accept a peer's link, after checking membership and that neither disk was rolled back."""
         node = NodeId(hello.name)
         if node == self.me or not self.core.admits(node, hello.epoch):
-            if self._teaches(hello):
+            if self._missed_own_removal(hello):
                 link.send(self.core.reconfiguration.told_of_epoch())
             link.close(f"{node} is not another member of this cluster")
             return
         if hello.boot_remembered is not None and hello.boot_remembered > self._boot.number:
             self.engine.put_meta(ROLLED_BACK, b"1", None)
-            self.fail(RolledBack(f"{node} remembers a later start of {self.me} than this disk"))
+            self.fail(
+                RolledBack(
+                    f"{self.me}'s disk was rolled back: {node} has seen a later boot; "
+                    "restart the node to rebuild from its peers"
+                )
+            )
             return
         if not self._boots.remember(hello):
-            above = self._boots.above(hello)
-            assert above is not None, "an old copy is below some start"
-            self._old_copies[node] = above
-            link.close(f"this disk of {node} is older than one that {self.me} has met")
+            later_boot = self._boots.later_boot(hello)
+            assert later_boot is not None, "a rollback implies a later boot"
+            self._rolled_back_peers[node] = later_boot
+            link.close(f"{node}'s disk was rolled back: {self.me} has seen a later boot")
             return
-        self.absent.discard(node)
-        is_knock = link.is_dialing == (node < self.me)  # the higher name has dialed
-        if is_knock and not (hello.learns or self._learns_from(hello)):
-            link.close("a knock")
-            knocked, self.knocked = self.knocked, asyncio.Event()
-            knocked.set()
+        self.unreachable.discard(node)
+        is_probe = link.is_dialing == (node < self.me)  # the higher name has dialed
+        if is_probe and not (hello.learns or self._offers_newer_ring(hello)):
+            link.close("reconnect probe")
+            probe_received, self.probe_received = self.probe_received, asyncio.Event()
+            probe_received.set()
             return
         older = self._links.get(node)
         link.tag = node
@@ -383,36 +390,36 @@ class Node:
         log.info("peer linked", peer=node, address=link.address)
         self.feed(PeerUp(node, link.version))
 
-    def _learns_from(self, hello: Hello) -> bool:
-        """Whether who introduces itself is a stranger that can tell of a later ring."""
+    def _offers_newer_ring(self, hello: Hello) -> bool:
+        """Return whether the peer is outside this node's ring but knows a later epoch."""
         node = NodeId(hello.name)
         return node not in self.core.topology.members and self.core.admits(node, hello.epoch)
 
-    def _teaches(self, hello: Hello) -> bool:
-        """Whether who introduces itself is a node that has left, and was away when it did."""
+    def _missed_own_removal(self, hello: Hello) -> bool:
+        """Return whether the peer was removed from the ring while it was unreachable."""
         topology = self.core.topology
-        is_stranger = hello.role == "node" and hello.name not in topology.members
-        return is_stranger and hello.epoch < topology.epoch
+        is_non_member = hello.role == "node" and hello.name not in topology.members
+        return is_non_member and hello.epoch < topology.epoch
 
 
 class RolledBack(DynamoError):
-    """This node's disk is an old copy; after a restart it rebuilds from the others."""
+    """This node's disk was restored from an older copy. It rebuilds after a restart."""
 
     kind = "rolled back"
 
 
 def weight_of(message: Any) -> int:
-    """Of messages that may be large: about how many bytes they take."""
+    """Estimate the size in bytes of a message that can be large; 0 for the others."""
     weigh = _WEIGHTS.get(type(message))
     return 0 if weigh is None else weigh(message)
 
 
-def _weight_of_items(told: Any) -> int:
-    return sum([len(key) + len(record) for key, record in told.items])
+def _weight_of_items(message: Any) -> int:
+    return sum([len(key) + len(record) for key, record in message.items])
 
 
-def _weight_of_page(told: Any) -> int:
-    return sum([len(key) + sum(map(len, payloads)) for key, payloads, _ in told.items])
+def _weight_of_page(message: Any) -> int:
+    return sum([len(key) + sum(map(len, payloads)) for key, payloads, _ in message.items])
 
 
 def _weight_of_link(link: Any) -> int:
@@ -420,20 +427,20 @@ def _weight_of_link(link: Any) -> int:
 
 
 _WEIGHTS: Final[dict[type[Any], Callable[[Any], int]]] = {
-    ReplicaRecord: lambda told: len(told.record or b""),
-    ReplicaMerged: lambda told: len(told.record or b""),
-    GetResponse: lambda told: sum(map(len, told.payloads)),
-    BatchResponse: lambda told: sum(map(weight_of, told.answers)),
-    ReplicaRecords: lambda told: sum(map(len, filter(None, told.found))),
-    StrongResponse: lambda told: len(told.payload or b""),
-    AcceptorStateResponse: lambda told: len(told.value or b""),
+    ReplicaRecord: lambda message: len(message.record or b""),
+    ReplicaMerged: lambda message: len(message.record or b""),
+    GetResponse: lambda message: sum(map(len, message.payloads)),
+    BatchResponse: lambda message: sum(map(weight_of, message.answers)),
+    ReplicaRecords: lambda message: sum(map(len, filter(None, message.found))),
+    StrongResponse: lambda message: len(message.payload or b""),
+    AcceptorStateResponse: lambda message: len(message.value or b""),
     QueryResponse: _weight_of_page,
     ReplicaPage: _weight_of_items,
     ReplicaRange: _weight_of_items,
     SnapshotPage: _weight_of_items,
-    ReplicaVersionsResponse: lambda told: sum([_weight_of_link(link) for link in told.links]),
-    VersionsResponse: lambda told: sum([len(payload or b"") for _, payload in told.versions]),
-    ChangesResponse: lambda told: sum(map(len, told.keys)),
-    WatchResponse: lambda told: sum(map(len, told.keys)),
+    ReplicaVersionsResponse: lambda message: sum([_weight_of_link(link) for link in message.links]),
+    VersionsResponse: lambda message: sum([len(payload or b"") for _, payload in message.versions]),
+    ChangesResponse: lambda message: sum(map(len, message.keys)),
+    WatchResponse: lambda message: sum(map(len, message.keys)),
 }
-"""By kind: whatever is sent to one peer or client passes here, and most of it is small."""
+"""Looked up for every message sent, so small message types cost only a dictionary miss."""

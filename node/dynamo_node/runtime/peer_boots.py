@@ -1,26 +1,25 @@
-"""The starts of each peer that this node has met, kept durably.
+"""Persist the boots seen of each peer, to detect disks that were rolled back.
 
-A disk that comes back from the past (a restored image, a swapped cable) would issue its dots again.
-Its peers remember a later start and say so at the handshake; it then starts as a new incarnation.
-The rules are in `dynamo.repair.recovery.rollback_detection`.
+A node on a restored disk image would reuse dots. Its peers report a later boot in the handshake,
+and it restarts as a new incarnation. The rules are in `dynamo.repair.recovery.rollback_detection`.
 """
 
 from dynamo.repair.recovery.rollback_detection import decode_lives, encode_lives, met
 from dynamo.storage.port import Engine
 from dynamo.wire.handshake import Hello
 
-_NAME = "starts of peers"
+_META_NAME = "starts of peers"
 
 
 class PeerBoots:
-    """Starts by node name."""
+    """Known boots by node name."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._known = decode_lives(engine.get_meta(_NAME))
+        self._known = decode_lives(engine.get_meta(_META_NAME))
 
-    def above(self, hello: Hello) -> int | None:
-        """A start number above this one if it is that of an old copy, else None."""
+    def later_boot(self, hello: Hello) -> int | None:
+        """Return a boot number above the peer's if its disk was rolled back, otherwise None."""
         known = self._known.get(hello.name)
         if known is None or not known.shows_old_copy(
             hello.incarnation, hello.boot, hello.boot_history
@@ -29,12 +28,12 @@ class PeerBoots:
         return max(known.number, hello.boot + 1)
 
     def remember(self, hello: Hello) -> bool:
-        """Whether this start is no old copy; it is durable with the next log group."""
+        """Record the boot with the next log group. Return False if it shows a rollback."""
         known = self._known.get(hello.name)
-        now_known = met(known, hello.incarnation, hello.boot, hello.boot_history)
-        if now_known is None:
+        updated = met(known, hello.incarnation, hello.boot, hello.boot_history)
+        if updated is None:
             return False
-        if now_known != known:
-            self._known[hello.name] = now_known
-            self._engine.put_meta(_NAME, encode_lives(self._known), None)
+        if updated != known:
+            self._known[hello.name] = updated
+            self._engine.put_meta(_META_NAME, encode_lives(self._known), None)
         return True

@@ -15,11 +15,10 @@ import uvloop
 from dynamo.config import LOCAL_ID, ClusterConfig, ConfigError, NodeConfig, check_cluster_id
 from dynamo.errors import DynamoError
 from dynamo.kernel.node_core import RejoinRequired
+from dynamo.process.readiness import ReadinessSocket
+from dynamo.process.streams import protect_standard_streams
 from dynamo_node.local.ports import require_free
-from dynamo_node.local.readiness import ReadinessSocket
 from dynamo_node.observability import logs
-from dynamo_node.process.streams import protect_standard_streams
-from dynamo_node.process.threads import require_threads
 from dynamo_node.runtime.directory import (
     CLUSTER_ID,
     HasLeft,
@@ -29,11 +28,12 @@ from dynamo_node.runtime.directory import (
     require_own,
 )
 from dynamo_node.runtime.join import topology_at
+from dynamo_node.runtime.threads import require_threads
 
 
 @dataclass(frozen=True)
 class RunOptions:
-    """What the command line said."""
+    """The options of `dynamo-node run`."""
 
     config: ClusterConfig
     name: str
@@ -48,7 +48,7 @@ class RunOptions:
 
 
 class Serve(Protocol):
-    """The daemon: serves until SIGTERM, drains, returns; raises what ends it otherwise."""
+    """Serves until SIGTERM, then drains and returns. Raises on a fatal error."""
 
     def __call__(
         self,
@@ -58,44 +58,43 @@ class Serve(Protocol):
         bootstrap: bool,
         ready: Callable[[dict[str, Any]], None],
     ) -> Coroutine[Any, Any, None]:
-        """Call `ready` once requests are answered."""
+        """Call `ready` once the node accepts requests."""
 
 
 def run(options: RunOptions, serve: Serve) -> int:
-    """Serve until SIGTERM; the exit status. Raises ConfigError, CannotStart."""
+    """Serve until SIGTERM and return the exit status. Raises ConfigError, CannotStart."""
     protect_standard_streams()
     require_threads()
     config = resolved(options)
     node = config.node(options.name)
-    lifeline = ReadinessSocket(options.lifeline_fd) if options.lifeline_fd is not None else None
+    supervisor = ReadinessSocket(options.lifeline_fd) if options.lifeline_fd is not None else None
     logs.configure(node.name, options.log_format, options.log_level)
     log = structlog.get_logger()
 
-    def ready(facts: dict[str, Any]) -> None:
+    def ready(details: dict[str, Any]) -> None:
         log.info("serving", frames=node.seed, grpc=node.place(node.grpc_port), data=node.data)
-        if lifeline:
-            lifeline.ready({"name": node.name, "pid": os.getpid(), **facts})
+        if supervisor:
+            supervisor.ready({"name": node.name, "pid": os.getpid(), **details})
 
     if options.join is not None and not is_owned(Path(node.data)):
-        # Another cluster, or none, is told before a directory is marked as that one's; and a port
-        # that is taken.
+        # Check the seeds and ports first, so that a mistake does not claim the directory.
         asyncio.run(topology_at(options.join, config))
         require_free([node])
     with node_directory(Path(node.data)):
         require_own(Path(node.data), config.id, node.name)
         try:
-            status = _served(serve(config, node.name, bootstrap=options.bootstrap, ready=ready))
+            status = _serve_once(serve(config, node.name, bootstrap=options.bootstrap, ready=ready))
             while status is None:
-                status = _served(serve(config, node.name, bootstrap=False, ready=ready))
+                status = _serve_once(serve(config, node.name, bootstrap=False, ready=ready))
         except HasLeft as left:
-            if lifeline is None:
+            if supervisor is None:
                 raise
-            return left.status  # `up` says what it means
+            return left.status  # `up` prints the explanation.
     return status
 
 
-def _served(serving: Coroutine[Any, Any, None]) -> int | None:
-    """The exit status; None if the node is to start once more, on an empty store."""
+def _serve_once(serving: Coroutine[Any, Any, None]) -> int | None:
+    """Return the exit status, or None if the node must restart with an empty store."""
     log = structlog.get_logger()
     try:
         uvloop.run(serving)
@@ -104,30 +103,30 @@ def _served(serving: Coroutine[Any, Any, None]) -> int | None:
     except Exception as error:
         cause = first_cause(error)
         if isinstance(cause, RejoinRequired):
-            log.warning("starting again on an empty store", reason=str(cause))
+            log.warning("restarting with an empty store", reason=str(cause))
             return None
         if not isinstance(cause, DynamoError | OSError):
             raise
-        log.critical("the node stops", reason=str(cause), kind=type(cause).__name__)
+        log.critical("node failed", reason=str(cause), kind=type(cause).__name__)
         return 1
     return 0
 
 
 def first_cause(error: BaseException) -> BaseException:
-    """What a group of errors began with."""
+    """Unwrap nested exception groups to their first exception."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error
 
 
 def resolved(options: RunOptions) -> ClusterConfig:
-    """The configuration with this node's directory and a real cluster id."""
+    """Apply --data and --cluster-id, and replace the id `local` with the stored one."""
     config = options.config
     try:
         node = config.node(options.name)
     except ConfigError as error:
         raise ConfigError(
-            "nodes", f"{error.sentence}; a new one needs --join and --address"
+            "nodes", f"{error.sentence}; a new node needs --join and --address"
         ) from None
     if options.data is not None:
         node = replace(node, data=str(options.data))
@@ -139,25 +138,25 @@ def resolved(options: RunOptions) -> ClusterConfig:
         check_cluster_id(id, "--cluster-id")
     if id == LOCAL_ID:
         _require_one_machine(config.nodes)
-        beside = Path(node.data).absolute().parent
-        if options.join is not None and not (beside / CLUSTER_ID).exists():
+        parent = Path(node.data).absolute().parent
+        if options.join is not None and not (parent / CLUSTER_ID).exists():
             raise ConfigError(
                 "cluster.id",
-                f"{beside} has no file {CLUSTER_ID}: put --data beside the directories of the "
-                "cluster's nodes, or give --cluster-id, the content of that file there",
+                f"{parent} has no file {CLUSTER_ID}; pass the cluster's id with --cluster-id, "
+                "or put --data next to the other nodes' directories",
             )
-        id = cluster_id(beside)
+        id = cluster_id(parent)
     return replace(config, id=id)
 
 
 def _require_one_machine(nodes: tuple[NodeConfig, ...]) -> None:
-    """The id `local` stands for what one machine keeps beside the data; hosts would differ."""
+    """Reject the id `local` for several hosts: each would generate a different id."""
     for node in nodes:
         if not is_loopback(node.address):
             raise ConfigError(
                 "cluster.id",
                 f"`{LOCAL_ID}` works on one machine only, but {node.name} is on {node.address}; "
-                f"write an id that is the same on all hosts, such as {secrets.token_hex(16)}",
+                f"set the same id on all hosts, such as {secrets.token_hex(16)}",
             )
 
 

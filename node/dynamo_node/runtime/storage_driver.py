@@ -1,10 +1,10 @@
-"""Runs the store's blocking jobs in threads: one log group at a time, checkpoints paced.
+"""Run the engine's blocking work in threads: group commits and paced checkpoints.
 
-    writes of many messages ─▶ one group ─▶ log thread: one append, one fdatasync ─▶ Persisted
-                                   checkpoint thread: small synced slices with pauses between
+    writes ─▶ one group ─▶ log thread: one append, one fdatasync ─▶ Persisted
+                           checkpoint thread: small synced slices with pauses between
 
-While one group syncs the next one gathers, so that the busier the node, the larger the groups. A
-failed sync ends the process: what the disk holds is unknown from then on, a restart reads it.
+The next group accumulates while one syncs, so groups grow with load. A failed sync is fatal,
+because the disk's content is unknown until a restart reads it.
 
 When writes outrun checkpoints, the checkpoint first stops pausing, then log groups are delayed.
 Every kind of write waits for its group, so writers slow to the checkpoint's rate (decision 071).
@@ -26,7 +26,7 @@ from dynamo_node.runtime.worker import Worker
 
 DISK_CHECK_S = 1.0
 DISK_FULL_RETRY_S = 0.5
-"""A group that finds the disk full waits so long; nothing of it was acknowledged."""
+"""Delay before retrying a group on a full disk. None of its writes has been acknowledged."""
 SLICE_PAUSE_SHARE = 1.0
 """Pause after a checkpoint slice, as a share of the time it took. Raising it: checkpoints disturb
 the log's fsyncs less and take longer."""
@@ -49,7 +49,7 @@ def throttle_delay_s(fill: float) -> float:
 
 
 class StoreDriver:
-    """The threads of one engine."""
+    """Schedules the log and checkpoint work of one engine."""
 
     def __init__(
         self,
@@ -59,35 +59,35 @@ class StoreDriver:
         metrics: Metrics,
         interval_ms: int | None,
     ) -> None:
-        """`persisted` gets the tokens of each durable group; `failed` the end of the store.
+        """`persisted` receives the tokens of each durable group, and `failed` a fatal error.
 
-        `interval_ms`: groups count before they are synced, the log is synced this often.
+        With `interval_ms`, groups are acknowledged unsynced and the log is synced at that interval.
         """
         self._engine, self._persisted, self._failed = engine, persisted, failed
         self._metrics, self._interval_ms = metrics, interval_ms
         self.checkpoints = 0
         self.checkpoint_ms = 0.0
-        self._began = 0.0
+        self._group_started_s = 0.0
         self._log_thread = Worker("log")
         self._checkpoint_thread = Worker("checkpoint")
         self.is_closing = False
-        """Whether the store is about to be closed and must be touched no more."""
+        """Once set, no new work may be started on the engine."""
         self._busy = False
         self._pause_share = SLICE_PAUSE_SHARE
         self._checkpointing: asyncio.Task[None] | None = None
         self._timers: list[asyncio.TimerHandle] = []
         self._retry: asyncio.TimerHandle | None = None
-        self._disk_full = self._checkpoint_put_off = False
+        self._disk_full = self._checkpoint_deferred = False
 
     async def __aenter__(self) -> "StoreDriver":
         self._loop = asyncio.get_running_loop()
         self._check_disk()
         if self._interval_ms is not None:
-            self._sync_later()
+            self._sync_periodically()
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Finish the group and the checkpoint under way; the engine is closed by its owner."""
+        """Finish the running group and checkpoint. The caller closes the engine."""
         for timer in (*self._timers, *([self._retry] if self._retry else [])):
             timer.cancel()
         self._pause_share, self.is_closing = 0.0, True
@@ -97,7 +97,7 @@ class StoreDriver:
         await self._checkpoint_thread.close()
 
     def kick(self) -> None:
-        """There may be writes waiting: start a group unless one is under way."""
+        """Start a group for any pending writes, unless one is running."""
         if not self._busy:
             self._busy = True
             self._loop.call_soon(self._next_group)
@@ -110,13 +110,13 @@ class StoreDriver:
         self._run(group)
 
     def _run(self, group: WriteGroup) -> None:
-        self._began = time.perf_counter()
+        self._group_started_s = time.perf_counter()
         self._log_thread.run(group.run, partial(self._group_done, group))
 
     def _group_done(self, group: WriteGroup, error: BaseException | None) -> None:
         if isinstance(error, DiskFull):
             if not self._disk_full:
-                log.error("disk full; writes wait until there is room", reason=str(error))
+                log.error("disk full; writes are waiting for space", reason=str(error))
             self._disk_full = True
             self._retry = self._loop.call_later(DISK_FULL_RETRY_S, self._run, group)
             return
@@ -124,10 +124,10 @@ class StoreDriver:
             self._failed(error)
             return
         if self._disk_full:
-            log.info("there is room on the disk again")
+            log.info("disk space is available again")
             self._disk_full = False
         tokens = self._engine.synced(group)
-        self._metrics.fsync_ms.observe((time.perf_counter() - self._began) * 1000)
+        self._metrics.fsync_ms.observe((time.perf_counter() - self._group_started_s) * 1000)
         self._metrics.commit_group.observe(len(tokens))
         self._persisted(tokens)
         self._schedule_next_group()
@@ -135,12 +135,12 @@ class StoreDriver:
 
     def _schedule_next_group(self) -> None:
         # A delay helps only while a checkpoint is making space.
-        is_flushing = self._checkpointing is not None and not self._checkpoint_put_off
+        is_flushing = self._checkpointing is not None and not self._checkpoint_deferred
         if is_flushing and (delay_s := throttle_delay_s(self._memtable_fill())):
             self._loop.call_later(delay_s, self._next_group)
             return
-        # The next group is sealed after one look at the sockets: what the others have sent
-        # meanwhile goes into it. Groups are larger, and puts at 64 in flight 7 % more.
+        # Let the loop poll its sockets once before sealing the next group. The larger groups give 7
+        # % more puts at 64 in flight.
         self._loop.call_soon(self._loop.call_soon, self._next_group)
 
     def _memtable_fill(self) -> float:
@@ -160,19 +160,19 @@ class StoreDriver:
         try:
             started = time.perf_counter()
             for piece in checkpoint.slices():
-                began = time.perf_counter()
-                await self._slice(piece)
+                slice_started = time.perf_counter()
+                await self._run_slice(piece)
                 if self._memtable_fill() < FULL_SPEED_FILL:
-                    await asyncio.sleep((time.perf_counter() - began) * self._pause_share)
+                    await asyncio.sleep((time.perf_counter() - slice_started) * self._pause_share)
             self._engine.checkpointed(checkpoint)
             self.checkpoints += 1
             self.checkpoint_ms += (time.perf_counter() - started) * 1000
-            self._checkpoint_put_off = False
+            self._checkpoint_deferred = False
             self._loop.call_soon(self._checkpoint_if_due)
         except DiskFull as error:
-            if not self._checkpoint_put_off:
-                log.error("disk full, the checkpoint is put off", reason=str(error))
-            self._checkpoint_put_off = True
+            if not self._checkpoint_deferred:
+                log.error("disk full; checkpoint deferred", reason=str(error))
+            self._checkpoint_deferred = True
             self._engine.checkpoint_failed(checkpoint)
             await asyncio.sleep(DISK_FULL_RETRY_S)
         except Exception as error:
@@ -180,8 +180,8 @@ class StoreDriver:
         self._checkpointing = None
 
     def _check_disk(self) -> None:
-        """Look at the free space now and then. A checkpoint that could not be made before is begun
-        from here: with the memory full there is no write any more that would begin it."""
+        """Poll free space and retry a deferred checkpoint, which no write will trigger once the
+        memtable is full."""
         try:
             self._engine.check_disk()
         except StorageFailed as error:
@@ -191,8 +191,7 @@ class StoreDriver:
         self._timers = [timer for timer in self._timers if not timer.cancelled()][-2:]
         self._timers.append(self._loop.call_later(DISK_CHECK_S, self._check_disk))
 
-    def _sync_later(self) -> None:
-        """Durability `interval`: sync what has gathered, every so often."""
+    def _sync_periodically(self) -> None:
         assert self._interval_ms is not None
         self._log_thread.run(self._engine.sync, self._interval_synced)
 
@@ -201,12 +200,11 @@ class StoreDriver:
             self._failed(error)
             return
         assert self._interval_ms is not None
-        delay = self._loop.call_later(self._interval_ms / 1000, self._sync_later)
+        delay = self._loop.call_later(self._interval_ms / 1000, self._sync_periodically)
         self._timers.append(delay)
         self._checkpoint_if_due()  # It may have been waiting for this sync.
 
-    async def _slice(self, piece: Callable[[], object]) -> None:
-        """Run one slice of a checkpoint in its thread."""
+    async def _run_slice(self, piece: Callable[[], object]) -> None:
         finished: asyncio.Future[None] = self._loop.create_future()
 
         def done(error: BaseException | None) -> None:

@@ -1,7 +1,7 @@
-"""One thread that runs blocking jobs in order, and tells the event loop of each.
+"""A thread that runs blocking jobs in order and reports each result to the event loop.
 
-An executor makes a future, a work item and a semaphore for every job; a log group is a matter of
-two hundred microseconds, so here a job costs one queue entry and one wake-up of the loop.
+A log group takes about 200 microseconds, so an executor's per-job future and locking would be
+significant. Here a job costs one queue entry and one wake-up.
 """
 
 import asyncio
@@ -12,11 +12,11 @@ from threading import Thread
 
 Job = Callable[[], object]
 Done = Callable[[BaseException | None], None]
-"""Called on the loop with what the job raised, or None."""
+"""Called on the loop with the job's exception, or None."""
 
 
 class Worker:
-    """The thread; jobs handed in before `close` are all run."""
+    """Runs every job submitted before `close`."""
 
     def __init__(self, name: str) -> None:
         self._loop = asyncio.get_running_loop()
@@ -29,7 +29,7 @@ class Worker:
         self._jobs.put((job, done))
 
     async def close(self) -> None:
-        """Run what was handed in, end the thread."""
+        """Finish the queued jobs and stop the thread."""
         self._jobs.put(None)
         await self._loop.run_in_executor(None, self._thread.join)
 
@@ -41,5 +41,5 @@ class Worker:
                 job()
             except BaseException as raised:
                 error = raised
-            with suppress(RuntimeError):  # a loop that is already closed needs no news
+            with suppress(RuntimeError):  # The loop may already be closed.
                 self._loop.call_soon_threadsafe(done, error)

@@ -10,11 +10,12 @@ PORT-500 … store nodes                   DIR/store
 PORT-400 … their gRPC ports; PORT-300 … their metrics
 """
 
-import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from dynamo.process.child import python_command
+from dynamo.process.programs import Program
 from dynamo_shop.services import SERVICES
 
 HOST, DEFAULT_PORT = "127.0.0.1", 7900
@@ -25,15 +26,6 @@ APART_MAX = 6
 _FIRST_NODE, _GROUPS = -500, (0, 100, 200)
 _METRICS = -100
 PORT_MIN, PORT_MAX = 1024 - _FIRST_NODE, 65_535 - 4 - APART_MAX
-
-
-class Program(NamedTuple):
-    """A supervised process."""
-
-    name: str
-    command: Sequence[str]
-    ready_file: Path
-    """Exists, and holds the pid, while the process is serving."""
 
 
 class ShopLayout(NamedTuple):
@@ -127,7 +119,7 @@ class ShopLayout(NamedTuple):
         ready = self.run / "store.json"
         options = ["--data", str(self.directory / "store"), "--nodes", str(NODES)]
         options += ["--port", str(self.port + _FIRST_NODE), "--ready-file", str(ready)]
-        return Program("store", _python("dynamo_node", "up", *options), ready)
+        return Program("store", python_command("dynamo_node", "up", *options), ready)
 
     def _services(self, program: str, address: str, *names: str) -> Program:
         """Build a `serve` command with its peer addresses."""
@@ -144,8 +136,4 @@ class ShopLayout(NamedTuple):
         listen_flags = ("--port", address.rpartition(":")[2], "--ready-file", str(ready))
         if metrics := self.metrics().get(name):
             options += ("--metrics-port", metrics.rpartition(":")[2])
-        return Program(name, _python("dynamo_shop", command, *options, *listen_flags), ready)
-
-
-def _python(module: str, *arguments: str) -> Sequence[str]:
-    return (sys.executable, "-P", "-m", module, *arguments)
+        return Program(name, python_command("dynamo_shop", command, *options, *listen_flags), ready)

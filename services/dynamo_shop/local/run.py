@@ -1,128 +1,91 @@
-"""One shop from its first process to its last: what is checked before, and what happens then."""
+"""`dynamo-shop up`: check the directory and ports, then supervise the shop's processes."""
 
 import asyncio
 import errno
-import fcntl
 import json
 import os
-import signal
-import socket
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from dynamo.process.files import lock_directory, write_atomically
+from dynamo.process.ports import probe_port
+from dynamo.process.restarts import RestartPolicy
+from dynamo.process.signals import StopSignalHandler
+from dynamo.process.streams import protect_standard_streams
+from dynamo.process.supervisor import Supervisor
 from dynamo_shop.domain.errors import CannotServe
-from dynamo_shop.local.keeper import Keeper
 from dynamo_shop.local.plan import HOST, ShopLayout
-from dynamo_shop.local.reporter import Teller
+from dynamo_shop.local.reporter import ShopReporter
 from dynamo_shop.local.seed_data import seed_products
-from dynamo_shop.runtime.durable import create_directory
 from dynamo_shop.runtime.peers import Peers
-from dynamo_shop.runtime.process import write_atomically
 
-SAME_SIGNAL_S = 0.3
-"""Signals this close are one: of a Ctrl-C, `timeout` and other wrappers pass a second copy on."""
+STOP_TIMEOUT_S = 20.0
+"""Per stage. Must exceed the time that `dynamo-node up` gives its own nodes."""
 
 
 class UpOptions(NamedTuple):
-    """What the command line said."""
+    """The options of `dynamo-shop up`."""
 
-    plan: ShopLayout
+    layout: ShopLayout
     stock: int | None = None
     ready_file: Path | None = None
     verbose: bool = False
 
 
 def up(options: UpOptions) -> int:
-    """Run a shop until a signal; the exit status. Raises CannotServe, PeerFailed."""
-    plan = options.plan
-    with _owned(plan.directory):
-        for port in plan.ports():
+    """Run until a stop signal and return the exit status. Raises CannotServe, PeerFailed."""
+    protect_standard_streams()
+    layout = options.layout
+    with lock_directory(layout.directory / "up.lock", "`dynamo-shop up`", CannotServe):
+        for port in layout.ports():
             _require_free(port)
-        plan.run.mkdir(exist_ok=True)
-        for old in plan.run.iterdir():
+        layout.run.mkdir(exist_ok=True)
+        for old in layout.run.iterdir():
             old.unlink()
         return asyncio.run(_run(options))
 
 
 async def _run(options: UpOptions) -> int:
-    plan, teller = options.plan, Teller(options.plan, options.verbose)
-    keeper = Keeper(plan.stages(), teller)
-    loop, first_s = asyncio.get_running_loop(), 0.0
+    layout = options.layout
+    reporter = ShopReporter(layout, options.verbose)
+    policy = RestartPolicy(startup_attempts=3)
+    supervisor = Supervisor(layout.stages(), reporter, policy, stop_timeout_s=STOP_TIMEOUT_S)
 
-    def stop() -> None:
-        nonlocal first_s
-        if not first_s:
-            first_s = loop.time()
-            teller.stopping()
-        elif loop.time() < first_s + SAME_SIGNAL_S:
-            return
-        keeper.stop()
-
-    async def opened() -> None:
-        async with Peers(plan.shop) as peers:
+    async def on_started() -> None:
+        async with Peers(layout.shop) as peers:
             await seed_products(peers, options.stock)
         if options.ready_file is not None:
-            write_atomically(options.ready_file, json.dumps(_facts(plan), indent=2) + "\n")
-        teller.greet()
+            write_atomically(options.ready_file, json.dumps(_describe(layout), indent=2) + "\n")
+        reporter.print_banner()
 
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        loop.add_signal_handler(number, stop)
+    StopSignalHandler(supervisor.stop, reporter.on_stopping).install()
     try:
-        return await keeper.run(opened)
+        return await supervisor.run(on_started)
     finally:
         if options.ready_file is not None:
             options.ready_file.unlink(missing_ok=True)
 
 
-def _facts(plan: ShopLayout) -> dict[str, object]:
-    """The ready file's object."""
+def _describe(layout: ShopLayout) -> dict[str, object]:
+    """Return the content of the ready file."""
     return {
         "pid": os.getpid(),
-        "shop": plan.shop,
-        "apart": {name: plan.apart_at(name) for name in plan.apart},
-        "vault": plan.vault,
-        "provider": plan.provider,
-        "smtp": plan.smtp,
-        "seeds": plan.nodes,
-        "metrics": plan.metrics(),
-        "mails": str(plan.mails),
-        "run": str(plan.run),
+        "shop": layout.shop,
+        "apart": {name: layout.apart_at(name) for name in layout.apart},
+        "vault": layout.vault,
+        "provider": layout.provider,
+        "smtp": layout.smtp,
+        "seeds": layout.nodes,
+        "metrics": layout.metrics(),
+        "mails": str(layout.mails),
+        "run": str(layout.run),
     }
 
 
-@contextmanager
-def _owned(directory: Path) -> Iterator[None]:
-    """The directory, made if there is none, for this process alone. Raises CannotServe."""
-    try:
-        create_directory(directory)
-        file = os.open(directory / "up.lock", os.O_RDWR | os.O_CREAT, 0o644)
-    except OSError as error:
-        why = "it is a file" if directory.is_file() else error.strerror
-        raise CannotServe(f"{directory} cannot be used as a directory: {why}") from error
-    try:
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            holder = os.pread(file, 32, 0).decode("ascii", "replace").strip()
-            told = f"the shop in {directory} is open already (pid {holder})"
-            raise CannotServe(f"{told}; stop it or choose another --data") from None
-        os.ftruncate(file, 0)
-        os.pwrite(file, f"{os.getpid()}\n".encode(), 0)
-        yield
-    finally:
-        os.close(file)
-
-
 def _require_free(port: int) -> None:
-    """Raise CannotServe unless one can listen there."""
-    with socket.socket() as listener:
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            listener.bind((HOST, port))
-            listener.listen(1)
-        except OSError as error:
-            why = "is in use" if error.errno == errno.EADDRINUSE else f"is {error.strerror}"
-            told = f"port {port} {why}; stop what listens there, or choose others with --port"
-            raise CannotServe(told) from None
+    try:
+        probe_port(HOST, port)
+    except OSError as error:
+        in_use = error.errno == errno.EADDRINUSE
+        problem = "is in use" if in_use else f"cannot be used: {error.strerror}"
+        raise CannotServe(f"port {port} {problem}; choose other ports with --port") from None

@@ -12,10 +12,11 @@ from typing import NamedTuple
 
 import structlog
 
+from dynamo.process.signals import stop_signal
 from dynamo_client import connect
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.peers import Peers, missing_peers_error
-from dynamo_shop.runtime.process import ready_file, stop_signal
+from dynamo_shop.runtime.process import ready_file
 from dynamo_shop.runtime.server import ShopServer, start_server
 from dynamo_shop.runtime.service import RunningService, Service, ServiceHost
 from dynamo_shop.store.tables import Tables, open_tables

@@ -16,8 +16,8 @@ from typing import Any
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from dynamo.process.files import create_private_file
 from dynamo_shop.domain.errors import CannotServe, UnreadableValue
-from dynamo_shop.runtime.durable import create_private_file
 from dynamo_shop.vault.logic import Card, Redacted
 
 KEY_BYTES, NONCE_BYTES, KEY_ID_BYTES, TOKEN_BYTES = 32, 12, 4, 16

@@ -9,12 +9,12 @@ from cluster_process import run
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dynamo.process.streams import open_lossy
 from dynamo_node.api.grpc.server import GrpcOptions
 from dynamo_node.network.descriptors import RESERVED, ConnectionBudget, plan_connections
 from dynamo_node.observability.http import CONNECTIONS_MAX
-from dynamo_node.process.streams import open_lossy
-from dynamo_node.process.threads import require_threads
 from dynamo_node.runtime.directory import CannotStart
+from dynamo_node.runtime.threads import require_threads
 
 
 @given(st.integers(300, 5000), st.integers(1, 100), st.integers(1, 100_000))
@@ -54,7 +54,7 @@ def test_output_survives_a_reader_that_stalls_and_then_exits() -> None:
 @pytest.mark.slow
 async def test_threads_leave_address_space_for_the_store() -> None:
     script = (
-        "import mmap; from dynamo_node.process.threads import require_threads; "
+        "import mmap; from dynamo_node.runtime.threads import require_threads; "
         "require_threads(); mmap.mmap(-1, 500 << 20)"
     )
     program = await run("sh", "-c", 'ulimit -v 1000000; exec "$0" -c "$1"', sys.executable, script)

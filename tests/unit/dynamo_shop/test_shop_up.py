@@ -9,8 +9,9 @@ import pytest
 from shop_simulation import SimulatedShop
 from virtual_loop import run_virtually
 
+from dynamo.process.programs import Program
 from dynamo_protos.shop import catalog_pb2, inventory_pb2
-from dynamo_shop.local.plan import APART_MAX, PORT_MAX, PORT_MIN, Program, ShopLayout
+from dynamo_shop.local.plan import APART_MAX, PORT_MAX, PORT_MIN, ShopLayout
 from dynamo_shop.local.reporter import warning
 from dynamo_shop.local.seed_data import DEFAULT_STOCK, load_sample_products, seed_products
 

@@ -5,8 +5,9 @@ from pathlib import Path
 
 from aiosmtpd.smtp import SMTP, Envelope, Session
 
+from dynamo.process.signals import stop_signal
 from dynamo_shop.domain.errors import CannotServe, LimitExceeded
-from dynamo_shop.runtime.process import ready_file, stop_signal
+from dynamo_shop.runtime.process import ready_file
 from dynamo_shop.simulated.sink.mailbox import Mailbox
 
 MAIL_BYTES_MAX = 1 << 20

@@ -1,0 +1,1 @@
+"""Child processes, supervision, signals, ports and files, for the node, shop and benchmarks."""

@@ -1,0 +1,95 @@
+"""Directory locks, and atomic file operations that survive a power loss and raise OSError."""
+
+import errno
+import fcntl
+import os
+import secrets
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+
+def write_atomically(file: Path, text: str) -> None:
+    """Replace a file so that readers see either the old text or the new."""
+    with _stage(file, text.encode(), 0o666) as temporary:
+        os.replace(temporary, file)
+
+
+def create_file(file: Path, content: bytes, mode: int = 0o666) -> None:
+    """Atomically create a file. An existing file is kept."""
+    with _stage(file, content, mode) as temporary, suppress(FileExistsError):
+        os.link(temporary, file)
+
+
+def create_private_file(file: Path, content: bytes) -> None:
+    """Like `create_file`, but only the owner can read the file."""
+    create_file(file, content, 0o600)
+
+
+def create_directory(directory: Path) -> None:
+    """Create a directory and its missing parents. Other processes may do so concurrently."""
+    missing = [path for path in (directory, *directory.parents) if not path.exists()]
+    directory.mkdir(parents=True, exist_ok=True)
+    for path in missing:
+        sync_path(path.parent)
+
+
+def sync_path(path: Path) -> None:
+    """Flush a file's content, or a directory's entries, to the disk."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+        if sys.platform == "darwin":  # There, fsync stops at the drive's cache.
+            try:
+                fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            except OSError as error:
+                if error.errno not in (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL):
+                    raise
+    finally:
+        os.close(descriptor)
+
+
+@contextmanager
+def lock_directory(lock_file: Path, holder: str, error_type: type[Exception]) -> Iterator[None]:
+    """Create and lock the directory of `lock_file`, or raise `error_type`.
+
+    `holder` names this kind of process in the error. The kernel releases the lock when the process
+    exits. The file is never removed, because two processes could then lock different inodes.
+    """
+    directory = lock_file.parent
+    try:
+        create_directory(directory)
+        descriptor = os.open(lock_file, os.O_RDWR | os.O_CREAT, 0o644)
+    except OSError as error:
+        reason = "it is a file, not a directory" if directory.is_file() else error.strerror
+        raise error_type(f"{directory} cannot be used: {reason}; choose another --data") from error
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            pid = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip() or "unknown"
+            raise error_type(
+                f"{directory} is in use by another {holder} (pid {pid}); "
+                "stop it or choose another --data"
+            ) from error
+        os.ftruncate(descriptor, 0)
+        os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+@contextmanager
+def _stage(file: Path, content: bytes, mode: int) -> Iterator[Path]:
+    """Yield a synced temporary file next to `file`; then remove it and sync the directory."""
+    temporary = file.with_name(f".{file.name}.{secrets.token_hex(4)}")
+    try:
+        with open(temporary, "xb", opener=partial(os.open, mode=mode)) as stream:
+            stream.write(content)
+        sync_path(temporary)
+        yield temporary
+    finally:
+        temporary.unlink(missing_ok=True)
+    sync_path(file.parent)

@@ -1,0 +1,31 @@
+"""Check that ports are free before starting servers on them."""
+
+import socket
+from collections.abc import Iterable, Sequence
+
+
+def probe_port(address: str, port: int) -> None:
+    """Raise OSError unless a server could listen on the port.
+
+    The probe omits SO_REUSEPORT, with which gRPC would silently share a port that is in use.
+    """
+    family, kind, protocol, _, endpoint = socket.getaddrinfo(
+        address, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+    )[0]
+    with socket.socket(family, kind, protocol) as listener:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind(endpoint)
+        listener.listen(1)
+
+
+def find_base_port(candidates: Iterable[int], offsets: Sequence[int], count: int) -> int | None:
+    """Return the first candidate with `count` free loopback ports at each of the offsets."""
+    for base in candidates:
+        try:
+            for offset in offsets:
+                for index in range(count):
+                    probe_port("127.0.0.1", base + offset + index)
+        except OSError:
+            continue
+        return base
+    return None

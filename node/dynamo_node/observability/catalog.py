@@ -1,0 +1,241 @@
+"""Every metric that a node exports. The tables of docs/reference/metrics.md are generated from it.
+
+Names and labels are public: a renamed metric keeps its `old_name`.
+"""
+
+from typing import Literal, NamedTuple
+
+
+class MetricSpec(NamedTuple):
+    """The declaration of one metric."""
+
+    type: Literal["counter", "gauge", "histogram"]
+    name: str
+    help: str
+    labels: tuple[str, ...] = ()
+    source: str = ""
+    """The attribute of `Metrics`, `NodeState` or `EngineState` to read, if it is not `name`."""
+    old_name: str = ""
+
+    @property
+    def full_name(self) -> str:
+        """The name as Prometheus shows it."""
+        return f"dynamo_{self.name}_total" if self.type == "counter" else f"dynamo_{self.name}"
+
+    def as_deprecated(self) -> "MetricSpec":
+        """Return the same metric under its old name."""
+        return self._replace(name=self.old_name, help=f"Deprecated: use {self.full_name}.")
+
+
+CATALOG: dict[str, list[MetricSpec]] = {
+    "Requests": [
+        MetricSpec(
+            "histogram",
+            "operation_seconds",
+            "Latency at the coordinator (`put`, `get`, `touch`, `outcome`, a `query` page) or "
+            "replica (`replica_put`, `replica_get`). Outcomes: `ok`, `failed` (nothing changed), "
+            "`unknown` (a replica may hold the write).",
+            labels=("operation", "outcome"),
+        ),
+        MetricSpec(
+            "histogram",
+            "get_siblings",
+            "Values returned per get; 0 is not found.",
+            source="siblings",
+        ),
+        MetricSpec(
+            "histogram",
+            "change_stream_lag_writes",
+            "Writes by which a consumer still lagged after each response.",
+            source="changes_left",
+            old_name="changes_left",
+        ),
+        MetricSpec(
+            "counter", "hedges", "Reads sent to an extra replica because the first were slow."
+        ),
+        MetricSpec("counter", "forwards", "Requests forwarded to an owner by a non-owner."),
+        MetricSpec(
+            "counter",
+            "fallback_coordinations",
+            "Puts coordinated by this non-owner because no owner was reachable.",
+            source="coordinated_away",
+            old_name="coordinated_away",
+        ),
+        MetricSpec("counter", "too_many_siblings", "Puts rejected at the sibling limit."),
+        MetricSpec("counter", "overloaded", "Operations rejected by admission control."),
+        MetricSpec(
+            "counter",
+            "deadline_exceeded",
+            "Operations rejected because they arrived after their deadline.",
+            source="too_late",
+            old_name="too_late",
+        ),
+        MetricSpec("gauge", "operations_in_flight", "Client operations in progress."),
+        MetricSpec(
+            "gauge",
+            "hottest_key_share",
+            "Lower bound on the hottest key's share of recent requests; 0 below 2 %. `dynamo "
+            "status` names the key.",
+        ),
+    ],
+    "Repair": [
+        MetricSpec("counter", "read_repairs", "Items repaired after a read."),
+        MetricSpec("counter", "repairs_dropped", "Read repairs dropped from a full queue."),
+        MetricSpec("gauge", "repairs_queued", "Read repairs waiting."),
+        MetricSpec(
+            "gauge",
+            "repair_ratio",
+            "Hints, read repairs and anti-entropy repairs per record served, over the last minute.",
+            old_name="mended_share",
+        ),
+        MetricSpec(
+            "gauge",
+            "repair_alarm",
+            "1 while the repair ratio exceeds 0.001 with at least 10 repairs.",
+            old_name="mended_alarm",
+        ),
+        MetricSpec("gauge", "partitions", "Partitions that this node owns."),
+        MetricSpec("gauge", "partitions_missing", "Owned partitions still being rebuilt."),
+        MetricSpec("counter", "rebuilt_partitions", "Partitions rebuilt from peers."),
+        MetricSpec("counter", "rebuilt_records", "Records copied during rebuilds."),
+        MetricSpec(
+            "counter",
+            "anti_entropy_rounds",
+            "Anti-entropy rounds that this node started and completed.",
+            source="exchanges",
+            old_name="exchanges",
+        ),
+        MetricSpec(
+            "counter",
+            "anti_entropy_bytes",
+            "Record bytes transferred by anti-entropy.",
+            source="exchange_bytes",
+            old_name="exchange_bytes",
+        ),
+        MetricSpec("counter", "keys_compared", "Keys compared in differing Merkle leaves."),
+        MetricSpec("counter", "keys_repaired", "Records pulled or pushed by anti-entropy."),
+        MetricSpec(
+            "gauge",
+            "merkle_trees_pending",
+            "Partitions whose Merkle trees have not been built since startup.",
+            source="trees_growing",
+            old_name="trees_growing",
+        ),
+        MetricSpec(
+            "gauge",
+            "in_sync_age_seconds",
+            "Longest time since a partition was found equal on all its owners.",
+        ),
+        MetricSpec("counter", "tombstones_removed", "Tombstones garbage-collected."),
+        MetricSpec(
+            "gauge",
+            "tombstones_waiting",
+            "Tombstones old enough for GC that some owner lacked at the last sweep.",
+        ),
+        MetricSpec("counter", "values_expired", "Expired values that this node deleted."),
+        MetricSpec(
+            "counter",
+            "unowned_records_dropped",
+            "Records of formerly owned partitions, dropped once a current owner had them.",
+            source="strays_dropped",
+            old_name="strays_dropped",
+        ),
+        MetricSpec(
+            "gauge",
+            "background_share",
+            "Fraction of full speed allowed to background work; falls while client p99 exceeds "
+            "twice its baseline. Kinds: `endings` (TTL), `exchange` (anti-entropy), `handoff`, "
+            "`rebuild`, `snapshot`, `strays` (former-owner handoff), `sweep` (tombstone GC), "
+            "`transfers`.",
+            labels=("kind",),
+        ),
+    ],
+    "Hinted handoff": [
+        MetricSpec("gauge", "hints", "Pending hints, one per owner and item."),
+        MetricSpec("gauge", "hints_bytes", "Size of the pending hints."),
+        MetricSpec("counter", "hints_kept", "Hints stored for unreachable or slow owners."),
+        MetricSpec("counter", "hints_delivered", "Hints that their owners have made durable."),
+        MetricSpec("counter", "hints_lost", "Hints found corrupt before delivery."),
+        MetricSpec("counter", "hints_refused", "Hints rejected for lack of space."),
+    ],
+    "Membership": [
+        MetricSpec("counter", "suspicions", "Peers suspected after a probe timeout or lost link."),
+        MetricSpec("counter", "refutations", "Suspicions of this node that it refuted."),
+        MetricSpec("counter", "probes", "Direct and indirect SWIM probes sent."),
+        MetricSpec("counter", "flaps", "Returns of peers that were held back for flapping."),
+        MetricSpec(
+            "gauge",
+            "member_state",
+            "1 for the peer's current state: `alive`, `suspect`, `dead` or `left`.",
+            labels=("peer", "state"),
+        ),
+        MetricSpec(
+            "gauge",
+            "clock_ahead_seconds",
+            "The peer's clock offset at the last gossip, accurate to half a round trip.",
+            labels=("peer",),
+        ),
+        MetricSpec(
+            "gauge",
+            "members_unreachable",
+            "Peers that do not respond to this node.",
+            old_name="members_silent",
+        ),
+        MetricSpec(
+            "gauge",
+            "members_flapping",
+            "Peers that respond but are tried last because they flap.",
+            old_name="members_unsteady",
+        ),
+    ],
+    "Storage": [
+        MetricSpec(
+            "histogram", "fsync_seconds", "Time to commit one log group.", source="fsync_ms"
+        ),
+        MetricSpec(
+            "histogram", "commit_group_writes", "Writes per log group.", source="commit_group"
+        ),
+        MetricSpec("gauge", "memory_table_bytes", "Size of the records not yet checkpointed."),
+        MetricSpec("gauge", "memory_table_bytes_max", "Memtable size at which puts are rejected."),
+        MetricSpec("gauge", "log_bytes", "Size of the log that a restart would replay."),
+        MetricSpec("gauge", "log_segments", "Log segments in use."),
+        MetricSpec("gauge", "checkpoint_running", "1 during a checkpoint."),
+        MetricSpec("counter", "checkpoints", "Checkpoints completed."),
+        MetricSpec("counter", "checkpoint_seconds", "Time spent in checkpoints."),
+        MetricSpec("gauge", "disk_free_bytes", "Free space on the data file system."),
+        MetricSpec(
+            "gauge",
+            "writes_blocked",
+            "1 while puts are rejected because the memtable or disk is full.",
+            source="refusing",
+            old_name="refusing",
+        ),
+        MetricSpec("counter", "corrupt_records", "Corrupt records found on this node's disk."),
+        MetricSpec("gauge", "damaged_keys", "Corrupt records not yet repaired."),
+    ],
+    "Connections": [
+        MetricSpec("gauge", "clients", "Native protocol client connections."),
+        MetricSpec("gauge", "client_queued_bytes", "Unsent bytes for all clients."),
+        MetricSpec("gauge", "link_up", "1 for each connected peer.", labels=("peer",)),
+        MetricSpec("gauge", "link_queued_bytes", "Unsent bytes for the peer.", labels=("peer",)),
+        MetricSpec(
+            "histogram",
+            "link_transit_seconds",
+            "One-way transit time of the peer's frames, sampled on one read in four.",
+            labels=("peer",),
+            old_name="link_journey_seconds",
+        ),
+        MetricSpec(
+            "counter",
+            "link_messages",
+            "Messages `in` and `out` since the link opened.",
+            labels=("peer", "direction"),
+        ),
+        MetricSpec(
+            "counter",
+            "link_bytes",
+            "Bytes `in` and `out` since the link opened.",
+            labels=("peer", "direction"),
+        ),
+    ],
+}
