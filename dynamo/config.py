@@ -202,7 +202,7 @@ class NodeConfig:
     """Data directory, relative to the working directory. Defaults to `data/NAME`."""
     durability: Durability = "fsync"
     """`fsync` acknowledges writes after syncing them; `interval` before, so a power loss can lose
-    `interval_ms` of writes; `memory` never writes to disk. The durability and convergence
+    `interval_ms` of writes; `memory` never writes to disk. The durability and consistency
     guarantees require `fsync`."""
     interval_ms: int = 100
     """Time between syncs in `interval` mode. Raising it risks more writes; lowering it syncs more

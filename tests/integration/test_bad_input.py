@@ -1,5 +1,4 @@
-"""Bad input on real daemons: each gets a clear typed error or a farewell in words, all nodes stay
-up, and what was acknowledged before stays."""
+"""Bad input to real nodes gets a typed error or a close reason, and harms no node or data."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -55,22 +54,22 @@ MIB = 1 << 20
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[ClusterProcess]:
-    """One cluster for all; at the end nobody has died and every earlier write is there."""
+    """A shared cluster; teardown checks that no node crashed and no write was lost."""
     data = tmp_path_factory.mktemp("bad") / "data"
-    async with ClusterProcess(data, 3, "--no-restart") as made:
-        await serves_all(made.seeds, 3)
-        pids = [made.pid(name) for name in made.names]
-        async with connect(made.seeds) as db:
+    async with ClusterProcess(data, 3, "--no-restart") as running:
+        await serves_all(running.seeds, 3)
+        pids = [running.pid(name) for name in running.names]
+        async with connect(running.seeds) as db:
             for number in range(WITNESSES):
                 await db.table("cart").put(f"witness {number}", number)
-        yield made
-        assert [made.pid(name) for name in made.names] == pids
-        assert made.up.status is None
-        async with connect(made.seeds) as db:
+        yield running
+        assert [running.pid(name) for name in running.names] == pids
+        assert running.up.status is None
+        async with connect(running.seeds) as db:
             for number in range(WITNESSES):
                 assert (await db.table("cart").get(f"witness {number}")).value == number
-        for name in made.names:
-            errors = [e for e in made.events(name) if e["level"] in ("error", "critical")]
+        for name in running.names:
+            errors = [e for e in running.events(name) if e["level"] in ("error", "critical")]
             assert not errors, "bad input is no error of the node"
 
 
@@ -87,10 +86,10 @@ async def works(port: int) -> bool:
     return isinstance(done, PutResponse) and isinstance(found, GetResponse) and bool(found.payloads)
 
 
-# what callers get wrong
+# Invalid requests
 
 
-async def test_a_caller_s_mistakes_have_their_types(cluster: ClusterProcess) -> None:
+async def test_invalid_requests_raise_typed_errors(cluster: ClusterProcess) -> None:
     async with connect(cluster.seeds) as db:
         cart, session = db.table("cart"), db.table("session")
         context = await cart.put("mistakes", 1)
@@ -141,7 +140,7 @@ async def test_a_caller_s_mistakes_have_their_types(cluster: ClusterProcess) -> 
     ],
     ids=lambda each: each.name if isinstance(each, Code) else next(iter(each)),
 )
-async def test_a_client_in_another_language_gets_them_wrong(
+async def test_node_validates_raw_requests(
     port: int, code: Code, changes: dict[str, object]
 ) -> None:
     async with FramesClient(port) as client:
@@ -173,7 +172,7 @@ async def test_a_forged_context_brings_no_node_down(cluster: ClusterProcess) -> 
         assert await works(cluster.port + number)
 
 
-async def test_an_outcome_of_nonsense(port: int) -> None:
+async def test_outcome_rejects_invalid_operation_ids(port: int) -> None:
     async with FramesClient(port) as client:
         for operation in (b"", b"x" * 5000, b"\x7f" * 20):
             ask = OutcomeRequest(
@@ -184,7 +183,7 @@ async def test_an_outcome_of_nonsense(port: int) -> None:
             assert Code(answer.code) is Code.INVALID_REQUEST
 
 
-# who knocks at the wrong door
+# Invalid handshakes
 
 
 @pytest.mark.parametrize(
@@ -198,7 +197,7 @@ async def test_an_outcome_of_nonsense(port: int) -> None:
         (b"DYNM\x00\x01\x90", "not a map"),
     ],
 )
-async def test_a_stranger_is_told_where_he_is(port: int, first: bytes, words: str) -> None:
+async def test_wrong_protocol_gets_a_reason(port: int, first: bytes, words: str) -> None:
     async with FramesClient(port, None) as client:
         client.say(first)
         theirs, _ = await client.greeting()
@@ -235,7 +234,7 @@ async def test_the_embedded_client_of_another_cluster(cluster: ClusterProcess) -
             await db.table("cart").get("k")
 
 
-async def test_a_member_s_name_alone_makes_no_member(port: int) -> None:
+async def test_unknown_or_own_node_name_is_rejected(port: int) -> None:
     """Right cluster, but a name that is in no configuration, or the node's own."""
     async with FramesClient(port) as client:
         assert isinstance(client.theirs, Hello)
@@ -246,7 +245,7 @@ async def test_a_member_s_name_alone_makes_no_member(port: int) -> None:
             assert "not another member" in await impostor.farewell()
 
 
-# what is wrong inside frames
+# Invalid frames
 
 
 @pytest.mark.parametrize(
@@ -262,7 +261,7 @@ async def test_a_member_s_name_alone_makes_no_member(port: int) -> None:
         (framed(b"\x91\x91\x05"), "5 is no message kind"),
     ],
 )
-async def test_a_frame_that_is_none(port: int, data: bytes, words: str) -> None:
+async def test_malformed_frame_closes_the_connection(port: int, data: bytes, words: str) -> None:
     async with FramesClient(port) as client:
         client.say(data)
         assert words in await client.farewell()
@@ -283,7 +282,9 @@ async def test_a_frame_that_is_none(port: int, data: bytes, words: str) -> None:
         ((REPLICA_STORED, ((1,), {}), True), "malformed ReplicaStored"),
     ],
 )
-async def test_a_message_that_is_none(port: int, message: tuple[object, ...], words: str) -> None:
+async def test_malformed_message_closes_the_connection(
+    port: int, message: tuple[object, ...], words: str
+) -> None:
     async with FramesClient(port) as client:
         client.send(message)
         assert words in await client.farewell()
@@ -298,19 +299,18 @@ async def test_a_bad_message_spoils_only_its_own_connection(port: int) -> None:
         assert (await good.ask(get(b"after"))).payloads == ()
 
 
-async def test_another_table_s_context_over_frames(port: int) -> None:
+async def test_context_of_another_table_is_rejected(port: int) -> None:
     async with FramesClient(port) as client:
         done = await client.ask(put(b"tables", table=SESSION))
         answer = await client.ask(put(b"tables", context=done.context))
         assert Code(answer.code) is Code.INVALID_CONTEXT
 
 
-# who takes his time
+# Slow clients
 
 
-async def test_the_slow_and_the_silent_are_cut_off(cluster: ClusterProcess) -> None:
-    """A hello letter by letter; a connection that says nothing; a client that falls silent in the
-    middle of a frame, and one that says nothing after its hello."""
+async def test_slow_and_idle_clients_time_out(cluster: ClusterProcess) -> None:
+    """Covers a trickled handshake, no handshake, half a frame and a half-open connection."""
 
     async def letter_by_letter() -> str:
         async with FramesClient(cluster.port, None) as client:
@@ -336,9 +336,9 @@ async def test_the_slow_and_the_silent_are_cut_off(cluster: ClusterProcess) -> N
             return await client.farewell()
 
     async with asyncio.timeout(10):
-        said = await asyncio.gather(letter_by_letter(), nothing(), half_a_frame(), half_open())
-    assert said[:2] == ["no handshake within 2000 ms"] * 2
-    assert said[2:] == ["", ""], "who does not answer pings hears no words either"
+        reasons = await asyncio.gather(letter_by_letter(), nothing(), half_a_frame(), half_open())
+    assert reasons[:2] == ["no handshake within 2000 ms"] * 2
+    assert reasons[2:] == ["", ""], "who does not answer pings hears no words either"
     assert await works(cluster.port)
 
 
@@ -348,7 +348,7 @@ async def _trickle(client: FramesClient, data: bytes) -> None:
         await asyncio.wait([asyncio.create_task(asyncio.Event().wait())], timeout=0.2)
 
 
-async def test_many_who_hang_up_in_the_middle(port: int) -> None:
+async def test_disconnects_in_mid_frame_are_harmless(port: int) -> None:
     """Fifty at once, each leaving another piece of a frame behind."""
 
     async def leave(number: int) -> None:

@@ -1,4 +1,4 @@
-"""Counters on real nodes: a node is killed while many count, and other languages count too."""
+"""CRDT counters on real nodes, across a crash and through gRPC."""
 
 import asyncio
 from collections import Counter
@@ -22,7 +22,7 @@ DOCUMENT = TableId(7)
 async def test_no_count_is_lost_or_doubled_when_its_coordinator_is_killed(tmp_path: Path) -> None:
     async with ClusterProcess(tmp_path / "data") as cluster, connect(cluster.seeds) as db:
         counter = db.table("document").counter("post", timeout_ms=3000)
-        told, killed = Counter[str](), list[int]()
+        outcomes, killed = Counter[str](), list[int]()
         ring = db.ring()
         partition = partition_of(token_of(DOCUMENT, b"post"), ring.partitions)
         coordinator = ring.preference_list(partition, 1)[0]
@@ -30,11 +30,11 @@ async def test_no_count_is_lost_or_doubled_when_its_coordinator_is_killed(tmp_pa
         async def count(number: int) -> None:
             try:
                 await counter.add()
-                told["counted"] += 1
+                outcomes["counted"] += 1
             except OutcomeUnknown:
-                told["unknown"] += 1
+                outcomes["unknown"] += 1
             except Unavailable as error:
-                told[error.outcome] += 1
+                outcomes[error.outcome] += 1
             if number == COUNTS // 3:
                 killed.extend(cluster.kill(coordinator))
 
@@ -42,12 +42,12 @@ async def test_no_count_is_lost_or_doubled_when_its_coordinator_is_killed(tmp_pa
             await asyncio.gather(*(count(number) for number in range(first, first + 20)))
         await cluster.until_serving(not_by=killed)
         found = await db.table("document").counter("post", r=3, timeout_ms=10_000).get()
-    assert told["counted"] > COUNTS / 2
-    assert told.total() == COUNTS
-    assert told["counted"] <= found <= told["counted"] + told["unknown"]
+    assert outcomes["counted"] > COUNTS / 2
+    assert outcomes.total() == COUNTS
+    assert outcomes["counted"] <= found <= outcomes["counted"] + outcomes["unknown"]
 
 
-async def test_other_languages_count_in_the_same_item(tmp_path: Path) -> None:
+async def test_grpc_and_python_clients_share_a_counter(tmp_path: Path) -> None:
     async with (
         ClusterProcess(tmp_path / "data") as cluster,
         connect(cluster.seeds) as db,

@@ -30,7 +30,7 @@ async def check(table: Table, count: int = 20) -> None:
 
 
 @pytest.mark.slow
-async def test_it_serves_what_the_document_says() -> None:
+async def test_put_get_and_delete() -> None:
     async with LocalCluster() as cluster, connect(cluster.seeds) as db:
         assert cluster.names == ["n1", "n2", "n3"]
         assert len(cluster.seeds.split(",")) == 3
@@ -43,25 +43,25 @@ async def test_it_serves_what_the_document_says() -> None:
 
 
 @pytest.mark.slow
-async def test_members_edited_in_the_file_of_a_running_cluster_are_told_to_count_no_more(
+async def test_edited_members_are_ignored_and_logged(
     tmp_path: Path,
 ) -> None:
     founded = builtin(3)
     first, *others = founded.nodes
     edited = replace(founded, nodes=(replace(first, weight=2.0), *others))
-    told = []
+    notices = []
     for config in (founded, founded, edited):
         with structlog.testing.capture_logs() as logs:
             async with LocalCluster(path=tmp_path, config=config):
                 pass
         structlog.reset_defaults()
-        told.append([log for log in logs if "not of cluster.yml" in log["event"]])
+        notices.append([log for log in logs if "not of cluster.yml" in log["event"]])
         assert not [log for log in logs if log["log_level"] == "warning"]
-    assert told[:2] == [[], []]
-    assert len(told[2]) == 3
-    assert "the members are those of the ring" in told[2][0]["event"]
-    assert told[2][0]["ring"][0] == "n1 (host n1, zone -, weight 1.0)"
-    assert told[2][0]["cluster_yml"][0] == "n1 (host n1, zone -, weight 2.0)"
+    assert notices[:2] == [[], []]
+    assert len(notices[2]) == 3
+    assert "the members are those of the ring" in notices[2][0]["event"]
+    assert notices[2][0]["ring"][0] == "n1 (host n1, zone -, weight 1.0)"
+    assert notices[2][0]["cluster_yml"][0] == "n1 (host n1, zone -, weight 2.0)"
 
 
 @pytest.mark.slow
@@ -83,7 +83,7 @@ async def test_a_node_stops_and_starts_while_writes_go_on(durable: bool, tmp_pat
 
 @pytest.mark.slow
 async def test_a_restarted_node_really_has_its_data(tmp_path: Path) -> None:
-    """Whoever started anew holds what it needs for the others to go away."""
+    """A restarted in-memory node rebuilds enough to survive the loss of another."""
     async with LocalCluster(path=None) as cluster, connect(cluster.seeds) as db:
         cart = db.table("cart")
         await fill(cart)
@@ -112,7 +112,7 @@ async def test_several_clusters_at_once_do_not_mix() -> None:
 
 
 @pytest.mark.slow
-async def test_tables_of_an_own_configuration() -> None:
+async def test_custom_tables() -> None:
     config = builtin(3)
     strict = replace(config.tables[0], name="orders", r=3, w=3)
     async with (
@@ -129,7 +129,7 @@ async def test_tables_of_an_own_configuration() -> None:
 
 
 @pytest.mark.slow
-async def test_a_strict_handle_lets_nobody_stand_in() -> None:
+async def test_strict_handle_uses_no_fallback_nodes() -> None:
     async with LocalCluster(5) as cluster, connect(cluster.seeds) as db:
         sloppy, strict = db.table("cart"), db.table("cart", strict=True)
         context = await strict.put("k", "old")
@@ -146,7 +146,7 @@ async def test_a_strict_handle_lets_nobody_stand_in() -> None:
         assert (await sloppy.get("k")).value == "new"
 
 
-async def test_a_mistake_of_the_caller_is_told() -> None:
+async def test_invalid_start_and_stop_raise() -> None:
     async with LocalCluster(1) as cluster:
         with pytest.raises(ValueError, match="n1 is running"):
             await cluster.start("n1")
@@ -167,13 +167,12 @@ def open_sockets() -> set[str]:
     return found
 
 
-def is_of_the_loop(thread: threading.Thread) -> bool:
-    """The loop's own pool, which the loop ends."""
+def is_executor_thread(thread: threading.Thread) -> bool:
     return thread.name.startswith("asyncio_")
 
 
 @pytest.mark.slow
-async def test_nothing_is_left_behind(tmp_path: Path) -> None:
+async def test_no_threads_tasks_or_sockets_leak(tmp_path: Path) -> None:
     async with LocalCluster(path=tmp_path / "warm") as cluster, connect(cluster.seeds) as db:
         await fill(db.table("cart"))
     gc.collect()
@@ -189,7 +188,7 @@ async def test_nothing_is_left_behind(tmp_path: Path) -> None:
         await asyncio.sleep(0)
     gc.collect()
     assert asyncio.all_tasks() == tasks
-    assert {thread for thread in threading.enumerate() if not is_of_the_loop(thread)} <= threads
+    assert {thread for thread in threading.enumerate() if not is_executor_thread(thread)} <= threads
     assert open_sockets() <= sockets
     for seed in cluster.seeds.split(","):
         host, port = seed.split(":")
@@ -226,8 +225,7 @@ async def test_data_of_another_version_is_refused_and_left_alone(
 
 @pytest.mark.slow
 async def test_kv1142_updownup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Riak's case of that name: a node goes back to an older program and forward again. What the
-    newer one wrote is neither read wrongly meanwhile nor lost afterwards."""
+    """After Riak's test of that name: a downgrade and re-upgrade neither misreads nor loses data."""
     async with LocalCluster(path=tmp_path) as cluster, connect(cluster.seeds) as db:
         cart = db.table("cart")
         await fill(cart)

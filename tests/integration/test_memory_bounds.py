@@ -1,5 +1,4 @@
-"""P9 with real processes: a client that never reads its replies is cut off, a peer that stands
-still counts as failed; neither makes any node's memory grow past its budget."""
+"""A node's memory stays bounded when a client stops reading or a peer stalls."""
 
 import asyncio
 import re
@@ -44,15 +43,15 @@ SLACK = 48 * MIB
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[ClusterProcess]:
     data = tmp_path_factory.mktemp("memory") / "data"
-    async with ClusterProcess(data, 3, "--no-restart") as made:
-        await serves_all(made.seeds, 3)
-        async with FramesClient(made.port) as client:
+    async with ClusterProcess(data, 3, "--no-restart") as running:
+        await serves_all(running.seeds, 3)
+        async with FramesClient(running.port) as client:
             for number in range(VALUES):
                 value = bytes(MIB - 100)
                 assert isinstance(await client.ask(put(b"large %d" % number, value)), PutResponse)
-        pids = [made.pid(name) for name in made.names]
-        yield made
-        assert [made.pid(name) for name in made.names] == pids, "no node has died"
+        pids = [running.pid(name) for name in running.names]
+        yield running
+        assert [running.pid(name) for name in running.names] == pids, "no node has died"
 
 
 def rss_anon(pid: int) -> int:
@@ -63,15 +62,15 @@ def rss_anon(pid: int) -> int:
     return int(found[1]) * 1024
 
 
-class Watch:
-    """The most that each node has held, as seen every few milliseconds."""
+class MemorySampler:
+    """Tracks each node's peak memory."""
 
     def __init__(self, cluster: ClusterProcess, *names: str) -> None:
         self._pids = {name: cluster.pid(name) for name in names}
 
     async def __aenter__(self) -> "Watch":
         self.first = {name: rss_anon(pid) for name, pid in self._pids.items()}
-        self.most = dict(self.first)
+        self.peak = dict(self.first)
         self._task = asyncio.create_task(self._watch())
         return self
 
@@ -80,17 +79,16 @@ class Watch:
         await asyncio.wait([self._task])
 
     def growth(self) -> dict[str, int]:
-        return {name: self.most[name] - self.first[name] for name in self.first}
+        return {name: self.peak[name] - self.first[name] for name in self.first}
 
     async def _watch(self) -> None:
         while True:
             for name, pid in self._pids.items():
-                self.most[name] = max(self.most[name], rss_anon(pid))
+                self.peak[name] = max(self.peak[name], rss_anon(pid))
             await pause()
 
 
-def deaf_client(stack: ExitStack, port: int, frame: bytes) -> None:
-    """Says hello, asks, and never reads a byte."""
+def send_without_reading(stack: ExitStack, port: int, frame: bytes) -> None:
     client = socket.socket()
     stack.callback(client.close)
     client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -107,19 +105,21 @@ async def test_clients_that_never_read_are_cut_off(cluster: ClusterProcess, kind
     """A thousand reads of 1 MiB in one frame, from each of three clients: 3 GiB of answers."""
     keys = [b"large %d" % (number % VALUES) for number in range(READS)]
     if kind == "replica reads":
-        asked = [
+        requests = [
             ReplicaGet(REPLICA_GET, number, item(key), None) for number, key in enumerate(keys)
         ]
     else:
         r = 1 if kind == "R=1" else 2
-        asked = [get(key, r=r)._replace(id=number) for number, key in enumerate(keys)]
-    frame = frame_of(*asked)
-    before = len(_cut_off(cluster))
-    async with Watch(cluster, *cluster.names) as watch:
+        requests = [get(key, r=r)._replace(id=number) for number, key in enumerate(keys)]
+    frame = frame_of(*requests)
+    before = len(_disconnect_reasons(cluster))
+    async with MemorySampler(cluster, *cluster.names) as watch:
         with ExitStack() as stack:
             for _ in range(CLIENTS):
-                deaf_client(stack, cluster.port, frame)
-            await until(lambda: len(_cut_off(cluster)) >= before + CLIENTS, "all are cut off")
+                send_without_reading(stack, cluster.port, frame)
+            await until(
+                lambda: len(_disconnect_reasons(cluster)) >= before + CLIENTS, "all are cut off"
+            )
             await until_metrics(cluster.port, lambda m: m["dynamo_clients"] == 0, "they are gone")
         async with FramesClient(cluster.port) as client:
             assert isinstance(await client.ask(put(b"after", packed(1))), PutResponse)
@@ -128,8 +128,7 @@ async def test_clients_that_never_read_are_cut_off(cluster: ClusterProcess, kind
     assert max(watch.growth().values()) < budget
 
 
-def _cut_off(cluster: ClusterProcess) -> list[str]:
-    """Why n1 has cut clients off, as it told."""
+def _disconnect_reasons(cluster: ClusterProcess) -> list[str]:
     events = cluster.events("n1")
     reasons = [str(event["reason"]) for event in events if event["event"] == "client cut off"]
     assert all(reason == "send budget exceeded" for reason in reasons)
@@ -141,10 +140,10 @@ def item(key: bytes) -> ItemKey:
     return item_key(partition_of(token_of(table, key), 256), table, key, b"")
 
 
-async def test_a_peer_that_stands_still_counts_as_failed(cluster: ClusterProcess) -> None:
+async def test_stalled_peer_is_disconnected(cluster: ClusterProcess) -> None:
     """Writes and reads at W=2 and R=2 go on without it; its links are cut; thawed, it is linked
     again and reads bring it up to date."""
-    async with Remembering(cluster.seeds) as load, Watch(cluster, "n1", "n2") as watch:
+    async with Remembering(cluster.seeds) as load, MemorySampler(cluster, "n1", "n2") as watch:
         await load.progress(100)
         await cluster.freeze("n3")
         try:
@@ -172,13 +171,13 @@ async def test_a_peer_that_stands_still_counts_as_failed(cluster: ClusterProcess
 
 
 def _lost(cluster: ClusterProcess, name: str) -> bool:
-    """Whether the node has told of a link that was silent for too long or over its budget."""
+    """Return whether the node closed its link to n3 as idle or over budget."""
     lost = [e for e in cluster.events(name) if e["event"] == "peer lost" and e["peer"] == "n3"]
     return any("silent" in str(e["reason"]) or "budget" in str(e["reason"]) for e in lost)
 
 
 async def _until_held_by_n3(cluster: ClusterProcess, key: bytes, value: bytes) -> None:
-    """Its own record, as it lies there, once read repair has brought it."""
+    """Wait until read repair has stored the value on n3."""
     async with FramesClient(cluster.port + 2) as client, asyncio.timeout(10):
         while True:
             answer = await client.ask(ReplicaGet(REPLICA_GET, 0, item(key), None))

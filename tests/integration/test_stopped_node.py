@@ -1,5 +1,4 @@
-"""A node that stands still (SIGSTOP) is suspect to the others within about a second, reads pass it
-by, and its first word brings it back; its link stays open all the while."""
+"""SWIM detects a frozen (SIGSTOP) node and its recovery while its link stays open."""
 
 import asyncio
 from pathlib import Path
@@ -26,27 +25,27 @@ READS = 50
 
 
 async def view(client: FramesClient, of: str) -> dict[str, Any]:
-    """What a node thinks of another one."""
+    """Return the node's view of a peer."""
     answer = await client.ask(StatusRequest(STATUS_REQUEST, 0))
     assert isinstance(answer, StatusResponse)
     members: dict[str, dict[str, Any]] = answer.status["members"]
     return members.get(of, {})
 
 
-async def until_seen(client: FramesClient, of: str, seconds: float, **wanted: Any) -> float:
-    """Wait until a node thinks so of another one; how long it took."""
+async def until_seen(client: FramesClient, of: str, seconds: float, **expected: Any) -> float:
+    """Wait for the expected view of a peer; return the seconds taken."""
     loop = asyncio.get_running_loop()
     began = loop.time()
     while True:
         seen = await view(client, of)
-        if all(seen.get(name) == value for name, value in wanted.items()):
+        if all(seen.get(name) == value for name, value in expected.items()):
             return loop.time() - began
-        assert loop.time() - began < seconds, f"not {wanted} within {seconds} s, but {seen}"
+        assert loop.time() - began < seconds, f"not {expected} within {seconds} s, but {seen}"
         await pause()
 
 
 @pytest.mark.long
-async def test_a_stopped_node_is_suspected_passed_by_and_welcomed_back(tmp_path: Path) -> None:
+async def test_frozen_node_is_suspected_skipped_and_readmitted(tmp_path: Path) -> None:
     async with (
         ClusterProcess(tmp_path / "data", 3, "--no-restart", idle_timeout_ms=60_000) as cluster,
         FramesClient(cluster.port) as n1,

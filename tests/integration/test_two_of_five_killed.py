@@ -1,4 +1,4 @@
-"""Two of five nodes killed while clients write: puts go on, and afterwards nothing is missing."""
+"""Hinted handoff keeps a five-node cluster writable, without loss, when nodes are killed."""
 
 import asyncio
 from pathlib import Path
@@ -22,11 +22,11 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow]
 HANDOFF_S = 30.0
 WRITES = 400
 STARTED_S = 1.5
-"""Who started just now stands in for no owner: an earlier start may have denied the write."""
+"""A node is no fallback just after startup: its previous run may have denied the write."""
 
 
 async def _hints(db: Database) -> int:
-    """How many are kept in the whole cluster."""
+    """Count the cluster's pending hints."""
     nodes = (await db.status(timeout_ms=5000))["nodes"].values()
     return sum(sum(node.get("hints", {}).values()) for node in nodes)
 
@@ -96,7 +96,7 @@ async def test_two_of_five_killed(tmp_path: Path) -> None:
 
 @pytest.mark.long
 async def test_three_of_five_killed(tmp_path: Path) -> None:
-    """Of some items no owner is left: puts go on at W = 2 all the same, and are read."""
+    """Keys without a live owner are still written at W=2 and read back."""
     written = [f"only-now-{number}" for number in range(200)]
     async with (
         ClusterProcess(tmp_path / "data", 5, "--no-restart") as cluster,
@@ -117,11 +117,10 @@ async def test_three_of_five_killed(tmp_path: Path) -> None:
         await cluster.run_by_hand("n1", "n2", "n3")
         await serves_all(cluster.seeds, 5)
         await _until_no_hints(db)
-        alike_by = (
-            monotonic() + HANDOFF_S
-        )  # two stood in for three: one owner is told by comparison
+        # Two fallbacks covered three owners, so one owner depends on anti-entropy.
+        deadline = monotonic() + HANDOFF_S
         while differ := await _replicas_differ(cluster, db, written):
-            assert monotonic() < alike_by, differ
+            assert monotonic() < deadline, differ
             await pause()
         for key in written:
             assert (await db.table("cart").get(key, r=3)).values == [key]

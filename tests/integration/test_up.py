@@ -1,4 +1,4 @@
-"""`dynamo-node up` and `run` end to end: what scripts and people rely on."""
+"""`dynamo-node up` and `run`, end to end."""
 
 import os
 import shlex
@@ -31,13 +31,13 @@ async def _is_readable(db: Database, keys: int) -> None:
         assert item.value == {"number": number}
 
 
-async def test_a_first_start_and_a_second(tmp_path: Path) -> None:
+async def test_first_start_and_restart(tmp_path: Path) -> None:
     """Addresses, ready file and pids; the greeting's commands work; the data is found again."""
     async with ClusterProcess(tmp_path / "data", command=NODE_COMMAND) as cluster:
         _check_facts(cluster)
         await _check_logs(cluster)
         await until(lambda: any("Ctrl-C" in line for line in cluster.up.out), "the greeting")
-        await _try_the_greeting(cluster)
+        await _run_banner_commands(cluster)
         async with connect(cluster.seeds) as db:
             for number in range(50):
                 await db.table("cart").put(f"key-{number}", {"number": number})
@@ -78,7 +78,7 @@ def _check_facts(cluster: ClusterProcess) -> None:
 
 
 async def _check_logs(cluster: ClusterProcess) -> None:
-    """Where no terminal is: one JSON object per line, with event, level, node and time."""
+    """Without a terminal, logs are JSON lines with event, level, node and timestamp."""
     for name in cluster.names:
         await until(
             lambda n=name: any(event["event"] == "serving" for event in cluster.events(n)),
@@ -90,8 +90,7 @@ async def _check_logs(cluster: ClusterProcess) -> None:
         assert {event["node"] for event in events} == {name}
 
 
-async def _try_the_greeting(cluster: ClusterProcess) -> None:
-    """What it prints as a first put and get, typed as it stands there."""
+async def _run_banner_commands(cluster: ClusterProcess) -> None:
     out = "\n".join(cluster.up.out)
     for i in range(3):
         assert f"127.0.0.1:{cluster.port + i}" in out
@@ -99,13 +98,13 @@ async def _try_the_greeting(cluster: ClusterProcess) -> None:
     lines = [line for line in cluster.up.out if " alice" in line]
     put, get = (shlex.split(line.removeprefix("try").strip()) for line in lines)
     assert (put[-4:], get[-3:]) == (["put", "cart", "alice", "a book"], ["get", "cart", "alice"])
-    for words, told in ((put, "applied"), (get, "a book")):
+    for words, expected in ((put, "applied"), (get, "a book")):
         program = Path(words[0]) if "/" in words[0] else BIN / words[0]
         done = await run(str(program), *words[1:])
-        assert (done.status, done.out) == (0, [told]), done.told()
+        assert (done.status, done.out) == (0, [expected]), done.told()
 
 
-async def test_ready_means_that_every_quorum_can_be_had(tmp_path: Path) -> None:
+async def test_all_replicas_are_available_when_ready(tmp_path: Path) -> None:
     """Scripts write as soon as the ready file is there, and again after a restart."""
     async with ClusterProcess(tmp_path / "data") as cluster:
         await _writes_to_all(cluster)
@@ -127,9 +126,9 @@ async def test_killed_nodes_come_back_with_backoff(tmp_path: Path) -> None:
         for _ in range(3):
             killed = cluster.kill("n2")
             await cluster.until_serving(not_by=killed)
-        said = [line for line in cluster.up.err if "starting it again in" in line]
-        assert all("n2 ended after" in line and "killed by SIGKILL" in line for line in said)
-        pauses = [float(line.rsplit("in ", 1)[1].removesuffix(" s")) for line in said]
+        restarts = [line for line in cluster.up.err if "starting it again in" in line]
+        assert all("n2 ended after" in line and "killed by SIGKILL" in line for line in restarts)
+        pauses = [float(line.rsplit("in ", 1)[1].removesuffix(" s")) for line in restarts]
         assert len(pauses) == 3
         for pause, most in zip(pauses, (0.2, 0.4, 0.8), strict=True):
             assert most / 2 - 0.05 <= pause <= most + 0.05
@@ -141,7 +140,7 @@ async def test_killed_nodes_come_back_with_backoff(tmp_path: Path) -> None:
 
 @pytest.mark.long
 async def test_without_restart_a_node_stays_down(tmp_path: Path) -> None:
-    """It is said, the others serve; a stop then tells that something failed."""
+    """The other nodes keep serving, and the final exit status is 1."""
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:
         (pid,) = cluster.kill("n1")
         await until(
@@ -157,7 +156,7 @@ async def test_without_restart_a_node_stays_down(tmp_path: Path) -> None:
         assert await cluster.stop() == 1
 
 
-async def test_what_cannot_start_says_why(tmp_path: Path) -> None:
+async def test_startup_conflicts_are_explained(tmp_path: Path) -> None:
     """A second `up` on the same data, other nodes on it, taken ports."""
     async with ClusterProcess(tmp_path / "data", 1) as cluster:
         up = (*NODE_COMMAND, "up", "--nodes")
@@ -174,7 +173,7 @@ async def test_what_cannot_start_says_why(tmp_path: Path) -> None:
         assert "`up` changes no members" in other.told()
 
 
-async def test_the_built_in_configuration_is_the_repository_s(tmp_path: Path) -> None:
+async def test_print_config_matches_cluster_yml(tmp_path: Path) -> None:
     printed = await run(*NODE_COMMAND, "up", "--print-config")
     repository = (Path(__file__).parents[2] / "cluster.yml").read_text()
     assert printed.status == 0

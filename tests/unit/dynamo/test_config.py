@@ -1,4 +1,4 @@
-"""A cluster is valid as soon as it exists, and says in a sentence why it is not."""
+"""Configuration is validated on construction."""
 
 import re
 from dataclasses import fields, replace
@@ -153,7 +153,7 @@ def test_two_hosts_may_use_the_same_ports() -> None:
     assert node(address="::1").seed == "[::1]:7400"
 
 
-def test_a_node_may_be_reached_elsewhere_than_it_listens() -> None:
+def test_listen_address_may_differ_from_the_advertised_one() -> None:
     inside = {"listen_address": "0.0.0.0", "listen_port": 7300}
     nodes = tuple(node(f"n{i}", address=f"10.0.0.{i}", **inside) for i in (1, 2, 3))
     assert [(n.seed, n.listens_at, n.ports()) for n in cluster(nodes=nodes).nodes] == [
@@ -162,7 +162,7 @@ def test_a_node_may_be_reached_elsewhere_than_it_listens() -> None:
     assert (node().listens_at, node().ports()[0]) == ("127.0.0.1", 7400)
 
 
-def test_two_nodes_are_never_reached_at_one_place() -> None:
+def test_advertised_addresses_must_be_unique() -> None:
     nodes = tuple(node(f"n{i}", 7400, listen_port=7300 + i, **others(i)) for i in (1, 2, 3))
     with pytest.raises(ConfigError, match=r"another has the place 127.0.0.1:7400") as refused:
         cluster(nodes=nodes)
@@ -173,7 +173,7 @@ def others(i: int) -> dict[str, Any]:
     return {"grpc_port": 7500 + i, "metrics_port": 7600 + i}
 
 
-def test_the_fingerprint_is_of_what_must_be_equal() -> None:
+def test_fingerprint_covers_exactly_the_shared_settings() -> None:
     config = builtin(id=ID)
     same = replace(config, name="other", timing=PRESETS["wan"], tables=())
     assert len(config.fingerprint()) == 16
@@ -232,7 +232,7 @@ def test_a_node_must_have_room_for_the_largest_record(bound: str) -> None:
     assert refused.value.path == f"nodes.n1.limits.{bound}"
 
 
-def test_zero_where_zero_means_none() -> None:
+def test_zero_disables_optional_limits() -> None:
     assert Limits(sort_key_bytes_max=0).sort_key_bytes_max == 0
     assert NodeLimits(disk_reserve_bytes=0).disk_reserve_bytes == 0
     assert Timing(repair_delay_ms=0, hedge_budget=0).hedge_budget == 0

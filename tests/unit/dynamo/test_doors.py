@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo import entrypoints as doors
+from dynamo import entrypoints
 
 INTERRUPT = "import os, signal; os.kill(os.getpid(), signal.SIGINT)"
 WHILE = {
@@ -39,10 +39,10 @@ def test_an_interrupt_is_quiet(moment: str, tmp_path: Path) -> None:
     assert (done.returncode, done.stdout, done.stderr) == (130, b"", b"")
 
 
-def test_every_command_begins_there() -> None:
+def test_every_console_script_uses_the_wrapper() -> None:
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())
     for name, entry in project["project"]["scripts"].items():
         module, _, function = entry.partition(":")
-        assert module == doors.__name__
-        (command,) = getattr(doors, function).args
+        assert module == entrypoints.__name__
+        (command,) = getattr(entrypoints, function).args
         assert command == f"dynamo_{name.partition('-')[2] or 'client'}.cli"

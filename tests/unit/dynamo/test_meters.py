@@ -14,7 +14,7 @@ def test_latency_bounds_span_a_tenth_of_a_millisecond_to_ten_seconds() -> None:
     assert 20 <= len(LATENCY_BOUNDS_MS) <= 30
 
 
-def test_a_value_on_a_bound_belongs_to_the_bucket_that_it_closes() -> None:
+def test_bucket_bounds_are_inclusive() -> None:
     histogram = Histogram((1, 2))
     for value in (0.5, 1, 1.5, 2, 3):
         histogram.observe(value)
@@ -24,7 +24,7 @@ def test_a_value_on_a_bound_belongs_to_the_bucket_that_it_closes() -> None:
 
 
 @given(st.lists(st.floats(0, 20_000)))
-def test_cumulative_counts_are_what_a_naive_count_says(values: list[float]) -> None:
+def test_cumulative_counts_match_a_naive_count(values: list[float]) -> None:
     histogram = LatencyHistogram()
     for value in values:
         histogram.observe(value)
@@ -33,7 +33,7 @@ def test_cumulative_counts_are_what_a_naive_count_says(values: list[float]) -> N
     assert histogram.sum == pytest.approx(sum(values))
 
 
-def test_unordered_bounds_are_our_mistake() -> None:
+def test_unordered_bounds_are_rejected() -> None:
     with pytest.raises(AssertionError, match="ascend"):
         Histogram((2, 1))
 
@@ -48,6 +48,6 @@ def test_every_operation_and_outcome_has_its_own_histogram() -> None:
     assert [pair for pair, count in counts.items() if count] == [("put", "unknown")]
 
 
-def test_a_misspelt_meter_is_an_error_and_not_a_new_number() -> None:
+def test_misspelled_counter_raises() -> None:
     with pytest.raises(AttributeError):
         Metrics().hedge = 1  # type: ignore[attr-defined]

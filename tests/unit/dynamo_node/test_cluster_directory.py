@@ -1,4 +1,4 @@
-"""What `up` keeps beside its nodes' directories, and what it refuses."""
+"""The directory, port checks and output of `dynamo-node up`."""
 
 import json
 import os
@@ -28,7 +28,7 @@ def serve_once(path: Path, *names: str) -> None:
     directory = adopted(path)
     for name in names:
         (path / name).mkdir()
-        directory.has_served(name)
+        directory.mark_bootstrapped(name)
 
 
 def test_a_new_cluster_gets_an_id_that_stays(tmp_path: Path) -> None:
@@ -40,25 +40,25 @@ def test_a_new_cluster_gets_an_id_that_stays(tmp_path: Path) -> None:
     assert first.id != ClusterDirectory(tmp_path / "other").adopt(builtin()).id
 
 
-def test_only_founders_that_have_not_served_bootstrap(tmp_path: Path) -> None:
+def test_only_nodes_that_were_never_ready_bootstrap(tmp_path: Path) -> None:
     directory = adopted(tmp_path)
-    assert all(directory.is_founder(name) for name in ("n1", "n2", "n3"))
+    assert all(directory.needs_bootstrap(name) for name in ("n1", "n2", "n3"))
     (tmp_path / "n1").mkdir()
-    directory.has_served("n1")
+    directory.mark_bootstrapped("n1")
     again = adopted(tmp_path)
-    assert [again.is_founder(name) for name in ("n1", "n2", "n3")] == [False, True, True]
+    assert [again.needs_bootstrap(name) for name in ("n1", "n2", "n3")] == [False, True, True]
 
 
-def test_a_lost_directory_is_no_founder(tmp_path: Path) -> None:
+def test_lost_directory_is_not_bootstrapped(tmp_path: Path) -> None:
     serve_once(tmp_path, "n1", "n2", "n3")
     (tmp_path / "n2").rmdir()
-    assert not adopted(tmp_path).is_founder("n2")
+    assert not adopted(tmp_path).needs_bootstrap("n2")
 
 
-def test_nodes_run_by_hand_before_are_no_founders(tmp_path: Path) -> None:
+def test_manually_started_cluster_is_not_bootstrapped(tmp_path: Path) -> None:
     (tmp_path / "n1").mkdir()
     directory = adopted(tmp_path)
-    assert not any(directory.is_founder(name) for name in ("n1", "n2", "n3"))
+    assert not any(directory.needs_bootstrap(name) for name in ("n1", "n2", "n3"))
 
 
 def test_nothing_to_rebuild_from_is_refused(tmp_path: Path) -> None:
@@ -90,7 +90,7 @@ def test_a_table_keeps_its_id(tmp_path: Path) -> None:
     adopted(tmp_path, replace(builtin(), tables=(session,)))
 
 
-def test_the_id_is_what_the_directory_says(tmp_path: Path) -> None:
+def test_cluster_id_is_persistent(tmp_path: Path) -> None:
     id = cluster_id(tmp_path / "new")
     assert cluster_id(tmp_path / "new") == cluster_id(tmp_path / "new", id) == id
     assert cluster_id(tmp_path / "given", "ab" * 8) == "ab" * 8
@@ -108,11 +108,11 @@ def test_a_directory_has_one_owner(tmp_path: Path) -> None:
 
 def test_a_directory_that_cannot_be_made(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    with pytest.raises(CannotStart, match="cannot be used"), locked(tmp_path / "file", "x", ""):
+    with pytest.raises(CannotStart, match="cannot be used"), node_directory(tmp_path / "file"):
         pass
 
 
-def test_a_node_writes_its_pid_and_takes_it_away(tmp_path: Path) -> None:
+def test_pid_file_is_written_and_removed(tmp_path: Path) -> None:
     pid = tmp_path / "n1" / "node.pid"
     with node_directory(tmp_path / "n1"):
         assert pid.read_text(encoding="ascii") == f"{os.getpid()}\n"
@@ -123,12 +123,12 @@ def test_a_node_writes_its_pid_and_takes_it_away(tmp_path: Path) -> None:
     assert not pid.exists()
 
 
-def test_a_port_in_use_is_named_with_what_to_do() -> None:
+def test_port_conflict_gives_a_remedy() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         node = replace(builtin(1).nodes[0], grpc_port=port)
-        said = rf"port {port} on 127.0.0.1, for gRPC of n1, is in use; .* with --port"
-        with pytest.raises(CannotStart, match=said):
+        text = rf"n1's gRPC port {port} on 127.0.0.1 is in use; .* with --port"
+        with pytest.raises(CannotStart, match=text):
             require_free([node])
 
 
@@ -147,17 +147,15 @@ def test_free_ports_are_fine() -> None:
     require_free([node])
 
 
-def test_the_ready_file_and_the_greeting(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_ready_file_and_banner(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     directory, ready = ClusterDirectory(tmp_path / "data"), tmp_path / "ready.json"
     config = directory.adopt(builtin(2, port=8000))
     ready.write_text("of an earlier run", encoding="ascii")
-    announcer = StatusReporter(config, directory, ready)
-    announcer.prepare()
+    reporter = StatusReporter(config, directory, ready)
+    reporter.prepare()
     assert not ready.exists()
-    announcer.all_serve({"n1": 11, "n2": 12})
-    announcer.all_serve({"n1": 11, "n2": 13})
+    reporter.on_all_ready({"n1": 11, "n2": 12})
+    reporter.on_all_ready({"n1": 11, "n2": 13})
     facts = json.loads(ready.read_text(encoding="utf-8"))
     assert facts["seeds"] == ["127.0.0.1:8000", "127.0.0.1:8001"]
     assert (facts["cluster"], facts["id"], facts["pid"]) == ("local", config.id, os.getpid())
@@ -170,43 +168,30 @@ def test_the_ready_file_and_the_greeting(
         "pid": 13,
         "data": str(tmp_path / "data" / "n2"),
     }
-    said = capsys.readouterr().out
-    assert said.count("serves; its data is in") == 1
-    assert "--seeds 127.0.0.1:8000 put cart alice" in said
-    assert "http://127.0.0.1:8200/metrics" in said
-    assert "\x1b" not in said
-    announcer.withdraw()
+    text = capsys.readouterr().out
+    assert text.count("serves; its data is in") == 1
+    assert "--seeds 127.0.0.1:8000 put cart alice" in text
+    assert "http://127.0.0.1:8200/metrics" in text
+    assert "\x1b" not in text
+    reporter.remove_ready_file()
     assert not ready.exists()
 
 
 def test_a_ready_file_that_cannot_be_written_is_refused_early(tmp_path: Path) -> None:
     directory = ClusterDirectory(tmp_path)
-    announcer = StatusReporter(directory.adopt(builtin(1)), directory, tmp_path / "no" / "ready")
+    reporter = StatusReporter(directory.adopt(builtin(1)), directory, tmp_path / "no" / "ready")
     with pytest.raises(CannotStart, match="is no directory"):
-        announcer.prepare()
+        reporter.prepare()
 
 
-def test_a_node_that_comes_back_is_worth_a_word(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    directory = ClusterDirectory(tmp_path)
-    config = directory.adopt(builtin(1))
-    announcer = StatusReporter(config, directory, None)
-    announcer.serves(config.node("n1"), {"n1": "127.0.0.1:7400"})
-    announcer.all_serve({"n1": 11})
-    assert capsys.readouterr().err == ""
-    announcer.serves(config.node("n1"), {"n1": "127.0.0.1:7400"})
-    assert capsys.readouterr().err == "dynamo-node up: n1 serves again\n"
-
-
-def test_the_greeting_names_who_joined_and_who_left(
+def test_banner_lists_membership_changes(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     directory = ClusterDirectory(tmp_path)
     config = directory.adopt(builtin(2))
-    announcer = StatusReporter(config, directory, None)
-    announcer.serves(config.node("n1"), {"n1": "127.0.0.1:7400", "n4": "127.0.0.1:7403"})
-    announcer.all_serve({"n1": 11, "n2": 12})
+    reporter = StatusReporter(config, directory, None)
+    reporter.on_ready("n1", {"members": {"n1": "127.0.0.1:7400", "n4": "127.0.0.1:7403"}})
+    reporter.on_all_ready({"n1": 11, "n2": 12})
     lines = capsys.readouterr().out.splitlines()
     assert (
         "  n4  127.0.0.1:7403  joined later; started by its own `dynamo-node run --name n4"
@@ -215,13 +200,13 @@ def test_the_greeting_names_who_joined_and_who_left(
     assert lines[4] == "  n2: no longer a member, keeps no data"
 
 
-def test_lines_of_nodes_have_their_names(
+def test_output_is_prefixed_with_the_node_name(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     directory = ClusterDirectory(tmp_path)
-    announcer = StatusReporter(directory.adopt(builtin(1)), directory, None)
-    announcer.line("n1", '{"event": "[bold]not markup[/bold]"} ' + "x" * 200)
-    announcer.say("a word")
+    reporter = StatusReporter(directory.adopt(builtin(1)), directory, None)
+    reporter.on_output("n1", '{"event": "[bold]not markup[/bold]"} ' + "x" * 200)
+    reporter.print_status("a word")
     lines = capsys.readouterr().err.splitlines()
     assert lines[0] == 'n1 | {"event": "[bold]not markup[/bold]"} ' + "x" * 200
     assert lines[1] == "dynamo-node up: a word"

@@ -1,4 +1,4 @@
-"""`cluster.yml`: what is read is what was written, and a wrong file says where."""
+"""`cluster.yml` round-trips, and errors give the line."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -56,7 +56,7 @@ def test_defaults_reach_nodes_and_tables() -> None:
     assert {t.conflict_rule for t in config.tables} == {"lww"}
 
 
-def test_timing_is_a_preset_and_what_differs() -> None:
+def test_timing_is_a_preset_with_overrides() -> None:
     base = SMALL.replace("  one:\n", "")
     assert parse(base).timing == PRESETS["lan"]
     assert parse(base + "timing: wan").timing == PRESETS["wan"]
@@ -83,7 +83,7 @@ timing: {preset: local}
 limits: {}
 """
 
-WRONG = [
+INVALID = [
     ("w: 2", "w: 4", "13: tables.cart.w: W=4 is above N=3; a write could never be acknowledged"),
     ("conflict_rule", "conflict_rul", "13: tables.cart.conflict_rul: there is no such key; did"),
     ("nodes:", "knots:", "8: knots: there is no such key; did you mean `nodes`?"),
@@ -94,6 +94,7 @@ WRONG = [
     ("lww", "lww, id: 1", "14: tables.session.id: another has the id 1; each must have its own"),
     ("  n2:", "  on:", "10: nodes: the key True is not text; put it in quotes"),
     ("  n2:", "  [1]:", "10: nodes: the key [1] is not text; put it in quotes"),
+    ("{preset: local}", "{preset: [lan]}", "15: timing.preset: ['lan'] must be lan or"),
     ("{preset: local}", "moon", "15: timing.preset: 'moon' must be lan or wan or local or test"),
     ("limits: {}", "limits: {clients: 3}", "16: limits.clients: there is no such key; known are"),
     ("limits: {}", "limits: {operations_max: 0}", "16: limits.operations_max: 0 must be"),
@@ -111,8 +112,8 @@ WRONG = [
 ]
 
 
-@pytest.mark.parametrize(("old", "new", "message"), WRONG)
-def test_a_wrong_file_says_where_and_why(old: str, new: str, message: str) -> None:
+@pytest.mark.parametrize(("old", "new", "message"), INVALID)
+def test_errors_give_line_and_reason(old: str, new: str, message: str) -> None:
     assert old in FULL
     with pytest.raises(ConfigFileError) as refused:
         parse(FULL.replace(old, new, 1))
@@ -121,7 +122,7 @@ def test_a_wrong_file_says_where_and_why(old: str, new: str, message: str) -> No
 
 
 @pytest.mark.parametrize("text", ["", "# nothing", "[]", "just text"])
-def test_a_file_that_is_something_else(text: str) -> None:
+def test_non_mapping_file_is_rejected(text: str) -> None:
     with pytest.raises(ConfigFileError, match=r"cluster\.yml:1: expected `cluster:`"):
         parse(text)
 
@@ -169,7 +170,7 @@ def clusters(draw: st.DrawFn) -> ClusterConfig:
 
 @pytest.mark.slow
 @given(clusters())
-def test_what_is_written_is_read_back(config: ClusterConfig) -> None:
+def test_rendered_config_round_trips(config: ClusterConfig) -> None:
     assert parse(render(config)) == config
 
 
@@ -194,7 +195,7 @@ def test_shaping_is_read_and_written() -> None:
 
 
 @pytest.mark.parametrize("delays", ["35", "{n2: 35ms}", "{n2: -1}", "{n2: .nan}"])
-def test_what_is_no_delay_is_refused_with_its_line(delays: str) -> None:
+def test_invalid_delay_is_rejected_with_its_line(delays: str) -> None:
     with pytest.raises(ConfigFileError, match=r":4: nodes\.n1\.shaping\.delays_ms"):
         parse(SHAPED.replace("{n2: 35}", delays))
 

@@ -1,4 +1,4 @@
-"""Damage beyond single records makes a lost disk: a start puts the files aside and rebuilds."""
+"""Damage beyond single records quarantines the store at the next start."""
 
 import asyncio
 from dataclasses import replace
@@ -30,7 +30,7 @@ SMALL = EngineOptions(
 
 
 class DamagedTable:
-    """The real table, which may be compiled, behind one that finds a damaged page when told."""
+    """Wraps the real table, which may be compiled, and reports corruption on demand."""
 
     def __init__(self, path: str) -> None:
         self.damaged = False
@@ -46,8 +46,8 @@ class DamagedTable:
 
 @pytest.fixture
 def config(tmp_path: Path) -> ClusterConfig:
-    made = builtin(1, str(tmp_path), 29_871, "ab" * 8)
-    return replace(made, nodes=(replace(made.nodes[0], data=str(tmp_path / "n1")),))
+    base = builtin(1, str(tmp_path), 29_871, "ab" * 8)
+    return replace(base, nodes=(replace(base.nodes[0], data=str(tmp_path / "n1")),))
 
 
 async def put(node: Node, number: int) -> None:
@@ -98,7 +98,7 @@ async def test_reported_damage_quarantines_only_if_verified(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [FENCE, STATE])
-async def test_a_state_of_its_own_that_is_damaged_makes_it_a_lost_disk(
+async def test_corrupt_metadata_starts_a_new_incarnation(
     config: ClusterConfig, name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     root = Path(config.nodes[0].data)

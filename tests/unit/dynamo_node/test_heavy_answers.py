@@ -1,4 +1,4 @@
-"""Answers that may be large say so: else a link gathers 256 before it looks at its budget."""
+"""Large responses report their size, or a link would queue 256 before checking its budget."""
 
 from typing import Any
 
@@ -85,5 +85,5 @@ RECORDS = ((KEY, LARGE), (KEY, LARGE))
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_an_answer_weighs_what_it_carries(answer: Any, parts: int) -> None:
+def test_size_estimate_matches_the_payload(answer: Any, parts: int) -> None:
     assert 0 <= weight_of(answer) - parts * len(LARGE) < 100

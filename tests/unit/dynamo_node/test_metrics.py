@@ -1,4 +1,4 @@
-"""What Prometheus reads is what was counted, and nobody can hold the server that answers it."""
+"""The Prometheus exporter and its HTTP server."""
 
 import asyncio
 import json
@@ -86,7 +86,7 @@ def test_states_are_read_at_the_time_of_the_scrape() -> None:
     assert (seen["dynamo_checkpoints_total",], seen["dynamo_checkpoint_seconds_total",]) == (2, 1.5)
 
 
-def test_peers_have_names_and_clients_are_one() -> None:
+def test_links_are_per_peer_and_clients_are_summed() -> None:
     links = [LinkState("n2", 10, 1, 2, 3, 4), LinkState("", 5), LinkState("", 6)]
     seen = scraped(Metrics(), Sources(links=lambda: links))
     assert seen["dynamo_link_queued_bytes", "n2"] == 10
@@ -96,7 +96,7 @@ def test_peers_have_names_and_clients_are_one() -> None:
     assert (seen["dynamo_clients",], seen["dynamo_client_queued_bytes",]) == (2, 11)
 
 
-def test_journeys_are_of_each_peer_and_in_seconds() -> None:
+def test_transit_times_are_per_peer_in_seconds() -> None:
     journeys = Histogram(JOURNEY_BOUNDS_MS)
     for ms in (0.04, 75.0):
         journeys.observe(ms)
@@ -108,7 +108,7 @@ def test_journeys_are_of_each_peer_and_in_seconds() -> None:
     assert seen["dynamo_link_journey_seconds_sum", "n2"] == pytest.approx(0.07504)
 
 
-def test_members_have_one_state_and_those_that_come_and_go_are_counted() -> None:
+def test_member_states_and_flapping() -> None:
     members = [
         MemberState("n2", "alive", True, -250),
         MemberState("n3", "dead", False),
@@ -125,6 +125,15 @@ def test_members_have_one_state_and_those_that_come_and_go_are_counted() -> None
     assert (seen["dynamo_members_silent",], seen["dynamo_members_unsteady",]) == (1, 1)
 
 
+def test_renamed_metrics_keep_their_old_names() -> None:
+    metrics = Metrics()
+    metrics.strays_dropped = 4
+    text = generate_latest(registry_of(metrics, Sources())).decode()
+    assert "dynamo_unowned_records_dropped_total 4.0" in text
+    assert "dynamo_strays_dropped_total 4.0" in text
+    assert "# HELP dynamo_mended_share Deprecated: use dynamo_repair_ratio." in text
+
+
 def test_every_metric_is_documented_and_every_documented_one_exists() -> None:
     text = generate_latest(registry_of(Metrics(), Sources())).decode()
     served = set(re.findall(r"^# TYPE (dynamo_\w+)", text, re.MULTILINE))
@@ -133,7 +142,7 @@ def test_every_metric_is_documented_and_every_documented_one_exists() -> None:
 
 
 class Node:
-    """What the server asks, and the server."""
+    """A metrics server with controllable readiness."""
 
     def __init__(self) -> None:
         self.is_ready = True
@@ -203,29 +212,29 @@ async def test_health_follows_the_node(node: Node) -> None:
         (b"GET /metrics HTTP/1.1\r\nX: " + b"x" * HEAD_BYTES_MAX + b"\r\n\r\n", 431),
     ],
 )
-async def test_everything_else_gets_a_clear_answer(node: Node, raw: bytes, status: int) -> None:
+async def test_invalid_requests_get_http_errors(node: Node, raw: bytes, status: int) -> None:
     answered, headers, body = await node.ask(raw)
     assert answered == status
     assert body.decode().strip()
     assert ("Allow" in headers) == (status == 405)
 
 
-async def test_a_client_of_the_store_is_told_at_once_where_it_is(node: Node) -> None:
-    """It says its hello, which never ends as a request would, and waits."""
+async def test_native_client_gets_a_wrong_port_error(node: Node) -> None:
+    """A native handshake never contains the blank line that ends HTTP headers."""
     port = node.http.port
     with pytest.raises(NoNodeAnswered, match=f"speaks HTTP.* frames are on port {port - 200}"):
         async with asyncio.timeout(1), connect(f"127.0.0.1:{port}"):
             pass
 
 
-async def test_a_client_that_leaves_early_disturbs_nobody(node: Node) -> None:
+async def test_early_disconnect_is_harmless(node: Node) -> None:
     _, writer = await asyncio.open_connection("127.0.0.1", node.http.port)
     writer.write(b"GET /met")
     writer.transport.abort()
     assert (await node.ask(b"GET /health HTTP/1.1\r\n\r\n"))[0] == 200
 
 
-async def test_a_head_that_does_not_come_is_not_awaited() -> None:
+async def test_incomplete_headers_time_out() -> None:
     node = Node()
     http = await node.start(timeout_s=0.02)
     reader, writer = await asyncio.open_connection("127.0.0.1", http.port)
@@ -237,7 +246,7 @@ async def test_a_head_that_does_not_come_is_not_awaited() -> None:
     await http.stop()
 
 
-async def test_at_the_bound_the_oldest_connection_gives_way() -> None:
+async def test_oldest_connection_is_evicted_at_the_limit() -> None:
     node = Node()
     http = await node.start(connections_max=3)
     idle = [await asyncio.open_connection("127.0.0.1", http.port) for _ in range(10)]
@@ -249,7 +258,7 @@ async def test_at_the_bound_the_oldest_connection_gives_way() -> None:
         writer.close()
 
 
-async def test_stop_cuts_off_who_is_connected(node: Node) -> None:
+async def test_stop_aborts_open_connections(node: Node) -> None:
     other = Node()
     http = await other.start()
     _, writer = await asyncio.open_connection("127.0.0.1", http.port)

@@ -1,4 +1,4 @@
-"""What `dynamo-node` answers to right and wrong usage, and how it logs."""
+"""Usage errors and logging of `dynamo-node`."""
 
 import json
 import logging
@@ -16,19 +16,19 @@ from dynamo_node.config.loader import parse
 from dynamo_node.local.cluster_directory import ClusterDirectory
 from dynamo_node.observability import logs
 
-Answer = tuple[int, str, str]
-Command = Callable[..., Answer]
+CommandResult = tuple[int, str, str]
+Command = Callable[..., CommandResult]
 
 
 @pytest.fixture
 def command(capsys: pytest.CaptureFixture[str]) -> Command:
     """Run `dynamo-node`; (status, stdout, stderr)."""
 
-    def run(*arguments: str) -> Answer:
+    def run(*arguments: str) -> CommandResult:
         with pytest.raises(SystemExit) as ended:
             main(arguments)
-        said = capsys.readouterr()
-        return ended.value.code or 0, said.out, said.err  # type: ignore[return-value]
+        output = capsys.readouterr()
+        return ended.value.code or 0, output.out, output.err  # type: ignore[return-value]
 
     return run
 
@@ -72,7 +72,7 @@ def test_wrong_usage_is_status_2(command: Command, arguments: list[str]) -> None
     assert out + err
 
 
-def test_a_wrong_file_is_one_sentence(command: Command, tmp_path: Path) -> None:
+def test_invalid_config_gives_a_one_line_error(command: Command, tmp_path: Path) -> None:
     file = tmp_path / "cluster.yml"
     before, after = CLUSTER_YML.read_text(encoding="utf-8").split("w: 2", 1)
     file.write_text(f"{before}w: 4{after}")
@@ -82,7 +82,7 @@ def test_a_wrong_file_is_one_sentence(command: Command, tmp_path: Path) -> None:
     assert f"{file}:{before.count(chr(10)) + 1}: tables.cart.w: W=4 is above N=3" in err
 
 
-def test_a_directory_that_cannot_be_made_is_one_sentence(command: Command, tmp_path: Path) -> None:
+def test_unusable_directory_gives_a_one_line_error(command: Command, tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     data = str(tmp_path / "file" / "data" / "n1")
     arguments = ("run", "--config", str(CLUSTER_YML), "--name", "n1", "--data", data)
@@ -91,14 +91,15 @@ def test_a_directory_that_cannot_be_made_is_one_sentence(command: Command, tmp_p
     assert "cannot be used: Not a directory" in err
 
 
-def test_a_file_in_place_of_the_directory_is_called_one(command: Command, tmp_path: Path) -> None:
+def test_file_as_data_directory_is_rejected(command: Command, tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     status, _, err = command("up", "--data", str(tmp_path / "file"))
     assert status == 1
-    assert err == f"dynamo-node: {tmp_path}/file cannot be used: it is a file, not a directory\n"
+    problem = "cannot be used: it is a file, not a directory; choose another --data"
+    assert err == f"dynamo-node: {tmp_path}/file {problem}\n"
 
 
-def test_a_directory_that_is_run_already_is_one_sentence(command: Command, tmp_path: Path) -> None:
+def test_locked_directory_gives_a_one_line_error(command: Command, tmp_path: Path) -> None:
     with ClusterDirectory(tmp_path).lock():
         status, _, err = command("up", "--data", str(tmp_path))
     assert status == 1
@@ -132,13 +133,23 @@ def test_logs_are_json_lines_with_the_nodes_name(capsys: pytest.CaptureFixture[s
     assert json.loads(capsys.readouterr().err)["node"] == "n7"
 
 
-def test_an_event_that_repeats_itself_is_logged_so_often_and_then_counted() -> None:
+@pytest.mark.usefixtures("_logging_restored")
+def test_repeated_library_warning_is_dropped_without_raising(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    logs.configure("n7")
+    for _ in range(logs.SAME_MAX + 5):
+        logging.getLogger("asyncio").warning("send failed")
+    assert capsys.readouterr().err.count("send failed") == logs.SAME_MAX
+
+
+def test_repeated_events_are_dropped_and_counted() -> None:
     now_s = 100.0
-    limited = logs.Repetitions(lambda: now_s)
+    limiter = logs.RateLimiter(lambda: now_s)
 
     def passed(event: str) -> dict[str, object] | None:
         with suppress(structlog.DropEvent):
-            return dict(limited(None, "warning", {"event": event}))
+            return dict(limiter(None, "warning", {"event": event}))
         return None
 
     through = [passed("protocol violation") for _ in range(logs.SAME_MAX + 30)]
@@ -149,15 +160,15 @@ def test_an_event_that_repeats_itself_is_logged_so_often_and_then_counted() -> N
     assert passed("protocol violation") == {"event": "protocol violation"}
 
 
-def test_what_clients_do_wrong_is_logged_once_a_minute_for_each_address() -> None:
+def test_client_errors_are_limited_per_host() -> None:
     now_s = 100.0
-    limited = logs.Repetitions(lambda: now_s)
+    limiter = logs.RateLimiter(lambda: now_s)
 
     def left_out(client: str) -> object:
-        """Before this line; None: it is left out itself."""
+        """Return the number dropped before this event, or None if it is dropped too."""
         event = {"event": "protocol violation", "client": client}
         with suppress(structlog.DropEvent):
-            return limited(None, "warning", event).get("left_out_before", 0)
+            return limiter(None, "warning", event).get("left_out_before", 0)
         return None
 
     assert [left_out(f"10.0.0.1:{port}") for port in (1, 2, 3)] == [0, None, None]
@@ -166,17 +177,17 @@ def test_what_clients_do_wrong_is_logged_once_a_minute_for_each_address() -> Non
     assert left_out("10.0.0.1:4") == 2
 
 
-def test_no_more_kinds_of_events_are_counted_than_that() -> None:
-    limited = logs.Repetitions()
+def test_tracked_events_are_bounded() -> None:
+    limiter = logs.RateLimiter()
     for kind in range(logs.KINDS_MAX * 2):
-        assert limited(None, "info", {"event": f"event {kind}"})
-        assert len(limited._seen) <= logs.KINDS_MAX
+        assert limiter(None, "info", {"event": f"event {kind}"})
+        assert len(limiter._counts) <= logs.KINDS_MAX
 
 
 @pytest.mark.usefixtures("_logging_restored")
-def test_logs_for_people_have_no_colour_in_a_pipe(capsys: pytest.CaptureFixture[str]) -> None:
+def test_text_logs_have_no_colour_in_a_pipe(capsys: pytest.CaptureFixture[str]) -> None:
     logs.configure("n7", "text")
     structlog.get_logger().info("synced", groups=3)
-    said = capsys.readouterr().err
-    assert "groups=3" in said
-    assert "\x1b" not in said
+    output = capsys.readouterr().err
+    assert "groups=3" in output
+    assert "\x1b" not in output

@@ -1,4 +1,4 @@
-"""How a node ends: what fails ends it with a word, and what has ended does nothing more."""
+"""Node shutdown: draining, fatal errors and releasing the store."""
 
 import asyncio
 import socket
@@ -22,7 +22,7 @@ from dynamo_node.runtime.assembly import running_node
 CART = TableId(1)
 
 
-class Watched(MemoryEngine):
+class ObservedEngine(MemoryEngine):
     """Notes reads of a closed store; fails on demand."""
 
     def __init__(self) -> None:
@@ -46,19 +46,19 @@ def config() -> ClusterConfig:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         port = taken.getsockname()[1]
-    made = builtin(1)
-    timing = replace(made.timing, drain_timeout_ms=1, repair_delay_ms=20)
-    node = replace(made.nodes[0], port=port, durability="memory")
-    return replace(made, nodes=(node,), timing=timing)
+    base = builtin(1)
+    timing = replace(base.timing, drain_timeout_ms=1, repair_delay_ms=20)
+    node = replace(base.nodes[0], port=port, durability="memory")
+    return replace(base, nodes=(node,), timing=timing)
 
 
 def key_of(config: ClusterConfig, key: bytes) -> ItemKey:
     return item_key(partition_of(token_of(CART, key), config.partitions), CART, key, b"")
 
 
-async def test_a_node_that_has_stopped_touches_its_store_no_more(config: ClusterConfig) -> None:
-    """Links that end ask for repairs, and these come due while the store closes."""
-    engine, loop = Watched(), asyncio.get_running_loop()
+async def test_stopped_node_does_not_read_its_store(config: ClusterConfig) -> None:
+    """Closing links schedule repairs, which fall due while the store closes."""
+    engine, loop = ObservedEngine(), asyncio.get_running_loop()
     async with running_node(config, "n1", bootstrap=True, engine=engine) as node:
         node.feed(Received(1, ((REPAIR_REQUEST, key_of(config, b"alice")),)))
         due_ms = node.kernel.deadline()
@@ -69,9 +69,8 @@ async def test_a_node_that_has_stopped_touches_its_store_no_more(config: Cluster
     assert engine.reads_after_the_end == 0
 
 
-async def test_a_node_that_drains_takes_nothing_new(config: ClusterConfig) -> None:
-    """Else it would wait for busy clients until its time is over, and then leave them without
-    an answer. They are told to ask another, and that nothing was done."""
+async def test_draining_node_rejects_new_requests(config: ClusterConfig) -> None:
+    """Otherwise busy clients would prolong the drain until its timeout."""
     async with running_node(config, "n1", bootstrap=True, engine=MemoryEngine()) as node:
         put = Put(PUT, 0, 0, 0, CART, b"alice", b"", None, b"1", operation_id(1, 1, 1), 0)
         get = Get(GET, 0, 0, 0, CART, b"alice", b"", 0)
@@ -87,10 +86,9 @@ async def test_a_node_that_drains_takes_nothing_new(config: ClusterConfig) -> No
         await draining
 
 
-async def test_a_store_that_fails_while_it_is_read_ends_the_node(config: ClusterConfig) -> None:
-    """Else every link that asks for anything would be cut off, for ever, by a node that looks
-    alive."""
-    engine = Watched()
+async def test_read_failure_is_fatal(config: ClusterConfig) -> None:
+    """Otherwise the node would look healthy while failing every request."""
+    engine = ObservedEngine()
     async with running_node(config, "n1", bootstrap=True, engine=engine) as node:
         engine.is_broken = True
         node.feed(Received(1, (tuple(Get(GET, 1, 1000, 0, CART, b"alice", b"", 0)),)))
@@ -98,14 +96,13 @@ async def test_a_store_that_fails_while_it_is_read_ends_the_node(config: Cluster
 
 
 class Unclosable(MemoryEngine):
-    """What it holds cannot be written down at the end."""
+    """Fails its final checkpoint."""
 
     def close_clean(self) -> list[object]:
         raise StorageFailed("a page is full of nonsense")
 
 
-async def test_a_stop_that_left_the_store_as_it_was_is_no_clean_one(config: ClusterConfig) -> None:
-    """Its exit status tells."""
+async def test_failed_final_checkpoint_is_raised(config: ClusterConfig) -> None:
     with pytest.raises(StorageFailed, match="nonsense"):
         async with running_node(config, "n1", bootstrap=True, engine=Unclosable()):
             pass
@@ -123,8 +120,8 @@ class Full(MemoryEngine):
         self.is_closed = True
 
 
-async def test_a_node_that_cannot_start_lets_go_of_its_store(config: ClusterConfig) -> None:
-    """Else an application could not start it again: its directory would be in use."""
+async def test_failed_start_closes_the_store(config: ClusterConfig) -> None:
+    """Otherwise the directory would stay locked."""
     engine = Full()
     with pytest.raises(DiskFull):
         async with running_node(config, "n1", bootstrap=True, engine=engine):

@@ -1,4 +1,4 @@
-"""Who starts meets those who are there at once, and waits for nobody who is not."""
+"""A starting node connects to live peers promptly and does not wait for dead ones."""
 
 import asyncio
 import time
@@ -20,25 +20,23 @@ from dynamo.storage.memory.engine import MemoryEngine
 from dynamo_client import connect
 from dynamo_node import LocalCluster
 from dynamo_node.runtime.assembly import running_node
-from dynamo_node.runtime.peering import _keep_one
+from dynamo_node.runtime.peering import _dial_forever
 
-PATIENCE_S = 20.0
-"""Much less than a node rests between two attempts here, and much more than they take."""
+TIMEOUT_S = 20.0
+"""Far below the reconnect backoff of these tests."""
 
 
-def seldom_dialing() -> ClusterConfig:
-    """Whoever was not reached is tried again only after ten minutes."""
+def long_backoff_config() -> ClusterConfig:
     config = builtin(3)
     rest_ms = 600_000
     timing = replace(config.timing, reconnect_delay_ms_min=rest_ms, reconnect_delay_ms_max=rest_ms)
     return replace(config, timing=timing)
 
 
-async def test_a_node_that_returns_is_found_though_its_peers_had_given_up(tmp_path: Path) -> None:
-    """It counts only once a peer has spoken to it (P5), at R=1 too: so that must be soon, also
-    beside a node that is dead."""
-    async with asyncio.timeout(PATIENCE_S):
-        async with LocalCluster(path=tmp_path, config=seldom_dialing()) as cluster:
+async def test_restarted_node_interrupts_its_peers_backoff(tmp_path: Path) -> None:
+    """It serves reads, even at R=1, only after contact with a peer."""
+    async with asyncio.timeout(TIMEOUT_S):
+        async with LocalCluster(path=tmp_path, config=long_backoff_config()) as cluster:
             async with connect(cluster.seeds) as database:
                 await database.table("cart").put("alice", ["apples"])
             await cluster.stop("n3")
@@ -49,32 +47,32 @@ async def test_a_node_that_returns_is_found_though_its_peers_had_given_up(tmp_pa
                 assert (await database.table("cart").get("alice", r=1)).value == ["apples"]
 
 
-async def test_a_node_whose_peers_are_dead_knows_it_at_once() -> None:
-    placed, engine = LocalCluster(config=seldom_dialing()).config, MemoryEngine()
+async def test_dead_peers_are_marked_unreachable() -> None:
+    placed, engine = LocalCluster(config=long_backoff_config()).config, MemoryEngine()
     async with (
-        asyncio.timeout(PATIENCE_S),
+        asyncio.timeout(TIMEOUT_S),
         running_node(placed, "n2", bootstrap=True, engine=engine) as node,
     ):
         assert not node.has_met_all()
         while not node.has_met_all():
             await asyncio.sleep(0)
-        assert node.absent == {"n1", "n3"}
+        assert node.unreachable == {"n1", "n3"}
 
 
 @pytest.mark.parametrize("bootstrap", [False, True])
-async def test_a_node_that_may_wait_for_ever_says_what_was_forgotten(bootstrap: bool) -> None:
-    placed, engine = LocalCluster(config=seldom_dialing()).config, MemoryEngine()
+async def test_empty_node_hints_at_bootstrap(bootstrap: bool) -> None:
+    placed, engine = LocalCluster(config=long_backoff_config()).config, MemoryEngine()
     with structlog.testing.capture_logs() as logs:
         async with running_node(placed, "n2", bootstrap=bootstrap, engine=engine):
             pass
     structlog.reset_defaults()
-    told = [log for log in logs if "--bootstrap" in str(log)]
-    assert [log["event"] for log in told] == (
+    hints = [log for log in logs if "--bootstrap" in str(log)]
+    assert [log["event"] for log in hints] == (
         [] if bootstrap else ["copying what is missing from the others"]
     )
 
 
-async def test_who_knows_nobody_that_is_left_is_found_and_told_who_the_members_are() -> None:
+async def test_node_with_outdated_config_learns_the_ring() -> None:
     """n1 has a new disk, and a cluster.yml from before n4 took the places of n2 and n3."""
     usual = builtin(4)
     timing = replace(usual.timing, reconnect_delay_ms_max=50)
@@ -85,7 +83,7 @@ async def test_who_knows_nobody_that_is_left_is_found_and_told_who_the_members_a
     engine = MemoryEngine()
     engine.put_meta(STATE, stored_state(None, present, founder=True).encoded())
     async with (
-        asyncio.timeout(PATIENCE_S),
+        asyncio.timeout(TIMEOUT_S),
         running_node(placed, "n4", bootstrap=False, engine=engine),
         running_node(old, "n1", bootstrap=False, engine=MemoryEngine()) as n1,
     ):
@@ -94,13 +92,13 @@ async def test_who_knows_nobody_that_is_left_is_found_and_told_who_the_members_a
             await n1.members_changed.wait()
 
 
-class TurnedAway:
-    """A node, and its links, whose peer takes every call and hangs up at once."""
+class RejectedNode:
+    """A node whose peer accepts each connection and closes it immediately."""
 
     def __init__(self, *members: str) -> None:
         self.me, self.dialed = "n1", 0
         self.core = SimpleNamespace(topology=SimpleNamespace(members=members))
-        self.knocked, self.absent = asyncio.Event(), set[NodeId]()
+        self.probe_received, self.unreachable = asyncio.Event(), set[NodeId]()
 
     def is_linked(self, peer: NodeId) -> bool:
         return False
@@ -112,30 +110,29 @@ class TurnedAway:
         self.dialed += 1
 
 
-async def test_who_is_no_member_does_not_dial_in_a_row() -> None:
-    """But at once when a member knocks: then it has become one."""
+async def test_non_member_backs_off_until_probed() -> None:
     rest = replace(builtin().timing, reconnect_delay_ms_min=1, reconnect_delay_ms_max=600_000)
-    stranger, member = TurnedAway("n2"), TurnedAway("n1", "n2")
-    async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
+    non_member, member = RejectedNode("n2"), RejectedNode("n1", "n2")
+    async with asyncio.timeout(TIMEOUT_S), asyncio.TaskGroup() as group:
         tasks = []
-        for it in (stranger, member):
+        for it in (non_member, member):
             both: Any = (it, it.dial)
-            keeping = _keep_one(*both, NodeId("n2"), rest)
+            keeping = _dial_forever(*both, NodeId("n2"), rest)
             tasks.append(group.create_task(keeping))
         while member.dialed < 5:
             await asyncio.sleep(0)
-        assert stranger.dialed == 1
-        knocked, stranger.knocked = stranger.knocked, asyncio.Event()
-        knocked.set()
-        while stranger.dialed < 2:
+        assert non_member.dialed == 1
+        probe_received, non_member.probe_received = non_member.probe_received, asyncio.Event()
+        probe_received.set()
+        while non_member.dialed < 2:
             await asyncio.sleep(0)
         for task in tasks:
             task.cancel()
 
 
 @pytest.mark.parametrize(("member", "gone"), [("n4", "n2"), ("n1", "n4")])
-async def test_who_was_away_when_it_left_is_told_so(member: str, gone: str) -> None:
-    """Whether it is the one that dials, or the one that knocks."""
+async def test_node_removed_while_down_learns_of_it(member: str, gone: str) -> None:
+    """Covers both the dialing and the probing side."""
     usual = builtin(4)
     timing = replace(usual.timing, reconnect_delay_ms_max=50)
     placed = LocalCluster(config=replace(usual, timing=timing)).config
@@ -144,7 +141,7 @@ async def test_who_was_away_when_it_left_is_told_so(member: str, gone: str) -> N
     engine = MemoryEngine()
     engine.put_meta(STATE, stored_state(None, present, founder=True).encoded())
     async with (
-        asyncio.timeout(PATIENCE_S),
+        asyncio.timeout(TIMEOUT_S),
         running_node(placed, member, bootstrap=False, engine=engine),
         running_node(placed, gone, bootstrap=True, engine=MemoryEngine()) as left,
     ):
@@ -154,7 +151,7 @@ async def test_who_was_away_when_it_left_is_told_so(member: str, gone: str) -> N
 
 
 @pytest.mark.slow
-async def test_links_are_as_slow_as_the_nodes_were_told() -> None:
+async def test_shaping_delays_links() -> None:
     config, shaping = builtin(2), Shaping({"n1": 15, "n2": 15}, clients_ms=20)
     config = replace(config, nodes=tuple(replace(node, shaping=shaping) for node in config.nodes))
     async with LocalCluster(config=config) as cluster, connect(cluster.seeds) as database:

@@ -1,4 +1,4 @@
-"""`dynamo-node run` around a fake daemon: its directory, its id, its last words."""
+"""`dynamo-node run` with a fake daemon: directory, cluster id and exit."""
 
 import asyncio
 import json
@@ -35,7 +35,7 @@ def _logging_restored() -> Iterator[None]:
 
 
 class Daemon:
-    """Serves at once, looks around, and ends as told."""
+    """Records its arguments and directory, reports readiness, then returns or raises `end`."""
 
     def __init__(self, end: Exception | None = None) -> None:
         self.end = end
@@ -87,12 +87,12 @@ def test_the_data_of_another_node_or_cluster_is_refused(tmp_path: Path) -> None:
     assert run(RunOptions(builtin(), "n1", data=data, cluster_id=ID), daemon.serve) == 0
 
 
-def test_readiness_travels_over_the_lifeline(tmp_path: Path) -> None:
-    heard, spoken = os.pipe()  # a pipe, not a socket pair: this process is nobody's orphan
-    options = RunOptions(builtin(), "n2", data=tmp_path / "n2", cluster_id=ID, lifeline_fd=spoken)
+def test_readiness_is_reported_to_the_supervisor(tmp_path: Path) -> None:
+    read_fd, write_fd = os.pipe()  # Closing a socket pair would terminate pytest.
+    options = RunOptions(builtin(), "n2", data=tmp_path / "n2", cluster_id=ID, lifeline_fd=write_fd)
     assert run(options, Daemon().serve) == 0
-    os.close(spoken)
-    with open(heard, encoding="utf-8") as lines:
+    os.close(write_fd)
+    with open(read_fd, encoding="utf-8") as lines:
         facts = json.load(lines)
     assert facts == {"name": "n2", "pid": os.getpid(), "port": 7401}
 
@@ -100,7 +100,7 @@ def test_readiness_travels_over_the_lifeline(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "end", [StorageFailed("fsync: disk full"), ExceptionGroup("", [OSError("fsync: disk full")])]
 )
-def test_the_last_message_says_why(
+def test_fatal_error_is_logged_last(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], end: Exception
 ) -> None:
     options = RunOptions(builtin(), "n1", data=tmp_path / "n1", cluster_id=ID)
@@ -110,7 +110,7 @@ def test_the_last_message_says_why(
     assert not (tmp_path / "n1" / "node.pid").exists()
 
 
-def test_who_joins_again_is_started_once_more_and_founds_nothing(
+def test_rejoin_restarts_without_bootstrap(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     daemon, starts = Daemon(RejoinRequired("n1 is a member since epoch 6")), list[bool]()
@@ -123,11 +123,11 @@ def test_who_joins_again_is_started_once_more_and_founds_nothing(
     options = RunOptions(builtin(), "n1", bootstrap=True, data=tmp_path / "n1", cluster_id=ID)
     assert run(options, serve) == 0
     assert starts == [True, False]
-    told = [json.loads(line)["event"] for line in capsys.readouterr().err.splitlines()]
-    assert told == ["serving", "starting again on an empty store", "serving"]
+    events = [json.loads(line)["event"] for line in capsys.readouterr().err.splitlines()]
+    assert events == ["serving", "starting again on an empty store", "serving"]
 
 
-def test_our_own_mistakes_keep_their_traceback(tmp_path: Path) -> None:
+def test_bugs_keep_their_traceback(tmp_path: Path) -> None:
     options = RunOptions(builtin(), "n1", data=tmp_path / "n1", cluster_id=ID)
     with pytest.raises(AssertionError, match="a law is broken"):
         run(options, Daemon(AssertionError("a law is broken")).serve)
@@ -146,12 +146,12 @@ def test_a_local_id_across_hosts_is_refused() -> None:
     assert resolved(RunOptions(replace(spread, id=ID), "n1")).id == ID
 
 
-def test_only_the_own_directory_changes() -> None:
+def test_data_option_affects_only_this_node() -> None:
     config = resolved(RunOptions(builtin(), "n2", data=Path("elsewhere"), cluster_id=ID))
     assert [node.data for node in config.nodes] == ["data/n1", "elsewhere", "data/n3"]
 
 
-def test_who_joins_the_wrong_cluster_or_none_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_failed_join_creates_no_files(tmp_path: Path) -> None:
     data, nobody = tmp_path / "n4", "127.0.0.1:1"
     lacking = RunOptions(builtin(4), "n4", data=data, join=nobody)
     with pytest.raises(ConfigError, match="has no file cluster-id: put --data beside"):
@@ -159,13 +159,13 @@ def test_who_joins_the_wrong_cluster_or_none_leaves_nothing_behind(tmp_path: Pat
     unreachable = RunOptions(
         builtin(4), "n4", data=data, cluster_id=ID, join=f"{nobody},127.0.0.1:2"
     )
-    said = r"at 127\.0\.0\.1:1: connection refused; .* at 127\.0\.0\.1:2: connection refused$"
-    with pytest.raises(CannotStart, match=said):
+    pattern = r"at 127\.0\.0\.1:1: connection refused; .* at 127\.0\.0\.1:2: connection refused$"
+    with pytest.raises(CannotStart, match=pattern):
         run(unreachable, Daemon().serve)
     assert [*tmp_path.iterdir()] == []
 
 
-async def test_who_joins_at_a_port_that_is_taken_leaves_nothing_behind(tmp_path: Path) -> None:
+async def test_join_on_a_used_port_creates_no_files(tmp_path: Path) -> None:
     async with LocalCluster(config=replace(builtin(1), id=ID)) as cluster:
         (node,) = cluster.config.nodes
         newcomer = replace(node, name=NodeId("n2"))  # at the place of n1, as in another cluster.yml
@@ -176,7 +176,7 @@ async def test_who_joins_at_a_port_that_is_taken_leaves_nothing_behind(tmp_path:
     assert os.listdir(tmp_path) == []
 
 
-async def test_a_newcomer_with_the_id_of_another_cluster_is_told_so() -> None:
+async def test_join_reports_a_cluster_id_mismatch() -> None:
     async with LocalCluster(1) as cluster:
         assert (await topology_at(cluster.seeds, cluster.config)).members
         with pytest.raises(CannotStart, match=f"another cluster than {ID}, or its Q or limits"):

@@ -1,4 +1,4 @@
-"""The store driver around engines that run into trouble."""
+"""The storage driver with full, slow and failing engines."""
 
 import asyncio
 import threading
@@ -13,14 +13,14 @@ from dynamo.model.types import ItemKey
 from dynamo.storage.files import DiskFull
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.storage.port import EngineFigures
-from dynamo_node.runtime import storage_driver as storing
+from dynamo_node.runtime import storage_driver
 from dynamo_node.runtime.storage_driver import StoreDriver
 
 
 @pytest.fixture(autouse=True)
-def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(storing, "DISK_CHECK_S", 0.002)
-    monkeypatch.setattr(storing, "DISK_FULL_RETRY_S", 0.002)
+def short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(storage_driver, "DISK_CHECK_S", 0.002)
+    monkeypatch.setattr(storage_driver, "DISK_FULL_RETRY_S", 0.002)
 
 
 class Frozen:
@@ -33,7 +33,7 @@ class Frozen:
         yield self._piece
 
 
-class FullOfMemory(MemoryEngine):
+class FullMemtable(MemoryEngine):
     """Nothing is accepted any more until a checkpoint has made room."""
 
     def __init__(self, disk_is_full: int = 0, log_is_behind: int = 0) -> None:
@@ -61,9 +61,9 @@ class FullOfMemory(MemoryEngine):
 
 
 @pytest.mark.parametrize("trouble", [{"disk_is_full": 2}, {"log_is_behind": 2}, {}])
-async def test_a_checkpoint_that_is_due_needs_no_write_to_begin(trouble: dict[str, int]) -> None:
-    """With the memory full no write comes any more: a node that waited for one stayed full."""
-    engine = FullOfMemory(**trouble)
+async def test_due_checkpoint_starts_without_a_write(trouble: dict[str, int]) -> None:
+    """A full memtable accepts no write that could trigger it."""
+    engine = FullMemtable(**trouble)
     failures: list[BaseException] = []
     async with (
         asyncio.timeout(5),
@@ -73,7 +73,7 @@ async def test_a_checkpoint_that_is_due_needs_no_write_to_begin(trouble: dict[st
     assert not failures
 
 
-class SlowCheckpoint(FullOfMemory):
+class SlowCheckpoint(FullMemtable):
     """A memtable at a fixed fill, whose checkpoint runs until it is told to finish."""
 
     def __init__(self, percent: int) -> None:
@@ -93,7 +93,7 @@ class SlowCheckpoint(FullOfMemory):
 async def test_acknowledgements_are_delayed_when_the_memtable_is_nearly_full(
     monkeypatch: pytest.MonkeyPatch, percent: int, is_delayed: bool
 ) -> None:
-    monkeypatch.setattr(storing, "THROTTLE_S_MAX", 3600.0)
+    monkeypatch.setattr(storage_driver, "THROTTLE_S_MAX", 3600.0)
     engine, groups = SlowCheckpoint(percent), asyncio.Queue[list[Any]]()
     async with StoreDriver(engine, groups.put_nowait, pytest.fail, Metrics(), None) as driver:
         engine.put(ItemKey(b"00k"), b"record", 1)
@@ -108,24 +108,21 @@ async def test_acknowledgements_are_delayed_when_the_memtable_is_nearly_full(
     assert bool(pending) == is_delayed
 
 
-class Vanished(MemoryEngine):
-    """A directory that can be looked at no more."""
-
+class MissingDirectory(MemoryEngine):
     def check_disk(self) -> None:
         raise StorageFailed("the directory is gone")
 
 
-async def test_a_disk_that_cannot_be_looked_at_ends_the_store() -> None:
-    """Else nobody would look again, and a node once full would stay so for ever."""
+async def test_failed_disk_check_is_fatal() -> None:
     failures: list[BaseException] = []
-    async with StoreDriver(Vanished(), lambda _: None, failures.append, Metrics(), None):
+    async with StoreDriver(MissingDirectory(), lambda _: None, failures.append, Metrics(), None):
         assert [type(failure) for failure in failures] == [StorageFailed]
 
 
-async def test_a_checkpoint_that_is_put_off_again_and_again_is_told_once(
+async def test_deferred_checkpoint_is_logged_once(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    engine = FullOfMemory(disk_is_full=3)
+    engine = FullMemtable(disk_is_full=3)
     async with (
         asyncio.timeout(5),
         StoreDriver(engine, lambda _: None, lambda _: None, Metrics(), None),
@@ -134,12 +131,10 @@ async def test_a_checkpoint_that_is_put_off_again_and_again_is_told_once(
     assert capsys.readouterr().out.count("the checkpoint is put off") == 1
 
 
-class Lazy(MemoryEngine):
-    """Keeps a diary of its syncs, or fails them."""
-
-    def __init__(self, diary: list[str], sync_fails: bool = False) -> None:
+class SyncRecorder(MemoryEngine):
+    def __init__(self, calls: list[str], sync_fails: bool = False) -> None:
         super().__init__()
-        self._diary, self._sync_fails = diary, sync_fails
+        self._diary, self._sync_fails = calls, sync_fails
         self.synced_again = threading.Event()
 
     def sync(self) -> None:
@@ -151,12 +146,12 @@ class Lazy(MemoryEngine):
 
 
 async def test_an_interval_acknowledges_before_it_syncs_and_syncs_soon_after() -> None:
-    diary: list[str] = []
-    engine = Lazy(diary)
+    calls: list[str] = []
+    engine = SyncRecorder(calls)
     acknowledged = asyncio.Event()
 
     def persisted(tokens: list[Any]) -> None:
-        diary.extend(f"acknowledged {token}" for token in tokens)
+        calls.extend(f"acknowledged {token}" for token in tokens)
         acknowledged.set()
 
     async with (
@@ -166,20 +161,20 @@ async def test_an_interval_acknowledges_before_it_syncs_and_syncs_soon_after() -
         engine.put(ItemKey(b"00k"), b"record", 7)
         driver.kick()
         await acknowledged.wait()
-        assert diary == ["synced", "acknowledged 7"]
+        assert calls == ["synced", "acknowledged 7"]
         await asyncio.to_thread(engine.synced_again.wait)
-    assert diary[2] == "synced"
+    assert calls[2] == "synced"
 
 
-async def test_an_interval_whose_sync_fails_ends_the_store_and_is_not_tried_again() -> None:
-    """What the disk holds is unknown after it; a second sync would say that all is well."""
-    diary: list[str] = []
+async def test_failed_interval_sync_is_fatal_and_not_retried() -> None:
+    """A second fsync could succeed although data was lost."""
+    calls: list[str] = []
     failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
-    engine = Lazy(diary, sync_fails=True)
+    engine = SyncRecorder(calls, sync_fails=True)
     async with (
         asyncio.timeout(5),
         StoreDriver(engine, lambda _: None, failed.set_result, Metrics(), 1),
     ):
         assert isinstance(await failed, StorageFailed)
         assert not await asyncio.to_thread(engine.synced_again.wait, 0.02)
-    assert diary == ["synced"]
+    assert calls == ["synced"]
