@@ -30,7 +30,7 @@ def test_the_rules_see_the_repository(sources: list[Source]) -> None:
     assert {
         "dynamo.model.types",
         "dynamo.config",
-        "dynamo_node.local.supervisor",
+        "dynamo.process.supervisor",
         "dynamo_shop.cart.logic",
     } <= modules
     assert any(source.is_test for source in sources)

@@ -201,9 +201,7 @@ async def test_a_damaged_table_is_a_lost_disk(patient: Patient, how: str) -> Non
         file.write_bytes(bytes(len(data)))
     opened = await patient.start("n2")
     assert (opened["damaged"], opened["partitions_missing"]) == (True, 256)
-    told = [
-        e for e in patient.cluster.events("n2") if e["event"].startswith("the data is put aside")
-    ]
+    told = [e for e in patient.cluster.events("n2") if e["event"].startswith("store quarantined")]
     assert told[-1]["level"] == "error"
     assert list(directory.glob("damaged-*/table/data.mdb")), "kept for whoever wants to look"
     assert await patient.actor("n2") != before
@@ -227,7 +225,7 @@ async def test_an_old_copy_of_a_disk_is_noticed(patient: Patient, name: str) -> 
     ended = await run(*SMALL_NODE, "run", "--config", config, "--name", name)
     assert ended.status == 1, ended.told()
     assert "Traceback" not in ended.told()
-    assert f"remembers a later start of {name} than this disk" in ended.err[-1]
+    assert f"{name}'s disk was rolled back" in ended.err[-1]
     assert '"level": "critical"' in ended.err[-1]
     opened = await patient.start(name)
     assert opened["partitions_missing"] == 256

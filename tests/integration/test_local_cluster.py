@@ -55,11 +55,11 @@ async def test_edited_members_are_ignored_and_logged(
             async with LocalCluster(path=tmp_path, config=config):
                 pass
         structlog.reset_defaults()
-        notices.append([log for log in logs if "not of cluster.yml" in log["event"]])
+        notices.append([log for log in logs if "in cluster.yml" in log["event"]])
         assert not [log for log in logs if log["log_level"] == "warning"]
     assert notices[:2] == [[], []]
     assert len(notices[2]) == 3
-    assert "the members are those of the ring" in notices[2][0]["event"]
+    assert "ignoring the members" in notices[2][0]["event"]
     assert notices[2][0]["ring"][0] == "n1 (host n1, zone -, weight 1.0)"
     assert notices[2][0]["cluster_yml"][0] == "n1 (host n1, zone -, weight 2.0)"
 

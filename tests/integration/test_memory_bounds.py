@@ -130,7 +130,7 @@ async def test_clients_that_never_read_are_cut_off(cluster: ClusterProcess, kind
 
 def _disconnect_reasons(cluster: ClusterProcess) -> list[str]:
     events = cluster.events("n1")
-    reasons = [str(event["reason"]) for event in events if event["event"] == "client cut off"]
+    reasons = [str(event["reason"]) for event in events if event["event"] == "client disconnected"]
     assert all(reason == "send budget exceeded" for reason in reasons)
     return reasons
 

@@ -55,7 +55,7 @@ async def _check_second_shop_fails(shop: OpenShop) -> None:
     data, port = Path(shop.facts["run"]).parent, shop.facts["shop"].rpartition(":")[2]
     again = await _run_command("up", "--data", data, "--port", 9000)
     assert isinstance(again.exception, CannotServe)
-    assert "is open already" in str(again.exception)
+    assert "is in use by another `dynamo-shop up`" in str(again.exception)
     other = await _run_command("up", "--data", data / "other", "--port", port)
     assert isinstance(other.exception, CannotServe)
     assert f"port {port} is in use" in str(other.exception)

@@ -21,8 +21,8 @@ from dynamo_node.cli import main
 from dynamo_node.recovery import quarantine
 from dynamo_node.recovery.recover import recover_node
 from dynamo_node.runtime.assembly import running_node
-from dynamo_node.runtime.directory import require_own
-from dynamo_node.runtime.engines import opened_engine
+from dynamo_node.runtime.directory import claim_directory
+from dynamo_node.runtime.engines import open_store
 from dynamo_node.runtime.node import Node
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -53,7 +53,7 @@ class Cluster:
             for name in self.local.names:
                 node = running_node(config, name, bootstrap=is_new)
                 self.nodes.append(await stack.enter_async_context(node))
-                require_own(self.path / name, config.id, name)
+                claim_directory(self.path / name, config.id, name)
             peers = len(self.nodes) - 1
             await until(lambda: all(len(n.links()) == peers for n in self.nodes), "all are linked")
             if serves:
@@ -163,7 +163,7 @@ async def test_interrupted_quarantine_is_finished_at_the_next_start(tmp_path: Pa
     (root / "quarantining").mkdir()
     (root / "table").rename(root / "quarantining" / "table")
     for _ in range(2):
-        engine, recovery = opened_engine(cluster.local.config.nodes[0])
+        engine, recovery = open_store(cluster.local.config.nodes[0])
         engine.close()
         assert (recovery.damaged, recovery.fresh) == (True, False)
     findings = verify_store(str(root / "damaged-1"))

@@ -65,7 +65,7 @@ async def test_tables_change_without_a_restart_and_outlive_one(tmp_path: Path) -
             assert "session" not in tables
             assert (await db.table("orders").get("first")).value == 1
         events = [event["event"] for event in cluster.events("n1")]
-        assert sum("the tables are those that were agreed on" in event for event in events) == 1
+        assert sum("ignoring the tables" in event for event in events) == 1
 
 
 async def test_table_command(tmp_path: Path) -> None:

@@ -126,8 +126,8 @@ async def test_killed_nodes_come_back_with_backoff(tmp_path: Path) -> None:
         for _ in range(3):
             killed = cluster.kill("n2")
             await cluster.until_serving(not_by=killed)
-        restarts = [line for line in cluster.up.err if "starting it again in" in line]
-        assert all("n2 ended after" in line and "killed by SIGKILL" in line for line in restarts)
+        restarts = [line for line in cluster.up.err if "restarting in" in line]
+        assert all("n2 exited after" in line and "killed by SIGKILL" in line for line in restarts)
         pauses = [float(line.rsplit("in ", 1)[1].removesuffix(" s")) for line in restarts]
         assert len(pauses) == 3
         for pause, most in zip(pauses, (0.2, 0.4, 0.8), strict=True):
@@ -162,7 +162,7 @@ async def test_startup_conflicts_are_explained(tmp_path: Path) -> None:
         up = (*NODE_COMMAND, "up", "--nodes")
         again = await run(*up, "1", "--data", str(cluster.data), "--port", "21100")
         assert again.status == 1, again.told()
-        assert "is already run by another `dynamo-node up`" in again.told()
+        assert "is in use by another `dynamo-node up`" in again.told()
         taken = await run(*up, "1", "--data", str(tmp_path / "b"), "--port", str(cluster.port))
         assert taken.status == 1
         assert f"port {cluster.port} on 127.0.0.1" in taken.told()
@@ -170,7 +170,7 @@ async def test_startup_conflicts_are_explained(tmp_path: Path) -> None:
         assert await cluster.stop() == 0
         other = await run(*up, "3", "--data", str(cluster.data), "--port", str(cluster.port))
         assert other.status == 2
-        assert "`up` changes no members" in other.told()
+        assert "change members with `dynamo member`" in other.told()
 
 
 async def test_print_config_matches_cluster_yml(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from dynamo_node.local.up import UpOptions
 from dynamo_node.local.up import up as run_cluster
 from dynamo_node.observability.logs import LogFormat, LogLevel
 from dynamo_node.recovery.commands import recover, verify
-from dynamo_node.runtime.join import with_newcomer
+from dynamo_node.runtime.join import add_joining_node
 
 app = typer.Typer(
     name="dynamo-node",
@@ -139,7 +139,7 @@ def run(
         raise typer.BadParameter("must be info or warning", param_hint="--log-level")
     cluster = load(config)
     if join is not None:
-        cluster = with_newcomer(cluster, name, address)
+        cluster = add_joining_node(cluster, name, address)
 
     # Imported late: only this command needs the servers.
     from dynamo_node.runtime.daemon import serve

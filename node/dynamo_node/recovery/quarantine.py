@@ -13,7 +13,7 @@ from dynamo.process.files import write_atomically
 from dynamo.storage.files import make_directory, sync_names
 from dynamo.storage.offline import verify_store
 
-CONDEMNED = "damaged"
+SUSPECT_MARKER = "damaged"
 _STAGING = "quarantining"
 _STORE_NAME = re.compile(r"(damaged|recovered)-[0-9]+")
 _REJOINED = re.compile(r"is a member since epoch \d+, and was one before")
@@ -27,11 +27,11 @@ def confirm_marker(root: Path) -> str | None:
     """
     if (root / _STAGING).exists():
         return _read_marker(root) or _read_marker(root / _STAGING)
-    if not (root / CONDEMNED).exists():
+    if not (root / SUSPECT_MARKER).exists():
         return None
     if is_from_ended_membership(root) or verify_store(str(root)).problems:
         return _read_marker(root)
-    (root / CONDEMNED).unlink()
+    (root / SUSPECT_MARKER).unlink()
     return None
 
 
@@ -42,11 +42,11 @@ def is_from_ended_membership(store: Path) -> bool:
 
 def move_aside(root: Path, reason: str) -> None:
     """Move the table and the log to the next `damaged-N`; a crash cannot separate them."""
-    if not (root / CONDEMNED).exists():
-        write_atomically(root / CONDEMNED, f"{reason}\n")
+    if not (root / SUSPECT_MARKER).exists():
+        write_atomically(root / SUSPECT_MARKER, f"{reason}\n")
     staging = root / _STAGING
     make_directory(str(staging))
-    for part in [*root.glob("log-*"), root / "table", root / CONDEMNED]:
+    for part in [*root.glob("log-*"), root / "table", root / SUSPECT_MARKER]:
         if part.exists():
             part.rename(staging / part.name)
     sync_names(str(staging))
@@ -87,5 +87,5 @@ def _next_number(root: Path) -> int:
 
 
 def _read_marker(store: Path) -> str:
-    marker = store / CONDEMNED
+    marker = store / SUSPECT_MARKER
     return marker.read_text(encoding="utf-8", errors="replace").strip() if marker.exists() else ""

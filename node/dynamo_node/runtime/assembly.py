@@ -52,10 +52,10 @@ from dynamo_node.network.descriptors import ConnectionBudget, budget_of
 from dynamo_node.network.discovery import Discovery
 from dynamo_node.network.relay import Relays
 from dynamo_node.runtime.directory import CannotStart
-from dynamo_node.runtime.engines import condemn, opened_engine
+from dynamo_node.runtime.engines import mark_suspect, open_store
 from dynamo_node.runtime.node import Node
 from dynamo_node.runtime.peering import keep_linked
-from dynamo_node.runtime.storage_driver import StoreDriver
+from dynamo_node.runtime.storage_driver import StorageDriver
 
 log = structlog.get_logger()
 
@@ -97,12 +97,12 @@ async def running_node(
     except CorruptData as error:
         if engine is not None:
             raise
-        condemn(me, str(error))  # The node's own metadata is unreadable.
+        mark_suspect(me, str(error))  # The node's own metadata is unreadable.
         store, this_boot, core = await _open_core(config, me, bootstrap, None, joins, metrics)
     node = Node(config, core, store, this_boot, me.name, metrics)
     async with AsyncExitStack() as stack:
         interval = me.interval_ms if me.durability == "interval" else None
-        driver = StoreDriver(store, node.persisted, node.fail, metrics, interval)
+        driver = StorageDriver(store, node.persisted, node.fail, metrics, interval)
         stack.push_async_callback(_close_engine, store, node)
         await stack.enter_async_context(driver)
         node.driver = driver
@@ -134,7 +134,7 @@ async def _open_core(
 ) -> tuple[Engine, Boot, NodeCore]:
     """Open the store and build the core from its metadata. Raises CorruptData."""
     loop = asyncio.get_running_loop()
-    store, recovery = await loop.run_in_executor(None, opened_engine, me, engine)
+    store, recovery = await loop.run_in_executor(None, open_store, me, engine)
     try:
         if joins is None or store.get_meta(STATE) is not None:
             initial = build_initial_topology(build_initial_ring(config), config)
@@ -293,7 +293,7 @@ async def _close_engine(engine: Engine, node: Node) -> None:
             log.error("the store was not closed cleanly", reason=str(failure))
             error = failure
     if isinstance(error, CorruptData | RejoinRequired):
-        condemn(node.config.node(node.me), str(error))
+        mark_suspect(node.config.node(node.me), str(error))
     engine.close()
     if isinstance(error, StorageFailed | CorruptData) and not had_failed:
         raise error

@@ -17,7 +17,7 @@ from dynamo_node.api.servers import open_edges
 from dynamo_node.network import descriptors
 from dynamo_node.runtime.assembly import running_node
 from dynamo_node.runtime.directory import HasLeft
-from dynamo_node.runtime.join import topology_at
+from dynamo_node.runtime.join import fetch_topology
 from dynamo_node.runtime.node import Node
 
 SWITCH_INTERVAL_S = 0.0005
@@ -53,7 +53,7 @@ async def serve(
     _keep_freed_memory()
     _tune_garbage_collector()
     stop = stop_signal()
-    joins = None if join is None else partial(topology_at, join, config)
+    joins = None if join is None else partial(fetch_topology, join, config)
     async with (
         running_node(config, name, bootstrap=bootstrap, joins=joins) as node,
         open_edges(node, me),
@@ -102,7 +102,7 @@ async def _wait_for_peers(node: Node, stop: "asyncio.Future[None]") -> None:
     """
     with suppress(TimeoutError):
         async with asyncio.timeout(PEER_WAIT_S):
-            while not (node.has_met_all() or stop.done() or node.failed.done()):
+            while not (node.has_tried_all_peers() or stop.done() or node.failed.done()):
                 await asyncio.sleep(PEER_POLL_S)
 
 

@@ -57,7 +57,7 @@ def read_owner(directory: Path) -> NodeId:
     return NodeId(owner.partition(" of cluster ")[0])
 
 
-def require_own(directory: Path, cluster: str, node: str) -> None:
+def claim_directory(directory: Path, cluster: str, node: str) -> None:
     """Claim `directory` on first use. Raises ConfigError if another node or cluster owns it."""
     file = directory / _OWNER
     expected = f"{node} of cluster {cluster}"

@@ -12,12 +12,12 @@ from dynamo.storage.opening import open_engine
 from dynamo.storage.port import Engine, EngineOptions
 from dynamo.storage.wal.recovery import Recovery
 from dynamo_node.recovery import quarantine
-from dynamo_node.recovery.quarantine import CONDEMNED
+from dynamo_node.recovery.quarantine import SUSPECT_MARKER
 
 log = structlog.get_logger()
 
 
-def opened_engine(node: NodeConfig, engine: Engine | None = None) -> tuple[Engine, Recovery]:
+def open_store(node: NodeConfig, engine: Engine | None = None) -> tuple[Engine, Recovery]:
     """Open the node's store (or the given one) and return what was found in it. Blocks.
 
     A store that is damaged, or belongs to an ended membership, moves to `damaged-N`; the node then
@@ -54,7 +54,7 @@ def opened_engine(node: NodeConfig, engine: Engine | None = None) -> tuple[Engin
     return opened, recovery._replace(damaged=True, fresh=False)
 
 
-def condemn(node: NodeConfig, reason: str) -> None:
+def mark_suspect(node: NodeConfig, reason: str) -> None:
     """Mark the store as suspect, so that the next start verifies it."""
     if node.durability != "memory":
-        write_atomically(Path(node.data) / CONDEMNED, f"{reason}\n")
+        write_atomically(Path(node.data) / SUSPECT_MARKER, f"{reason}\n")

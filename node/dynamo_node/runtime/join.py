@@ -19,7 +19,9 @@ from dynamo_node.runtime.directory import CannotStart
 SEED_TIMEOUT_S = 5.0
 
 
-def with_newcomer(config: ClusterConfig, name: str, address: str, data: str = "") -> ClusterConfig:
+def add_joining_node(
+    config: ClusterConfig, name: str, address: str, data: str = ""
+) -> ClusterConfig:
     """Add node `name` at HOST:PORT unless it is already configured. Raises ConfigError."""
     if any(node.name == name for node in config.nodes):
         return config
@@ -38,7 +40,7 @@ def parse_address(text: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
-async def topology_at(seeds: str, config: ClusterConfig) -> Topology:
+async def fetch_topology(seeds: str, config: ClusterConfig) -> Topology:
     """Return the topology from the first seed that responds. Raises CannotStart if none does."""
     failures = []
     for seed in seeds.split(","):

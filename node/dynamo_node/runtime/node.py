@@ -56,7 +56,7 @@ from dynamo.wire.link import Link
 from dynamo_node.api.node_api import Answer, Request
 from dynamo_node.api.retries import asked_through
 from dynamo_node.runtime.peer_boots import PeerBoots
-from dynamo_node.runtime.storage_driver import StoreDriver
+from dynamo_node.runtime.storage_driver import StorageDriver
 
 TICK_S: Final = 0.005
 """Timer resolution. Lowering it causes more wake-ups under load."""
@@ -108,7 +108,7 @@ class Node:
         """Members whose last connection attempt failed."""
         self._rebuilding = core.kernel.missing_partitions()
         self._loop = asyncio.get_running_loop()
-        self.driver: StoreDriver | None = None
+        self.driver: StorageDriver | None = None
         self._drained: asyncio.Event | None = None
         self.failed: asyncio.Future[None] = self._loop.create_future()
         """Completes with the node's fatal error."""
@@ -184,7 +184,7 @@ class Node:
         """Whether a link to the member is open."""
         return node in self._links
 
-    def has_met_all(self) -> bool:
+    def has_tried_all_peers(self) -> bool:
         """Return whether every other member is connected or known to be unreachable."""
         members = self.core.topology.members
         others = [member for member in members if member != self.me] if self.me in members else []
@@ -243,7 +243,7 @@ class Node:
         await self._drained.wait()
 
     async def call(self, message: Request, deadline_ms: int) -> Answer:
-        """Ask this node as its own client (`Door`); the kernel keeps the deadline."""
+        """Send a request to this node's own core, which enforces the deadline."""
         deadline_ms = deadline_ms or self.config.timing.request_timeout_ms
         return await asked_through(self._call, message, deadline_ms)
 
@@ -252,11 +252,11 @@ class Node:
         answer: asyncio.Future[Answer] = self._loop.create_future()
         self._calls[id] = answer
         try:
-            asked: Any = message
-            if message[0] == ADMIN_REQUEST:  # the council has a time of its own
-                raw = tuple(asked._replace(id=id))
+            request: Any = message
+            if message[0] == ADMIN_REQUEST:  # Admin commands have their own timeout.
+                raw = tuple(request._replace(id=id))
             else:
-                raw = tuple(asked._replace(id=id, deadline_ms=deadline_ms))
+                raw = tuple(request._replace(id=id, deadline_ms=deadline_ms))
             self.feed(Received(LOCAL_CALLS, (raw,)))
             return await answer
         finally:
@@ -307,7 +307,7 @@ class Node:
                 if effect.to == LOCAL_CALLS:
                     self._answer_call(effect.message)
                 elif (link := links.get(effect.to)) is not None:
-                    link.send(effect.message, weight_of(effect.message))
+                    link.send(effect.message, estimate_size(effect.message))
             elif type(effect) is Broadcast:
                 packed = pack_message(effect.message)
                 for to in effect.to:
@@ -408,37 +408,37 @@ class RolledBack(DynamoError):
     kind = "rolled back"
 
 
-def weight_of(message: Any) -> int:
+def estimate_size(message: Any) -> int:
     """Estimate the size in bytes of a message that can be large; 0 for the others."""
-    weigh = _WEIGHTS.get(type(message))
-    return 0 if weigh is None else weigh(message)
+    estimate = _SIZE_ESTIMATORS.get(type(message))
+    return 0 if estimate is None else estimate(message)
 
 
-def _weight_of_items(message: Any) -> int:
+def _size_of_items(message: Any) -> int:
     return sum([len(key) + len(record) for key, record in message.items])
 
 
-def _weight_of_page(message: Any) -> int:
+def _size_of_page(message: Any) -> int:
     return sum([len(key) + sum(map(len, payloads)) for key, payloads, _ in message.items])
 
 
-def _weight_of_link(link: Any) -> int:
+def _size_of_link(link: Any) -> int:
     return sum([len(payload or b"") for payload in (link[2], *(link[3] or ()))])
 
 
-_WEIGHTS: Final[dict[type[Any], Callable[[Any], int]]] = {
+_SIZE_ESTIMATORS: Final[dict[type[Any], Callable[[Any], int]]] = {
     ReplicaRecord: lambda message: len(message.record or b""),
     ReplicaMerged: lambda message: len(message.record or b""),
     GetResponse: lambda message: sum(map(len, message.payloads)),
-    BatchResponse: lambda message: sum(map(weight_of, message.answers)),
+    BatchResponse: lambda message: sum(map(estimate_size, message.answers)),
     ReplicaRecords: lambda message: sum(map(len, filter(None, message.found))),
     StrongResponse: lambda message: len(message.payload or b""),
     AcceptorStateResponse: lambda message: len(message.value or b""),
-    QueryResponse: _weight_of_page,
-    ReplicaPage: _weight_of_items,
-    ReplicaRange: _weight_of_items,
-    SnapshotPage: _weight_of_items,
-    ReplicaVersionsResponse: lambda message: sum([_weight_of_link(link) for link in message.links]),
+    QueryResponse: _size_of_page,
+    ReplicaPage: _size_of_items,
+    ReplicaRange: _size_of_items,
+    SnapshotPage: _size_of_items,
+    ReplicaVersionsResponse: lambda message: sum([_size_of_link(link) for link in message.links]),
     VersionsResponse: lambda message: sum([len(payload or b"") for _, payload in message.versions]),
     ChangesResponse: lambda message: sum(map(len, message.keys)),
     WatchResponse: lambda message: sum(map(len, message.keys)),

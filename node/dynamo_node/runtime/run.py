@@ -22,12 +22,12 @@ from dynamo_node.observability import logs
 from dynamo_node.runtime.directory import (
     CLUSTER_ID,
     HasLeft,
+    claim_directory,
     cluster_id,
     is_owned,
     node_directory,
-    require_own,
 )
-from dynamo_node.runtime.join import topology_at
+from dynamo_node.runtime.join import fetch_topology
 from dynamo_node.runtime.threads import require_threads
 
 
@@ -65,7 +65,7 @@ def run(options: RunOptions, serve: Serve) -> int:
     """Serve until SIGTERM and return the exit status. Raises ConfigError, CannotStart."""
     protect_standard_streams()
     require_threads()
-    config = resolved(options)
+    config = resolve_config(options)
     node = config.node(options.name)
     supervisor = ReadinessSocket(options.lifeline_fd) if options.lifeline_fd is not None else None
     logs.configure(node.name, options.log_format, options.log_level)
@@ -78,10 +78,10 @@ def run(options: RunOptions, serve: Serve) -> int:
 
     if options.join is not None and not is_owned(Path(node.data)):
         # Check the seeds and ports first, so that a mistake does not claim the directory.
-        asyncio.run(topology_at(options.join, config))
+        asyncio.run(fetch_topology(options.join, config))
         require_free([node])
     with node_directory(Path(node.data)):
-        require_own(Path(node.data), config.id, node.name)
+        claim_directory(Path(node.data), config.id, node.name)
         try:
             status = _serve_once(serve(config, node.name, bootstrap=options.bootstrap, ready=ready))
             while status is None:
@@ -119,7 +119,7 @@ def first_cause(error: BaseException) -> BaseException:
     return error
 
 
-def resolved(options: RunOptions) -> ClusterConfig:
+def resolve_config(options: RunOptions) -> ClusterConfig:
     """Apply --data and --cluster-id, and replace the id `local` with the stored one."""
     config = options.config
     try:

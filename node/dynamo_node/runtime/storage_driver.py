@@ -48,7 +48,7 @@ def throttle_delay_s(fill: float) -> float:
     return THROTTLE_S_MAX * min(max(pressure, 0.0), 1.0)
 
 
-class StoreDriver:
+class StorageDriver:
     """Schedules the log and checkpoint work of one engine."""
 
     def __init__(
@@ -79,7 +79,7 @@ class StoreDriver:
         self._retry: asyncio.TimerHandle | None = None
         self._disk_full = self._checkpoint_deferred = False
 
-    async def __aenter__(self) -> "StoreDriver":
+    async def __aenter__(self) -> "StorageDriver":
         self._loop = asyncio.get_running_loop()
         self._check_disk()
         if self._interval_ms is not None:

@@ -26,7 +26,7 @@ class ShopReporter(Reporter):
     def on_output(self, name: str, line: str) -> None:
         if self._verbose:
             super().on_output(name, line)
-        elif not self._is_stopping and (text := warning(line)):
+        elif not self._is_stopping and (text := format_warning(line)):
             super().on_output(name, text)
 
     def on_stopping(self) -> None:
@@ -57,7 +57,7 @@ class ShopReporter(Reporter):
         self._out.print("Press Ctrl-C to stop.")
 
 
-def warning(text: str) -> str | None:
+def format_warning(text: str) -> str | None:
     """Format a log line for a terminal, or return None if it is below warning level."""
     before, brace, rest = text.partition("{")
     try:

@@ -127,10 +127,10 @@ CONNECTIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "a line that a node writes to `up`",
-        ("dynamo_node.local.node_process:LINE_BYTES_MAX",),
+        ("dynamo.process.child:LINE_BYTES_MAX",),
         "it is cut into several",
         "",
-        "unit/dynamo_node/test_supervisor.py::test_all_serve_speak_and_stop",
+        "unit/dynamo/process/test_supervisor.py::test_long_output_lines_are_split",
     ),
 )
 """At the edges of a node."""

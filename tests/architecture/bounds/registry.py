@@ -507,7 +507,6 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo_node.api.grpc.errors:OPERATION_BYTES_MAX": "one text, left out",
     "dynamo_node.observability.metrics:EngineState.memory_table_bytes_max": "a figure that is shown",
     "dynamo.storage.port:EngineFigures.memory_bytes_max": "a figure that is shown",
-    "dynamo_node.local.restarts:ATTEMPTS_MAX": "deaths before `up` gives up",
     "dynamo.inputs.json_files:DEPTH_MAX": "nesting of a JSON value",
     "dynamo.inputs.yaml_files:DEPTH_MAX": "nesting of a YAML file",
     "dynamo.inputs.yaml_files:ALIAS_VALUES_MAX": "alias expansion in a YAML file",

@@ -231,8 +231,6 @@ SHOP_OTHER_LIMITS: dict[str, str] = {
     "dynamo_shop.cli.up:STOCK_MAX": "numeric range",
     "dynamo_shop.local.plan:PORT_MAX": "numeric range",
     "dynamo_shop.local.plan:APART_MAX": "argument validation",
-    "dynamo_shop.local.life:LINE_BYTES_MAX": "log line length; longer lines are split",
-    "dynamo_shop.local.keeper:ATTEMPTS_MAX": "restarts before `up` gives up",
     "dynamo_shop.runtime.failures:MESSAGE_BYTES_MAX": "error length; truncated",
     "dynamo_shop.runtime.failures:OPERATION_CHARS_MAX": "operation id length; omitted if longer",
     "dynamo_shop.domain.ids:ID_CHARS_MAX": "argument validation",

@@ -68,8 +68,8 @@ def test_a_hundred_nodes_have_ports_of_their_own() -> None:
 
 
 WRONG_TABLES = [
-    ({"w": 4}, "tables.cart.w", "W=4 is above N=3; a write could never be acknowledged"),
-    ({"r": 4}, "tables.cart.r", "R=4 is above N=3; a read could never be answered"),
+    ({"w": 4}, "tables.cart.w", "W=4 is above N=3; lower W or raise N"),
+    ({"r": 4}, "tables.cart.r", "R=4 is above N=3; lower R or raise N"),
     ({"n": 0}, "tables.cart.n", "0 must be a whole number of at least 1"),
     ({"r": 0}, "tables.cart.r", "0 must be"),
     ({"w": -1}, "tables.cart.w", "-1 must be"),
@@ -114,7 +114,7 @@ def test_wrong_nodes(changes: dict[str, Any], path: str, sentence: str) -> None:
 WRONG_CLUSTERS = [
     ({"nodes": ()}, "nodes", "at least one node"),
     ({"nodes": (node(), node("n2"), node("n3", 1))}, "nodes.n2.port", "7400 is already n1's port"),
-    ({"nodes": (node(), node("n1", 1))}, "nodes.n1", "another has the name n1"),
+    ({"nodes": (node(), node("n1", 1))}, "nodes.n1", "duplicate name n1"),
     ({"nodes": (node(), node("b", 7300))}, "nodes.b.grpc_port", "7400 is already n1's port"),
     ({"nodes": (node(grpc_port=7400),)}, "nodes.n1.grpc_port", "7400 is already n1's port"),
     ({"nodes": (node(), node("b", 1))}, "tables.cart.n", "N=3 is above the 2 nodes"),
@@ -124,8 +124,8 @@ WRONG_CLUSTERS = [
     ({"hash": "md5"}, "cluster.hash", "'md5' must be mmh3-x64-128"),
     ({"id": "XYZ"}, "cluster.id", "'XYZ' must be 16 to 64 random hex digits"),
     ({"name": ""}, "cluster.name", "'' must be"),
-    ({"tables": (table(), table(name="b"))}, "tables.b.id", "another has the id 1"),
-    ({"tables": (table(), table(id=TableId(2)))}, "tables.cart", "another has the name cart"),
+    ({"tables": (table(), table(name="b"))}, "tables.b.id", "duplicate id 1"),
+    ({"tables": (table(), table(id=TableId(2)))}, "tables.cart", "duplicate name cart"),
     ({"tables": (table(siblings_max=101),)}, "tables.cart.siblings_max", "above limits.siblings"),
 ]
 
@@ -164,7 +164,7 @@ def test_listen_address_may_differ_from_the_advertised_one() -> None:
 
 def test_advertised_addresses_must_be_unique() -> None:
     nodes = tuple(node(f"n{i}", 7400, listen_port=7300 + i, **others(i)) for i in (1, 2, 3))
-    with pytest.raises(ConfigError, match=r"another has the place 127.0.0.1:7400") as refused:
+    with pytest.raises(ConfigError, match=r"duplicate address 127.0.0.1:7400") as refused:
         cluster(nodes=nodes)
     assert refused.value.path == "nodes.n2.port"
 
@@ -198,7 +198,7 @@ def test_lookups() -> None:
     assert config.table("session") is config.table_by_id(TableId(2))
     assert config.table("nothing") is None
     assert config.table_by_id(TableId(9)) is None
-    with pytest.raises(ConfigError, match="no node is called n9; there are n1, n2, n3"):
+    with pytest.raises(ConfigError, match="unknown node n9; choose from n1, n2, n3"):
         config.node("n9")
 
 

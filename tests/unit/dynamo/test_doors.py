@@ -28,7 +28,7 @@ raise AssertionError('it goes on')""",
 @pytest.mark.parametrize("moment", WHILE)
 def test_an_interrupt_is_quiet(moment: str, tmp_path: Path) -> None:
     (tmp_path / "some_command.py").write_text(WHILE[moment])
-    begin = "from dynamo.entrypoints import begin; begin('some_command')"
+    begin = "from dynamo.entrypoints import run_command; run_command('some_command')"
     paths = os.pathsep.join([str(tmp_path), *filter(None, sys.path)])
     done = subprocess.run(
         [sys.executable, "-P", "-c", begin],

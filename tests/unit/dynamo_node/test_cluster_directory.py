@@ -14,7 +14,7 @@ from dynamo_node.config.loader import load
 from dynamo_node.local.cluster_directory import ClusterDirectory
 from dynamo_node.local.ports import require_free
 from dynamo_node.local.reporter import StatusReporter
-from dynamo_node.runtime.directory import CannotStart, cluster_id, locked, node_directory
+from dynamo_node.runtime.directory import CannotStart, cluster_id, node_directory
 
 
 def adopted(path: Path, config: ClusterConfig | None = None) -> ClusterDirectory:
@@ -99,7 +99,7 @@ def test_cluster_id_is_persistent(tmp_path: Path) -> None:
 
 def test_a_directory_has_one_owner(tmp_path: Path) -> None:
     with ClusterDirectory(tmp_path).lock():
-        refusal = rf"is already run by another `dynamo-node up` \(pid {os.getpid()}\)"
+        refusal = rf"is in use by another `dynamo-node up` \(pid {os.getpid()}\)"
         with pytest.raises(CannotStart, match=refusal), ClusterDirectory(tmp_path).lock():
             pass
     with ClusterDirectory(tmp_path).lock():
@@ -134,7 +134,7 @@ def test_port_conflict_gives_a_remedy() -> None:
 
 def test_an_address_of_another_machine_is_named() -> None:
     node = replace(builtin(1).nodes[0], address="192.0.2.1")
-    with pytest.raises(CannotStart, match=r"192\.0\.2\.1 is no address of this machine"):
+    with pytest.raises(CannotStart, match=r"192\.0\.2\.1 cannot be used: not a local address"):
         require_free([node])
 
 
@@ -169,7 +169,7 @@ def test_ready_file_and_banner(tmp_path: Path, capsys: pytest.CaptureFixture[str
         "data": str(tmp_path / "data" / "n2"),
     }
     text = capsys.readouterr().out
-    assert text.count("serves; its data is in") == 1
+    assert text.count("is ready; data is in") == 1
     assert "--seeds 127.0.0.1:8000 put cart alice" in text
     assert "http://127.0.0.1:8200/metrics" in text
     assert "\x1b" not in text
@@ -180,7 +180,7 @@ def test_ready_file_and_banner(tmp_path: Path, capsys: pytest.CaptureFixture[str
 def test_a_ready_file_that_cannot_be_written_is_refused_early(tmp_path: Path) -> None:
     directory = ClusterDirectory(tmp_path)
     reporter = StatusReporter(directory.adopt(builtin(1)), directory, tmp_path / "no" / "ready")
-    with pytest.raises(CannotStart, match="is no directory"):
+    with pytest.raises(CannotStart, match="is not a directory"):
         reporter.prepare()
 
 
@@ -194,8 +194,7 @@ def test_banner_lists_membership_changes(
     reporter.on_all_ready({"n1": 11, "n2": 12})
     lines = capsys.readouterr().out.splitlines()
     assert (
-        "  n4  127.0.0.1:7403  joined later; started by its own `dynamo-node run --name n4"
-        in lines[3]
+        "  n4  127.0.0.1:7403  joined later; start it with `dynamo-node run --name n4" in lines[3]
     )
     assert lines[4] == "  n2: no longer a member, keeps no data"
 

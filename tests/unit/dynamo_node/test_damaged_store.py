@@ -21,7 +21,7 @@ from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo.storage.table.port import Items
 from dynamo.strong.acceptor_store import FENCE
 from dynamo_node.runtime.assembly import running_node
-from dynamo_node.runtime.engines import CONDEMNED, opened_engine
+from dynamo_node.runtime.engines import SUSPECT_MARKER, open_store
 from dynamo_node.runtime.node import Node
 
 SMALL = EngineOptions(
@@ -79,19 +79,19 @@ async def test_reported_damage_quarantines_only_if_verified(
                 )
         with pytest.raises(CorruptData, match="wrong type"):
             node.failed.result()
-    assert "wrong type" in (root / CONDEMNED).read_text()
+    assert "wrong type" in (root / SUSPECT_MARKER).read_text()
     if is_real:
         damaged = LmdbTable(f"{root}/table")
         damaged.write([(b"key", b"wrong checksum")], {})
         damaged.close()
-    opened, recovery = opened_engine(config.nodes[0])
+    opened, recovery = open_store(config.nodes[0])
     assert (opened.get_meta(STATE) is None) == is_real
     opened.put_meta("identity", b"as every start writes it")
     opened.close_clean()
     assert (recovery.damaged, recovery.fresh) == (is_real, False)
     assert (root / "damaged-1" / "table" / "data.mdb").exists() == is_real
-    assert (root / "damaged-1" / CONDEMNED).exists() == is_real
-    opened, recovery = opened_engine(config.nodes[0])
+    assert (root / "damaged-1" / SUSPECT_MARKER).exists() == is_real
+    opened, recovery = open_store(config.nodes[0])
     opened.close()
     assert not recovery.damaged, "once is enough"
 
@@ -112,5 +112,5 @@ async def test_corrupt_metadata_starts_a_new_incarnation(
     table.close()
     async with running_node(config, "n1", bootstrap=False) as node:
         assert node.hello(None).incarnation > before, "another life, without the votes of this one"
-    assert name in (root / "damaged-1" / CONDEMNED).read_text()
-    assert "the data is put aside; rebuilding" in capsys.readouterr().out
+    assert name in (root / "damaged-1" / SUSPECT_MARKER).read_text()
+    assert "store quarantined; rebuilding" in capsys.readouterr().out

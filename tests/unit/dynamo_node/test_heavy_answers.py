@@ -34,7 +34,7 @@ from dynamo.messages.versions import (
 )
 from dynamo.model.keys import item_key
 from dynamo.model.types import PartitionId, Stamp, TableId
-from dynamo_node.runtime.node import weight_of
+from dynamo_node.runtime.node import estimate_size
 
 LARGE = bytes(1 << 20)
 KEY = item_key(PartitionId(1), TableId(1), b"key", b"")
@@ -86,4 +86,4 @@ RECORDS = ((KEY, LARGE), (KEY, LARGE))
     ids=lambda value: type(value).__name__,
 )
 def test_size_estimate_matches_the_payload(answer: Any, parts: int) -> None:
-    assert 0 <= weight_of(answer) - parts * len(LARGE) < 100
+    assert 0 <= estimate_size(answer) - parts * len(LARGE) < 100

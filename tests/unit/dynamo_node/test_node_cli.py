@@ -104,7 +104,7 @@ def test_locked_directory_gives_a_one_line_error(command: Command, tmp_path: Pat
         status, _, err = command("up", "--data", str(tmp_path))
     assert status == 1
     assert err.count("\n") == 1
-    assert err.startswith(f"dynamo-node: {tmp_path} is already run by another `dynamo-node up`")
+    assert err.startswith(f"dynamo-node: {tmp_path} is in use by another `dynamo-node up`")
 
 
 @pytest.fixture

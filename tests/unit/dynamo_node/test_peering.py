@@ -53,8 +53,8 @@ async def test_dead_peers_are_marked_unreachable() -> None:
         asyncio.timeout(TIMEOUT_S),
         running_node(placed, "n2", bootstrap=True, engine=engine) as node,
     ):
-        assert not node.has_met_all()
-        while not node.has_met_all():
+        assert not node.has_tried_all_peers()
+        while not node.has_tried_all_peers():
             await asyncio.sleep(0)
         assert node.unreachable == {"n1", "n3"}
 
@@ -68,7 +68,7 @@ async def test_empty_node_hints_at_bootstrap(bootstrap: bool) -> None:
     structlog.reset_defaults()
     hints = [log for log in logs if "--bootstrap" in str(log)]
     assert [log["event"] for log in hints] == (
-        [] if bootstrap else ["copying what is missing from the others"]
+        [] if bootstrap else ["rebuilding missing partitions from peers"]
     )
 
 

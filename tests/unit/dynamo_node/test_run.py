@@ -18,8 +18,8 @@ from dynamo.kernel.node_core import RejoinRequired
 from dynamo.model.types import NodeId
 from dynamo_node.local.cluster import LocalCluster
 from dynamo_node.runtime.directory import CannotStart, node_directory
-from dynamo_node.runtime.join import topology_at
-from dynamo_node.runtime.run import RunOptions, resolved, run
+from dynamo_node.runtime.join import fetch_topology
+from dynamo_node.runtime.run import RunOptions, resolve_config, run
 
 ID = "ab" * 8
 
@@ -106,7 +106,7 @@ def test_fatal_error_is_logged_last(
     options = RunOptions(builtin(), "n1", data=tmp_path / "n1", cluster_id=ID)
     assert run(options, Daemon(end).serve) == 1
     last = json.loads(capsys.readouterr().err.splitlines()[-1])
-    assert (last["event"], last["reason"]) == ("the node stops", "fsync: disk full")
+    assert (last["event"], last["reason"]) == ("node failed", "fsync: disk full")
     assert not (tmp_path / "n1" / "node.pid").exists()
 
 
@@ -124,7 +124,7 @@ def test_rejoin_restarts_without_bootstrap(
     assert run(options, serve) == 0
     assert starts == [True, False]
     events = [json.loads(line)["event"] for line in capsys.readouterr().err.splitlines()]
-    assert events == ["serving", "starting again on an empty store", "serving"]
+    assert events == ["serving", "restarting with an empty store", "serving"]
 
 
 def test_bugs_keep_their_traceback(tmp_path: Path) -> None:
@@ -134,27 +134,30 @@ def test_bugs_keep_their_traceback(tmp_path: Path) -> None:
 
 
 def test_nodes_side_by_side_share_a_local_id(tmp_path: Path) -> None:
-    ids = [resolved(RunOptions(builtin(), name, data=tmp_path / name)).id for name in ("n1", "n2")]
+    ids = [
+        resolve_config(RunOptions(builtin(), name, data=tmp_path / name)).id
+        for name in ("n1", "n2")
+    ]
     assert ids[0] == ids[1] == (tmp_path / "cluster-id").read_text(encoding="ascii").strip()
 
 
 def test_a_local_id_across_hosts_is_refused() -> None:
     nodes = tuple(replace(node, address=f"10.0.0.{node.port}") for node in builtin().nodes)
     spread = replace(builtin(), nodes=nodes)
-    with pytest.raises(ConfigError, match=r"n1 is on 10\.0\.0\.7400; write an id"):
-        resolved(RunOptions(spread, "n1"))
-    assert resolved(RunOptions(replace(spread, id=ID), "n1")).id == ID
+    with pytest.raises(ConfigError, match=r"n1 is on 10\.0\.0\.7400; set the same id"):
+        resolve_config(RunOptions(spread, "n1"))
+    assert resolve_config(RunOptions(replace(spread, id=ID), "n1")).id == ID
 
 
 def test_data_option_affects_only_this_node() -> None:
-    config = resolved(RunOptions(builtin(), "n2", data=Path("elsewhere"), cluster_id=ID))
+    config = resolve_config(RunOptions(builtin(), "n2", data=Path("elsewhere"), cluster_id=ID))
     assert [node.data for node in config.nodes] == ["data/n1", "elsewhere", "data/n3"]
 
 
 def test_failed_join_creates_no_files(tmp_path: Path) -> None:
     data, nobody = tmp_path / "n4", "127.0.0.1:1"
     lacking = RunOptions(builtin(4), "n4", data=data, join=nobody)
-    with pytest.raises(ConfigError, match="has no file cluster-id: put --data beside"):
+    with pytest.raises(ConfigError, match="has no file cluster-id; pass the cluster's id"):
         run(lacking, Daemon().serve)
     unreachable = RunOptions(
         builtin(4), "n4", data=data, cluster_id=ID, join=f"{nobody},127.0.0.1:2"
@@ -178,11 +181,11 @@ async def test_join_on_a_used_port_creates_no_files(tmp_path: Path) -> None:
 
 async def test_join_reports_a_cluster_id_mismatch() -> None:
     async with LocalCluster(1) as cluster:
-        assert (await topology_at(cluster.seeds, cluster.config)).members
-        with pytest.raises(CannotStart, match=f"another cluster than {ID}, or its Q or limits"):
-            await topology_at(cluster.seeds, replace(cluster.config, id=ID))
+        assert (await fetch_topology(cluster.seeds, cluster.config)).members
+        with pytest.raises(CannotStart, match=f"its id is not {ID}, or its Q or limits"):
+            await fetch_topology(cluster.seeds, replace(cluster.config, id=ID))
 
 
 def test_an_unknown_name_is_refused() -> None:
-    with pytest.raises(ConfigError, match=r"no node is called n9; .* a new one needs --join"):
-        resolved(RunOptions(builtin(), "n9"))
+    with pytest.raises(ConfigError, match=r"unknown node n9; .* a new node needs --join"):
+        resolve_config(RunOptions(builtin(), "n9"))

@@ -14,7 +14,7 @@ from dynamo.storage.files import DiskFull
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.storage.port import EngineFigures
 from dynamo_node.runtime import storage_driver
-from dynamo_node.runtime.storage_driver import StoreDriver
+from dynamo_node.runtime.storage_driver import StorageDriver
 
 
 @pytest.fixture(autouse=True)
@@ -67,7 +67,7 @@ async def test_due_checkpoint_starts_without_a_write(trouble: dict[str, int]) ->
     failures: list[BaseException] = []
     async with (
         asyncio.timeout(5),
-        StoreDriver(engine, lambda _: None, failures.append, Metrics(), None),
+        StorageDriver(engine, lambda _: None, failures.append, Metrics(), None),
     ):
         await engine.emptied.wait()
     assert not failures
@@ -95,7 +95,7 @@ async def test_acknowledgements_are_delayed_when_the_memtable_is_nearly_full(
 ) -> None:
     monkeypatch.setattr(storage_driver, "THROTTLE_S_MAX", 3600.0)
     engine, groups = SlowCheckpoint(percent), asyncio.Queue[list[Any]]()
-    async with StoreDriver(engine, groups.put_nowait, pytest.fail, Metrics(), None) as driver:
+    async with StorageDriver(engine, groups.put_nowait, pytest.fail, Metrics(), None) as driver:
         engine.put(ItemKey(b"00k"), b"record", 1)
         driver.kick()
         assert await groups.get() == [1]
@@ -115,7 +115,7 @@ class MissingDirectory(MemoryEngine):
 
 async def test_failed_disk_check_is_fatal() -> None:
     failures: list[BaseException] = []
-    async with StoreDriver(MissingDirectory(), lambda _: None, failures.append, Metrics(), None):
+    async with StorageDriver(MissingDirectory(), lambda _: None, failures.append, Metrics(), None):
         assert [type(failure) for failure in failures] == [StorageFailed]
 
 
@@ -125,10 +125,10 @@ async def test_deferred_checkpoint_is_logged_once(
     engine = FullMemtable(disk_is_full=3)
     async with (
         asyncio.timeout(5),
-        StoreDriver(engine, lambda _: None, lambda _: None, Metrics(), None),
+        StorageDriver(engine, lambda _: None, lambda _: None, Metrics(), None),
     ):
         await engine.emptied.wait()
-    assert capsys.readouterr().out.count("the checkpoint is put off") == 1
+    assert capsys.readouterr().out.count("checkpoint deferred") == 1
 
 
 class SyncRecorder(MemoryEngine):
@@ -156,7 +156,7 @@ async def test_an_interval_acknowledges_before_it_syncs_and_syncs_soon_after() -
 
     async with (
         asyncio.timeout(5),
-        StoreDriver(engine, persisted, pytest.fail, Metrics(), 300) as driver,
+        StorageDriver(engine, persisted, pytest.fail, Metrics(), 300) as driver,
     ):
         engine.put(ItemKey(b"00k"), b"record", 7)
         driver.kick()
@@ -173,7 +173,7 @@ async def test_failed_interval_sync_is_fatal_and_not_retried() -> None:
     engine = SyncRecorder(calls, sync_fails=True)
     async with (
         asyncio.timeout(5),
-        StoreDriver(engine, lambda _: None, failed.set_result, Metrics(), 1),
+        StorageDriver(engine, lambda _: None, failed.set_result, Metrics(), 1),
     ):
         assert isinstance(await failed, StorageFailed)
         assert not await asyncio.to_thread(engine.synced_again.wait, 0.02)

@@ -12,7 +12,7 @@ from virtual_loop import run_virtually
 from dynamo.process.programs import Program
 from dynamo_protos.shop import catalog_pb2, inventory_pb2
 from dynamo_shop.local.plan import APART_MAX, PORT_MAX, PORT_MIN, ShopLayout
-from dynamo_shop.local.reporter import warning
+from dynamo_shop.local.reporter import format_warning
 from dynamo_shop.local.seed_data import DEFAULT_STOCK, load_sample_products, seed_products
 
 APART = ("cart", "inventory", "payment", "checkout", "order", "email")
@@ -116,5 +116,5 @@ def test_seeding_tolerates_lost_responses() -> None:
     ],
 )
 def test_log_filter_keeps_warnings(line: str, expected: str | None) -> None:
-    format_line: Callable[[str], str | None] = warning
+    format_line: Callable[[str], str | None] = format_warning
     assert (format_line(line) or "")[:23] == (expected or "")[:23]

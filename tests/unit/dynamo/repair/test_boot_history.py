@@ -49,7 +49,7 @@ def test_a_rollback_is_detected_after_isolated_restarts(restarts: int, first_rel
         start(image)
     hello = start(image)
     assert not peer.remember(hello)
-    assert (peer.above(hello) or 0) > hello.boot
+    assert (peer.later_boot(hello) or 0) > hello.boot
 
 
 def test_no_sequence_of_upgrades_and_downgrades_looks_like_a_rollback() -> None:
