@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.process.files import create_directory
 from dynamo_node.runtime.directory import cluster_id, node_directory
-from dynamo_shop.vault.encryption import KEY_BYTES, key_of
+from dynamo_shop.vault.encryption import KEY_BYTES, load_or_create_key
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def synced_names(monkeypatch: pytest.MonkeyPatch) -> set[str]:
 
 def test_the_vault_key_and_its_parents_are_synced(tmp_path: Path, synced_names: set[str]) -> None:
     create_directory(tmp_path / "srv/shop")
-    key_of(tmp_path / "srv/shop/vault.key")
+    load_or_create_key(tmp_path / "srv/shop/vault.key")
     assert synced_names == {"srv", "shop", "vault.key"}
 
 
@@ -48,6 +48,6 @@ def test_a_failed_key_write_leaves_no_file(tmp_path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "fsync", fail)
         with pytest.raises(OSError, match=r"vault\.key"):
-            key_of(tmp_path / "vault.key")
+            load_or_create_key(tmp_path / "vault.key")
     assert list(tmp_path.iterdir()) == []
-    assert len(key_of(tmp_path / "vault.key")) == KEY_BYTES
+    assert len(load_or_create_key(tmp_path / "vault.key")) == KEY_BYTES

@@ -225,7 +225,7 @@ async def test_data_of_another_version_is_refused_and_left_alone(
 
 @pytest.mark.slow
 async def test_kv1142_updownup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After Riak's test of that name: a downgrade and re-upgrade neither misreads nor loses data."""
+    """As in Riak's test: a downgrade and re-upgrade neither misreads nor loses data."""
     async with LocalCluster(path=tmp_path) as cluster, connect(cluster.seeds) as db:
         cart = db.table("cart")
         await fill(cart)

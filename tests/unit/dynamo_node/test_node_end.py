@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import time
 from collections.abc import Hashable
 from dataclasses import replace
 
@@ -78,7 +79,13 @@ async def test_draining_node_rejects_new_requests(config: ClusterConfig) -> None
         await asyncio.sleep(0)
         draining = asyncio.create_task(node.drained())
         await asyncio.sleep(0)
-        for answer in [await node.call(put, 1000), await node.call(get, 1000)]:
+        duplicate = await node.call(put, 1000)
+        assert isinstance(duplicate, Failed)
+        assert failure_of(duplicate).unknown, "the original may still be applied"
+        new_put = put._replace(
+            key=b"bob", operation=operation_id(time.time_ns() // 10**6 << 16, 1, 2)
+        )
+        for answer in [await node.call(new_put, 1000), await node.call(get, 1000)]:
             assert isinstance(answer, Failed)
             assert failure_of(answer).code is Code.NOT_SERVING
             assert not failure_of(answer).unknown
