@@ -1,4 +1,4 @@
-"""A node that lost its disk joins read quorums only after rebuilding."""
+"""A node that lost its disk: it counts in no read until it has copied everything back."""
 
 import asyncio
 import shutil
@@ -23,7 +23,7 @@ def _w(number: int) -> int:
 
 
 class Readers:
-    """Reads all keys in a loop and requires each to be found."""
+    """Gets of every key again and again, each of which must be found, inside the context."""
 
     def __init__(self, seeds: str) -> None:
         self._seeds = seeds
@@ -102,8 +102,8 @@ async def test_a_lost_disk_under_reads(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-async def test_rebuilding_node_is_excluded_from_read_quorums(tmp_path: Path) -> None:
-    """It must copy from both other owners first."""
+async def test_a_rebuilding_node_counts_in_no_read(tmp_path: Path) -> None:
+    """Alone it finds nothing; beside one co-owner it stays out of R; after both it counts."""
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:
         await serves_all(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:
@@ -127,8 +127,8 @@ async def _check_few(seeds: str, found_by_one: bool) -> None:
     """While n2 is rebuilding: R=1 finds every key or is refused, R=2 is refused."""
     for reads in ("client", "server"):
         async with connect(seeds, reads=reads, timeout_ms=3000) as db:
-            status = await _node(db, "n2")
-            assert status["state"] == "rebuilding", status
+            told = await _node(db, "n2")
+            assert told["state"] == "rebuilding", told
             for number in range(0, FEW, 2):
                 if found_by_one:
                     await _is_there(db, number, r=1)
@@ -139,8 +139,9 @@ async def _check_few(seeds: str, found_by_one: bool) -> None:
 
 
 @pytest.mark.long
-async def test_member_force_recovers_from_two_lost_disks(tmp_path: Path) -> None:
-    """The two nodes serve no reads until an operator accepts the third node's data."""
+async def test_more_lost_disks_than_w_allows_are_given_up_by_an_operator(tmp_path: Path) -> None:
+    """Nobody is left to vouch for what two of three held. Until an operator says so they answer no
+    read; then they count with what the third has."""
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:
         await serves_all(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:

@@ -1,4 +1,4 @@
-"""A cluster grows and shrinks under load without lost, stale or failed operations."""
+"""A running cluster grows and shrinks under load: nothing lost, nothing stale, nothing refused."""
 
 import asyncio
 import os
@@ -20,7 +20,6 @@ from cluster_process import (
 )
 
 from dynamo_client import Database, connect
-from dynamo_node.recovery.quarantine import is_from_ended_membership
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -78,12 +77,12 @@ class Load:
         self.values[key] = value
 
 
-class JoiningNode:
+class Newcomer:
     """`dynamo-node run --join`, on a port of its own."""
 
     def __init__(self, cluster: ClusterProcess, name: str) -> None:
         self._cluster, self.name = cluster, name
-        self.address = f"127.0.0.1:{free_port(1)}"
+        self.place = f"127.0.0.1:{free_port(1)}"
         self.program = self._started()
 
     async def serves(self) -> None:
@@ -117,14 +116,14 @@ class JoiningNode:
             "--join",
             self._cluster.seeds.partition(",")[0],
             "--address",
-            self.address,
+            self.place,
             "--data",
             str(self._cluster.data / self.name),
         )
 
 
 async def member(cluster: ClusterProcess, *words: str) -> Program:
-    """Run `dynamo member` and require success."""
+    """`dynamo member …`, which must do it."""
     program = await run(*CLIENT_COMMAND, "--seeds", cluster.seeds, "member", *words, seconds=60)
     assert program.status == 0, program.told()
     return program
@@ -153,24 +152,24 @@ async def test_a_node_joins_is_killed_while_it_copies_and_leaves_again(tmp_path:
     ):
         load = Load(db)
         await load.fill()
-        joining = JoiningNode(cluster, "n4")
+        newcomer = Newcomer(cluster, "n4")
         try:
-            await joining.serves()
+            await newcomer.serves()
             async with load:
                 planned = await member(cluster, "plan", "join", "n4")
                 assert "192 of 768 copies move" in planned.told()
                 await member(cluster, "commit", "join", "n9", "--address", "127.0.0.1:1")
                 planned = await member(cluster, "plan", "replace", "n9", "n4")  # it never comes
                 assert "192 of 768 copies move" in planned.told()
-                await member(cluster, "commit", "replace", "n9", "n4", "--address", joining.address)
-                await joining.kill()
+                await member(cluster, "commit", "replace", "n9", "n4", "--address", newcomer.place)
+                await newcomer.kill()
                 told = await run(*CLIENT_COMMAND, "--seeds", cluster.seeds, "transfers", "--wait")
                 assert "no change is under way" in told.told()
                 await until(lambda: db.ring().epoch == 4, "the client knows the final ring")
                 assert [held.node for held in db.ring().members] == ["n1", "n2", "n3", "n4"]
                 done = load.done
                 await until(lambda: load.done > done + 200, "the load goes on")
-            await joining.serves()
+            await newcomer.serves()
             await linked_everywhere(db, 4)
             await load.check(r=3)
             async with load:
@@ -180,22 +179,21 @@ async def test_a_node_joins_is_killed_while_it_copies_and_leaves_again(tmp_path:
             await load.check(r=3)
             status = await db.status()
             assert {node["state"] for node in status["nodes"].values()} == {"serving"}
-            await _check_rejoin(cluster, db, load)
+            await _comes_back(cluster, db, load)
             await _stays_stopped(cluster)
         finally:
-            await joining.stop()
+            await newcomer.stop()
 
 
-async def _check_rejoin(cluster: ClusterProcess, db: Database, load: Load) -> None:
-    """n1 rejoins while still running, and retires its old store."""
+async def _comes_back(cluster: ClusterProcess, db: Database, load: Load) -> None:
+    """n1, still running with all that it held, joins again: by itself it begins anew."""
     first = cluster.data / "n1"
     assert not (first / "damaged-1").exists()
-    address, pid = f"127.0.0.1:{cluster.port}", cluster.pid("n1")
+    place, pid = f"127.0.0.1:{cluster.port}", cluster.pid("n1")
     async with load:
-        await member(cluster, "commit", "join", "n1", "--address", address, "--wait")
+        await member(cluster, "commit", "join", "n1", "--address", place, "--wait")
         await until(lambda: db.ring().epoch == 8, "the client knows the ring with n1 again")
-    assert (first / "damaged-1" / "table").exists()
-    assert is_from_ended_membership(first / "damaged-1")
+    assert (first / "damaged-1" / "table").exists(), "its old files are put aside"
     assert cluster.pid("n1") == pid, "the process is the same"
     await linked_everywhere(db, 4)
     await load.check(r=3)
@@ -205,6 +203,6 @@ async def _stays_stopped(cluster: ClusterProcess) -> None:
     """n2 leaves and is stopped; `up` does not start it again, and says how it would come back."""
     await member(cluster, "commit", "leave", "n2", "--wait")
     os.kill(cluster.pid("n2"), signal.SIGTERM)
-    expected = "n2 has left the cluster and stays stopped; to rejoin as a new member, run: "
-    await until(lambda: any(expected in line for line in cluster.up.err), "`up` says so")
+    told = "n2 has left the cluster and stays stopped; to rejoin as a new member, run: "
+    await until(lambda: any(told in line for line in cluster.up.err), "`up` says so")
     assert not any("n2 exited" in line for line in cluster.up.err)

@@ -16,7 +16,8 @@ from dynamo_protos import kv_pb2, kv_pb2_grpc
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 
-async def wait_for_table(db: Database, name: str) -> None:
+async def known_to(db: Database, name: str) -> None:
+    """Return when a client that asked for nothing knows a table."""
     async with asyncio.timeout(5):
         while True:
             try:
@@ -26,7 +27,8 @@ async def wait_for_table(db: Database, name: str) -> None:
                 await pause()
 
 
-async def wait_for_quorum_transition(db: Database, name: str) -> None:
+async def settled(db: Database, name: str) -> None:
+    """Return when an alteration is over."""
     async with asyncio.timeout(60):
         while (await db.tables())[name]["settling"]:
             await pause()
@@ -38,23 +40,23 @@ async def test_tables_change_without_a_restart_and_outlive_one(tmp_path: Path) -
             await other.table("cart").put("k", "v")
             await db.create_table("orders", conflict_rule="lww")
             await db.table("orders").put("first", 1)
-            await wait_for_table(other, "orders")
+            await known_to(other, "orders")
             assert (await other.table("orders").get("first")).value == 1
             async with grpc.aio.insecure_channel(f"127.0.0.1:{cluster.port + 100}") as channel:
-                request = kv_pb2.GetRequest(table="orders", key=b"first")
+                asked = kv_pb2.GetRequest(table="orders", key=b"first")
                 kv: Any = kv_pb2_grpc.KVStub(channel)
-                assert (await kv.Get(request)).values
+                assert (await kv.Get(asked)).values
             with pytest.raises(InvalidRequest, match="there is a table orders already"):
                 await other.create_table("orders")
 
             # A node is away while a table is altered and another dropped.
             cluster.stop_node("n3")
             await db.alter_table("orders", r=1, w=3)
-            orders = (await db.tables())["orders"]
-            assert (orders["r"], orders["w"], orders["settling"]) == (2, 3, True)
+            told = (await db.tables())["orders"]
+            assert (told["r"], told["w"], told["settling"]) == (2, 3, True)
             await db.drop_table("session")
             await cluster.run_by_hand("n3")
-            await wait_for_quorum_transition(db, "orders")
+            await settled(db, "orders")
             assert (await db.tables())["orders"]["r"] == 1
             assert (await db.table("orders").get("first", r=1)).value == 1
         await cluster.stop_by_hand("n3")
@@ -64,11 +66,11 @@ async def test_tables_change_without_a_restart_and_outlive_one(tmp_path: Path) -
             tables = await db.tables()
             assert "session" not in tables
             assert (await db.table("orders").get("first")).value == 1
-        events = [event["event"] for event in cluster.events("n1")]
-        assert sum("ignoring the tables" in event for event in events) == 1
+        said = [event["event"] for event in cluster.events("n1")]
+        assert sum("ignoring the tables" in event for event in said) == 1
 
 
-async def test_table_command(tmp_path: Path) -> None:
+async def test_the_command(tmp_path: Path) -> None:
     async with ClusterProcess(tmp_path / "data", 1) as cluster:
 
         async def table(status: int, *words: str) -> Any:
@@ -76,8 +78,8 @@ async def test_table_command(tmp_path: Path) -> None:
             assert done.status == status, done.told()
             return json.loads("\n".join(done.out))
 
-        created = await table(0, "create", "orders", "conflict_rule=lww", "sloppy=false")
-        assert created | {"table": "orders", "n": 1, "sloppy": False, "settling": False} == created
+        made = await table(0, "create", "orders", "conflict_rule=lww", "sloppy=false")
+        assert made | {"table": "orders", "n": 1, "sloppy": False, "settling": False} == made
         wrong = await table(2, "alter", "orders", "n=5")
         assert wrong["message"] == "N=5 is above the 1 nodes that hold data"
         assert await table(1, "drop", "orders") == {"table": "orders", "dropped": False}
