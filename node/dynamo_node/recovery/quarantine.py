@@ -9,11 +9,11 @@ DIR/recovered-N/       the same, after `dynamo-node recover` has processed it
 import re
 from pathlib import Path
 
+from dynamo.process.files import write_atomically
 from dynamo.storage.files import make_directory, sync_names
 from dynamo.storage.offline import verify_store
-from dynamo_node.runtime.directory import write_atomically
 
-CONDEMNED = "damaged"
+SUSPECT_MARKER = "damaged"
 _STAGING = "quarantining"
 _STORE_NAME = re.compile(r"(damaged|recovered)-[0-9]+")
 _REJOINED = re.compile(r"is a member since epoch \d+, and was one before")
@@ -27,11 +27,11 @@ def confirm_marker(root: Path) -> str | None:
     """
     if (root / _STAGING).exists():
         return _read_marker(root) or _read_marker(root / _STAGING)
-    if not (root / CONDEMNED).exists():
+    if not (root / SUSPECT_MARKER).exists():
         return None
     if is_from_ended_membership(root) or verify_store(str(root)).problems:
         return _read_marker(root)
-    (root / CONDEMNED).unlink()
+    (root / SUSPECT_MARKER).unlink()
     return None
 
 
@@ -42,11 +42,11 @@ def is_from_ended_membership(store: Path) -> bool:
 
 def move_aside(root: Path, reason: str) -> None:
     """Move the table and the log to the next `damaged-N`; a crash cannot separate them."""
-    if not (root / CONDEMNED).exists():
-        write_atomically(root / CONDEMNED, f"{reason}\n")
+    if not (root / SUSPECT_MARKER).exists():
+        write_atomically(root / SUSPECT_MARKER, f"{reason}\n")
     staging = root / _STAGING
     make_directory(str(staging))
-    for part in [*root.glob("log-*"), root / "table", root / CONDEMNED]:
+    for part in [*root.glob("log-*"), root / "table", root / SUSPECT_MARKER]:
         if part.exists():
             part.rename(staging / part.name)
     sync_names(str(staging))
@@ -57,8 +57,8 @@ def move_aside(root: Path, reason: str) -> None:
 def list_stores(root: Path, *, include_recovered: bool = False) -> list[Path]:
     """Return the quarantined stores, most recent first."""
     stores = [path for path in root.glob("*-*") if _STORE_NAME.fullmatch(path.name)]
-    wanted = [store for store in stores if include_recovered or not is_recovered(store)]
-    return sorted(wanted, key=_number, reverse=True)
+    selected = [store for store in stores if include_recovered or not is_recovered(store)]
+    return sorted(selected, key=_number, reverse=True)
 
 
 def is_recovered(store: Path) -> bool:
@@ -87,5 +87,5 @@ def _next_number(root: Path) -> int:
 
 
 def _read_marker(store: Path) -> str:
-    marker = store / CONDEMNED
+    marker = store / SUSPECT_MARKER
     return marker.read_text(encoding="utf-8", errors="replace").strip() if marker.exists() else ""

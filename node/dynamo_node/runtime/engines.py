@@ -6,18 +6,18 @@ import structlog
 
 from dynamo.config import NodeConfig
 from dynamo.errors import CorruptData, StorageFailed
+from dynamo.process.files import write_atomically
 from dynamo.storage.offline import verify_store
 from dynamo.storage.opening import open_engine
 from dynamo.storage.port import Engine, EngineOptions
 from dynamo.storage.wal.recovery import Recovery
 from dynamo_node.recovery import quarantine
-from dynamo_node.recovery.quarantine import CONDEMNED
-from dynamo_node.runtime.directory import write_atomically
+from dynamo_node.recovery.quarantine import SUSPECT_MARKER
 
 log = structlog.get_logger()
 
 
-def opened_engine(node: NodeConfig, engine: Engine | None = None) -> tuple[Engine, Recovery]:
+def open_store(node: NodeConfig, engine: Engine | None = None) -> tuple[Engine, Recovery]:
     """Open the node's store (or the given one) and return what was found in it. Blocks.
 
     A store that is damaged, or belongs to an ended membership, moves to `damaged-N`; the node then
@@ -48,13 +48,13 @@ def opened_engine(node: NodeConfig, engine: Engine | None = None) -> tuple[Engin
             if stores and recovery.fresh:  # stopped right after the move: never a new cluster
                 recovery = recovery._replace(damaged=True, fresh=False)
             return opened, recovery
-    log.error("the data is put aside; rebuilding from the other nodes", reason=reason)
+    log.error("store quarantined; rebuilding from peers", reason=reason)
     quarantine.move_aside(root, reason)
     opened, recovery = open_engine(node.data, options)
     return opened, recovery._replace(damaged=True, fresh=False)
 
 
-def condemn(node: NodeConfig, reason: str) -> None:
+def mark_suspect(node: NodeConfig, reason: str) -> None:
     """Mark the store as suspect, so that the next start verifies it."""
     if node.durability != "memory":
-        write_atomically(Path(node.data) / CONDEMNED, f"{reason}\n")
+        write_atomically(Path(node.data) / SUSPECT_MARKER, f"{reason}\n")

@@ -1,4 +1,4 @@
-"""A cluster is valid as soon as it exists, and says in a sentence why it is not."""
+"""Configuration is validated on construction."""
 
 import re
 from dataclasses import fields, replace
@@ -68,8 +68,8 @@ def test_a_hundred_nodes_have_ports_of_their_own() -> None:
 
 
 WRONG_TABLES = [
-    ({"w": 4}, "tables.cart.w", "W=4 is above N=3; a write could never be acknowledged"),
-    ({"r": 4}, "tables.cart.r", "R=4 is above N=3; a read could never be answered"),
+    ({"w": 4}, "tables.cart.w", "W=4 is above N=3; lower W or raise N"),
+    ({"r": 4}, "tables.cart.r", "R=4 is above N=3; lower R or raise N"),
     ({"n": 0}, "tables.cart.n", "0 must be a whole number of at least 1"),
     ({"r": 0}, "tables.cart.r", "0 must be"),
     ({"w": -1}, "tables.cart.w", "-1 must be"),
@@ -114,7 +114,7 @@ def test_wrong_nodes(changes: dict[str, Any], path: str, sentence: str) -> None:
 WRONG_CLUSTERS = [
     ({"nodes": ()}, "nodes", "at least one node"),
     ({"nodes": (node(), node("n2"), node("n3", 1))}, "nodes.n2.port", "7400 is already n1's port"),
-    ({"nodes": (node(), node("n1", 1))}, "nodes.n1", "another has the name n1"),
+    ({"nodes": (node(), node("n1", 1))}, "nodes.n1", "duplicate name n1"),
     ({"nodes": (node(), node("b", 7300))}, "nodes.b.grpc_port", "7400 is already n1's port"),
     ({"nodes": (node(grpc_port=7400),)}, "nodes.n1.grpc_port", "7400 is already n1's port"),
     ({"nodes": (node(), node("b", 1))}, "tables.cart.n", "N=3 is above the 2 nodes"),
@@ -124,8 +124,8 @@ WRONG_CLUSTERS = [
     ({"hash": "md5"}, "cluster.hash", "'md5' must be mmh3-x64-128"),
     ({"id": "XYZ"}, "cluster.id", "'XYZ' must be 16 to 64 random hex digits"),
     ({"name": ""}, "cluster.name", "'' must be"),
-    ({"tables": (table(), table(name="b"))}, "tables.b.id", "another has the id 1"),
-    ({"tables": (table(), table(id=TableId(2)))}, "tables.cart", "another has the name cart"),
+    ({"tables": (table(), table(name="b"))}, "tables.b.id", "duplicate id 1"),
+    ({"tables": (table(), table(id=TableId(2)))}, "tables.cart", "duplicate name cart"),
     ({"tables": (table(siblings_max=101),)}, "tables.cart.siblings_max", "above limits.siblings"),
 ]
 
@@ -153,7 +153,7 @@ def test_two_hosts_may_use_the_same_ports() -> None:
     assert node(address="::1").seed == "[::1]:7400"
 
 
-def test_a_node_may_be_reached_elsewhere_than_it_listens() -> None:
+def test_listen_address_may_differ_from_the_advertised_one() -> None:
     inside = {"listen_address": "0.0.0.0", "listen_port": 7300}
     nodes = tuple(node(f"n{i}", address=f"10.0.0.{i}", **inside) for i in (1, 2, 3))
     assert [(n.seed, n.listens_at, n.ports()) for n in cluster(nodes=nodes).nodes] == [
@@ -162,9 +162,9 @@ def test_a_node_may_be_reached_elsewhere_than_it_listens() -> None:
     assert (node().listens_at, node().ports()[0]) == ("127.0.0.1", 7400)
 
 
-def test_two_nodes_are_never_reached_at_one_place() -> None:
+def test_advertised_addresses_must_be_unique() -> None:
     nodes = tuple(node(f"n{i}", 7400, listen_port=7300 + i, **others(i)) for i in (1, 2, 3))
-    with pytest.raises(ConfigError, match=r"another has the place 127.0.0.1:7400") as refused:
+    with pytest.raises(ConfigError, match=r"duplicate address 127.0.0.1:7400") as refused:
         cluster(nodes=nodes)
     assert refused.value.path == "nodes.n2.port"
 
@@ -173,7 +173,7 @@ def others(i: int) -> dict[str, Any]:
     return {"grpc_port": 7500 + i, "metrics_port": 7600 + i}
 
 
-def test_the_fingerprint_is_of_what_must_be_equal() -> None:
+def test_fingerprint_covers_exactly_the_shared_settings() -> None:
     config = builtin(id=ID)
     same = replace(config, name="other", timing=PRESETS["wan"], tables=())
     assert len(config.fingerprint()) == 16
@@ -198,7 +198,7 @@ def test_lookups() -> None:
     assert config.table("session") is config.table_by_id(TableId(2))
     assert config.table("nothing") is None
     assert config.table_by_id(TableId(9)) is None
-    with pytest.raises(ConfigError, match="no node is called n9; there are n1, n2, n3"):
+    with pytest.raises(ConfigError, match="unknown node n9; choose from n1, n2, n3"):
         config.node("n9")
 
 
@@ -232,7 +232,7 @@ def test_a_node_must_have_room_for_the_largest_record(bound: str) -> None:
     assert refused.value.path == f"nodes.n1.limits.{bound}"
 
 
-def test_zero_where_zero_means_none() -> None:
+def test_zero_disables_optional_limits() -> None:
     assert Limits(sort_key_bytes_max=0).sort_key_bytes_max == 0
     assert NodeLimits(disk_reserve_bytes=0).disk_reserve_bytes == 0
     assert Timing(repair_delay_ms=0, hedge_budget=0).hedge_budget == 0
