@@ -1,4 +1,4 @@
-"""The embeddable client of a dynamo-kv cluster, for asyncio; `dynamo_client.sync` without.
+"""The asyncio client for dynamo-kv. `dynamo_client.sync` is the blocking equivalent.
 
 async with connect("127.0.0.1:7400") as db:
     cart = db.table("cart")

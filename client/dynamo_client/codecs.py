@@ -1,6 +1,6 @@
-"""How values become bytes: msgpack (the default), JSON, or bytes as they are.
+"""Value serialization: msgpack (the default), JSON or raw bytes.
 
-The store knows only bytes; which codec wrote them is agreed between the applications of a table.
+Nodes store only bytes, so all applications that share a table must use the same codec.
 """
 
 import json
@@ -14,10 +14,9 @@ from dynamo_client.errors import CannotDecode, CannotEncode
 
 
 class Codec(NamedTuple):
-    """Two functions, inverse to each other. Make one of your own for other formats.
+    """A serialization format.
 
-    `encode` may raise anything for a value that it cannot write, `decode` for bytes that it did
-    not write; the caller sees CannotEncode and CannotDecode.
+    `encode` and `decode` may raise any exception; callers see CannotEncode and CannotDecode.
     """
 
     name: str
@@ -26,33 +25,33 @@ class Codec(NamedTuple):
 
 
 def encoded(codec: Codec, value: Any) -> bytes:
-    """The bytes of a value. Raises CannotEncode."""
+    """Encode a value. Raises CannotEncode."""
     try:
-        payload = cast(Any, codec.encode)(value)  # anybody's function: it may make anything
+        payload = cast(Any, codec.encode)(value)  # a user's codec may return any type
     except Exception as error:
         raise CannotEncode(f"{codec.name} cannot write the value: {error}") from error
     if type(payload) is not bytes:
-        raise CannotEncode(f"{codec.name} made {type(payload).__name__} of the value, not bytes")
+        raise CannotEncode(f"{codec.name} encoded the value as {type(payload).__name__}, not bytes")
     return payload
 
 
 def decoded(codec: Codec, payload: bytes) -> Any:
-    """The value of these bytes. Raises CannotDecode."""
+    """Decode a value. Raises CannotDecode."""
     if codec is RAW:
         return payload
     try:
         return codec.decode(payload)
     except Exception as error:
-        told = f"the stored value was not written with {codec.name}: {error}"
-        raise CannotDecode(told) from error
+        message = f"the stored value was not written with {codec.name}: {error}"
+        raise CannotDecode(message) from error
 
 
 def all_decoded(codec: Codec, payloads: Iterable[bytes]) -> list[Any]:
-    """The values of an item's siblings. Raises CannotDecode."""
+    """Decode an item's siblings. Raises CannotDecode."""
     return [decoded(codec, payload) for payload in payloads]
 
 
-def _raw(value: Any) -> bytes:
+def _encode_raw(value: Any) -> bytes:
     if type(value) is bytes:
         return value
     if not isinstance(value, bytes | bytearray | memoryview):
@@ -60,7 +59,7 @@ def _raw(value: Any) -> bytes:
     return bytes(value)
 
 
-def _json(value: Any) -> bytes:
+def _encode_json(value: Any) -> bytes:
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
 
 
@@ -76,14 +75,14 @@ def _pack(value: Any) -> bytes:
     else:
         return payload[1:]
     try:
-        _unpacked(payload)
+        _unpack(payload)
     except (TypeError, ValueError) as error:
         problem = f"it could not be read back ({error!r}); use simpler keys or less nesting"
         raise ValueError(problem) from None
     return payload
 
 
-def _unpacked(payload: bytes) -> Any:
+def _unpack(payload: bytes) -> Any:
     try:
         return msgpack.unpackb(payload, strict_map_key=False, ext_hook=unpack_extension)
     except TypeError:  # a tuple key was unpacked as an unhashable list
@@ -101,15 +100,14 @@ def lists_to_tuples(value: Any) -> Any:
     return tuple(map(lists_to_tuples, value)) if isinstance(value, list) else value
 
 
-MSGPACK = Codec("msgpack", _pack, _unpacked)
+MSGPACK = Codec("msgpack", _pack, _unpack)
 """None, bool, int, float, str, bytes, list, dict, datetime, date, time, timedelta, Decimal and
 UUID. Tuples return as lists, except as dict keys."""
 
-JSON = Codec("json", _json, json.loads)
-"""Text that other languages and people read; no bytes."""
+JSON = Codec("json", _encode_json, json.loads)
+"""UTF-8 JSON, which cannot hold bytes values."""
 
-RAW: Final = Codec("raw", _raw, bytes)
+RAW: Final = Codec("raw", _encode_raw, bytes)
 """Bytes, untouched."""
 
 CODECS = {codec.name: codec for codec in (MSGPACK, JSON, RAW)}
-"""Every codec by its name."""

@@ -1,4 +1,4 @@
-"""A connection to a cluster, for the application.
+"""Connect to a cluster, open tables and run administrative requests.
 
 async with connect("127.0.0.1:7400") as db:
     cart = db.table("cart")
@@ -26,7 +26,7 @@ from dynamo_client._cluster.router import Router
 from dynamo_client._cluster.seeds import Seed, parse_seeds
 from dynamo_client._cluster.table_lookup import TableLookup
 from dynamo_client._cluster.view import View
-from dynamo_client._requests import admin as tables
+from dynamo_client._requests import admin
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import READS, Reads
@@ -48,21 +48,28 @@ def connect(
     connect_timeout_ms: int = 3000,
     session: bool | bytes = False,
 ) -> "Database":
-    """A database to be opened with `async with`. One answering seed is enough.
+    """Return a database to open with `async with`. One reachable seed is enough.
 
-    `seeds`: HOST:PORT, several, or several in one string separated by commas.
-    `reads`: who asks the replicas for a get, the client (fewer hops) or a coordinating node.
-    `timeout_ms`: an operation without its own timeout ends after this.
-    `codec`: of tables that name none.
-    `cluster`: the fingerprint (as `status` tells it) of the only cluster to talk to.
-    `session`: True, or a token to go on with: all its tables are those of one session.
+    `seeds`: HOST:PORT addresses, as separate arguments or comma-separated.
+    `reads`: whether the client (fewer hops) or a coordinator reads the replicas.
+    `timeout_ms`, `codec`: the defaults for operations and tables.
+    `cluster`: connect only to the cluster with this fingerprint, as reported by `status`.
+    `session`: True to put all tables in one session, or the token of a session to resume.
 
-    Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer; InvalidRequest for a wrong token.
+    Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer or, for a bad token,
+    InvalidRequest.
     """
     if reads not in READS:
         raise InvalidRequest(f"reads={reads!r} must be 'client' or 'server'")
-    where, which = parse_seeds(*seeds), _fingerprint(cluster)
-    return Database(where, reads, timeout_ms, codec, which, connect_timeout_ms, session)
+    return Database(
+        seeds=parse_seeds(*seeds),
+        reads=reads,
+        timeout_ms=timeout_ms,
+        codec=codec,
+        cluster=_parse_fingerprint(cluster),
+        connect_timeout_ms=connect_timeout_ms,
+        session=session,
+    )
 
 
 class Database:
@@ -83,7 +90,7 @@ class Database:
         self._stack = AsyncExitStack()
         self._router: Router | None = None
         self._operations: BatchOperations | None = None
-        self._carried = session
+        self._session_option = session
         self._session: Session | None = None
         self._guard: ForkGuard | None = None
 
@@ -91,11 +98,13 @@ class Database:
         if self._router is not None:
             raise Closed("this database was opened already; call connect again")
         try:
-            self._router = await self._opened()
+            self._router = await self._connect()
             self._lookup = TableLookup(self._router)
             self._operations = BatchOperations(self._router, self._reads)
-            if self._carried is not False:
-                self._session = self.session(b"" if self._carried is True else self._carried)
+            if self._session_option is not False:
+                self._session = self.session(
+                    b"" if self._session_option is True else self._session_option
+                )
         except BaseException:
             await self._stack.aclose()
             raise
@@ -130,7 +139,7 @@ class Database:
             codec=self._codec,
             cluster=self._cluster,
             connect_timeout_ms=self._connect_timeout_ms,
-            session=self._carried if self._session is None else self._session.token(),
+            session=self._session_option if self._session is None else self._session.token(),
         )
 
     async def require_table(self, name: str) -> None:
@@ -141,56 +150,60 @@ class Database:
             self.view().table(name)
 
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> Table:
-        """A table by its name. `strict`: in these calls no other node stands in for an owner that
-        cannot be reached, also where the table is sloppy. Raises UnknownTable."""
-        self._opened_router()
+        """Open an eventually consistent table. Raises UnknownTable.
+
+        `strict` disables fallback nodes, even if the table has sloppy quorums.
+        """
+        self._require_router()
         assert self._operations is not None, "the database is open"
         operations = self._operations if self._session is None else self._session.operations
         return self._table(operations, name, codec, strict)
 
     def strong(self, name: str, codec: Codec | None = None) -> StrongTable:
-        """A strong table by its name (`conflict_rule: strong` in cluster.yml). Raises UnknownTable,
-        InvalidRequest if it is none."""
+        """Open a table with `conflict_rule: strong`. Raises UnknownTable or InvalidRequest."""
         config = self._find_table(name)
         if not config.is_strong:
-            raise InvalidRequest(f"{name} is no strong table; open it with `table`")
-        if not isinstance(codec or self._codec, Codec):
-            raise InvalidRequest("a codec is one of CODECS or a Codec")
+            raise InvalidRequest(f"{name} is not a strong table; open it with `table`")
         assert self._operations is not None, "the database is open"
-        chosen, timeout_ms = codec or self._codec, self._timeout_ms
-        return StrongTable(self._operations, config.id, name, chosen, timeout_ms)
+        return StrongTable(
+            self._operations, config.id, name, self._choose_codec(codec), self._timeout_ms
+        )
 
     def is_strong(self, name: str) -> bool:
-        """Whether `strong` opens this table, and not `table`. Raises UnknownTable."""
+        """Return whether the table must be opened with `strong`. Raises UnknownTable."""
         return self._find_table(name).is_strong
 
     def session(self, token: bytes = b"") -> Session:
-        """Tables that read their own writes, and never backwards, whatever R is; `token`: of a
-        session that goes on here. Raises InvalidRequest if it is none."""
-        self._opened_router()
+        """Start a session with read-your-writes and monotonic reads at any R.
+
+        `token` resumes an earlier session. Raises InvalidRequest if it is malformed.
+        """
+        self._require_router()
         assert self._operations is not None, "the database is open"
         return Session(self._operations, self._table, token)
 
     def token(self) -> bytes:
-        """The connection's own session, for another one. Raises InvalidRequest if it has none."""
-        self._opened_router()
+        """Return the token of this connection's session. Raises InvalidRequest without one."""
+        self._require_router()
         if self._session is None:
-            raise InvalidRequest("this connection is no session; use connect(..., session=True)")
+            raise InvalidRequest("this connection has no session; use connect(..., session=True)")
         return self._session.token()
 
     async def outcome(self, operation_id: str, *, timeout_ms: float | None = None) -> str:
-        """What became of a write: `applied`, `not applied` (and it never will be), or `unknown`
-        (not all owners can be asked, or it is too long ago).
+        """Return a write's outcome: `applied`, `not applied` (final) or `unknown`.
 
-        Raises Unavailable if nobody could be asked, InvalidRequest for a wrong id.
+        It is unknown if an owner is unreachable or the write is too old. Raises Unavailable if no
+        node responds, InvalidRequest for a malformed id.
         """
-        view = self._opened_router().view
+        view = self._require_router().view
         assert self._operations is not None, "the database is open"
         if type(operation_id) is not str:
-            raise InvalidRequest(f"an operation id is text, not {type(operation_id).__name__}")
+            raise InvalidRequest(f"operation_id must be str, not {type(operation_id).__name__}")
         table, key, sort_key, operation = decode_operation(operation_id)
         if table not in view.tables:
-            raise InvalidRequest("the operation id names a table that this cluster has not")
+            raise InvalidRequest(
+                f"the operation id is for table {table}, which is not in this cluster"
+            )
         place = self._operations.place(table, key, sort_key)
         deadline_ms = self._operations.deadline_ms(timeout_ms or self._timeout_ms)
         if place.table.is_strong:
@@ -198,88 +211,88 @@ class Database:
         return await self._operations.outcome(place, operation, deadline_ms)
 
     async def status(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
-        """The cluster in plain words and numbers.
+        """Return the state of the ring, the tables and each node.
 
         {"cluster": fingerprint, "ring_epoch": …, "partitions": Q, "tables": {name: {"n": …, …}},
         "nodes": {name: {"address": …, "state": "serving" | "full" | "rebuilding" | "unreachable",
         …}}}
         """
-        nodes = await self._ask_all(STATUS_REQUEST, timeout_ms)
+        nodes = await self._request_all(STATUS_REQUEST, timeout_ms)
         view = self.view()
         return {
             "cluster": self.fingerprint(),
             "ring_epoch": view.ring.epoch,
             "partitions": view.ring.partitions,
-            "tables": tables.told(self._opened_router()),
+            "tables": admin.describe_tables(self._require_router()),
             "nodes": nodes,
         }
 
     async def repair(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
-        """Ask every node to compare itself with all its co-owners now; returns at once.
+        """Start anti-entropy on every node, without waiting for it to finish.
 
-        {name: {"in_sync": {co-owner: {"trees": …, "in_sync": …}}, …}}: the same as in `status`,
-        which tells later how far that is; an unreachable node has `state` and `reason`.
+        Returns `{node: {"in_sync": {peer: {"trees": …, "in_sync": …}}}}`; poll `status` for
+        progress. An unreachable node has `state` and `reason` instead.
         """
-        return await self._ask_all(ANTI_ENTROPY_REQUEST, timeout_ms)
+        return await self._request_all(ANTI_ENTROPY_REQUEST, timeout_ms)
 
     async def change_members(
         self, action: str, *fields: object, epoch: int | None = None, timeout_ms: float = 5000
     ) -> AdminResponse:
-        """Have a change of members carried out (dynamo.messages.membership.AdminRequest): the verdict
-        `won`, `lost`, `open`, `busy` or `refused`, the epoch in force, and a sentence.
+        """Submit a membership change (`dynamo.messages.membership.AdminRequest`).
 
-        `epoch`: of the ring on which it was planned; by default the one last learned. `won` is the
-        beginning: data moves, and `status` tells how far it is. Raises Unavailable.
+        The verdict is `won`, `lost`, `open`, `busy` or `refused`. After `won`, data starts to move
+        and `status` reports the progress. `epoch` is the ring epoch that the change was planned for
+        (default: the latest known). Raises Unavailable.
         """
         router = self._router_for_request()
         epoch = epoch or router.view.ring.epoch
-        return await tables.order(router, action, fields, epoch, timeout_ms)
+        return await admin.send_command(router, action, fields, epoch, timeout_ms)
 
     async def create_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
-        """Have one more table, for everybody at once. `fields`: those of a table in cluster.yml
-        (`n`, `r`, `w`, `conflict_rule`, `sloppy`, …); by default N = 3 and R = W = 2, or as many as
-        there are nodes.
+        """Create a table; `fields` are the table settings of cluster.yml.
 
-        Raises InvalidRequest with the reason if it cannot be, Unavailable if no majority decided.
+        The defaults are N = 3 and R = W = 2, capped at the number of nodes. Raises InvalidRequest
+        if the cluster rejects the table, Unavailable without a majority.
         """
         await self._change_table("create", name, fields, timeout_ms)
 
     async def alter_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
-        """Change a table's fields. Until its owners are in sync the stricter N, R, W and `sloppy`
-        of before and after hold (`tables` tells). Raises as `create_table`."""
+        """Change a table's settings. Raises like `create_table`.
+
+        Until the owners are in sync, the stricter of the old and new N, R, W and `sloppy` apply.
+        """
         await self._change_table("alter", name, fields, timeout_ms)
 
     async def drop_table(self, name: str, *, timeout_ms: float = 5000) -> None:
-        """Remove a table and, in the background, all it holds. Raises as `create_table`."""
+        """Drop a table and delete its items in the background. Raises like `create_table`."""
         await self._change_table("drop", name, {}, timeout_ms)
 
     async def tables(self) -> dict[str, dict[str, Any]]:
-        """{name: {"id": …, "n": …, …, "settling": whether an alteration is not over yet}}, as a
-        node knows them now."""
+        """Fetch each table's settings by name; `settling` is true during a quorum transition."""
         router = self._router_for_request()
         await router.refresh()
-        return tables.told(router)
+        return admin.describe_tables(router)
 
     def view(self) -> View:
-        """Ring, tables and limits, as last learned."""
-        return self._opened_router().view
+        """Return the latest known ring, tables and limits."""
+        return self._require_router().view
 
     def fingerprint(self) -> str:
-        """Which cluster it is, as `status` tells it too."""
-        return self._opened_router().links.cluster.hex()
+        """Return the cluster's fingerprint in hex."""
+        return self._require_router().links.cluster.hex()
 
     def ring(self) -> Ring:
-        """Who holds what, as last learned."""
+        """Return the latest known ring."""
         return self.view().ring
 
     def target(self) -> Ring | None:
-        """Who holds what when the change of members that is under way ends; None without any."""
-        return self._opened_router().view.rings.target
+        """Return the target ring of the membership change in progress, or None."""
+        return self._require_router().view.rings.target
 
     async def _change_table(
         self, action: str, name: str, fields: dict[str, Any], timeout_ms: float
     ) -> None:
-        await tables.change_table(self._router_for_request(), action, name, fields, timeout_ms)
+        await admin.change_table(self._router_for_request(), action, name, fields, timeout_ms)
         await self._lookup.wait_for_propagation()
 
     def _find_table(self, name: str) -> TableConfig:
@@ -287,22 +300,28 @@ class Database:
             self._lookup.refresh_if_stale()
         return self.view().table(name)
 
+    def _choose_codec(self, codec: Codec | None) -> Codec:
+        codec = codec or self._codec
+        if not isinstance(codec, Codec):
+            raise InvalidRequest(f"codec must be MSGPACK, JSON, RAW or a Codec, not {codec!r}")
+        return codec
+
     def _table(
         self, operations: ItemOperations, name: str, codec: Codec | None, strict: bool
     ) -> Table:
         config = self._find_table(name)
-        codec, timeout_ms = codec or self._codec, self._timeout_ms
+        codec, timeout_ms = self._choose_codec(codec), self._timeout_ms
         if config.is_strong:
             raise InvalidRequest(
                 f"{name} is a strong table: it has no counters or sets, and is opened with `strong`"
             )
-        if not isinstance(codec, Codec) or type(strict) is not bool:
-            raise InvalidRequest("a codec is one of CODECS or a Codec, and `strict` True or False")
+        if type(strict) is not bool:
+            raise InvalidRequest(f"strict must be True or False, not {strict!r}")
         documents = config.conflict_rule == "crdt"
         return Table(operations, config.id, name, codec, timeout_ms, strict, documents=documents)
 
-    async def _opened(self) -> Router:
-        """Links, the first view, and whoever keeps both fresh."""
+    async def _connect(self) -> Router:
+        """Connect to the seeds, fetch the cluster view and start refreshing it."""
         calls, clock = Calls(), ClusterClock()
         links = Links(calls, self._cluster, self._connect_timeout_ms)
         self._guard = ForkGuard(calls, links)
@@ -312,27 +331,29 @@ class Database:
         router = Router(calls, links, clock, view)
         self._stack.push_async_callback(router.close)
         freshness = asyncio.get_running_loop().create_task(router.keep_fresh(), name="freshness")
-        self._stack.push_async_callback(_cancelled, freshness)
+        self._stack.push_async_callback(_cancel_and_wait, freshness)
         await settled(links)
         return router
 
-    async def _ask_all(self, kind: int, timeout_ms: float | None) -> dict[str, Any]:
-        """What every member answers to a question about itself, by name."""
+    async def _request_all(self, kind: int, timeout_ms: float | None) -> dict[str, Any]:
+        """Return each member's response to a status-like request, by node name."""
         view = self.view()
         names = [node for node in view.rings.members if node in view.addresses]
-        answers = await asyncio.gather(
+        responses = await asyncio.gather(
             *(self._node_status(name, kind, timeout_ms) for name in names)
         )
         return {
-            name: {"address": "{}:{}".format(*view.addresses[name]), **answer}
-            for name, answer in zip(names, answers, strict=True)
+            name: {"address": "{}:{}".format(*view.addresses[name]), **response}
+            for name, response in zip(names, responses, strict=True)
         }
 
     async def ask(
         self, node: NodeId, kind: int, wanted: int, *body: object, timeout_ms: float | None = None
     ) -> Any:
-        """A member's answer, of kind `wanted`, to what no other can be asked. Raises Unavailable,
-        and whatever the node refuses with."""
+        """Send a request to one specific member and return its response, of kind `wanted`.
+
+        Raises Unavailable, or the error that the node returns.
+        """
         router = self._router_for_request()
         peer, timeout_ms = router.peer(node), timeout_ms or self._timeout_ms
         if peer is not None:
@@ -341,28 +362,28 @@ class Database:
             reason = "not linked" if peer is None else peer.reason or "no link yet"
             raise Failure(Code.NOT_SERVING, reason).error()
         now_ms = router.calls.now_ms()
-        question = Single(router.calls, peer, kind, wanted, now_ms + timeout_ms, body)
-        answer = await router.calls.run(question, now_ms, ahead=True)
-        if isinstance(answer, Failure):
-            raise answer.error()
-        return answer
+        call = Single(router.calls, peer, kind, wanted, now_ms + timeout_ms, body)
+        response = await router.calls.run(call, now_ms, ahead=True)
+        if isinstance(response, Failure):
+            raise response.error()
+        return response
 
     async def _node_status(
         self, node: NodeId, kind: int, timeout_ms: float | None
     ) -> dict[str, Any]:
         try:
-            answer = await self.ask(node, kind, STATUS_RESPONSE, timeout_ms=timeout_ms)
+            response = await self.ask(node, kind, STATUS_RESPONSE, timeout_ms=timeout_ms)
         except Unavailable as error:
             return {"state": "unreachable", "reason": error.failure.message}
-        status: dict[str, Any] = answer.status
+        status: dict[str, Any] = response.status
         return status
 
     def _router_for_request(self) -> Router:
-        router = self._opened_router()
+        router = self._require_router()
         router.calls.require_usable()
         return router
 
-    def _opened_router(self) -> Router:
+    def _require_router(self) -> Router:
         if self._router is None:
             raise Closed("the database is not open; use `async with connect(...) as db`")
         if self._router.calls.failure == FORKED:
@@ -372,15 +393,17 @@ class Database:
         return self._router
 
 
-async def _cancelled(task: "asyncio.Task[None]") -> None:
+async def _cancel_and_wait(task: "asyncio.Task[None]") -> None:
     task.cancel()
     await asyncio.wait([task])
 
 
-def _fingerprint(cluster: str | bytes | None) -> bytes:
+def _parse_fingerprint(cluster: str | bytes | None) -> bytes:
     if cluster is None:
         return b""
     try:
         return bytes.fromhex(cluster) if isinstance(cluster, str) else bytes(cluster)
     except ValueError:
-        raise InvalidRequest(f"{cluster!r} is no fingerprint; `status` tells it") from None
+        raise InvalidRequest(
+            f"{cluster!r} is not a cluster fingerprint; copy it from `dynamo status`"
+        ) from None

@@ -1,13 +1,12 @@
-"""Items that merge by themselves, in tables of the rule `crdt`: what an application counts with.
+"""CRDT counters, sets and maps, for tables with the conflict rule `crdt`.
 
     page = db.table("document").map("front page")
     await page.counter("visits").add(1)
     await page.set("tags").add("news")
     await page.get()                                  {"visits": 1, "tags": {"news"}}
 
-A change is sent as what it is, not as what comes out, so nothing is read before (but for what is
-taken out: that is what was seen, and no more). Two changes at one time both count, and there are no
-siblings.
+The client sends operations, not resulting states, so concurrent changes merge without siblings.
+Only removals read first: they remove exactly what that read observed.
 """
 
 from collections.abc import AsyncIterator, Coroutine, Iterable
@@ -27,7 +26,7 @@ from dynamo_client.item import Item
 
 
 class Part:
-    """Something in a document: the item itself, or a field of a map."""
+    """A CRDT within a document: the item itself or a field of a map."""
 
     _kind: Kind
 
@@ -35,7 +34,7 @@ class Part:
         self.document, self._path = document, path
 
     async def get(self) -> Any:
-        """What it is now."""
+        """Read the current value."""
         entries = (await self.document.read()).values
         return documents.read(
             entries, self._path, self._kind, partial(decoded, self.document.codec)
@@ -43,18 +42,17 @@ class Part:
 
     @asynccontextmanager
     async def atomic(self) -> AsyncIterator[Self]:
-        """The same part, whose changes wait until the block ends, and are one then: all of them are
-        done or none, and nobody sees a half. After an error in the block nothing is sent.
+        """Yield a copy whose changes are buffered, then applied atomically when the block ends.
 
-        Reads show what was there at the first of them. That is what is taken out; what others bring
-        meanwhile stays. Raises at the end what a single change raises.
+        Nothing is sent if the block raises. Reads and removals in the block use the state at its
+        first read, so concurrent additions survive. Write errors are raised on exit.
         """
-        together = Together(self.document)
-        yield self.of(together)
-        await together.send()
+        buffer = Together(self.document)
+        yield self.of(buffer)
+        await buffer.send()
 
     def of(self, document: Changing) -> Self:
-        """This part, changed in another way."""
+        """Return the same CRDT, accessed through `document`."""
         return type(self)(document, self._path)
 
     async def _put(self, content: Any) -> None:
@@ -65,54 +63,56 @@ class Part:
 
 
 class Counter(Part):
-    """A number that is added to. Whatever is tried again is counted once."""
+    """An integer counter. The client's retries are counted once."""
 
     _kind = Kind.COUNTER
 
     async def add(self, amount: int = 1) -> None:
-        """Count up, or down by a negative amount.
+        """Add `amount`, which may be negative.
 
-        Raises Unavailable with the outcome `not applied`; OutcomeUnknown if nobody can tell within
-        the time whether it was counted: then `db.outcome` is to be asked, not `add` called again.
+        Raises Unavailable if it was not applied. After OutcomeUnknown, check `db.outcome` instead
+        of calling `add` again.
         """
         await self._put(amount)
 
 
 class Set(Part):
-    """Elements, each once. One that is added while somebody removes it stays."""
+    """An observed-remove set: an add wins over a concurrent remove."""
 
     _kind = Kind.SET
 
     async def add(self, element: Any) -> None:
-        """Put an element in: anything hashable that the table's codec can write."""
+        """Add an element, which must be hashable and encodable by the table's codec."""
         payload = encoded(self.document.codec, element)
         try:
             hash(element)
-            _element(self.document.codec, payload)  # one unreadable element breaks the whole set
+            _decode_element(
+                self.document.codec, payload
+            )  # one unreadable element breaks the whole set
         except (TypeError, CannotDecode) as error:
-            raise CannotEncode(f"no element of a set: {error}") from None
+            raise CannotEncode(f"a set element must be hashable and decodable: {error}") from None
         await self._put(payload)
 
     async def remove(self, element: Any) -> None:
-        """Take an element out, if it is there."""
+        """Remove an element if it is present."""
         packed = encoded(self.document.codec, element)
         await self.document.remove(Removal(self._path, self._kind, packed))
 
     async def clear(self) -> None:
-        """Take out all that is there now."""
+        """Remove all current elements."""
         await self.document.remove(Removal(self._path, self._kind))
 
     async def get(self) -> set[Any]:
-        """The elements; lists among them come back as tuples."""
+        """Read the elements. Lists are returned as tuples."""
         entries = (await self.document.read()).values
         elements: set[Any] = documents.read(
-            entries, self._path, self._kind, partial(_element, self.document.codec)
+            entries, self._path, self._kind, partial(_decode_element, self.document.codec)
         )
         return elements
 
 
 class Register(Part):
-    """One value, the latest. None if there is none."""
+    """A last-writer-wins value; None if unset."""
 
     _kind = Kind.REGISTER
 
@@ -121,127 +121,130 @@ class Register(Part):
         await self._put(encoded(self.document.codec, value))
 
     async def clear(self) -> None:
-        """Take the value out."""
+        """Unset the value."""
         await self.document.remove(Removal(self._path, self._kind))
 
 
 class Flag(Part):
-    """True or False. One that is raised while somebody lowers it is up."""
+    """A boolean: an enable wins over a concurrent disable."""
 
     _kind = Kind.FLAG
 
     async def enable(self) -> None:
-        """It is True from now on."""
+        """Set the flag to True."""
         await self._put(True)
 
     async def disable(self) -> None:
-        """It is False from now on."""
+        """Set the flag to False."""
         await self.document.remove(Removal(self._path, self._kind))
 
 
 class Maximum(Part):
-    """The largest number that was put. None if there is none."""
+    """The largest number written; None if unset."""
 
     _kind = Kind.MAX
 
     async def put(self, number: float) -> None:
-        """Another number, which counts if it is beyond all others."""
+        """Record a number, which is kept if it is a new extreme."""
         await self._put(number)
 
     async def clear(self) -> None:
-        """Begin anew."""
+        """Unset the value."""
         await self.document.remove(Removal(self._path, self._kind))
 
 
 class Minimum(Maximum):
-    """The smallest number that was put. None if there is none."""
+    """The smallest number written; None if unset."""
 
     _kind = Kind.MIN
 
 
 class Map(Part):
-    """Fields by name, each of a kind of its own; a field is there while anything is in it."""
+    """Named CRDT fields. A field exists while it has content."""
 
     def counter(self, name: str) -> Counter:
-        """A number that is added to."""
+        """Return a counter field."""
         return Counter(self.document, (*self._path, name))
 
     def set(self, name: str) -> Set:
-        """Elements, each once."""
+        """Return a set field."""
         return Set(self.document, (*self._path, name))
 
     def register(self, name: str) -> Register:
-        """The latest value."""
+        """Return a last-writer-wins field."""
         return Register(self.document, (*self._path, name))
 
     def flag(self, name: str) -> Flag:
-        """True or False."""
+        """Return a boolean field."""
         return Flag(self.document, (*self._path, name))
 
     def maximum(self, name: str) -> Maximum:
-        """The largest number."""
+        """Return a field that keeps the largest number."""
         return Maximum(self.document, (*self._path, name))
 
     def minimum(self, name: str) -> Minimum:
-        """The smallest number."""
+        """Return a field that keeps the smallest number."""
         return Minimum(self.document, (*self._path, name))
 
     def map(self, name: str) -> "Map":
-        """A map in the map."""
+        """Return a nested map."""
         return Map(self.document, (*self._path, name))
 
     async def get(self) -> dict[str, Any]:
-        """All of it as plain values."""
+        """Read all fields as Python values."""
         entries = (await self.document.read()).values
         found = plain(self.document.codec, entries, self._path)
         return found if isinstance(found, dict) else {}
 
     async def remove(self, name: str) -> None:
-        """Take a field out, with all that is in it now. What changes meanwhile stays: of a counter
-        that is counted on, all that this node's share has."""
+        """Remove a field and its current content.
+
+        Concurrent changes survive. A concurrent increment preserves its coordinator's whole share
+        of the counter.
+        """
         await self.document.remove(Removal((*self._path, name)))
 
     async def clear(self) -> None:
-        """Take out all fields that are there now."""
+        """Remove all current fields."""
         await self.document.remove(Removal(self._path))
 
 
 async def as_plain(reading: Coroutine[Any, Any, Item], codec: Codec) -> Item:
-    """`plain_item` of what is being read."""
+    """Await a read and apply `plain_item`."""
     return plain_item(await reading, codec)
 
 
 def plain_item(item: Item, codec: Codec) -> Item:
-    """An item's document as one plain value: a number, a set, a dict …"""
+    """Convert an item's CRDT entries to one Python value, such as a number, set or dict."""
     return Item([plain(codec, item.values, ())] if item.found else [], item.context)
 
 
 def plain_value(codec: Codec, payloads: Iterable[bytes]) -> list[Any]:
-    """The same of what the store has of an item."""
+    """Like `plain_item`, for encoded entries."""
     return [plain(codec, [decode_shown(payload) for payload in payloads], ())]
 
 
 def plain(codec: Codec, entries: list[Value], path: Path) -> Any:
-    """What these entries say is at a path; None for nothing."""
-    return documents.plain(entries, path, partial(decoded, codec), partial(_element, codec))
+    """Return the Python value at a path, or None."""
+    return documents.plain(entries, path, partial(decoded, codec), partial(_decode_element, codec))
 
 
-def _element(codec: Codec, payload: bytes) -> Any:
-    """An element as it can stand in a set. Raises CannotDecode."""
+def _decode_element(codec: Codec, payload: bytes) -> Any:
+    """Decode a set element to a hashable value. Raises CannotDecode."""
     element = lists_to_tuples(decoded(codec, payload))
     try:
         hash(element)
     except TypeError as error:
-        raise CannotDecode(f"it was not written as an element of a set: {error}") from None
+        raise CannotDecode(f"a stored set element is not hashable: {error}") from None
     return element
 
 
-def _no_plain_value(_: object) -> bytes:
+def _reject_plain_value(_: object) -> bytes:
     raise InvalidRequest(
         "its items are documents; use counter(key), set(key) or map(key), "
         "or `dynamo count` and `dynamo add`"
     )
 
 
-READ_ONLY = Codec("a table of documents", _no_plain_value, decode_shown)
-"""For those operations of a table that are made for plain values."""
+READ_ONLY = Codec("a table of documents", _reject_plain_value, decode_shown)
+"""Lets `get` read a CRDT table and makes `put` fail with advice."""

@@ -1,8 +1,7 @@
-"""What a caller of the client can meet beyond the errors of the store itself.
+"""Errors that only the client raises; the others are in `dynamo.errors`.
 
-Everything derives from `DynamoError` and has a `kind`, a short stable word for scripts. A write
-that certainly was not applied raises what stands in its way (`QuorumNotReached`, `Overloaded`, …,
-whose `outcome` is `not applied`); one whose fate is open raises `OutcomeUnknown`.
+All derive from `DynamoError` and have a stable `kind` for scripts. A write that was certainly not
+applied raises its cause, such as `QuorumNotReached`. Otherwise it raises `OutcomeUnknown`.
 """
 
 from typing import Any
@@ -20,7 +19,7 @@ OTHER_LOOP = (
 
 
 class OutcomeUnknown(Unavailable):
-    """A write may or may not have been applied; `outcome(operation_id)` tells later."""
+    """A write may or may not have been applied; check with `db.outcome(operation_id)`."""
 
     kind = "outcome unknown"
 
@@ -33,7 +32,7 @@ class OutcomeUnknown(Unavailable):
 
 
 class NoNodeAnswered(Unavailable):
-    """None of the seeds answered; `failure.causes` has (seed, why) for each."""
+    """No seed responded. `failure.causes` has a (seed, reason) pair for each."""
 
     kind = "no node answered"
 
@@ -41,8 +40,8 @@ class NoNodeAnswered(Unavailable):
         super().__init__(Failure(Code.NOT_SERVING, "no node answered", causes=causes))
 
     def __str__(self) -> str:
-        told = "; ".join(f"{seed}: {why}" for seed, why in self.failure.causes)
-        return f"no node answered at {told}"
+        causes = "; ".join(f"{seed}: {reason}" for seed, reason in self.failure.causes)
+        return f"no node answered at {causes}"
 
 
 class Siblings(DynamoError):
@@ -63,13 +62,13 @@ class NotFound(DynamoError):
 
 
 class Closed(InvalidRequest):
-    """The database was used before it was opened, after it was closed, or where it cannot be."""
+    """The database is not open, or belongs to another process or event loop."""
 
     kind = "closed"
 
 
 class CannotEncode(InvalidRequest):
-    """The table's codec has no bytes for this value."""
+    """The table's codec cannot encode the value."""
 
     kind = "cannot encode"
 

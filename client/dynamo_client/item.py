@@ -1,4 +1,4 @@
-"""What a read found."""
+"""Read results."""
 
 from collections.abc import Callable
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 from dynamo_client.errors import NotFound, Siblings
 
 Context = bytes | Callable[[], bytes]
-"""A context, or how to make it: most reads write nothing afterwards."""
+"""A causal context, or a function that builds it on demand: most reads never need it."""
 
 
 class Item:
@@ -21,8 +21,10 @@ class Item:
 
     @property
     def context(self) -> bytes:
-        """Opaque: give it to the write that replaces what was read."""
-        self._context = context = said(self._context)
+        """The opaque causal context. Pass it to a write to replace these values."""
+        context = self._context
+        if not isinstance(context, bytes):
+            self._context = context = context()
         return context
 
     @property
@@ -48,7 +50,7 @@ class Item:
 
 
 class Entry(Item):
-    """An item that was found on the way through many."""
+    """An item with its keys, as returned by a query or scan."""
 
     __slots__ = ("key", "sort_key")
 
@@ -58,8 +60,3 @@ class Entry(Item):
 
     def __repr__(self) -> str:
         return f"Entry(key={self.key!r}, sort_key={self.sort_key!r}, values={self.values!r})"
-
-
-def said(context: Context) -> bytes:
-    """The context itself."""
-    return context if isinstance(context, bytes) else context()

@@ -1,9 +1,9 @@
-"""A strong table: every item is one value that changes one step at a time, whoever asks whom.
+"""Strong tables: each item is a linearizable register with a version.
 
     get ─▶ item, version 7 ─▶ put(if_version=7) ─┬─▶ version 8
-                                                 └─▶ Conflict: somebody else made version 8
+                                                 └─▶ Conflict: another client wrote version 8
 
-A version is never used twice; that of an item without a value is 0.
+Versions are never reused. A missing item has version 0.
 """
 
 import asyncio
@@ -30,22 +30,22 @@ from dynamo_client.streams.group import Group, Leases
 from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.streams.strong_changes import StrongChange, StrongChanges, Versions
 from dynamo_client.streams.strong_entries import StrongEntries
-from dynamo_client.table import Key, pairs_of
+from dynamo_client.table import Key, check_watch_cursor, pairs_of
 
 ANY_VERSION, NO_VALUE, NEVER = -1, 0, -2
-"""What a change may expect beside a version (dynamo.messages.strong.StrongPut)."""
+"""Special expected versions (dynamo.messages.strong.StrongPut)."""
 APPLIED, CONFLICT = 1, 2
-"""The verdicts on a change."""
+"""The verdicts in a response to a write."""
 AHEAD_MS_MAX = 1024
-"""How far a change's stamp is lifted, doubling from 1 ms, when an item has forgotten older ones."""
+"""How far a write's timestamp is advanced, doubling from 1 ms, after WRITE_TOO_OLD."""
 PAUSE_MS_MIN, PAUSE_MS_MAX = 2.0, 64.0
-"""Between two tries of an update that met a conflict, doubling, with jitter. Raising it: many who
-update one item wait longer; lowering it: they ask more often for nothing."""
+"""Bounds of the jittered exponential backoff after a conflict in `update`. Raising them adds
+latency on contended items; lowering them wastes more requests."""
 
-OTHERS = "others changed the item each time before this update did"
+_CONTENDED = "every attempt conflicted with another update of the item; raise timeout_ms"
 
 Change = Callable[[Any], Any | Awaitable[Any]]
-"""The value (None: there is none) -> the new one."""
+"""Maps the current value (None if missing) to the new one."""
 
 
 class StrongItem:
@@ -69,7 +69,7 @@ class StrongItem:
         return self._value
 
     def get(self, default: Any = None) -> Any:
-        """The value, or `default` if there is none."""
+        """Return the value, or `default` if there is none."""
         return self._value if self.found else default
 
     def __repr__(self) -> str:
@@ -83,14 +83,13 @@ class StrongWrite(NamedTuple):
     key: Any
     value: Any
     if_version: int | None = None
-    """0: only if there is no value."""
+    """0 writes only if the item is missing."""
     sort_key: Any = b""
     ttl: Any = None
 
 
 class Conflict(DynamoError):
-    """Another version was there than the change expected; nothing was changed. `item` is what is
-    there."""
+    """A conditional write found another version and changed nothing. `item` is the current one."""
 
     kind = "conflict"
 
@@ -100,9 +99,9 @@ class Conflict(DynamoError):
 
 
 class StrongTable:
-    """One strong table over one connection. Every `timeout_ms` left out is the connection's.
+    """A strong table on one connection. `timeout_ms` defaults to the connection's.
 
-    All methods raise Unavailable and InvalidRequest, those that change something OutcomeUnknown.
+    All methods may raise Unavailable and InvalidRequest; writes may raise OutcomeUnknown.
     """
 
     def __init__(
@@ -114,8 +113,8 @@ class StrongTable:
     async def get(
         self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
     ) -> StrongItem:
-        """The item as every change before left it."""
-        return await self._get(*self._asked(key, sort_key, timeout_ms))
+        """Read an item's latest value and version."""
+        return await self._get(*self._prepare(key, sort_key, timeout_ms))
 
     async def put(
         self,
@@ -128,11 +127,13 @@ class StrongTable:
         timeout_ms: float | None = None,
         ttl: Ttl = None,
     ) -> int:
-        """Write a value; the version that it made. Raises Conflict if there is a value already
-        (`if_absent`), or another version than `if_version`. `ttl`: how long it lives (None: as the
-        table has it); once anybody is told that it has ended it has ended for all."""
-        expected, payload = _expected(if_absent, if_version), encoded(self.codec, value)
-        place = self._asked(key, sort_key, timeout_ms)
+        """Write a value and return its version. Raises Conflict if a condition fails.
+
+        `ttl` defaults to the table's. Expiry is linearizable too: once one client sees the item as
+        expired, all do.
+        """
+        expected, payload = _expected_version(if_absent, if_version), encoded(self.codec, value)
+        place = self._prepare(key, sort_key, timeout_ms)
         return await self._put(*place, payload, expected, ttl)
 
     async def delete(
@@ -143,9 +144,9 @@ class StrongTable:
         sort_key: Key = b"",
         timeout_ms: float | None = None,
     ) -> None:
-        """Remove the value, if there is one. Raises Conflict as `put`."""
-        expected = _expected(False, if_version)
-        await self._put(*self._asked(key, sort_key, timeout_ms), None, expected)
+        """Delete an item if it exists. Raises Conflict if `if_version` does not match."""
+        expected = _expected_version(False, if_version)
+        await self._put(*self._prepare(key, sort_key, timeout_ms), None, expected)
 
     async def touch(
         self,
@@ -156,18 +157,19 @@ class StrongTable:
         sort_key: Key = b"",
         timeout_ms: float | None = None,
     ) -> bool:
-        """Let the value live on, for `ttl` from now at least, without a new version; whether there
-        was one. Raises Conflict if it has another version than `if_version`, or has ended.
+        """Extend an item's expiry to at least `ttl` from now; return whether it exists.
 
-        After Unavailable its life may have been extended or not."""
-        place, deadline_ms = self._asked(key, sort_key, timeout_ms)
-        body = (_expected(False, if_version), ttl_ms_of(ttl))
-        answer = await self._operations.asked(STRONG_TOUCH, place, body, deadline_ms)
-        if type(answer) is Failure:
-            raise answer._replace(unknown=True).error()
-        if answer.verdict == CONFLICT and if_version is not None:
-            raise Conflict(self._item(answer.payload, answer.version))
-        return bool(answer.verdict == APPLIED)
+        The version does not change. With `if_version`, raises Conflict if the item has another
+        version or has expired. After Unavailable, the expiry may or may not have been extended.
+        """
+        place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
+        body = (_expected_version(False, if_version), ttl_ms_of(ttl))
+        response = await self._operations.asked(STRONG_TOUCH, place, body, deadline_ms)
+        if type(response) is Failure:
+            raise response._replace(unknown=True).error()
+        if response.verdict == CONFLICT and if_version is not None:
+            raise Conflict(self._item(response.payload, response.version))
+        return bool(response.verdict == APPLIED)
 
     async def compare_and_set(
         self,
@@ -179,9 +181,11 @@ class StrongTable:
         timeout_ms: float | None = None,
         ttl: Ttl = None,
     ) -> int:
-        """Write `new` if the value equals `old` (None: if there is none); the version that it made.
-        Raises Conflict if it does not."""
-        place, deadline_ms = self._asked(key, sort_key, timeout_ms)
+        """Write `new` if the value equals `old` (None: missing), and return the new version.
+
+        Raises Conflict otherwise.
+        """
+        place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
         payload = encoded(self.codec, new)
         item = await self._get(place, deadline_ms)
         while item.get() == old:
@@ -200,20 +204,24 @@ class StrongTable:
         timeout_ms: float | None = None,
         ttl: Ttl = None,
     ) -> StrongItem:
-        """Let `fn` make a new value of the present one (None: there is none) and write it, unless
-        somebody else wrote meanwhile: then `fn` runs again, on that; the item as written.
+        """Atomically replace the value (None if missing) with `fn(value)`; return the written item.
 
-        `fn` may be async. It never runs again while the fate of a write is open. Updates of one
-        item through one client take turns, and each begins with what the last has written.
+        `fn` may be async. It runs again after a conflict, but never while a write's outcome is
+        unknown. One client's updates of an item are queued, and each starts from the previous
+        result.
         """
-        place, deadline_ms = self._asked(key, sort_key, timeout_ms)
+        place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
         item_id = self._id, place.key, place.sort_key
         left_ms = self._operations.left_ms(deadline_ms)
-        async with self._operations.turns.take(item_id, left_ms) as turn:
-            turn.require_time(self._operations.left_ms(deadline_ms))
-            known, pause_ms = turn.known, PAUSE_MS_MIN
-            turn.known = None
-            item = await self._get(place, deadline_ms) if known is None else self._item(*known)
+        async with self._operations.key_locks.take(item_id, left_ms) as lock:
+            lock.require_time(self._operations.left_ms(deadline_ms))
+            last_write, pause_ms = lock.last_write, PAUSE_MS_MIN
+            lock.last_write = None
+            item = (
+                await self._get(place, deadline_ms)
+                if last_write is None
+                else self._item(*last_write)
+            )
             while True:
                 value = fn(item.get())
                 if inspect.isawaitable(value):
@@ -226,19 +234,21 @@ class StrongTable:
                     pass
                 else:
                     took_ms = left_ms - self._operations.left_ms(deadline_ms)
-                    turn.record_write(payload, version, took_ms)
+                    lock.record_write(payload, version, took_ms)
                     return StrongItem(value, version)
                 if self._operations.left_ms(deadline_ms) <= pause_ms:
-                    raise Failure(Code.DEADLINE_EXCEEDED, OTHERS).error()
+                    raise Failure(Code.DEADLINE_EXCEEDED, _CONTENDED).error()
                 await asyncio.sleep(JITTER.uniform(0, pause_ms) / 1000)
                 pause_ms = min(2 * pause_ms, PAUSE_MS_MAX)
-                item = await self._get(place, deadline_ms)  # what the conflict told is old by now
+                item = await self._get(place, deadline_ms)  # the conflict's item is stale by now
 
     async def batch_get(
         self, keys: Iterable[Key | tuple[Key, Key]], *, timeout_ms: float | None = None
     ) -> list[StrongItem | DynamoError]:
-        """Many items, each as a `get` would find it, not all at one time; an error stands in the
-        place of its item. Keys and bounds as of other tables."""
+        """Read many items independently; return an item or an error for each.
+
+        The result is not a snapshot. Keys and limits are as for `Table.batch_get`.
+        """
         size = 0
 
         async def get(place: Place, deadline_ms: float) -> StrongItem:
@@ -248,25 +258,27 @@ class StrongTable:
             check_size(size)
             return self._item(payload, version)
 
-        asked = [self._asked(*pair, timeout_ms) for pair in pairs_of(keys)]
-        return await fates([partial(get, *each) for each in asked])
+        reads = [self._prepare(*pair, timeout_ms) for pair in pairs_of(keys)]
+        return await fates([partial(get, *each) for each in reads])
 
     async def batch_put(
         self, writes: Iterable[StrongWrite | tuple[Any, ...]], *, timeout_ms: float | None = None
     ) -> list[int | DynamoError]:
-        """Many writes, each a `StrongWrite` or a tuple like it, and no transaction: the version
-        that each made, or what `put` would have raised, such as Conflict. What is wrong by itself
-        is raised before anything is written, as of other tables."""
+        """Write many items independently; return a version or an error for each.
+
+        Each write is a `StrongWrite` or an equivalent tuple. The batch is not a transaction. Raises
+        InvalidRequest like `Table.batch_put`.
+        """
         puts: dict[tuple[bytes, bytes], Callable[[], Awaitable[int]]] = {}
         size = 0
-        for key, value, if_version, sort_key, ttl in map(_write_of, writes):
-            place, deadline_ms = self._asked(key, sort_key, timeout_ms)
-            payload, expected = encoded(self.codec, value), _expected(False, if_version)
+        for key, value, if_version, sort_key, ttl in map(_as_write, writes):
+            place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
+            payload, expected = encoded(self.codec, value), _expected_version(False, if_version)
             self._operations.check(place, payload)
             ttl_ms_of(ttl)
             check_size(size := size + len(payload))
             if (item := (place.key, place.sort_key)) in puts:
-                raise InvalidRequest("an item stands twice in the batch")
+                raise InvalidRequest(f"item {item!r} appears twice in the batch; keep one write")
             puts[item] = partial(self._put, place, deadline_ms, payload, expected, ttl)
         return await fates([*puts.values()])
 
@@ -282,8 +294,7 @@ class StrongTable:
         after: bytes | None = None,
         timeout_ms: float | None = None,
     ) -> StrongEntries:
-        """The items of one key in the order of their sort keys, for `async for`; arguments as of
-        other tables. Each is as a `get` meanwhile would find it, with its `version`."""
+        """Like `Table.query`; each item is read linearizably and has a `version`."""
         return self._entries(Wanted(key, start, stop, prefix, reverse, after), limit, timeout_ms)
 
     def scan(
@@ -293,7 +304,7 @@ class StrongTable:
         after: bytes | None = None,
         timeout_ms: float | None = None,
     ) -> StrongEntries:
-        """All items of the table, those of one key together; else as `query`."""
+        """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
         return self._entries(Wanted(after=after), limit, timeout_ms)
 
     def watch(
@@ -304,13 +315,8 @@ class StrongTable:
         timeout_ms: float | None = None,
         patience_ms: float = 30_000,
     ) -> StrongChanges:
-        """What is written from now on, or behind the `cursor` of an earlier watch, for `async for`;
-        arguments and errors as of other tables.
-
-        Every version of an item is shown at least once, in order, deletions as well.
-        """
-        if cursor is not None and (existing or type(cursor) is not bytes):
-            raise InvalidRequest("a cursor is bytes, and stands behind what exists")
+        """Like `Table.watch`, but delivers every version and deletion of an item, in order."""
+        check_watch_cursor(cursor, existing)
         operations, handle = self._operations, Handle(self._id, self.codec)
         versions = Versions(operations, handle, timeout_ms or self._timeout_ms, self._found)
         asking = Asking(versions.changed, versions.written, versions.page)
@@ -321,17 +327,15 @@ class StrongTable:
     def group(
         self, name: str, leases: Leases, **options: Unpack[GroupOptions]
     ) -> Group[StrongChange]:
-        """A consumer of the group of that name, for `async with` and then `async for`: all of them
-        share the changes (dynamo_client.streams.group). `leases`: a strong table, which keeps who does what
-        and how far that is. Options: existing, slices, lease_ms. Raises InvalidRequest."""
+        """Return a member of a consumer group, like `Table.group`."""
         return Group(self.name, name, leases, self.watch, **options)
 
     def with_codec(self, codec: Codec) -> "StrongTable":
-        """The same table with values of another form."""
+        """Return the same table with another codec."""
         return StrongTable(self._operations, self._id, self.name, codec, self._timeout_ms)
 
     def _entries(
-        self, wanted: Wanted, limit: int | None, timeout_ms: float | None
+        self, selection: Wanted, limit: int | None, timeout_ms: float | None
     ) -> StrongEntries:
         operations = self._operations
         timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
@@ -341,7 +345,7 @@ class StrongTable:
             page = await operations.keys(self._id, span, most, deadline_ms)
             return await resolve_page(page, most, lambda key: self._found(key, deadline_ms))
 
-        walk = operations.walk(Handle(self._id, self.codec), wanted)
+        walk = operations.walk(Handle(self._id, self.codec), selection)
         return StrongEntries(read, partial(all_decoded, self.codec), walk, limit)
 
     async def _found(self, key: ItemKey, deadline_ms: float) -> tuple[bytes | None, int]:
@@ -350,13 +354,13 @@ class StrongTable:
         return await self._read(place, deadline_ms)
 
     async def _read(self, place: Place, deadline_ms: float) -> tuple[bytes | None, int]:
-        answer = await self._operations.asked(STRONG_GET, place, (), deadline_ms)
-        if type(answer) is Failure:
-            raise answer.error()
-        return answer.payload, answer.version
+        response = await self._operations.asked(STRONG_GET, place, (), deadline_ms)
+        if type(response) is Failure:
+            raise response.error()
+        return response.payload, response.version
 
-    def _asked(self, key: Key, sort_key: Key, timeout_ms: float | None) -> tuple[Place, float]:
-        """Where the item is, and until when it may take."""
+    def _prepare(self, key: Key, sort_key: Key, timeout_ms: float | None) -> tuple[Place, float]:
+        """Return the item's location and the operation's deadline."""
         timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
         deadline_ms = self._operations.deadline_ms(timeout_ms)
         return self._operations.place(self._id, key, sort_key), deadline_ms
@@ -372,22 +376,26 @@ class StrongTable:
         expected: int,
         ttl: Ttl = None,
     ) -> int:
-        operations, ahead_ms, life = self._operations, 0, (ttl_ms_of(ttl),)
+        operations, ahead_ms, trailer = self._operations, 0, (ttl_ms_of(ttl),)
         operations.check(place, payload)
         while True:
             operation = operations.new_operation(ahead_ms)
             body = (expected, payload, operation)
-            answer = await operations.asked(
-                STRONG_PUT, place, body, deadline_ms, is_write=True, behind=life
+            response = await operations.asked(
+                STRONG_PUT, place, body, deadline_ms, is_write=True, trailer=trailer
             )
-            if type(answer) is not Failure:
+            if type(response) is not Failure:
                 break
-            if answer.code is not Code.WRITE_TOO_OLD or answer.unknown or ahead_ms > AHEAD_MS_MAX:
-                raise write_error(answer, place, operation)
+            if (
+                response.code is not Code.WRITE_TOO_OLD
+                or response.unknown
+                or ahead_ms > AHEAD_MS_MAX
+            ):
+                raise write_error(response, place, operation)
             ahead_ms = 2 * ahead_ms or 1
-        if answer.verdict == CONFLICT:
-            raise Conflict(self._item(answer.payload, answer.version))
-        version: int = answer.version
+        if response.verdict == CONFLICT:
+            raise Conflict(self._item(response.payload, response.version))
+        version: int = response.version
         return version
 
     def _item(self, payload: bytes | None, version: int) -> StrongItem:
@@ -400,29 +408,27 @@ class StrongTable:
 async def strong_outcome(
     operations: Operations, place: Place, operation: bytes, deadline_ms: float
 ) -> str:
-    """`applied`, `not applied` or `unknown`. Who asks settles it: a change that has not happened
-    yet never will."""
+    """Return `applied`, `not applied` or `unknown`, and fence the write if it is not applied yet."""
     body = (NEVER, None, operation, True, 0)
-    answer = await operations.asked(STRONG_PUT, place, body, deadline_ms)
-    if type(answer) is not Failure:
-        return "applied" if answer.verdict == APPLIED else "not applied"
-    if answer.code is Code.WRITE_TOO_OLD:
+    response = await operations.asked(STRONG_PUT, place, body, deadline_ms)
+    if type(response) is not Failure:
+        return "applied" if response.verdict == APPLIED else "not applied"
+    if response.code is Code.WRITE_TOO_OLD:
         return "unknown"
-    raise answer.error()
+    raise response.error()
 
 
-def _write_of(given: object) -> StrongWrite:
-    """Of a tuple like it. Raises InvalidRequest."""
-    if not isinstance(given, tuple) or not 2 <= len(given) <= 5:
-        raise InvalidRequest("a write of a batch is (key, value[, if_version[, sort key[, ttl]]])")
-    return StrongWrite(*given)
+def _as_write(fields: object) -> StrongWrite:
+    if not isinstance(fields, tuple) or not 2 <= len(fields) <= 5:
+        raise InvalidRequest("each write must be (key, value[, if_version[, sort key[, ttl]]])")
+    return StrongWrite(*fields)
 
 
-def _expected(if_absent: bool, if_version: int | None) -> int:
+def _expected_version(if_absent: bool, if_version: int | None) -> int:
     if if_absent and if_version is not None:
-        raise InvalidRequest("either `if_absent` or `if_version` is asked, not both")
+        raise InvalidRequest("pass `if_absent` or `if_version`, not both")
     if if_version is None:
         return NO_VALUE if if_absent else ANY_VERSION
     if type(if_version) is not int or not 0 <= if_version < 1 << 63:
-        raise InvalidRequest(f"a version is a number from 0 to 2**63 - 1, not {if_version!r}")
+        raise InvalidRequest(f"if_version must be an int from 0 to 2**63 - 1, not {if_version!r}")
     return if_version

@@ -1,4 +1,4 @@
-"""`dynamo_client.backups` without await: the same names, arguments and errors."""
+"""The blocking interface to `dynamo_client.backups`."""
 
 from pathlib import Path
 
@@ -7,19 +7,21 @@ from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.restorer import Restored
 from dynamo_client.sync import Database
 
+# Generated below this line by tools/generate_sync.py; do not edit.
+
 
 def snapshot(db: Database, directory: str | Path) -> Manifest:
-    """Keep all that the cluster holds now in a new directory, while it serves."""
+    """Write an online snapshot of the whole cluster to a new directory."""
     return db.wait(lambda: backups.snapshot(db._database, directory))
 
 
 def restore(db: Database, directory: str | Path) -> Restored:
-    """Put a snapshot into a new cluster, of whatever size."""
+    """Restore a snapshot into a new cluster of any size. Call it again to resume."""
     return db.wait(lambda: backups.restore(db._database, directory))
 
 
 def export_table(db: Database, table: str, file: str | Path, *, resume: bool = False) -> int:
-    """Write all items to a new file; how many."""
+    """Write all items to a new file in the format of its extension, and return their number."""
     return db.wait(lambda: backups.export_table(db._database, table, file, resume=resume))
 
 
@@ -34,7 +36,7 @@ def import_table(
     encoding: str | None = None,
     ignore_ttl: bool = False,
 ) -> int:
-    """Write the items of a file in the place of what is there; how many."""
+    """Write a file's rows over the stored items, and return the number of unexpired rows."""
     return db.wait(
         lambda: backups.import_table(
             db._database,

@@ -1,4 +1,4 @@
-"""A table: items by key, for the application."""
+"""Eventually consistent tables: those with the conflict rules `siblings`, `lww` and `crdt`."""
 
 import asyncio
 import inspect
@@ -36,18 +36,18 @@ from dynamo_client.streams.group import Group, Leases
 from dynamo_client.streams.group import Options as GroupOptions
 
 Key = str | bytes
-"""Text stands for its UTF-8."""
+"""A str key is encoded as UTF-8."""
 
 Merge = Callable[[list[Any]], Any | Awaitable[Any]]
-"""All siblings (an empty list: not found) -> the one new value."""
+"""Maps an item's siblings (empty if it does not exist) to its new value."""
 
 PAUSE_MS_MIN, PAUSE_MS_MAX = 5.0, 200.0
-"""Between two tries of an update, doubling, with jitter."""
-_LEFT_OUT = tuple(Write(None, None))
+"""Bounds of the jittered exponential backoff between attempts of an update."""
+_WRITE_DEFAULTS = tuple(Write(None, None))
 
 
 class Table:
-    """One table over one connection. Every `timeout_ms` left out is the connection's."""
+    """A table on one connection. `timeout_ms` defaults to the connection's, R and W to the table's."""
 
     def __init__(
         self,
@@ -60,12 +60,11 @@ class Table:
         *,
         documents: bool = False,
     ) -> None:
-        """`strict`: only owners count, also where the table is sloppy. `documents`: its items merge
-        by themselves."""
+        """`strict` disables fallback nodes; `documents` marks a CRDT table."""
         self.name, self.codec, self._documents = name, codec, documents
         self._operations = operations
         self._handle = Handle(id, READ_ONLY if documents else codec, strict)
-        self._usual = Within(timeout_ms)
+        self._default_time_limit = Within(timeout_ms)
         self._decode = partial(plain_value if documents else all_decoded, codec)
 
     def get(
@@ -78,20 +77,19 @@ class Table:
         blocking_repair: bool = False,
         session: Carried | None = None,
     ) -> Coroutine[Any, Any, Item]:
-        """All live values of an item, from R replicas (None: the table's R); to be awaited.
+        """Read an item's siblings from R replicas.
 
-        `blocking_repair`: answered once W owners hold durably what was found, so that where
-        R + W > N no such read that begins later shows anything older. `session`: this call is one
-        of that session (`db.session`), and shows nothing older than it has written or read.
+        `blocking_repair` waits until W owners have stored the result, so that with R + W > N no
+        later such read returns anything older. `session` (from `db.session`) excludes results older
+        than that session has read or written.
 
-        Raises Unavailable (fewer than R answered, or W do not hold it), InvalidRequest,
-        CannotDecode.
+        Raises Unavailable, InvalidRequest or CannotDecode.
         """
         handle = self._handle
         if blocking_repair is not False:
             handle = handle._replace(blocking_repair=blocking_repair)
         operations = self._operations if session is None else session.instead_of(self._operations)
-        found = operations.get(handle, key, sort_key, r, self._within(timeout_ms))
+        found = operations.get(handle, key, sort_key, r, self._time_limit(timeout_ms))
         return as_plain(found, self.codec) if self._documents else found
 
     async def put(
@@ -106,21 +104,19 @@ class Table:
         ttl: Ttl = None,
         session: Carried | None = None,
     ) -> bytes:
-        """Write a value; it replaces what `context` covers and stands beside all else.
+        """Write a value, replacing the siblings that `context` covers; return the new context.
 
-        `ttl`: how long it lives: `"90s"`, `"15m"`, `"12h"`, `"30d"`, a timedelta, or `"never"`;
-        None: as the table has it. `session`: as for `get`.
+        The new context covers this value, but no sibling that the writer has not seen. `ttl` is
+        `"90s"`, `"15m"`, `"12h"`, `"30d"`, a timedelta or `"never"` (default: the table's TTL).
 
-        Returns the context of this write: given to the next put it replaces this value, but no
-        sibling that the writer never saw. Raises Unavailable with the outcome `not applied`,
-        OutcomeUnknown, InvalidRequest.
+        Raises Unavailable if the write was not applied, OutcomeUnknown or InvalidRequest.
         """
-        # A coroutine of Python's own, compiled or not: it warns if the await is forgotten.
-        within, handle = self._within(timeout_ms), self._handle
+        # Unlike a compiled coroutine, this one warns if the caller forgets `await`.
+        time_limit, handle = self._time_limit(timeout_ms), self._handle
         if ttl is not None:
             handle = handle._replace(ttl=ttl)
         operations = self._operations if session is None else session.instead_of(self._operations)
-        return await operations.put(handle, key, sort_key, value, context, w, within)
+        return await operations.put(handle, key, sort_key, value, context, w, time_limit)
 
     async def touch(
         self,
@@ -131,14 +127,13 @@ class Table:
         w: int | None = None,
         timeout_ms: float | None = None,
     ) -> bool:
-        """Let what is there live on, for `ttl` from now at least (None: as the table has it),
-        without writing it again; whether anything was there.
+        """Extend an item's expiry to at least `ttl` from now; return whether it exists.
 
-        It never shortens a life, and never brings back what has ended. Raises Unavailable, after
-        which the life may have been extended or not, and InvalidRequest.
+        `ttl` defaults to the table's. An expired item is never revived. Raises InvalidRequest, or
+        Unavailable, after which the expiry may or may not have been extended.
         """
-        handle, within = self._handle._replace(ttl=ttl), self._within(timeout_ms)
-        return await self._operations.touch(handle, key, sort_key, w, within)
+        handle, time_limit = self._handle._replace(ttl=ttl), self._time_limit(timeout_ms)
+        return await self._operations.touch(handle, key, sort_key, w, time_limit)
 
     async def delete(
         self,
@@ -150,18 +145,18 @@ class Table:
         timeout_ms: float | None = None,
         session: Carried | None = None,
     ) -> bytes:
-        """Remove what `context` covers; without one, all that a read finds now.
+        """Delete the siblings that `context` covers (default: read first); return the new context.
 
-        Returns the context after it. Deleting what is not there writes nothing. Raises as `put`.
+        Deleting a missing item writes nothing. Raises like `put`.
         """
         operations = self._operations if session is None else session.instead_of(self._operations)
-        handle, within = self._handle._replace(codec=RAW), self._until(timeout_ms)
+        handle, time_limit = self._handle._replace(codec=RAW), self._start_deadline(timeout_ms)
         if context is None:
-            found = await operations.get(handle, key, sort_key, None, within)
+            found = await operations.get(handle, key, sort_key, None, time_limit)
             context = found.context
             if not found.found:
                 return context
-        return await operations.put(handle, key, sort_key, REMOVED, context, w, within)
+        return await operations.put(handle, key, sort_key, REMOVED, context, w, time_limit)
 
     async def update(
         self,
@@ -174,30 +169,31 @@ class Table:
         timeout_ms: float | None = None,
         ttl: Ttl = None,
     ) -> Item:
-        """Read, let `fn` make one value of all siblings, write it in their place; the item as
-        written.
+        """Replace an item's siblings with `fn(siblings)` and return the written item.
 
-        `fn(values)` gets the list of all siblings, empty if there is none, and returns the new
-        value; it may be async. It runs again, on what is read then, only if the write before
-        was certainly not applied; while a write's fate is open, that same write is repeated, and
-        at the deadline OutcomeUnknown is raised. There is no compare-and-set: an update that
-        went in beside another leaves siblings, which the next update merges. `ttl`: as for `put`.
+        `fn` may be async, and gets an empty list for a missing item. It runs again only if the
+        previous write was certainly not applied. A write with an unknown outcome is resent until
+        the deadline, and then raises OutcomeUnknown.
+
+        This is not compare-and-set: concurrent updates leave siblings for the next one to merge.
         """
         if self._documents:
-            raise InvalidRequest(f"{self.name} has documents; they merge by themselves")
-        within, pause_ms = self._until(timeout_ms), PAUSE_MS_MIN
-        before: Failure | None = None
+            raise InvalidRequest(
+                f"{self.name} is a CRDT table; use counter, set or map instead of update"
+            )
+        time_limit, pause_ms = self._start_deadline(timeout_ms), PAUSE_MS_MIN
+        last_failure: Failure | None = None
         while True:
             try:
-                return await self._update_once(key, sort_key, fn, r, w, within, ttl)
+                return await self._update_once(key, sort_key, fn, r, w, time_limit, ttl)
             except OutcomeUnknown:
                 raise
             except DeadlineExceeded as error:
-                raise DeadlineExceeded(late_after(error.failure, before)) from None
+                raise DeadlineExceeded(late_after(error.failure, last_failure)) from None
             except Unavailable as error:
-                before = error.failure
+                last_failure = error.failure
                 pause_ms = max(pause_ms, float(error.failure.retry_after_ms))
-                if self._operations.left_ms(within.deadline_ms) <= pause_ms:
+                if self._operations.left_ms(time_limit.deadline_ms) <= pause_ms:
                     raise
             await asyncio.sleep(JITTER.uniform(0.5, 1.0) * pause_ms / 1000)
             pause_ms = min(2 * pause_ms, PAUSE_MS_MAX)
@@ -215,14 +211,14 @@ class Table:
         r: int | None = None,
         timeout_ms: float | None = None,
     ) -> Entries:
-        """The items of one key in the order of their sort keys, for `async for`.
+        """Iterate over one partition key's items in sort key order.
 
-        Those with start <= sort key < stop that begin with `prefix`, the last one first if
-        `reverse`, at most `limit`, from R replicas each; `after`: the `cursor` of an earlier query.
-        `timeout_ms` is for each page. Raises InvalidRequest; the iterator raises as `get`.
+        Selects up to `limit` items with start <= sort key < stop that begin with `prefix`. `after`
+        is the `cursor` of an earlier query. `timeout_ms` applies to each page. Raises
+        InvalidRequest; the iterator raises like `get`.
         """
-        wanted = Wanted(key, start, stop, prefix, reverse, after)
-        return self._entries(wanted, limit, r, timeout_ms)
+        selection = Wanted(key, start, stop, prefix, reverse, after)
+        return self._entries(selection, limit, r, timeout_ms)
 
     def scan(
         self,
@@ -232,9 +228,9 @@ class Table:
         r: int | None = None,
         timeout_ms: float | None = None,
     ) -> Entries:
-        """All items of the table, those of one key together; else as `query`.
+        """Iterate over all items, grouped by partition key. Arguments are as for `query`.
 
-        Each is as a `get` at some time during the scan would find it, not all at one time.
+        A scan is not a snapshot: each item is read at some time during the scan.
         """
         return self._entries(Wanted(after=after), limit, r, timeout_ms)
 
@@ -246,59 +242,70 @@ class Table:
         timeout_ms: float | None = None,
         patience_ms: float = 30_000,
     ) -> Changes:
-        """What is written from now on, or behind the `cursor` of an earlier watch, for `async for`.
+        """Iterate over changes, starting now or after the `cursor` of an earlier watch.
 
-        Every acknowledged write, or one that covers it, is shown at least once, and of no item an
-        older version after a newer one; a deleted item has no values. `existing`: first all that is
-        there. `timeout_ms` is for each read; what fails is tried again for `patience_ms`.
+        Every acknowledged write, or one that supersedes it, is delivered at least once, and an
+        item's versions never go backwards. A deleted item has no values. `existing` first delivers
+        all current items. `timeout_ms` applies to each read; failures are retried for
+        `patience_ms`.
 
-        The iterator raises CursorTooOld, Unavailable, CannotDecode.
+        The iterator raises CursorTooOld, Unavailable or CannotDecode.
         """
-        operations, handle, within = self._operations, self._handle, self._within(timeout_ms)
-        if cursor is not None and (existing or type(cursor) is not bytes):
-            raise InvalidRequest("a cursor is bytes, and stands behind what exists")
+        operations, handle, time_limit = (
+            self._operations,
+            self._handle,
+            self._time_limit(timeout_ms),
+        )
+        check_watch_cursor(cursor, existing)
         asking = Asking(
             lambda *asked: operations.changed(handle, *asked),
-            newest(lambda key: operations.current(handle, key, within)),
-            lambda span, most: operations.page(handle, span, most, None, within),
+            newest(lambda key: operations.current(handle, key, time_limit)),
+            lambda span, most: operations.page(handle, span, most, None, time_limit),
         )
         walk = operations.walk(handle, Wanted()) if existing else None
         return Changes(asking, self._decode, cursor, walk, patience_ms)
 
     def group(self, name: str, leases: Leases, **options: Unpack[GroupOptions]) -> Group[Change]:
-        """A consumer of the group of that name, for `async with` and then `async for`: all of them
-        share the changes (dynamo_client.streams.group). `leases`: a strong table, which keeps who does what
-        and how far that is. Options: existing, slices, lease_ms. Raises InvalidRequest."""
+        """Return a member of a consumer group: a context manager that iterates over its changes.
+
+        The strong table `leases` stores the group's assignments and cursors. Options are
+        `existing`, `slices` and `lease_ms`. Raises InvalidRequest.
+        """
         return Group(self.name, name, leases, self.watch, **options)
 
     def _entries(
-        self, wanted: Wanted, limit: int | None, r: int | None, timeout_ms: float | None
+        self, selection: Wanted, limit: int | None, r: int | None, timeout_ms: float | None
     ) -> Entries:
-        operations, handle, within = self._operations, self._handle, self._within(timeout_ms)
+        operations, handle, time_limit = (
+            self._operations,
+            self._handle,
+            self._time_limit(timeout_ms),
+        )
 
-        def read(span: KeyRange, most: int) -> Coroutine[Any, Any, QueryResponse]:
-            return operations.page(handle, span, most, r, within)
+        def read(span: KeyRange, page_size: int) -> Coroutine[Any, Any, QueryResponse]:
+            return operations.page(handle, span, page_size, r, time_limit)
 
-        return Entries(read, self._decode, operations.walk(handle, wanted), limit)
+        return Entries(read, self._decode, operations.walk(handle, selection), limit)
 
     def counter(self, key: Key, **options: Unpack[Options]) -> Counter:
-        """An item that is a number to add to (in a table of the rule `crdt`, like those below).
-        Raises InvalidRequest in any other table."""
+        """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`."""
         return Counter(self._document(key, options))
 
     def set(self, key: Key, **options: Unpack[Options]) -> Set:
-        """An item that is a set."""
+        """Return a CRDT set. Raises like `counter`."""
         return Set(self._document(key, options))
 
     def map(self, key: Key, **options: Unpack[Options]) -> Map:
-        """An item with fields: counters, sets, registers, flags, extremes, and maps again."""
+        """Return a CRDT map. Raises like `counter`."""
         return Map(self._document(key, options))
 
     def _document(self, key: Key, options: Options) -> Document:
         if not self._documents:
-            raise InvalidRequest(f"{self.name} has plain values; documents want a `crdt` table")
+            raise InvalidRequest(
+                f"{self.name} has plain values; counters, sets and maps need a `crdt` table"
+            )
         handle = self._handle._replace(codec=self.codec)
-        return Document(self._operations, handle, key, self._usual.timeout_ms, options)
+        return Document(self._operations, handle, key, self._default_time_limit.timeout_ms, options)
 
     async def batch_get(
         self,
@@ -308,18 +315,16 @@ class Table:
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
     ) -> list[Item | DynamoError]:
-        """Many items at once, in the order of their keys (or pairs of key and sort key).
+        """Read up to 1,000 keys or (key, sort key) pairs; return an item or an error for each.
 
-        In the place of an item that could not be read stands the error that `get` would have
-        raised. Raises InvalidRequest for more than 1,000 keys, and for wrong ones, before anything
-        is asked; of values beyond 16 MiB ValueTooLarge stands in their place. Of documents a wrong
-        key fails alone.
+        Items beyond 16 MiB in total yield ValueTooLarge. Raises InvalidRequest for too many or
+        invalid keys before anything is sent.
         """
-        wanted = pairs_of(keys)
+        pairs = pairs_of(keys)
         handle = self._handle._replace(blocking_repair=blocking_repair)
-        found = await self._operations.get_batch(handle, wanted, r, self._within(timeout_ms))
+        found = await self._operations.get_batch(handle, pairs, r, self._time_limit(timeout_ms))
         if self._documents:
-            return [self._plain(each) for each in found]
+            return [self._decode_document(each) for each in found]
         return found
 
     async def batch_put(
@@ -329,21 +334,22 @@ class Table:
         w: int | None = None,
         timeout_ms: float | None = None,
     ) -> list[bytes | DynamoError]:
-        """Many writes at once, each `Write(key, value, context, sort_key, ttl)` or a tuple like it;
-        each has its own fate, and none waits for another.
+        """Write up to 1,000 items independently; return a new context or an error for each.
 
-        The new contexts in the order of the writes. In the place of a write that failed stands the
-        error that `put` would have raised, such as OutcomeUnknown. Raises InvalidRequest for more
-        than 1,000 items or 16 MiB, an item that stands twice and what is wrong by itself; then
-        nothing was written.
+        Each write is a `Write(key, value, context, sort_key, ttl)` or an equivalent tuple. Raises
+        InvalidRequest, and writes nothing, if a write is invalid or repeats an item, or the batch
+        exceeds 1,000 items or 16 MiB.
         """
         if self._documents:
-            raise InvalidRequest(f"{self.name} has documents; a batch writes plain values")
-        wanted = [write if isinstance(write, Write) else _write_of(write) for write in writes]
-        return await self._operations.put_batch(self._handle, wanted, w, self._within(timeout_ms))
+            raise InvalidRequest(
+                f"{self.name} is a CRDT table; use counter, set or map instead of batch_put"
+            )
+        batch = [write if isinstance(write, Write) else _as_write(write) for write in writes]
+        return await self._operations.put_batch(
+            self._handle, batch, w, self._time_limit(timeout_ms)
+        )
 
-    def _plain(self, found: Item | DynamoError) -> Item | DynamoError:
-        """What a batch has found of a document, as `get` would tell it."""
+    def _decode_document(self, found: Item | DynamoError) -> Item | DynamoError:
         try:
             return plain_item(found, self.codec) if isinstance(found, Item) else found
         except DynamoError as error:
@@ -356,38 +362,46 @@ class Table:
         fn: Merge,
         r: int | None,
         w: int | None,
-        within: Within,
+        time_limit: Within,
         ttl: Ttl,
     ) -> Item:
         operations, handle = self._operations, self._handle._replace(ttl=ttl)
-        found = await operations.get(handle, key, sort_key, r, within)
+        found = await operations.get(handle, key, sort_key, r, time_limit)
         value = fn(found.values)
         if inspect.isawaitable(value):
             value = await value
-        context = await operations.put(handle, key, sort_key, value, found.context, w, within)
+        context = await operations.put(handle, key, sort_key, value, found.context, w, time_limit)
         return Item([value], context)
 
-    def _within(self, timeout_ms: float | None) -> Within:
-        return self._usual if timeout_ms is None else Within(timeout_ms)
+    def _time_limit(self, timeout_ms: float | None) -> Within:
+        return self._default_time_limit if timeout_ms is None else Within(timeout_ms)
 
-    def _until(self, timeout_ms: float | None) -> Within:
-        """The same as a deadline, for what is done in several steps."""
-        within = self._within(timeout_ms)
-        return Within(0.0, self._operations.deadline_ms(within.timeout_ms))
+    def _start_deadline(self, timeout_ms: float | None) -> Within:
+        """Return an absolute time limit, for an operation with several steps."""
+        time_limit = self._time_limit(timeout_ms)
+        return Within(0.0, self._operations.deadline_ms(time_limit.timeout_ms))
 
     def __repr__(self) -> str:
         return f"Table({self.name!r}, codec={self.codec.name})"
 
 
+def check_watch_cursor(cursor: object, existing: bool) -> None:
+    """Raise InvalidRequest unless the arguments give a watch one valid starting point."""
+    if cursor is not None and type(cursor) is not bytes:
+        raise InvalidRequest(f"cursor must be bytes, not {type(cursor).__name__}")
+    if cursor is not None and existing:
+        raise InvalidRequest("pass cursor or existing=True, not both")
+
+
 def pairs_of(keys: Iterable[Key | tuple[Key, Key]]) -> list[tuple[Key, Key]]:
-    """Key and sort key of each item of a batch. Raises InvalidRequest."""
-    wanted = [key if isinstance(key, tuple) else (key, b"") for key in keys]
-    if not {2}.issuperset(map(len, wanted)):
-        raise InvalidRequest("a batch has keys, or pairs of a key and a sort key")
-    return wanted
+    """Normalize a batch's keys to (key, sort key) pairs. Raises InvalidRequest."""
+    pairs = [key if isinstance(key, tuple) else (key, b"") for key in keys]
+    if not {2}.issuperset(map(len, pairs)):
+        raise InvalidRequest("batch_get takes keys or (key, sort key) pairs")
+    return pairs
 
 
-def _write_of(given: Any) -> Write:
-    if not isinstance(given, tuple) or not 2 <= len(given) <= 5:
-        raise InvalidRequest("a write of a batch is (key, value[, context[, sort key[, ttl]]])")
-    return made(Write, given + _LEFT_OUT[len(given) :])
+def _as_write(fields: Any) -> Write:
+    if not isinstance(fields, tuple) or not 2 <= len(fields) <= 5:
+        raise InvalidRequest("each write must be (key, value[, context[, sort key[, ttl]]])")
+    return made(Write, fields + _WRITE_DEFAULTS[len(fields) :])

@@ -6,14 +6,16 @@ from typing import Any
 from typer.core import TyperGroup
 
 
-def group_commands(sections: Mapping[str, Sequence[str]]) -> type[TyperGroup]:
-    """Return a class for `typer.Typer(cls=..., rich_markup_mode=None)`.
+def group_commands(
+    sections: Mapping[str, Sequence[str]], base: type[TyperGroup] = TyperGroup
+) -> type[TyperGroup]:
+    """Return a subclass of `base` for `typer.Typer(cls=..., rich_markup_mode=None)`.
 
     `sections` maps each heading to its command names, in display order. Commands that it omits
     appear under "Other commands".
     """
 
-    class SectionedGroup(TyperGroup):
+    class SectionedGroup(base):  # type: ignore[valid-type,misc]
         # Any: depending on its version, Typer uses Click's types or its own private copy.
         def format_commands(self, ctx: Any, formatter: Any) -> None:
             listed = {name for names in sections.values() for name in names}

@@ -26,7 +26,7 @@ from dynamo_client import (
     sync_backups,
 )
 from dynamo_client.cli import app
-from dynamo_client.cli.actions import skew
+from dynamo_client.cli.commands.status import describe_skew
 from dynamo_node import LocalCluster
 from dynamo_node.api.grpc.server import start_grpc
 from dynamo_protos import (
@@ -208,8 +208,8 @@ def test_status_names_the_clocks_that_differ_most() -> None:
         members = {f"n{at}": {"clock_ahead_ms": ms} for at, ms in enumerate(ahead_ms, 2)}
         return {"n1": {"members": members}, "n9": {"state": "unreachable"}}
 
-    assert skew(seen(0, 5)) == []
-    assert skew(seen(120, -320)) == ["clocks: n1 is 320 ms ahead of n3"]
+    assert describe_skew(seen(0, 5)) == []
+    assert describe_skew(seen(120, -320)) == ["clocks: n1 is 320 ms ahead of n3"]
 
 
 async def test_backups_without_await(doors: Doors, tmp_path: Path) -> None:

@@ -1,0 +1,1 @@
+"""Cluster discovery, connections, routing and request tracking."""

@@ -1,4 +1,4 @@
-"""A share of something, saved up: at most so many extra requests per request."""
+"""A token bucket that limits retries and hedged requests to a fraction of all requests."""
 
 from typing import Final
 
@@ -9,10 +9,9 @@ RECOVERY_TOKENS: Final = 4.0
 
 
 class Budget:
-    """Each `earn` saves `share` of a token, up to `burst`; `spend` takes a whole one.
+    """`earn` adds `share` of a token, up to `burst`; `spend` takes a whole token.
 
-    So extra work is at most `share` of the work in the long run, and `burst` at once. It bounds
-    what a client adds to an overload that its own retries or hedges would otherwise feed.
+    This keeps a client's retries and hedges from amplifying an overload.
     """
 
     __slots__ = ("_burst", "_next_probe_ms", "_share", "_tokens")
@@ -22,7 +21,7 @@ class Budget:
         self._next_probe_ms = 0.0
 
     def earn(self) -> None:
-        """An ordinary request was made."""
+        """Credit one ordinary request."""
         if self._tokens < self._burst:
             self._tokens += self._share
 

@@ -1,18 +1,18 @@
-"""Everything that a client has asked and that is not yet answered.
+"""Tracks a client's in-flight requests: response dispatch, timers and admission.
 
-    begin ─▶ open ─▶ answered ─▶ future done
+    begin ─▶ open ─▶ response ─▶ future done
                │▲
-     no slot,  ▼│ slot freed, link up
-            waiting                      one wheel of timers for silence, hedges and deadlines
+      no slot  ▼│ slot freed or link up
+            parked
 
-No task and no timer of the loop belongs to a single call: an answer finds its call by id, and one
-sweep wakes those whose time has come. A call that ends early leaves its timer behind, which then
-finds nobody.
+A call has no task or loop timer of its own. Responses are matched by id, and one timer wheel serves
+all hedges and deadlines. Timers of finished calls are ignored rather than cancelled.
 """
 
 import asyncio
 import os
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Any, Final, Protocol
 
@@ -23,75 +23,77 @@ from dynamo.wire import Message
 from dynamo_client._cluster.budget import Budget
 from dynamo_client._cluster.hedging import Hedging
 from dynamo_client._cluster.peer import Peer
+from dynamo_client._cluster.scheduler import Future, Scheduler, Timer
 from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 
 OPEN_MAX = 4096
-"""Requests in flight of one client; more wait, first come first served, until their deadline."""
+"""In-flight requests per client. Further ones queue in FIFO order until their deadline."""
 
-GRAIN_MS: Final = 2.0
-"""How precisely hedges and deadlines are kept. Lower: more wake-ups."""
+TIMER_RESOLUTION_MS: Final = 2.0
+"""Timer resolution. Lowering it causes more wake-ups."""
 
 RETRY_SHARE, RETRY_BURST = 0.1, 100.0
-"""Requests that are sent again because a node was silent or busy, as a share of all requests. A
-lost link costs no budget: what was on it has to go elsewhere."""
+"""The budget for retries after a timeout or an overload. Retries after a lost link are free."""
 
 
-PATIENCE_MS_MIN, PATIENCE_MS_MAX = 250.0, 2000.0
-"""How long a coordinator may be silent. Raising: a stopped one holds writes up longer; lowering:
-slow disks are taken for stopped nodes."""
-PATIENCE_MEANS: Final = 4.0
-PATIENCE_WEIGHT: Final = 0.05
+FAILOVER_MS_MIN, FAILOVER_MS_MAX = 250.0, 2000.0
+"""Bounds of the adaptive timeout before another coordinator is tried. Raising them lets a hung node
+delay writes longer; lowering them causes needless retries on slow disks."""
+FAILOVER_LATENCY_FACTOR: Final = 4.0
+LATENCY_WEIGHT: Final = 0.05
 
 
 class Call(Protocol):
-    """One request of the caller, however many messages it takes."""
+    """The state machine of one request. It gets time and timers only through `Calls`."""
 
     id: int
-    future: "asyncio.Future[Any]"
+    future: Future
     deadline_ms: float
 
     def advance(self, now_ms: float) -> None:
-        """Ask whom there is to ask and see to a `wake`, or `park`, or finish with a failure."""
+        """Send the next messages and set a timer, or park, or finish with a failure."""
 
-    def answered(self, peer: Peer, message: Message, now_ms: float) -> None:
-        """A node's answer. Raises ProtocolViolation."""
+    def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
+        """Handle a response. Raises ProtocolViolation."""
 
-    def lost(self, peer: Peer, reason: str, now_ms: float) -> None:
-        """The link to a node is gone; does nothing if the call did not wait for it."""
+    def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
+        """Handle a lost link, which this call may not have been using."""
 
-    def due(self, now_ms: float) -> None:
-        """A time that was asked for with `wake` has come."""
+    def on_timer(self, now_ms: float) -> None:
+        """Handle a timer set with `Calls.wake`."""
 
     def release(self) -> None:
-        """The call is over: nobody is waited for any more."""
+        """Free the in-flight slots that the call still holds."""
 
 
 class Calls:
     """The calls of one client, their timers and their budgets."""
 
-    def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
+    def __init__(self, scheduler: Scheduler | None = None) -> None:
+        """`scheduler` defaults to the running asyncio loop, which must then make all requests."""
+        self._uses_asyncio = scheduler is None
+        self._scheduler: Scheduler = scheduler or asyncio.get_running_loop()
         self._pid = os.getpid()
         self._open: dict[int, Call] = {}
         self._waiting: dict[int, Call] = {}
         self._draining = False
         self._last_id = 0
-        self._wheel: TimerWheel[int] = TimerWheel(GRAIN_MS)
+        self._wheel: TimerWheel[int] = TimerWheel(TIMER_RESOLUTION_MS)
         self._armed_ms = inf
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: Timer | None = None
         self.retries = Budget(RETRY_SHARE, RETRY_BURST)
         self.large_write_bytes = 0
         """The size of the large values that single writes have in flight."""
         self.hedging = Hedging()
         self._mean_ms = 0.0
-        self.heard_of_epoch: Callable[[int], object] = lambda _: None
-        """Told of each epoch that a node says is in force."""
+        self.on_epoch_announced: Callable[[int], object] = lambda _: None
+        """Called when a node announces a ring epoch."""
         self.failure: Failure | None = None
-        """Why nothing can be asked any more."""
+        """Once set, every request fails with it."""
 
     def now_ms(self) -> float:
-        """The loop's monotonic clock."""
-        return self._loop.time() * 1000
+        """Return the monotonic time."""
+        return self._scheduler.time() * 1000
 
     def require_usable(self) -> None:
         """Raise Closed unless the client is open, in this process and on the running loop."""
@@ -99,17 +101,26 @@ class Calls:
             raise Closed(self.failure.message)
         if self._pid != os.getpid():  # a fork made from C skips Python's fork hooks
             raise Closed(FORKED.message)
-        if asyncio._get_running_loop() is not self._loop:
+        if self._uses_asyncio and asyncio._get_running_loop() is not self._scheduler:
             raise Closed(OTHER_LOOP)
 
-    def future(self) -> "asyncio.Future[Any]":
-        """An answer to come."""
-        return self._loop.create_future()
+    def future(self) -> Future:
+        return self._scheduler.create_future()
+
+    async def sleep(self, duration_ms: float) -> None:
+        future = self.future()
+        timer = self._scheduler.call_at(
+            (self.now_ms() + duration_ms) / 1000, partial(_resolve, future, None)
+        )
+        try:
+            await future
+        finally:
+            timer.cancel()
 
     async def run(self, call: Call, now_ms: float, *, ahead: bool = False) -> Any:
-        """The call's answer; a `Failure` is a value. Cancelling leaves nothing behind.
+        """Return the call's response or `Failure`. Cancellation drops the call.
 
-        `ahead`: it does not stand in line, because those who do may wait for what it learns.
+        `ahead` bypasses the queue, for requests that queued calls may depend on.
         """
         self.begin(call, now_ms, ahead=ahead)
         try:
@@ -119,7 +130,7 @@ class Calls:
             raise
 
     def begin(self, call: Call, now_ms: float, *, ahead: bool = False) -> None:
-        """What `run` begins with, for who awaits the call's future itself: one coroutine less."""
+        """Start a call. Hot paths use this and await `call.future`, which saves a coroutine."""
         if self.failure is not None:
             call.future = self._soon(self.failure)
             return
@@ -129,22 +140,22 @@ class Calls:
         if not ahead and (self._waiting or len(self._open) > OPEN_MAX):
             self.park(call)
             if self.large_write_bytes:
-                self.changed()  # Other calls need not wait behind large writes.
+                self.retry_parked()  # Other calls need not wait behind large writes.
         else:
             call.advance(now_ms)
             if call.future.done():
                 call.future = self._soon(call.future.result())
 
     def drop(self, call: Call) -> None:
-        """Nobody waits for the call any more."""
+        """Forget a call and free its slots."""
         if self._open.pop(call.id, None) is not None:
             self._waiting.pop(call.id, None)
             call.release()
             if self._waiting:
-                self.changed()
+                self.retry_parked()
 
     def wake(self, call: Call, at_ms: float) -> None:
-        """Call its `due` then, if it is still open."""
+        """Schedule the call's `on_timer`."""
         self._wheel.add(at_ms, call.id)
         if at_ms < self._armed_ms:
             self._arm(at_ms)
@@ -154,80 +165,72 @@ class Calls:
         self._waiting[call.id] = call
         self.wake(call, call.deadline_ms)
 
-    def finish(self, call: Call, answer: Any) -> None:
-        """The call is over; an answer later than that finds nobody."""
+    def finish(self, call: Call, result: Any) -> None:
+        """Complete a call. Later responses to it are ignored."""
         self.drop(call)
         if not call.future.done():
-            call.future.set_result(answer)
+            call.future.set_result(result)
 
-    def coordinated(self, took_ms: float) -> None:
-        """A coordinator answered well after so long."""
-        self._mean_ms += PATIENCE_WEIGHT * (took_ms - self._mean_ms)
+    def record_coordinator_latency(self, took_ms: float) -> None:
+        """Feed a successful coordinator response into the failover timeout."""
+        self._mean_ms += LATENCY_WEIGHT * (took_ms - self._mean_ms)
 
     @property
-    def patience_ms(self) -> float:
-        """After how much silence another coordinator is asked."""
-        return min(max(PATIENCE_MEANS * self._mean_ms, PATIENCE_MS_MIN), PATIENCE_MS_MAX)
+    def failover_timeout_ms(self) -> float:
+        """How long to wait for a coordinator before trying another."""
+        return min(max(FAILOVER_LATENCY_FACTOR * self._mean_ms, FAILOVER_MS_MIN), FAILOVER_MS_MAX)
 
     @property
     def in_flight(self) -> int:
-        """Calls that are not yet answered, waiting ones included."""
+        """The number of unfinished calls, including parked ones."""
         return len(self._open)
 
     def stop(self, failure: Failure) -> None:
-        """Fail all calls, and all that come."""
+        """Fail all current and future calls."""
         self.failure = failure
         if self._timer is not None:
             self._timer.cancel()
         for call in list(self._open.values()):
             self.finish(call, failure._replace(unknown=True))
 
-    # what links tell
+    # Connection events
 
-    def received(self, peer: Peer, messages: list[Message]) -> None:
-        """One frame's messages."""
+    def on_messages(self, peer: Peer, messages: list[Message]) -> None:
+        """Dispatch one frame's messages."""
         peer.waiting_since_ms = 0.0
-        now_ms, calls = self._loop.time() * 1000, self._open
+        now_ms, calls = self._scheduler.time() * 1000, self._open
         try:
             for message in messages:
                 call = calls.get(message[1])
                 if call is not None:
-                    call.answered(peer, message, now_ms)
+                    call.on_response(peer, message, now_ms)
                 elif message[0] == NEW_EPOCH:
-                    self.heard_of_epoch(message[2])
-        except (ProtocolViolation, IndexError, TypeError) as wrong:
+                    self.on_epoch_announced(message[2])
+        except (ProtocolViolation, IndexError, TypeError) as error:
             if peer.link is not None:
-                peer.link.abort(f"protocol violation: {wrong}")
+                peer.link.abort(f"protocol violation: {error}")
 
-    def lost(self, peer: Peer, reason: str) -> None:
-        """A link is gone."""
+    def on_link_lost(self, peer: Peer, reason: str) -> None:
+        """Notify all calls of a lost link."""
         now_ms = self.now_ms()
         for call in list(self._open.values()):
-            call.lost(peer, reason, now_ms)
-        self.changed()
+            call.on_link_lost(peer, reason, now_ms)
+        self.retry_parked()
 
-    def changed(self) -> None:
-        """Links came up or went away: who waits may try again."""
+    def retry_parked(self) -> None:
+        """Schedule the parked calls to try again."""
         if self._waiting and not self._draining:
             self._draining = True
-            self._loop.call_soon(self._drain)
+            self._scheduler.call_soon(self._drain)
 
-    # private
-
-    def _soon(self, answer: Any) -> "asyncio.Future[Any]":
-        """An answer in the next turn of the loop: who fails at once and tries again at once must
-        let the links come up."""
-        later = self.future()
-
-        def settle() -> None:
-            if not later.done():
-                later.set_result(answer)
-
-        self._loop.call_soon(settle)
-        return later
+    def _soon(self, result: Any) -> Future:
+        """Defer a result, so that a caller's tight retry loop cannot starve reconnection."""
+        future = self.future()
+        self._scheduler.call_soon(partial(_resolve, future, result))
+        return future
 
     def _drain(self) -> None:
-        """Let everybody who waits try once, in order; who still cannot waits on."""
+        """Advance each parked call once, in order."""
         self._draining = False
         now_ms = self.now_ms()
         for _ in range(len(self._waiting)):
@@ -240,20 +243,25 @@ class Calls:
         if self._timer is not None:
             self._timer.cancel()
         self._armed_ms = at_ms
-        self._timer = self._loop.call_at((at_ms + GRAIN_MS) / 1000, self._sweep)
+        self._timer = self._scheduler.call_at(
+            (at_ms + TIMER_RESOLUTION_MS) / 1000, self._fire_timers
+        )
 
-    def _sweep(self) -> None:
-        """Wake everybody whose time has come."""
+    def _fire_timers(self) -> None:
         now_ms = self.now_ms()
         self._timer, self._armed_ms = None, inf
         for id in self._wheel.due(now_ms):
             call = self._open.get(id)
             if call is not None:
-                call.due(now_ms)
+                call.on_timer(now_ms)
         next_ms = self._wheel.deadline()
         if next_ms is not None and next_ms < self._armed_ms:
             self._arm(next_ms)
 
 
+def _resolve(future: Future, result: Any) -> None:
+    if not future.done():
+        future.set_result(result)
+
+
 CLOSED = Failure(Code.NOT_SERVING, "the client was closed")
-"""What becomes of calls that are open when the client closes."""

@@ -1,11 +1,10 @@
-"""The cluster's clock, as a client reads it: for the stamps in operation ids.
+"""Estimates the cluster's time, for the timestamps in operation ids.
 
-    wall = the node's wall clock when it answered + what has passed here since (monotonic)
+    cluster time = local monotonic time + median offset of the nodes' wall clocks
 
-Nodes refuse a stamp that is too far ahead of them, and `lww` orders by stamps; a client whose own
-wall clock is wrong is right all the same, and so is one that asked a node whose clock is wrong, as
-soon as it has asked two others. The largest stamp seen is carried into the next
-operation, so that a second write is above the first whichever node coordinates it.
+Nodes reject timestamps from the future and `lww` orders by them, so the client's own wall clock is
+never used. With three samples the median also tolerates one wrong node. Each timestamp exceeds the
+highest one observed, which orders a client's writes across coordinators.
 """
 
 import os
@@ -17,18 +16,18 @@ from dynamo.model.types import NodeId, OperationId
 from dynamo.records.record import operation_id
 
 AHEAD_MS_MAX: Final = 250
-"""Stamps further ahead of the cluster's clock are not carried. Half of what nodes bear
-(`skew_ms_max`), lest one node with a wrong clock make this client's writes unwelcome elsewhere."""
+"""Observed timestamps further ahead are ignored. This is half of the nodes' `skew_ms_max`, so that
+one fast clock cannot make the other nodes reject this client's writes."""
 
 FUTURE_MS: Final = 2 * AHEAD_MS_MAX
-"""By default nodes refuse operation ids further ahead; see `dynamo_client._requests.future_stamps`."""
+"""By default, nodes reject operation ids further ahead; see `_requests.future_stamps`."""
 
 ITEMS_AHEAD_MAX: Final = 1024
-"""Items of which an own write's stamp is too far ahead to be carried everywhere; beyond, the
-oldest is forgotten, and only the order of blind writes to it in an `lww` table is at stake."""
+"""Items whose last timestamp is tracked individually because it is too far ahead. Evicting the
+oldest affects only the order of blind writes to it in an `lww` table."""
 
 NODES_COMPARED: Final = 5
-"""So many nodes' clocks are compared: the last ones asked."""
+"""The median covers this many of the most recently sampled nodes."""
 
 Item = tuple[int, bytes, bytes]
 """Table, key, sort key."""
@@ -57,8 +56,7 @@ class ClusterClock:
         self._sequence = 0
 
     def learn(self, node: NodeId, wall_ms: int, sent_ms: float, now_ms: float) -> None:
-        """A node's wall clock, asked for at `sent_ms` and answered now (monotonic). The middle one
-        of those known counts."""
+        """Record a node's wall clock, sampled between the monotonic `sent_ms` and `now_ms`."""
         self._offsets.pop(node, None)
         self._offsets[node] = wall_ms - (sent_ms + now_ms) / 2
         if len(self._offsets) > NODES_COMPARED:
@@ -66,20 +64,21 @@ class ClusterClock:
         self._offset_ms = median_low(self._offsets.values())
 
     def wall_ms(self, now_ms: float) -> int:
-        """The cluster's time now, by which values end. It does not go back, so that what this
-        client has called ended stays so, unless it had learned something quite wrong."""
+        """Return the cluster time for expiry checks.
+
+        It goes back only after a large correction, so expired values do not reappear.
+        """
         wall_ms = int(now_ms + self._offset_ms)
         if wall_ms > self._latest_ms or self._latest_ms > wall_ms + SET_BACK_MS:
             self._latest_ms = wall_ms
         return self._latest_ms
 
     def observe(self, stamp: int, now_ms: float) -> None:
-        """A stamp that an answer carried."""
+        """Record the timestamp of a response."""
         self._clock.observe(stamp, int(now_ms + self._offset_ms))
 
-    def wrote(self, item: Item, stamp: int, now_ms: float) -> None:
-        """An own write of `item` has this stamp: the next one gets a higher one, though it
-        replaced something written by a clock too far ahead to be followed everywhere."""
+    def record_write(self, item: Item, stamp: int, now_ms: float) -> None:
+        """Record a write, so that the item's next write is later even if `stamp` is far ahead."""
         wall_ms = int(now_ms + self._offset_ms)
         self._clock.observe(stamp, wall_ms)
         if self._ahead:
@@ -100,8 +99,8 @@ class ClusterClock:
         return bool(self._ahead)
 
     def operation(self, now_ms: float, ahead_ms: int = 0, item: Item | None = None) -> OperationId:
-        """A new operation's id. `ahead_ms` lifts its stamp above a record's floor, and it is
-        above those of this client's own writes of `item`, except a `future_stamp`."""
+        """Return a new operation id, later than this client's writes of `item` except for a
+        `future_stamp`. `ahead_ms` advances it past a record's low watermark."""
         wall_ms = int(now_ms + self._offset_ms)
         above = (wall_ms + ahead_ms << LOGICAL_BITS) if ahead_ms else 0
         if self._ahead and item is not None and not self.future_stamp(item, now_ms):

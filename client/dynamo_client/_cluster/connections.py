@@ -1,11 +1,11 @@
-"""Links to the nodes: one each, redialed when lost.
+"""Maintains one connection (link) to each node.
 
     lost ──▶ dial at once ──refused──▶ wait (jittered, doubling) ──▶ dial …
       ▲                   ──open─────▶ up ──┐
       └─────────────────────────────────────┘
 
-A link that dies young is redialed only after the wait, so that a node which accepts and then hangs
-up is not besieged.
+A short-lived link is redialed only after the backoff, to avoid a tight loop against a node that
+accepts connections and then closes them.
 """
 
 import asyncio
@@ -24,33 +24,33 @@ from dynamo_client._cluster.seeds import Seed
 
 RECONNECT_MS_MIN = 20.0
 RECONNECT_MS_MAX = 1000.0
-YOUNG_S = 1.0
+SHORT_LIVED_S = 1.0
 SLOW_DIAL_S = 0.2
-"""Requests wait so long for a dial; then they go through a linked node, if there is one. Raising
-it: a firewall that drops packets delays them longer; lowering it: more take an extra hop."""
+"""How long requests wait for a dial before they use another node. Raising it adds delay behind a
+firewall that drops packets; lowering it sends more requests over an extra hop."""
 
 JITTER = Random()
-"""Not the application's own `random`, which it may have seeded for a purpose."""
+"""Separate from the global generator, which the application may have seeded."""
 
 
 class Listener(Protocol):
-    """Who is told what happens on the links."""
+    """Receives connection events."""
 
-    def received(self, peer: Peer, messages: list[Message]) -> None:
-        """One frame's messages."""
+    def on_messages(self, peer: Peer, messages: list[Message]) -> None:
+        """Handle one frame's messages."""
 
-    def lost(self, peer: Peer, reason: str) -> None:
-        """Nothing asked of this peer before will be answered."""
+    def on_link_lost(self, peer: Peer, reason: str) -> None:
+        """Handle a lost link, whose pending requests will get no response."""
 
-    def changed(self) -> None:
-        """A link came up, or it is now known that it will not for a while."""
+    def retry_parked(self) -> None:
+        """Handle a link that opened or a dial that failed."""
 
 
 class Links:
-    """Every link of one client."""
+    """A client's connection pool."""
 
     def __init__(self, listener: Listener, cluster: bytes, dial_timeout_ms: int) -> None:
-        """`cluster`: its fingerprint; empty: that of the first node that answers."""
+        """`cluster` is the expected fingerprint; if empty, the first node's is adopted."""
         self.cluster = cluster
         self.peers: dict[NodeId, Peer] = {}
         self.relayed: dict[NodeId, Peer] = {}
@@ -61,7 +61,7 @@ class Links:
         self._changed = asyncio.Event()
         self._epoch = 0
         self._listener = listener
-        self._keepers: dict[NodeId, asyncio.Task[None]] = {}
+        self._redial_tasks: dict[NodeId, asyncio.Task[None]] = {}
         self._undecided: set[NodeId] = set()
         """Members whose first dial since `keep`, or since their link was lost, has not ended."""
         limits = LinkLimits(handshake_timeout_ms=dial_timeout_ms, goodbye_timeout_ms=200)
@@ -81,21 +81,21 @@ class Links:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        keepers = list(self._keepers.values())
-        self._keepers.clear()
-        for keeper in keepers:
-            keeper.cancel()
-        if keepers:
-            await asyncio.wait(keepers)
+        tasks = list(self._redial_tasks.values())
+        self._redial_tasks.clear()
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
         await self._set.close("the client closes")
 
-    async def greet(self, seed: Seed) -> Peer:
-        """Link whoever is there. Raises OSError, ProtocolViolation."""
+    async def connect_seed(self, seed: Seed) -> Peer:
+        """Connect to a seed and return the node behind it. Raises OSError, ProtocolViolation."""
         self.seeds.setdefault(seed, None)
         peer = await self._dial(seed.host, seed.port)
         self.seeds[seed] = peer.node
         if self.is_kept(peer.node) and peer.route == seed:
-            self._restart_keeper(peer)
+            self._restart_redial(peer)
         return peer
 
     def keep(self, node: NodeId, address: tuple[str, int]) -> Peer:
@@ -105,24 +105,24 @@ class Links:
         if has_moved and peer.link is None:
             peer.reason, peer.route = "", None  # neither was about this address
             self._undecided.add(node)
-            self._restart_keeper(peer)
-        elif node not in self._keepers:
-            self._restart_keeper(peer)
+            self._restart_redial(peer)
+        elif node not in self._redial_tasks:
+            self._restart_redial(peer)
         return peer
 
     def drop(self, nodes: Iterable[NodeId]) -> None:
-        """These nodes are no members any more."""
+        """Disconnect from nodes that have left the ring."""
         for node in list(nodes):
             peer = self.peers.pop(node)
             self._undecided.discard(node)
-            if (keeper := self._keepers.pop(node, None)) is not None:
-                keeper.cancel()
+            if (task := self._redial_tasks.pop(node, None)) is not None:
+                task.cancel()
             if peer.link is not None:
-                peer.link.close("no member of the ring")
+                peer.link.close("the node left the ring")
             self._notify()
 
-    def speak_for(self, epoch: int) -> None:
-        """Say on every link, now and when it is opened, by which ring replicas are read."""
+    def announce_epoch(self, epoch: int) -> None:
+        """Announce the ring epoch of this client's replica reads on current and future links."""
         self._epoch = epoch
         for peer in (*self.peers.values(), *self.relayed.values()):
             if peer.link is not None:
@@ -147,7 +147,7 @@ class Links:
 
     def unreachable(self) -> set[NodeId]:
         """Return the members whose latest dial failed or is slow."""
-        peers = [self.peers[node] for node in self._keepers]
+        peers = [self.peers[node] for node in self._redial_tasks]
         unlinked = [peer for peer in peers if peer.link is None]
         return {peer.node for peer in unlinked if peer.reason or peer in self._slow}
 
@@ -160,7 +160,7 @@ class Links:
         """Wait until some node is linked or every dial has failed."""
         await self.wait_until(lambda: not self.is_reconnecting())
 
-    async def decided(self, peer: Peer) -> None:
+    async def wait_for_dial(self, peer: Peer) -> None:
         """Wait for the end of the first attempt to link this peer."""
         await self.wait_until(lambda: peer.link is not None or peer.node not in self._undecided)
 
@@ -170,14 +170,14 @@ class Links:
 
     def is_kept(self, node: NodeId) -> bool:
         """Whether `keep` was called for the node."""
-        return node in self._keepers
+        return node in self._redial_tasks
 
-    async def _keep(self, peer: Peer) -> None:
-        """Have a link to the peer, until cancelled."""
+    async def _maintain(self, peer: Peer) -> None:
+        """Keep the peer connected until cancelled."""
         delay_ms = RECONNECT_MS_MIN
         while True:
             if peer.link is None:
-                await self._try(peer)
+                await self._try_dial(peer)
             if peer.link is not None:
                 await self.wait_until(lambda: peer.link is None)
                 if peer.is_undecided:
@@ -186,14 +186,14 @@ class Links:
             await asyncio.sleep(JITTER.uniform(0.5, 1.0) * delay_ms / 1000)
             delay_ms = min(delay_ms * 2, RECONNECT_MS_MAX)
 
-    def _restart_keeper(self, peer: Peer) -> None:
+    def _restart_redial(self, peer: Peer) -> None:
         """Start the peer's redial loop, abandoning any dial or backoff under way."""
-        if peer.node in self._keepers:
-            self._keepers[peer.node].cancel()
+        if peer.node in self._redial_tasks:
+            self._redial_tasks[peer.node].cancel()
         name = f"link to {peer.node}"
-        self._keepers[peer.node] = self._loop.create_task(self._keep(peer), name=name)
+        self._redial_tasks[peer.node] = self._loop.create_task(self._maintain(peer), name=name)
 
-    async def _try(self, peer: Peer) -> None:
+    async def _try_dial(self, peer: Peer) -> None:
         """Dial the address that worked last, once; after that the advertised one."""
         assert peer.address is not None, "set by keep"
         host, port = peer.route or peer.address
@@ -223,14 +223,16 @@ class Links:
                 peer.reason = "no link yet"
         self._changed.set()
         self._changed.clear()
-        self._listener.changed()
+        self._listener.retry_parked()
 
     async def _dial(self, host: str, port: int) -> Peer:
         link = await self._set.dial(host, port)
-        theirs = link.their_hello
-        if theirs is not None and theirs.cluster != self.cluster:
-            mine = self.cluster.hex()
-            raise WrongCluster(f"{theirs.name} is of cluster {theirs.cluster.hex()}, not {mine}")
+        hello = link.their_hello
+        if hello is not None and hello.cluster != self.cluster:
+            raise WrongCluster(
+                f"{hello.name} belongs to cluster {hello.cluster.hex()}, not {self.cluster.hex()}; "
+                "check the seeds"
+            )
         if isinstance(link.tag, Peer) and link.tag.link is not None:
             if link.tag.link is link:
                 link.tag.route = host, port
@@ -239,13 +241,13 @@ class Links:
 
     def _on_open(self, link: Link, hello: Hello) -> None:
         if self.cluster and hello.cluster != self.cluster:
-            link.close("this client is of another cluster")
+            link.close("this client expects another cluster")
             return
         self.cluster = hello.cluster
         node = NodeId(hello.name)
         link.tag = peer = self.peers.setdefault(node, Peer(node))
         if peer.link is not None:
-            # The other one is the same node; its requests in flight are not disturbed.
+            # Keep the existing link and its in-flight requests.
             link.close("linked already")
             return
         peer.link, peer.reason, peer.waiting_since_ms = link, "", 0.0
@@ -257,20 +259,20 @@ class Links:
     def _on_messages(self, link: Link, messages: list[Message]) -> None:
         peer = link.tag
         assert isinstance(peer, Peer), "an open link has a peer"
-        self._listener.received(peer, messages)
+        self._listener.on_messages(peer, messages)
 
     def _on_lost(self, link: Link, reason: str | None) -> None:
         peer = link.tag
         if not isinstance(peer, Peer) or peer.link is not link:
             return
         peer.link = None
-        told = reason or "the link was lost"
-        # An old link is redialed at once: until then nobody knows whether the node is there.
-        old = self._loop.time() - peer.linked_since_s > YOUNG_S
-        peer.reason = "" if old and self.is_kept(peer.node) else told
+        cause = reason or "the link was lost"
+        # A stable link is redialed at once, so the node does not count as unreachable yet.
+        was_stable = self._loop.time() - peer.linked_since_s > SHORT_LIVED_S
+        peer.reason = "" if was_stable and self.is_kept(peer.node) else cause
         if peer.is_undecided:
             self._undecided.add(peer.node)
-        self._listener.lost(peer, told)
+        self._listener.on_link_lost(peer, cause)
         self._notify()
 
 

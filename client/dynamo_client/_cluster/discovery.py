@@ -1,4 +1,4 @@
-"""The first minutes of a client: the first seed that answers tells what the cluster is."""
+"""Fetch the initial cluster view from the first seed that responds."""
 
 import asyncio
 from contextlib import suppress
@@ -15,54 +15,53 @@ from dynamo_client.errors import NoNodeAnswered
 
 SETTLE_S = 0.25
 """How long opening waits for the other nodes, so that the first operations find their links."""
-VERDICT_S = 0.05
-"""Beyond the time given: a dial that ends just then says itself what it met."""
+GRACE_S = 0.05
+"""Added to the timeout, so that a dial that times out can report its own, more specific error."""
 
 
 async def first_view(
     seeds: tuple[Seed, ...], links: Links, calls: Calls, clock: ClusterClock, timeout_ms: int
 ) -> View:
-    """Ask all seeds at once; the first answer is taken.
+    """Query all seeds concurrently and return the first view.
 
-    Raises NoNodeAnswered with the reason of each, or WrongCluster or IncompatiblePeer if that is
-    the reason of all.
+    Raises WrongCluster or IncompatiblePeer if every seed fails that way, otherwise NoNodeAnswered.
     """
 
-    async def ask(seed: Seed) -> View:
-        peer = await links.greet(seed)
+    async def fetch(seed: Seed) -> View:
+        peer = await links.connect_seed(seed)
         return await ask_cluster(calls, clock, peer, timeout_ms)
 
-    asking = {asyncio.create_task(ask(seed)): seed for seed in seeds}
+    tasks = {asyncio.create_task(fetch(seed)): seed for seed in seeds}
     errors: dict[Seed, BaseException] = {}
     try:
-        async with asyncio.timeout(timeout_ms / 1000 + VERDICT_S):
-            for answer in asyncio.as_completed(asking):
+        async with asyncio.timeout(timeout_ms / 1000 + GRACE_S):
+            for result in asyncio.as_completed(tasks):
                 with suppress(OSError, DynamoError):
-                    return await answer
+                    return await result
     except TimeoutError:
-        errors = {seed: TimeoutError() for task, seed in asking.items() if not task.done()}
+        errors = {seed: TimeoutError() for task, seed in tasks.items() if not task.done()}
     finally:
-        for task in asking:
+        for task in tasks:
             task.cancel()
-        await asyncio.wait(asking)
-    for task, seed in asking.items():
+        await asyncio.wait(tasks)
+    for task, seed in tasks.items():
         if not task.cancelled() and (error := task.exception()) is not None:
             errors[seed] = error
-    # The cause tells a seed that is no node of ours from one where nobody is.
+    # The cause lets the CLI distinguish a wrong service from a closed port.
     foreign = (error for error in errors.values() if isinstance(error, ProtocolViolation))
-    raise _error(seeds, errors) from next(foreign, None)
+    raise _combine_errors(seeds, errors) from next(foreign, None)
 
 
 async def settled(links: Links) -> None:
-    """Every link that is being dialed is open or refused; not waited for long."""
+    """Wait up to SETTLE_S for the pending dials to succeed or fail."""
     undecided = [peer for peer in links.peers.values() if peer.is_undecided]
     if undecided:
         with suppress(TimeoutError):
             async with asyncio.timeout(SETTLE_S):
-                await asyncio.gather(*(links.decided(peer) for peer in undecided))
+                await asyncio.gather(*(links.wait_for_dial(peer) for peer in undecided))
 
 
-def _error(seeds: tuple[Seed, ...], errors: dict[Seed, BaseException]) -> Exception:
+def _combine_errors(seeds: tuple[Seed, ...], errors: dict[Seed, BaseException]) -> Exception:
     for kind in (WrongCluster, IncompatiblePeer):
         if errors and all(isinstance(error, kind) for error in errors.values()):
             return kind(str(next(iter(errors.values()))))

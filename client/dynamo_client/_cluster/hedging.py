@@ -1,5 +1,7 @@
-"""When a read asks one replica more (the paper's tail latency, Dean and Barroso's "The Tail at
-Scale", 2013): after the delay that 95 % of answers keep, for at most 5 % of reads."""
+"""Hedged reads (Dean and Barroso, "The Tail at Scale", 2013).
+
+A read goes to one more replica after the 95th percentile of latency, for at most 5 % of reads.
+"""
 
 from dynamo_client._cluster.budget import Budget
 
@@ -7,28 +9,27 @@ QUANTILE = 0.95
 DELAY_MS_MIN = 2.0
 DELAY_MS_MAX = 200.0
 QUANTILE_MS_MIN = 0.1
-"""The estimate sinks no deeper, so that it can rise again soon."""
+"""A floor for the estimate, so that it can rise again quickly."""
 STEP = 0.05
-"""How fast the estimate follows: this share of itself per answer, more for the rarer side."""
+"""The estimate's relative step per sample."""
 
 SHARE = 0.05
 BURST = 32.0
 
 
 class Hedging:
-    """The delay, from answers seen, and the budget."""
+    """The adaptive hedge delay and the hedge budget."""
 
     __slots__ = ("_quantile_ms", "budget", "delay_ms", "hedges")
 
     def __init__(self) -> None:
         self.budget = Budget(SHARE, BURST)
         self.hedges = 0
-        """Extra replicas asked so far."""
+        """The number of hedged requests sent."""
         self._quantile_ms = self.delay_ms = DELAY_MS_MIN
-        """`delay_ms`: after how long a read asks one replica more."""
 
-    def answered(self, took_ms: float) -> None:
-        """The answer that completed a read."""
+    def record_response(self, took_ms: float) -> None:
+        """Update the quantile with the latency of the response that completed a read."""
         estimate = self._quantile_ms
         if took_ms > estimate:
             estimate += STEP * QUANTILE * estimate

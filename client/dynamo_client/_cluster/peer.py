@@ -1,9 +1,9 @@
-"""What a client knows of one node: its link, its latency, and what it owes.
+"""The client's state for one node: connection, latency and load.
 
-    score = (requests in flight there + 1) x mean latency
+    score = (requests in flight + 1) x mean latency
 
-The node of the lowest score is asked first, so a slow or a busy one gets less. A mean that nobody
-renews fades, so a node that was slow once is tried again.
+Reads prefer the lowest score. The mean decays without new samples, so a node that was slow is
+eventually tried again.
 """
 
 from typing import Final
@@ -15,18 +15,18 @@ IN_FLIGHT_MAX = 1024
 """Requests in flight on one link; more wait for a slot. A node refuses more than that."""
 
 SUSPECT_AFTER_MS: Final = 150.0
-"""A node that owes answers and has not said a word for so long is asked last."""
+"""A node with pending requests that sends nothing for this long is tried last."""
 
 LATENCY_WEIGHT: Final = 0.1
-"""Share of the newest answer in the mean."""
+"""The newest sample's weight in the moving average."""
 
-REFUSES_MS: Final = 100.0
-"""How long a node that took no write is asked last, unless it says longer. Raising: one with room
-again stays idle longer; lowering: more writes make a second trip, and an overload lasts longer."""
+REJECTION_PENALTY_MS: Final = 100.0
+"""The minimum time a node is tried last after it rejects a write. Raising it leaves a recovered
+node idle longer; lowering it costs more round trips and prolongs an overload."""
 
-FADE: Final = 0.9
+LATENCY_DECAY: Final = 0.9
 LATENCY_MS_MIN: Final = 0.05
-"""A mean never fades to nothing, lest requests in flight stop to count."""
+"""Keeps the mean above zero, so that in-flight requests always affect the score."""
 
 
 class Peer:
@@ -34,6 +34,7 @@ class Peer:
 
     __slots__ = (
         "address",
+        "has_new_sample",
         "in_flight",
         "latency_ms",
         "link",
@@ -42,7 +43,6 @@ class Peer:
         "reason",
         "refusal_ms",
         "refuses_until_ms",
-        "renewed",
         "route",
         "score",
         "waiting_since_ms",
@@ -57,63 +57,59 @@ class Peer:
         self.link: Link | None = None
         self.linked_since_s = 0.0
         self.reason = ""
-        """Why there is no link; empty while the first verdict is awaited."""
+        """Why there is no link; empty while a dial is pending."""
         self.in_flight = 0
         self.latency_ms = self.score = LATENCY_MS_MIN
-        self.renewed = False
+        self.has_new_sample = False
         self.waiting_since_ms = 0.0
         self.refusal_ms = self.refuses_until_ms = 0.0
 
-    def asked(self, now_ms: float) -> None:
-        """A request was sent; the node owes a word from now on."""
+    def record_request(self, now_ms: float) -> None:
         self.in_flight = in_flight = self.in_flight + 1
         self.score = (in_flight + 1) * self.latency_ms
         if not self.waiting_since_ms:
             self.waiting_since_ms = now_ms
 
-    def answered(self, took_ms: float) -> None:
-        """A request was answered."""
+    def record_response(self, took_ms: float) -> None:
         self.in_flight = in_flight = self.in_flight - 1
         self.latency_ms += LATENCY_WEIGHT * (max(took_ms, LATENCY_MS_MIN) - self.latency_ms)
         self.score = (in_flight + 1) * self.latency_ms
-        self.renewed = True
+        self.has_new_sample = True
 
-    def released(self, took_ms: float = 0.0) -> None:
-        """A request is no longer waited for, after so long; its answer was not awaited."""
+    def release_slot(self, took_ms: float = 0.0) -> None:
+        """Free a request's slot. `took_ms` is a lower bound on its latency."""
         self.in_flight -= 1
         if took_ms > self.latency_ms:
             self.latency_ms += LATENCY_WEIGHT * (took_ms - self.latency_ms)
-            self.renewed = True
+            self.has_new_sample = True
         self.score = (self.in_flight + 1) * self.latency_ms
 
-    def refused_write(self, now_ms: float, retry_after_ms: float) -> None:
-        """It takes no writes: its disk is full, or it is stopping."""
-        self.refusal_ms = max(retry_after_ms, REFUSES_MS)
+    def record_write_rejection(self, now_ms: float, retry_after_ms: float) -> None:
+        """Avoid this node for writes for a while, because it is overloaded or stopping."""
+        self.refusal_ms = max(retry_after_ms, REJECTION_PENALTY_MS)
         self.refuses_until_ms = now_ms + self.refusal_ms
 
-    def asked_to_write(self, now_ms: float) -> None:
-        """A write was sent there. After a refusal one write finds out what holds now; those behind
-        it go elsewhere until it is answered."""
+    def record_write_attempt(self, now_ms: float) -> None:
+        """After a rejection, treat this write as a probe and send others elsewhere meanwhile."""
         if self.refusal_ms:
             self.refuses_until_ms = now_ms + self.refusal_ms
 
-    def took_write(self) -> None:
-        """A write was answered well."""
+    def record_write_success(self) -> None:
         self.refusal_ms = self.refuses_until_ms = 0.0
 
-    def refuses(self, now_ms: float) -> bool:
-        """Whether it has just said that it takes no writes."""
+    def rejects_writes(self, now_ms: float) -> bool:
+        """Return whether the node rejected a write recently."""
         return now_ms < self.refuses_until_ms
 
-    def fade(self) -> None:
-        """Time passed; an opinion that no answer renewed loses weight."""
-        if not self.renewed:
-            self.latency_ms = max(self.latency_ms * FADE, LATENCY_MS_MIN)
+    def decay_latency(self) -> None:
+        """Decay the mean latency if there was no sample since the last call."""
+        if not self.has_new_sample:
+            self.latency_ms = max(self.latency_ms * LATENCY_DECAY, LATENCY_MS_MIN)
             self.score = (self.in_flight + 1) * self.latency_ms
-        self.renewed = False
+        self.has_new_sample = False
 
     def is_suspect(self, now_ms: float) -> bool:
-        """Whether the node owes a word for too long."""
+        """Return whether the node has been silent too long with requests pending."""
         since = self.waiting_since_ms
         return since > 0 and now_ms - since > SUSPECT_AFTER_MS
 

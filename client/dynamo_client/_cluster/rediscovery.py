@@ -49,7 +49,7 @@ async def _redial_seed(links: Links, seed: Seed, refresh: Refresh) -> None:
     while True:
         await links.wait_until(lambda: _may_help(links, seed))
         with suppress(OSError, ProtocolViolation):
-            await links.greet(seed)
+            await links.connect_seed(seed)
             refresh()
         await asyncio.sleep(JITTER.uniform(0.5, 1.0) * RECONNECT_MS_MAX / 1000)
 

@@ -45,14 +45,14 @@ class Relays:
             return
         with suppress(TimeoutError):
             async with asyncio.timeout(SLOW_DIAL_S if peer.is_undecided else 0):
-                await self._links.decided(peer)
+                await self._links.wait_for_dial(peer)
         await self._links.wait_for_any()
         for address in self._relay_addresses():
             if not self._is_reachable(peer):
                 with suppress(OSError, ProtocolViolation):
                     await self._open(peer.node, address)
         if not self._is_reachable(peer):
-            await self._links.decided(peer)
+            await self._links.wait_for_dial(peer)
 
     def _relay_addresses(self) -> list[tuple[str, int]]:
         now_ms, addresses = self._calls.now_ms(), []
@@ -68,7 +68,7 @@ class Relays:
 
         def on_messages(link: Link, messages: list[Message]) -> None:
             if peer.link is not None:
-                self._calls.received(peer, messages)
+                self._calls.on_messages(peer, messages)
             elif messages[0][0] == RELAY_READY:
                 peer.link = link
                 self._links.relayed[node] = peer
@@ -80,7 +80,7 @@ class Relays:
             if peer.link is not None:
                 peer.link = None
                 del self._links.relayed[node]
-                self._calls.lost(peer, reason or "the relay was lost")
+                self._calls.on_link_lost(peer, reason or "the relay was lost")
 
         hello = client_hello()._replace(cluster=self._links.cluster, relay_to=node)
         callbacks = Callbacks(lambda _: hello, lambda *_: None, on_messages, on_lost)

@@ -1,4 +1,4 @@
-"""Where a client begins: addresses as people write them."""
+"""Parse seed addresses."""
 
 from typing import NamedTuple
 
@@ -6,11 +6,11 @@ from dynamo.errors import InvalidRequest
 
 DEFAULT_PORT = 7400
 SEEDS_MAX = 64
-"""More than that help nobody; one answer names every node."""
+"""One response lists every node, so more seeds add nothing."""
 
 
 class Seed(NamedTuple):
-    """One address to begin with."""
+    """An address for the initial connection."""
 
     host: str
     port: int
@@ -21,19 +21,18 @@ class Seed(NamedTuple):
 
 
 def parse_seeds(*texts: str) -> tuple[Seed, ...]:
-    """`HOST`, `HOST:PORT` or `[ADDRESS]:PORT`, several separated by commas. Raises
-    InvalidRequest."""
+    """Parse comma-separated `HOST`, `HOST:PORT` or `[ADDRESS]:PORT`. Raises InvalidRequest."""
     parts = [part.strip() for text in texts for part in text.split(",")]
-    seeds = dict.fromkeys(_parsed(part) for part in parts if part)
+    seeds = dict.fromkeys(_parse_seed(part) for part in parts if part)
     if not 0 < len(seeds) <= SEEDS_MAX:
         raise InvalidRequest(f"{len(seeds)} seeds were given; 1 to {SEEDS_MAX} are needed")
     return tuple(seeds)
 
 
-def _parsed(text: str) -> Seed:
+def _parse_seed(text: str) -> Seed:
     if "://" in text:
         raise InvalidRequest(
-            f"{text!r} is no seed; write HOST:PORT alone, without {text.split('://')[0]}://"
+            f"{text!r} is not a valid seed; write HOST:PORT without {text.split('://')[0]}://"
         )
     host, colon, port = text.rpartition(":")
     if not colon or text.endswith("]"):
@@ -41,9 +40,11 @@ def _parsed(text: str) -> Seed:
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
-        raise InvalidRequest(f"{text!r} is no seed; write an IPv6 address as [ADDRESS]:PORT")
+        raise InvalidRequest(f"{text!r} is not a valid seed; write IPv6 as [ADDRESS]:PORT")
     if not port.isascii() or not port.isdigit() or not 0 < int(port) < 1 << 16:
         host = ""
-    if not host or host.isdigit():  # a port alone; to the system 7400 is the address 0.0.28.232
-        raise InvalidRequest(f"{text!r} is no seed; write HOST:PORT, such as 127.0.0.1:7400")
+    if not host or host.isdigit():  # the resolver would read a bare 7400 as 0.0.28.232
+        raise InvalidRequest(
+            f"{text!r} is not a valid seed; write HOST:PORT, such as 127.0.0.1:7400"
+        )
     return Seed(host, int(port))

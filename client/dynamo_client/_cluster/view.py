@@ -12,7 +12,7 @@ from dynamo.ring import Ring
 from dynamo.ring.joint import Rings
 
 _LIMIT_FIELDS = 8
-"""A node of a later version may send more; what this client does not know it leaves alone."""
+"""Fields that newer nodes append are ignored."""
 
 
 class View(NamedTuple):
@@ -25,18 +25,18 @@ class View(NamedTuple):
     window: RetryWindow
     addresses: dict[NodeId, tuple[str, int]]
     rings: Rings
-    """The ring, and the one that a change under way leads to."""
+    """The current ring and, during a membership change, the target ring."""
 
     def table(self, name: str) -> TableConfig:
-        """The table called `name`. Raises UnknownTable, which names the known ones."""
+        """Look up a table by name. Raises UnknownTable."""
         table = self.by_name.get(name)
         if table is None:
             known = ", ".join(sorted(self.by_name))
-            raise UnknownTable(f"no table is called {name!r}; there are {known}")
+            raise UnknownTable(f"unknown table {name!r}; the tables are {known}")
         return table
 
     def table_by_id(self, id: TableId) -> TableConfig:
-        """The same for who has found it before. Raises UnknownTable if it was dropped since."""
+        """Look up an opened table. Raises UnknownTable if it has been dropped."""
         table = self.tables.get(id)
         if table is None:
             raise UnknownTable(f"the table with id {id} was dropped")
@@ -44,7 +44,7 @@ class View(NamedTuple):
 
 
 def view_from(message: ClusterResponse) -> View:
-    """What the node said. Raises ProtocolViolation if it makes no sense."""
+    """Parse a node's response. Raises ProtocolViolation."""
     try:
         ring = Ring.from_value(message.ring)
         rings = Rings(ring, Ring.from_value(message.target) if message.target else None)
@@ -54,7 +54,7 @@ def view_from(message: ClusterResponse) -> View:
             NodeId(node): (str(host), int(port)) for node, (host, port) in message.addresses.items()
         }
     except (InvalidRequest, ConfigError, TypeError, ValueError) as error:
-        raise ProtocolViolation(f"a node describes its cluster in a wrong way: {error}") from error
+        raise ProtocolViolation(f"a node sent an invalid cluster view: {error}") from error
     return View(
         ring,
         {table.id: table for table in tables},

@@ -1,0 +1,1 @@
+"""Request state machines and the operations built on them."""

@@ -1,7 +1,7 @@
-"""Orders to the cluster, and the tables that come of them: created, altered, dropped, told.
+"""Administrative commands: membership changes and table creation, alteration and removal.
 
-An order is decided by a majority of the members (dynamo.messages.membership.AdminRequest). Who returns
-from one knows the epoch that it made; other clients are told of it by the nodes.
+A majority of members decides each command. The sender learns the resulting epoch before it returns;
+the nodes announce it to other clients.
 """
 
 import asyncio
@@ -14,69 +14,69 @@ from dynamo.wire.frames import pack_message
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.single import Single
 
-AGAIN_S = 0.05
-"""Before an order is given again because another one won its epoch, or the node was busy."""
+RETRY_PAUSE_S = 0.05
+"""The pause before retrying a command that lost its epoch to another or found the node busy."""
 
 
-async def order(
+async def send_command(
     router: Router, action: str, fields: tuple[object, ...], epoch: int, timeout_ms: float
 ) -> AdminResponse:
-    """Have it carried out; the verdict. Raises Unavailable, InvalidRequest."""
+    """Submit a command and return the verdict. Raises Unavailable, InvalidRequest."""
     try:
         pack_message(fields)
     except (TypeError, ValueError, OverflowError) as error:
-        raise InvalidRequest(f"`{action}` cannot be asked with {fields!r}: {error}") from None
-    peer, now_ms = router.anyone(), router.calls.now_ms()
+        raise InvalidRequest(f"invalid arguments for `{action}`: {fields!r}: {error}") from None
+    peer, now_ms = router.pick_any(), router.calls.now_ms()
     if peer is None:
         raise Failure(Code.NOT_SERVING, "no node is linked").error()
     body = (action, epoch, fields)
-    question = Single(router.calls, peer, ADMIN_REQUEST, ADMIN_RESPONSE, now_ms + timeout_ms, body)
-    answer = await router.calls.run(question, now_ms, ahead=True)
-    if isinstance(answer, Failure):
-        raise answer.error()
-    assert isinstance(answer, AdminResponse), "asked for a change"
-    await router.learn(answer.epoch)
-    return answer
+    call = Single(router.calls, peer, ADMIN_REQUEST, ADMIN_RESPONSE, now_ms + timeout_ms, body)
+    response = await router.calls.run(call, now_ms, ahead=True)
+    if isinstance(response, Failure):
+        raise response.error()
+    assert isinstance(response, AdminResponse), "asked for a change"
+    await router.learn(response.epoch)
+    return response
 
 
 async def change_table(
     router: Router, action: str, name: str, options: dict[str, Any], timeout_ms: float
 ) -> None:
-    """`create`, `alter` or `drop` a table. Who loses to another order tries again.
+    """Create, alter or drop a table, retrying if a concurrent command wins the epoch.
 
-    Raises InvalidRequest with the reason if it cannot be, Unavailable if no majority decided, or
-    a change of members was under way all the time.
+    Raises InvalidRequest if it is rejected, Unavailable if there is no majority or a membership
+    change outlasts the timeout.
     """
     if type(name) is not str:
-        raise InvalidRequest(f"a table's name is text, not {type(name).__name__}")
+        raise InvalidRequest(f"a table name must be str, not {type(name).__name__}")
     fields: tuple[object, ...] = (name, options)
-    if action == "drop":  # and not a later table of the name, if this is asked again
+    if action == "drop":  # send the id, so that a retry cannot drop a re-created table
         known = router.view.by_name.get(name)
         options = {} if known is None else {"id": known.id}
         fields = (name, *options.values())
-    until_ms, is_open = router.calls.now_ms() + timeout_ms, False
+    deadline_ms, maybe_applied = router.calls.now_ms() + timeout_ms, False
     while True:
-        left_ms = max(until_ms - router.calls.now_ms(), 1.0)
+        left_ms = max(deadline_ms - router.calls.now_ms(), 1.0)
         try:
-            answer = await order(router, f"{action} table", fields, 0, left_ms)
-        except Unavailable as error:  # who was asked is gone: it may have been decided
-            verdict, text, is_open = "lost", str(error), True
+            response = await send_command(router, f"{action} table", fields, 0, left_ms)
+        except Unavailable as error:  # the command may have been decided anyway
+            verdict, text, maybe_applied = "lost", str(error), True
         else:
-            verdict, text = answer.verdict, answer.text
-        if verdict == "won" or (is_open and _is_done(router, action, name, options)):
+            verdict, text = response.verdict, response.text
+        if verdict == "won" or (maybe_applied and _is_done(router, action, name, options)):
             return
         if verdict == "refused":
             raise InvalidRequest(text)
         # An attempt without time for its answer would make a known outcome unknown.
-        if verdict == "open" or until_ms - router.calls.now_ms() <= 2 * AGAIN_S * 1000:
-            is_open |= verdict == "open"
-            raise Failure(Code.NOT_SERVING, text, unknown=is_open).error()
-        await asyncio.sleep(AGAIN_S)
+        if verdict == "open" or deadline_ms - router.calls.now_ms() <= 2 * RETRY_PAUSE_S * 1000:
+            maybe_applied |= verdict == "open"
+            raise Failure(Code.NOT_SERVING, text, unknown=maybe_applied).error()
+        await asyncio.sleep(RETRY_PAUSE_S)
 
 
 def _is_done(router: Router, action: str, name: str, options: dict[str, Any]) -> bool:
-    """Whether an order whose answer was lost has been carried out, as far as is known here."""
-    table = told(router).get(name)
+    """Return whether the view shows the effect of a command whose response was lost."""
+    table = describe_tables(router).get(name)
     if action == "drop":
         return table is None or bool(table["id"] != options.get("id", table["id"]))
     if table is None:
@@ -85,12 +85,12 @@ def _is_done(router: Router, action: str, name: str, options: dict[str, Any]) ->
     return same or (action == "alter" and bool(table["settling"]))
 
 
-def told(router: Router) -> dict[str, dict[str, Any]]:
-    """Every table by name: its fields, and whether it still settles after an alteration."""
-    told = {}
+def describe_tables(router: Router) -> dict[str, dict[str, Any]]:
+    """Return each table's settings by name, and whether it is in a quorum transition."""
+    tables = {}
     for table in router.view.tables.values():
         value = table_as_value(table)
         settles = value.pop("extra", None) is not None
         value.pop("w_least", None)
-        told[str(value.pop("name"))] = {**value, "settling": settles}
-    return told
+        tables[str(value.pop("name"))] = {**value, "settling": settles}
+    return tables

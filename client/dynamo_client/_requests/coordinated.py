@@ -1,13 +1,10 @@
-"""A request that a coordinator answers: put, delete, server-driven get, outcome.
+"""The state machine of a request to a coordinator, such as a put or a server-side get.
 
-It goes to an owner of the key (the client knows the ring, so there is no extra hop) and, if that
-one is lost, silent, busy or of another ring, to the next, until the deadline. What each answer
-means is decided in `attempts`; here it is done. A write takes the first linked owner of the
-preference list that did not just refuse one, so that one node orders the writes of a key; a read
-takes the least busy one.
+The request goes straight to an owner of the key, and fails over to the next one until the deadline.
+`dynamo.operations.retries` holds the retry policy. Writes prefer the first owner in the preference
+list, so that one node orders a key's writes; reads prefer the least busy one.
 """
 
-import asyncio
 from math import inf
 from typing import Any, Final
 
@@ -22,13 +19,14 @@ from dynamo.operations.retries import Attempts, RetryStep, late_after
 from dynamo.wire import Message
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router, first_linked, unreachable
+from dynamo_client._cluster.scheduler import Future
 
 PAUSE_MS: Final = 20.0
-"""Between two rounds over all owners, unless a node named its own."""
+"""The pause between rounds over all owners, unless a node sends a retry-after."""
 
 MARGIN_MS: Final = 15.0
-"""A node is given so much less than the caller has left, so that its own verdict, which has the
-counts, arrives before the deadline here."""
+"""Subtracted from the timeout sent to a node, so that its more detailed failure arrives before the
+client's own deadline."""
 
 LARGE_WRITES_BYTES_MAX: Final = 8 << 20
 """Large values in flight in single writes; further ones wait. Together with batches and small
@@ -37,22 +35,22 @@ _PAYLOAD_FIELD: Final = 4
 """The value's position in the body of a Put or StrongPut."""
 
 REFUSALS: Final = (Code.OVERLOADED, Code.NOT_SERVING)
-"""Answers to a write that hold for the next one too."""
-PASSED_ON: Final = (*REFUSALS, Code.QUORUM_NOT_REACHED)
-"""Answers of a member that is no owner: another one may have room, or reach more."""
+"""Write failures that are likely to apply to the node's next write too."""
+NON_OWNER_RETRY_CODES: Final = (*REFUSALS, Code.QUORUM_NOT_REACHED)
+"""Failures from a non-owner after which another member is tried."""
 
 
 class Coordinated:
-    """One such request; its answer is a parsed message, or a `Failure` that is true about fate."""
+    """Resolves to a parsed response, or a `Failure` that says whether a write may have applied."""
 
     __slots__ = (
-        "_asked",
         "_attempts",
         "_backoff",
-        "_behind",
         "_body",
         "_calls",
         "_epoch",
+        "_failover_at_ms",
+        "_has_refreshed_ring",
         "_kind",
         "_n",
         "_needed",
@@ -61,9 +59,9 @@ class Coordinated:
         "_partition",
         "_reserved_bytes",
         "_resume_ms",
-        "_ring_asked",
         "_router",
-        "_silent_ms",
+        "_sent_ms",
+        "_trailer",
         "deadline_ms",
         "future",
         "id",
@@ -81,35 +79,33 @@ class Coordinated:
         is_write: bool = False,
         once: bool = False,
         is_open: bool = False,
-        behind: tuple[Any, ...] = (),
+        trailer: tuple[Any, ...] = (),
     ) -> None:
-        """`body`: the message's fields after its epoch, the same in every attempt; of a write all
-        but whether an earlier attempt may have been applied, and what is `behind` that.
+        """`body` has the fields after the epoch. Writes append a retry flag and then `trailer`.
 
-        `needed`: the quorum, for the failure that is told if nobody can be asked. `once`: what may
-        have been applied is not sent again. `is_open`: the write was tried before, with others in a
-        batch, and may have been applied.
+        `needed` is the quorum, for error reports. `once` forbids resending a write that may have
+        been applied. `is_open` means that an earlier attempt, in a batch, may have been applied.
         """
         self.id = 0
         self._router, self._calls = router, router.calls
-        self.future: asyncio.Future[Any] = self._calls.future()
+        self.future: Future = self._calls.future()
         self._kind, self._body = kind, body
         self._partition, self._n, self.deadline_ms = partition, n, deadline_ms
         self._needed, self._once = needed, once
-        self._behind = behind
+        self._trailer = trailer
         self._attempts = Attempts(is_write, is_open)
-        self._asked: dict[Peer, float] = {}
+        self._sent_ms: dict[Peer, float] = {}
         self._owners = router.owners(partition, n)
         self._epoch = router.view.ring.epoch
-        self._silent_ms = self._resume_ms = inf
-        self._ring_asked = False
+        self._failover_at_ms = self._resume_ms = inf
+        self._has_refreshed_ring = False
         self._backoff: Backoff | None = None
         self._reserved_bytes = 0
 
     def advance(self, now_ms: float) -> None:
-        """Ask the best coordinator there is."""
+        """Send to the best available coordinator."""
         if self._once and self._attempts.is_open:
-            self._end_open(now_ms)
+            self._await_pending(now_ms)
             return
         if self._attempts.is_write and not self._reserve_bytes():
             self._calls.park(self)
@@ -117,14 +113,13 @@ class Coordinated:
         if self._epoch != self._router.view.ring.epoch:
             self._owners = self._router.owners(self._partition, self._n)
             self._epoch = self._router.view.ring.epoch
-        peer = self._choice(now_ms)
+        peer = self._choose_coordinator(now_ms)
         if peer is None:
-            self._nobody(now_ms)
+            self._handle_no_coordinator(now_ms)
         else:
             self._send(peer, now_ms)
 
-    def answered(self, peer: Peer, message: Message, now_ms: float) -> None:
-        """A coordinator's answer."""
+    def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
         parsed = parse(message)
         if (
             message[0] == STRONG_RESPONSE
@@ -132,66 +127,65 @@ class Coordinated:
             and not self._attempts.is_only(peer.node)
         ):
             # A conflict, but another attempt may still be applied: ask again, marked as a retry.
-            self.lost(peer, "not certain yet", now_ms)
+            self.on_link_lost(peer, "not certain yet", now_ms)
             return
-        sent_ms = self._asked.pop(peer, None)
+        sent_ms = self._sent_ms.pop(peer, None)
         if sent_ms is None:
-            sent_ms = now_ms  # asked in two rounds and answering twice: it held one slot
+            sent_ms = now_ms  # a second response from a node that held only one slot
         elif self._attempts.is_write:
-            peer.released()
+            peer.release_slot()
         else:
-            peer.answered(now_ms - sent_ms)
+            peer.record_response(now_ms - sent_ms)
         if message[0] != FAILED:
             if self._attempts.is_write:
-                peer.took_write()
+                peer.record_write_success()
             if self._backoff is not None:
                 self._calls.retries.record_recovery()
-            self._calls.coordinated(now_ms - sent_ms)
+            self._calls.record_coordinator_latency(now_ms - sent_ms)
             self._calls.finish(self, parsed)
             return
-        assert isinstance(parsed, Failed), "of that kind"
+        assert isinstance(parsed, Failed)
         failure = failure_of(parsed)
         if self._attempts.is_write and failure.code in REFUSALS:
-            peer.refused_write(now_ms, failure.retry_after_ms)
+            peer.record_write_rejection(now_ms, failure.retry_after_ms)
             if STAMP_AHEAD in failure.message:
-                self._router.suspect_clock()
-        step = self._attempts.refused(peer.node, failure, self._others())
+                self._router.recheck_clock()
+        step = self._attempts.refused(peer.node, failure, self._untried_nodes())
         if failure.code == Code.WRONG_RING:
             self._await_ring(now_ms)
-        elif self._goes_on(peer, step, failure, now_ms):
+        elif self._should_fail_over(peer, step, failure, now_ms):
             self.advance(now_ms)
         elif step is RetryStep.LATER or self._is_overloaded():
-            self._later(failure.retry_after_ms or PAUSE_MS, now_ms)
+            self._back_off(failure.retry_after_ms or PAUSE_MS, now_ms)
         elif step is not RetryStep.WAIT and not self._attempts.pending:
             self._calls.finish(self, self._attempts.verdict(failure))
 
-    def lost(self, peer: Peer, reason: str, now_ms: float) -> None:
-        """A coordinator is gone: its part goes elsewhere, whatever the budget."""
-        if peer in self._asked:
-            del self._asked[peer]
-            peer.released()
+    def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
+        """Fail over without charging the retry budget."""
+        if peer in self._sent_ms:
+            del self._sent_ms[peer]
+            peer.release_slot()
             if self._attempts.lost(peer.node, reason) is RetryStep.ELSEWHERE:
                 self.advance(now_ms)
 
-    def due(self, now_ms: float) -> None:
-        """A silence has become too long, a pause is over, or the deadline is here."""
+    def on_timer(self, now_ms: float) -> None:
+        """Handle the deadline, the end of a backoff or the failover timeout."""
         if now_ms >= self.deadline_ms:
             self._expire()
             return
         self._calls.wake(self, self.deadline_ms)
         if now_ms >= self._resume_ms:
             self._resume(now_ms)
-        elif now_ms >= self._silent_ms:
-            if self._others() and self._calls.retries.spend():
+        elif now_ms >= self._failover_at_ms:
+            if self._untried_nodes() and self._calls.retries.spend():
                 self.advance(now_ms)
             else:
-                self._be_patient(now_ms)
+                self._arm_failover(now_ms)
 
     def release(self) -> None:
-        """Nobody is waited for any more."""
-        for peer in self._asked:
-            peer.released()
-        self._asked.clear()
+        for peer in self._sent_ms:
+            peer.release_slot()
+        self._sent_ms.clear()
         self._calls.large_write_bytes -= self._reserved_bytes
 
     def _reserve_bytes(self) -> bool:
@@ -213,12 +207,12 @@ class Coordinated:
         """Start another round after a pause, unless an overload has used up the retry budget."""
         self._resume_ms = inf
         if self._is_overloaded() and not self._calls.retries.spend_or_probe(now_ms):
-            self._later(PAUSE_MS, now_ms)
+            self._back_off(PAUSE_MS, now_ms)
             return
         self._attempts.tried.clear()
         self.advance(now_ms)
 
-    def _choice(self, now_ms: float) -> Peer | None:
+    def _choose_coordinator(self, now_ms: float) -> Peer | None:
         tried = self._attempts.tried
         if self._attempts.is_write:
             return first_linked(self._owners, tried, now_ms, to_write=True)
@@ -228,72 +222,73 @@ class Coordinated:
         assert peer.link is not None, "only linked nodes are chosen"
         body = self._body
         if self._attempts.is_write:
-            again = (self._attempts.is_open,)
-            body = body + again + self._behind
+            is_retry = (self._attempts.is_open,)
+            body = body + is_retry + self._trailer
         self._attempts.sent(peer.node)
-        if peer not in self._asked:
-            peer.asked(now_ms)
-        self._asked[peer] = now_ms
+        if peer not in self._sent_ms:
+            peer.record_request(now_ms)
+        self._sent_ms[peer] = now_ms
         if self._attempts.is_write:
-            peer.asked_to_write(now_ms)
+            peer.record_write_attempt(now_ms)
         left_ms = max(1, int(self.deadline_ms - now_ms - MARGIN_MS))
         head = self._kind, self.id, left_ms, self._epoch
         peer.link.send(head + body)
-        self._be_patient(now_ms)
+        self._arm_failover(now_ms)
 
-    def _be_patient(self, now_ms: float) -> None:
-        self._silent_ms = now_ms + self._calls.patience_ms
-        self._calls.wake(self, min(self._silent_ms, self.deadline_ms))
+    def _arm_failover(self, now_ms: float) -> None:
+        self._failover_at_ms = now_ms + self._calls.failover_timeout_ms
+        self._calls.wake(self, min(self._failover_at_ms, self.deadline_ms))
 
-    def _end_open(self, now_ms: float) -> None:
-        """It may have been applied: the answer is awaited, or there will be none."""
+    def _await_pending(self, now_ms: float) -> None:
+        """Wait for an attempt that must not be repeated; fail if none is pending."""
         if self._attempts.pending:
-            self._be_patient(now_ms)
+            self._arm_failover(now_ms)
         else:
             self._calls.finish(self, self._attempts.verdict(None))
 
     def _untried(self) -> list[Peer]:
-        """Owners that could be asked and were not in this round."""
+        """Return the connected owners that this round has not tried."""
         tried = self._attempts.tried
         return [p for p in self._owners if p.link is not None and p.node not in tried]
 
-    def _others(self) -> list[NodeId]:
+    def _untried_nodes(self) -> list[NodeId]:
         return [peer.node for peer in self._untried()]
 
-    def _goes_on(self, peer: Peer, step: RetryStep, failure: Failure, now_ms: float) -> bool:
-        """Whether another node is asked at once. Who passes on for owners refuses for itself."""
+    def _should_fail_over(
+        self, peer: Peer, step: RetryStep, failure: Failure, now_ms: float
+    ) -> bool:
+        """Return whether to try another node now. A non-owner's rejection is only about itself."""
         if peer not in self._owners and not failure.unknown:
-            return failure.code in PASSED_ON
+            return failure.code in NON_OWNER_RETRY_CODES
         return step is RetryStep.ELSEWHERE and self._may_retry(failure, now_ms)
 
     def _may_retry(self, failure: Failure, now_ms: float) -> bool:
-        """A full node is passed over even if the budget is spent; an overload of all is not fed."""
+        """Allow a retry without budget if one node is overloaded, but not if all are."""
         if failure.code == Code.QUORUM_NOT_REACHED or self._calls.retries.spend():
             return True
         refused = self._attempts.is_write and failure.code in REFUSALS
-        return refused and not all(peer.refuses(now_ms) for peer in self._untried())
+        return refused and not all(peer.rejects_writes(now_ms) for peer in self._untried())
 
     def _await_ring(self, now_ms: float) -> None:
-        """Another ring holds: learn it, then ask again; after a pause if that was done before, for
-        the node may be the one that is behind. It ends with the deadline."""
+        """Refresh the ring and retry. Repeats pause first, because the node may be the stale one."""
         self._attempts.tried.clear()
         self._router.refresh()
-        if not self._ring_asked:
-            self._ring_asked = True
+        if not self._has_refreshed_ring:
+            self._has_refreshed_ring = True
             self._calls.park(self)
         else:
             self._resume_ms = now_ms + PAUSE_MS
             self._calls.wake(self, self._resume_ms)
 
-    def _later(self, pause_ms: float, now_ms: float) -> None:
-        """Everybody was asked: another round after a pause, if the budget and the time allow.
+    def _back_off(self, pause_ms: float, now_ms: float) -> None:
+        """Schedule another round if the retry budget and the deadline allow it.
 
         A transient overload is waited out until the deadline: the budget only delays its retries.
         """
         is_overloaded = self._is_overloaded()
         if is_overloaded:
             if not self._attempts.pending:
-                self._silent_ms = inf
+                self._failover_at_ms = inf
             self._backoff = self._backoff or Backoff(self.id)
             pause_ms = self._backoff.next_pause_ms(int(pause_ms), self.deadline_ms - now_ms) or inf
         has_time = now_ms + pause_ms < self.deadline_ms
@@ -304,8 +299,7 @@ class Coordinated:
         self._resume_ms = now_ms + pause_ms
         self._calls.wake(self, self._resume_ms)
 
-    def _nobody(self, now_ms: float) -> None:
-        """There is nobody to ask at this moment."""
+    def _handle_no_coordinator(self, now_ms: float) -> None:
         attempts, owners = self._attempts, self._owners
         untried = [peer for peer in owners if peer.node not in attempts.tried]
         if any(peer.link is not None and peer.in_flight >= IN_FLIGHT_MAX for peer in untried):
@@ -315,27 +309,27 @@ class Coordinated:
         elif any(peer.is_undecided for peer in owners):
             self._calls.park(self)
         elif any(peer.link is not None for peer in owners):
-            self._later(PAUSE_MS, now_ms)
+            self._back_off(PAUSE_MS, now_ms)
         else:
-            self._pass_on(now_ms)
+            self._send_to_non_owner(now_ms)
 
-    def _pass_on(self, now_ms: float) -> None:
-        """No owner is linked; another member may reach one, or stand in for it."""
+    def _send_to_non_owner(self, now_ms: float) -> None:
+        """With no owner connected, use a member that can forward or act as a fallback node."""
         attempts = self._attempts
-        peer = self._router.anyone(attempts.tried)
+        peer = self._router.pick_any(attempts.tried)
         if peer is not None:
             self._send(peer, now_ms)
             return
         if attempts.is_open or self._router.links.is_reconnecting():
-            self._calls.park(self)  # whoever comes back before the deadline may settle it
+            self._calls.park(self)  # a node may reconnect before the deadline
             return
         if attempts.failure is not None and attempts.failure.code in REFUSALS:
-            self._later(attempts.failure.retry_after_ms or PAUSE_MS, now_ms)
+            self._back_off(attempts.failure.retry_after_ms or PAUSE_MS, now_ms)
             return
         causes = unreachable(self._owners)
         code = Code.QUORUM_NOT_REACHED
-        nobody = Failure(code, "no node can be asked", self._needed, causes=causes)
-        self._calls.finish(self, self._attempts.verdict(self._attempts.failure or nobody))
+        failure = Failure(code, "no node is reachable", self._needed, causes=causes)
+        self._calls.finish(self, self._attempts.verdict(self._attempts.failure or failure))
 
     def _expire(self) -> None:
         if self._attempts.failure is not None and not self._attempts.pending:
@@ -343,7 +337,7 @@ class Coordinated:
             return
         silent = tuple((str(node), "no answer in time") for node in self._attempts.pending)
         causes = silent or unreachable(self._owners)
-        late = Failure(Code.DEADLINE_EXCEEDED, "the time ran out", causes=causes)
+        late = Failure(Code.DEADLINE_EXCEEDED, "the request timed out", causes=causes)
         late = late_after(late, self._attempts.failure)
         self._calls.finish(self, self._attempts.verdict(late))
 

@@ -1,9 +1,4 @@
-"""How one item that merges by itself is read and changed: by one change at a time, or by several as
-one.
-
-    await part.add(…)                        read? ─▶ one change ─▶ W owners have it
-    async with part.atomic() as part:        read? ─▶ changes, kept here … ─▶ all of them at once
-"""
+"""Reads and writes of one CRDT item, sent immediately or buffered for an atomic block."""
 
 import asyncio
 from collections.abc import Sequence
@@ -28,49 +23,46 @@ from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.item import Item
 
 PAUSE_MS = 20.0
-"""Before something is taken out once more, by what is seen then."""
+"""The pause before a failed removal reads and tries again."""
 
 
 class Options(TypedDict, total=False):
-    """How all operations on one document are done; what is left out is the table's."""
+    """Options for all operations on one document. The defaults are the table's."""
 
     sort_key: str | bytes
     r: int
-    """How many replicas answer a read."""
     w: int
-    """How many hold a change durably before it is acknowledged."""
     timeout_ms: float
     ttl: Ttl
-    """How long all of it lives on after a change."""
+    """The TTL of the whole document, renewed by each change."""
 
 
 class Changing(Protocol):
-    """What the parts of a document are read and changed by."""
+    """The interface through which CRDT types read and change their document."""
 
     codec: Codec
 
     @property
     def waiting(self) -> Sequence[Change]:
-        """What is not sent yet."""
+        """The buffered changes."""
 
     async def read(self) -> Item:
-        """All that is in it."""
+        """Return all entries."""
 
     async def add(self, entry: Entry) -> None:
-        """Something comes."""
+        """Add an entry."""
 
     async def remove(self, removal: Removal) -> None:
-        """What a read finds is taken out; what comes meanwhile stays."""
+        """Remove the matching entries that a read observes; concurrent additions survive."""
 
-    async def change(self, changes: Sequence[Change], seen: Item | None) -> None:
-        """All of these, or none. `seen`: what removals take out."""
+    async def change(self, changes: Sequence[Change], observed: Item | None) -> None:
+        """Apply changes atomically. Removals affect only the entries in `observed`."""
 
 
 class Document:
-    """One item of such a table."""
+    """Sends each change immediately. Writes raise Unavailable, OutcomeUnknown or InvalidRequest."""
 
     waiting: Sequence[Change] = ()
-    """Nothing: each change is sent at once."""
 
     def __init__(
         self,
@@ -80,7 +72,7 @@ class Document:
         timeout_ms: float,
         options: Options,
     ) -> None:
-        """`handle`: with the codec of elements and registers."""
+        """`handle.codec` encodes set elements and register values."""
         self._operations, self._key, self.codec = operations, key, handle.codec
         self._handle = handle._replace(codec=CHANGES, ttl=options.get("ttl"))
         self._sort_key = options.get("sort_key", b"")
@@ -88,27 +80,23 @@ class Document:
         self._timeout_ms = options.get("timeout_ms", timeout_ms)
 
     async def read(self) -> Item:
-        """All that is in it."""
         return await self._read(Within(self._timeout_ms))
 
     async def add(self, entry: Entry) -> None:
-        """Something comes. Raises Unavailable, OutcomeUnknown, InvalidRequest."""
         await self.change([entry], None)
 
-    async def change(self, changes: Sequence[Change], seen: Item | None) -> None:
-        """All of these, or none. Raises Unavailable, OutcomeUnknown, InvalidRequest."""
+    async def change(self, changes: Sequence[Change], observed: Item | None) -> None:
         if changes:
-            await self._write(changes, seen, Within(self._timeout_ms))
+            await self._write(changes, observed, Within(self._timeout_ms))
 
     async def remove(self, removal: Removal) -> None:
-        """What a read finds now is taken out; what comes meanwhile stays."""
-        operations, where = self._operations, removal.where()
+        operations, prefix = self._operations, removal.where()
         deadline_ms = operations.deadline_ms(self._timeout_ms)
         while True:
             found = await self._read(Within(0.0, deadline_ms))
-            if not _is_there(found, where):
+            if not _has_entries(found, prefix):
                 return
-            # A node may lack what was seen, and the one that has it may be lost meanwhile.
+            # Keep time for a new read: the only node with the observed entries may have failed.
             half_ms = deadline_ms - operations.left_ms(deadline_ms) / 2
             try:
                 await self._write([removal], found, Within(0.0, half_ms))
@@ -120,62 +108,67 @@ class Document:
                     raise
             await asyncio.sleep(PAUSE_MS / 1000)
 
-    async def _read(self, within: Within) -> Item:
-        return await self._operations.get(self._handle, self._key, self._sort_key, self._r, within)
+    async def _read(self, time_limit: Within) -> Item:
+        return await self._operations.get(
+            self._handle, self._key, self._sort_key, self._r, time_limit
+        )
 
-    async def _write(self, changes: Sequence[Change], seen: Item | None, within: Within) -> None:
-        packed_as_one(changes)  # says what is wrong with them in its own words
-        # What was counted must not be counted again by another node that does not know of it.
+    async def _write(
+        self, changes: Sequence[Change], observed: Item | None, time_limit: Within
+    ) -> None:
+        packed_as_one(changes)  # validate first, so that errors are not wrapped in CannotEncode
+        # Another coordinator could count a resent increment twice.
         counts = any(isinstance(each, Entry) and each.kind is Kind.COUNTER for each in changes)
-        handle, context = self._handle._replace(once=counts), None if seen is None else seen.context
+        handle, context = (
+            self._handle._replace(once=counts),
+            None if observed is None else observed.context,
+        )
         await self._operations.put(
-            handle, self._key, self._sort_key, changes, context, self._w, within
+            handle, self._key, self._sort_key, changes, context, self._w, time_limit
         )
 
 
 class Together:
-    """Changes of a document that wait until they are sent as one."""
+    """Buffers changes until `send` applies them atomically."""
 
     def __init__(self, document: Changing) -> None:
         self._document, self.codec = document, document.codec
         self.waiting = [*document.waiting]
-        self._seen: Item | None = None
+        self._observed: Item | None = None
 
     async def read(self) -> Item:
-        """All that was in it at the first read, without what waits here: that is what a removal
-        takes out."""
-        if self._seen is None:
-            self._seen = await self._document.read()
-        return self._seen
+        """Return the entries as of the first read, without the buffered changes."""
+        if self._observed is None:
+            self._observed = await self._document.read()
+        return self._observed
 
     async def add(self, entry: Entry) -> None:
-        """Something is to come. Raises InvalidRequest."""
-        packed(entry)
+        packed(entry)  # validates it
         self.waiting.append(entry)
 
     async def remove(self, removal: Removal) -> None:
-        """What was there is to go, and what waits here to come does not."""
-        where = removal.where()
+        """Buffer a removal and discard the buffered additions that it covers."""
+        prefix = removal.where()
         self.waiting = [
             each
             for each in self.waiting
-            if isinstance(each, Removal) or not lies_at(packed(each), where)
+            if isinstance(each, Removal) or not lies_at(packed(each), prefix)
         ]
-        if _is_there(await self.read(), where):
+        if _has_entries(await self.read(), prefix):
             self.waiting.append(removal)
 
-    async def change(self, changes: Sequence[Change], seen: Item | None) -> None:
-        """What waits at the end of a block within this one, which has seen the same."""
+    async def change(self, changes: Sequence[Change], observed: Item | None) -> None:
+        """Adopt the buffer of a nested block, which shares this block's read."""
         self.waiting = [*changes]
 
     async def send(self) -> None:
-        """Change all of it now. Raises Unavailable, OutcomeUnknown, InvalidRequest."""
-        await self._document.change(self.waiting, self._seen)
+        """Apply the buffered changes. Raises Unavailable, OutcomeUnknown or InvalidRequest."""
+        await self._document.change(self.waiting, self._observed)
 
 
-def _is_there(found: Item, where: bytes) -> bool:
-    return any(lies_at(value.payload, where) for value in found.values)
+def _has_entries(found: Item, prefix: bytes) -> bool:
+    return any(lies_at(value.payload, prefix) for value in found.values)
 
 
 CHANGES = Codec("document", packed_as_one, decode_shown)
-"""Changes go to the store, entries come back."""
+"""Encodes changes and decodes entries."""

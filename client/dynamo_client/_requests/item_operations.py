@@ -1,4 +1,4 @@
-"""What tables and documents are made of: a client's own operations, or those of a session."""
+"""The operations that tables use, implemented by both the client and its sessions."""
 
 from collections.abc import Coroutine, Sequence
 from typing import Any, Protocol
@@ -14,65 +14,67 @@ from dynamo_client.item import Item
 
 
 class ItemOperations(Protocol):
-    """Reading and writing one item."""
+    """See `Operations` and `BatchOperations` for details."""
 
     def left_ms(self, deadline_ms: float) -> float:
-        """How much of a deadline is left."""
+        """Return the time until a deadline."""
 
     def deadline_ms(self, timeout_ms: object) -> float:
-        """The deadline of an operation that begins now."""
+        """Return the deadline of an operation that starts now."""
 
     def get(
-        self, of: Handle, whose: object, whose_sort: object, r: object, within: Within
+        self, handle: Handle, key: object, sort_key: object, r: object, time_limit: Within
     ) -> Coroutine[Any, Any, Item]:
-        """What R replicas have of an item."""
+        """Read an item from R replicas."""
 
     def put(
         self,
-        of: Handle,
-        whose: object,
-        whose_sort: object,
+        handle: Handle,
+        key: object,
+        sort_key: object,
         value: object,
         context: object,
         w: object,
-        within: Within,
+        time_limit: Within,
     ) -> Coroutine[Any, Any, bytes]:
-        """The context after the write."""
+        """Write an item and return its new context."""
 
     def get_batch(
-        self, of: Handle, keys: Sequence[tuple[object, object]], r: object, within: Within
+        self, handle: Handle, keys: Sequence[tuple[object, object]], r: object, time_limit: Within
     ) -> Coroutine[Any, Any, list[Found]]:
-        """The same as `get` for many items."""
+        """Read many items."""
 
     def put_batch(
-        self, of: Handle, writes: Sequence[Write], w: object, within: Within
+        self, handle: Handle, writes: Sequence[Write], w: object, time_limit: Within
     ) -> Coroutine[Any, Any, list[Written]]:
-        """The same as `put` for many items."""
+        """Write many items."""
 
     def touch(
-        self, of: Handle, whose: object, whose_sort: object, w: object, within: Within
+        self, handle: Handle, key: object, sort_key: object, w: object, time_limit: Within
     ) -> Coroutine[Any, Any, bool]:
-        """Whether there was a value, which lives on."""
+        """Extend an item's expiry and return whether it exists."""
 
-    def walk(self, of: Handle, wanted: Wanted) -> RangeScan:
-        """Where a query or a scan begins."""
+    def walk(self, handle: Handle, selection: Wanted) -> RangeScan:
+        """Return the starting position of a query or scan."""
 
     def page(
-        self, of: Handle, span: KeyRange, limit: int, r: Any, within: Within
+        self, handle: Handle, span: KeyRange, limit: int, r: Any, time_limit: Within
     ) -> Coroutine[Any, Any, QueryResponse]:
-        """The first items of a span."""
+        """Read the first items of a key range."""
 
     def changed(
-        self, of: Handle, cursor: bytes, tried: list[NodeId], waits: bool
+        self, handle: Handle, cursor: bytes, tried: list[NodeId], waits: bool
     ) -> Coroutine[Any, Any, WatchResponse]:
-        """Which items were written behind a cursor."""
+        """Fetch the keys written after a cursor."""
 
-    def current(self, of: Handle, key: ItemKey, within: Within) -> Coroutine[Any, Any, Item]:
-        """An item that was written, with its bytes."""
+    def current(
+        self, handle: Handle, key: ItemKey, time_limit: Within
+    ) -> Coroutine[Any, Any, Item]:
+        """Read a changed item without decoding it."""
 
 
 class Carried(Protocol):
-    """A session, as one call is given it."""
+    """The `session` argument of a single call."""
 
     def instead_of(self, usual: ItemOperations) -> ItemOperations:
-        """Its operations. Raises InvalidRequest if the table's are of another connection."""
+        """Return the session's operations. Raises InvalidRequest if it uses another connection."""

@@ -1,7 +1,4 @@
-"""Updates of one item within one client: one after the other, not one against the other.
-
-update ─▶ its turn ─▶ read, fn, write ─▶ the next begins with what was written
-"""
+"""Per-item locks that queue one client's strong updates, so that they do not conflict."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -21,19 +18,19 @@ HELD_TURNS: ContextVar[tuple["KeyLock", ...]] = ContextVar("held_turns", default
 
 
 class KeyLock:
-    """Whose turn it is at one item."""
+    """The lock of one item, and the state that its holders hand on."""
 
-    __slots__ = ("fastest_write_ms", "known", "lock", "users")
+    __slots__ = ("fastest_write_ms", "last_write", "lock", "users")
 
     def __init__(self) -> None:
         self.lock, self.users = asyncio.Lock(), 0
-        self.known: tuple[bytes, int] | None = None
-        """The payload and version that the last one has written."""
+        self.last_write: tuple[bytes, int] | None = None
+        """The payload and version that the previous holder wrote."""
         self.fastest_write_ms = 0.0
 
     def record_write(self, payload: bytes, version: int, took_ms: float) -> None:
         """Pass a successful write on to the next update in the queue."""
-        self.known = payload, version
+        self.last_write = payload, version
         self.fastest_write_ms = min(self.fastest_write_ms or took_ms, took_ms)
 
     def require_time(self, left_ms: float) -> None:
@@ -44,33 +41,33 @@ class KeyLock:
 
 
 class KeyLocks:
-    """All items that are being updated."""
+    """The locks of all items with an update in progress."""
 
     def __init__(self) -> None:
         self._items: dict[Item, KeyLock] = {}
 
     @asynccontextmanager
     async def take(self, key: Item, left_ms: float) -> AsyncIterator[KeyLock]:
-        """Wait for the turn at an item. Raises DeadlineExceeded."""
-        turn = self._items.setdefault(key, KeyLock())
+        """Hold an item's lock. Raises DeadlineExceeded."""
+        key_lock = self._items.setdefault(key, KeyLock())
         held = HELD_TURNS.get()
-        if turn in held:
+        if key_lock in held:
             yield KeyLock()
             return
-        turn.users += 1
+        key_lock.users += 1
         try:
             try:
                 async with asyncio.timeout(left_ms / 1000):
-                    await turn.lock.acquire()
+                    await key_lock.lock.acquire()
             except TimeoutError:
                 raise _QUEUED_TOO_LONG.error() from None
-            HELD_TURNS.set((*held, turn))
+            HELD_TURNS.set((*held, key_lock))
             try:
-                yield turn
+                yield key_lock
             finally:
                 HELD_TURNS.set(held)
-                turn.lock.release()
+                key_lock.lock.release()
         finally:
-            turn.users -= 1
-            if not turn.users:
+            key_lock.users -= 1
+            if not key_lock.users:
                 del self._items[key]

@@ -1,11 +1,10 @@
-"""The operations on one item, in bytes: what `Table` does after it has found its bytes.
+"""Single-item operations: validate the arguments, run the calls and decode the result.
 
-Each checks what can be checked here, so that a caller's mistake costs no round trip, then makes
-one call, or a few that are known to have had no effect. What a caller gives is an `object` until it
-was looked at: a compiled function would meet anything else with a bare TypeError.
+A write gets a new operation id only if the previous one certainly had no effect. Unvalidated
+arguments are typed `object` or `Any`; see `arguments`.
 """
 
-import asyncio
+from asyncio import CancelledError
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
@@ -49,76 +48,75 @@ from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.item import Context, Item
 
 Reads = Literal["client", "server"]
-"""Who asks the replicas for a get: the client itself, or a coordinating node."""
+"""Whether the client or a coordinator reads the replicas."""
 
 READS: tuple[Reads, ...] = get_args(Reads)
 
 TIMEOUT_MS_MAX: Final = 86_400_000.0
-"""A day: what waits longer is no operation."""
+"""One day."""
 
 AHEAD_MS_MAX: Final = 128
-"""How far a write's stamp is lifted, doubling from 1 ms, when a record's floor is above it."""
+"""How far a write's timestamp is advanced, doubling from 1 ms, after WRITE_TOO_OLD."""
 
 PAUSE_MS: Final = 20.0
-"""Between two questions what became of a write."""
+"""The pause between polls for a write's outcome."""
 
 WATCH_MS: Final = 1000
-"""A node waits so long for something to tell. Raising it: fewer questions where little is written;
-lowering it: a node that hangs is noticed sooner."""
-HEAR_MS: Final = 200
-"""With so little time a node waits for nothing."""
-LATE_MS: Final = 500
-"""So much later may its answer come."""
+"""The duration of a watch's long poll. Raising it saves requests on idle tables; lowering it
+detects a hung node sooner."""
+WATCH_NO_WAIT_MS: Final = 200
+"""A poll duration short enough that the node responds immediately."""
+WATCH_GRACE_MS: Final = 500
+"""Extra time for a poll's response to arrive."""
 
 REMOVED: Final = object()
-"""Instead of a value: none."""
+"""The value that makes a put a delete."""
 
 
 ALL_KEYS: Final = object()
-"""Instead of a key: a scan."""
+"""The key that makes a query a scan."""
 
 
 class Handle(NamedTuple):
-    """A table as an application has opened it."""
+    """An open table and the options of one request."""
 
     table: TableId
     codec: Codec
     strict: bool = False
-    """Only owners count, also where the table is sloppy."""
+    """Disables fallback nodes."""
     blocking_repair: Any = False
-    """As a caller gave it: whether what a get finds is to be durable at W owners first."""
+    """Whether a get waits until W owners have stored its result. Not yet validated."""
     once: bool = False
-    """A write of which one attempt may have been applied is not sent again, but asked about."""
+    """If an attempt may have been applied, poll its outcome instead of resending it."""
     ttl: Any = None
-    """As a caller gave it: how long what is put lives (dynamo_client._requests.ttl)."""
+    """Not yet validated; see `ttl.Ttl`."""
 
 
 class Within(NamedTuple):
-    """How long an operation may take: from now on, or until a deadline unless that is zero."""
+    """An absolute deadline or, if that is zero, a relative timeout."""
 
     timeout_ms: Any
-    """As a caller gave it; looked at by `Operations.deadline_ms`."""
+    """Validated by `Operations.deadline_ms`."""
     deadline_ms: float = 0.0
 
 
-Tried: TypeAlias = tuple[OperationId, bool]
-"""A write that was begun before, and whether that may have been applied."""
+PreviousAttempt: TypeAlias = tuple[OperationId, bool]
+"""An earlier attempt's operation id, and whether it may have been applied."""
 
 
 class Place(NamedTuple):
-    """An item, and where it lives."""
+    """An item's table, keys and partition."""
 
     table: TableConfig
     key: bytes
     sort_key: bytes
     partition: PartitionId
     strict: bool = False
-    """Only its owners may count."""
+    """Disables fallback nodes."""
 
 
 class Wanted(NamedTuple):
-    """Which items, in the order of their keys; as a caller gave it (`Any`, for a compiled
-    tuple takes no `object`)."""
+    """The unvalidated arguments of a query or scan. mypyc does not allow `object` fields."""
 
     key: Any = ALL_KEYS
     start: Any = b""
@@ -135,147 +133,152 @@ class Operations:
     def __init__(self, router: Router, reads: Reads) -> None:
         self._router, self._calls, self._clock = router, router.calls, router.clock
         self._reads = reads
-        self.turns = KeyLocks()
+        self.key_locks = KeyLocks()
 
     def place(
-        self, id: TableId, whose: object, whose_sort: object, *, strict: bool = False
+        self, id: TableId, raw_key: object, raw_sort_key: object, *, strict: bool = False
     ) -> Place:
-        """Where the item of a key and a sort key lives. Raises KeyTooLarge, InvalidRequest."""
+        """Validate an item's keys and find its partition. Raises KeyTooLarge, InvalidRequest."""
         view = self._router.view
-        key, sort_key = as_key(whose), as_key(whose_sort)
+        key, sort_key = as_key(raw_key), as_key(raw_sort_key)
         limits = view.limits
         if not 0 < len(key) <= limits.key_bytes_max:
             raise KeyTooLarge(
                 f"the key has {len(key)} bytes, it must have 1 to {limits.key_bytes_max}"
             )
         if len(sort_key) > limits.sort_key_bytes_max:
-            most = limits.sort_key_bytes_max
-            raise KeyTooLarge(f"the sort key has {len(sort_key)} bytes, at most {most}")
+            size_max = limits.sort_key_bytes_max
+            raise KeyTooLarge(f"the sort key has {len(sort_key)} bytes, at most {size_max}")
         partition = partition_of(token_of(id, key), view.ring.partitions)
         return made(Place, (view.table_by_id(id), key, sort_key, partition, strict))
 
     async def get(
-        self, of: Handle, whose: object, whose_sort: object, r: object, within: Within
+        self, handle: Handle, raw_key: object, raw_sort_key: object, r: object, time_limit: Within
     ) -> Item:
-        """What R replicas have of an item. Raises DynamoError."""
-        place = self.place(of.table, whose, whose_sort, strict=of.strict)
-        deadline_ms = within.deadline_ms or self.deadline_ms(within.timeout_ms)
-        if self._reads == "server" or of.blocking_repair is not False:
-            # Clients write no records: a repair that is waited for is a coordinator's.
-            repair = as_flag("blocking_repair", of.blocking_repair)
-            return await self._get_from_coordinator(place, of.codec, r, deadline_ms, repair)
-        read = self._asked(place, r, deadline_ms)
+        """Read an item from R replicas. Raises DynamoError."""
+        place = self.place(handle.table, raw_key, raw_sort_key, strict=handle.strict)
+        deadline_ms = time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms)
+        if self._reads == "server" or handle.blocking_repair is not False:
+            # Clients never write records, so a blocking repair needs a coordinator.
+            repair = as_flag("blocking_repair", handle.blocking_repair)
+            return await self._get_from_coordinator(place, handle.codec, r, deadline_ms, repair)
+        read = self._start_read(place, r, deadline_ms)
         try:
-            answer = await read.future
-        except asyncio.CancelledError:
+            response = await read.future
+        except CancelledError:
             self._calls.drop(read)
             raise
-        if type(answer) is QuorumRead:
-            return self._found(place, of.codec, read.key, answer)
-        if answer.code is Code.WRONG_RING:
-            # It changed meanwhile, and is asked about by the new one.
-            return await self.get(of, whose, whose_sort, r, Within(0.0, deadline_ms))
-        if answer.code is Code.QUORUM_NOT_REACHED and self._router.may_reach_anyone():
+        if type(response) is QuorumRead:
+            return self._resolve_read(place, handle.codec, read.key, response)
+        if response.code is Code.WRONG_RING:
+            # The ring changed during the read; repeat it on the new ring.
+            return await self.get(handle, raw_key, raw_sort_key, r, Within(0.0, deadline_ms))
+        if response.code is Code.QUORUM_NOT_REACHED and self._router.may_reach_any():
             # This client cannot reach R owners; perhaps a node can.
-            return await self._get_from_coordinator(place, of.codec, r, deadline_ms)
-        raise answer.error()
+            return await self._get_from_coordinator(place, handle.codec, r, deadline_ms)
+        raise response.error()
 
     async def put(
         self,
-        of: Handle,
-        whose: object,
-        whose_sort: object,
+        handle: Handle,
+        raw_key: object,
+        raw_sort_key: object,
         value: object,
         context: object,
         w: object,
-        within: Within,
-        tried: Tried | None = None,
+        time_limit: Within,
+        previous: PreviousAttempt | None = None,
     ) -> bytes:
-        """The context after the write (of `REMOVED`: a delete); none where only its outcome could
-        be learned. Raises DynamoError."""
-        place = self.place(of.table, whose, whose_sort, strict=of.strict)
-        payload = None if value is REMOVED else encoded(of.codec, value)
-        deadline_ms = within.deadline_ms or self.deadline_ms(within.timeout_ms)
+        """Write or delete (`REMOVED`) an item and return its new context. Raises DynamoError.
+
+        The context is empty if the response was lost and only the outcome could be recovered.
+        """
+        place = self.place(handle.table, raw_key, raw_sort_key, strict=handle.strict)
+        payload = None if value is REMOVED else encoded(handle.codec, value)
+        deadline_ms = time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms)
         self.check(place, payload)
         covered, ahead_ms = as_context(context), 0
-        ttl_ms = 0 if of.ttl is None else ttl_ms_of(of.ttl)
+        ttl_ms = 0 if handle.ttl is None else ttl_ms_of(handle.ttl)
         is_rewrite = False
         while True:
-            if tried is None and self._clock.has_items_ahead():
+            if previous is None and self._clock.has_items_ahead():
                 covered = self._order_after_future(place, covered)
             until_ms = deadline_ms
-            if of.once:  # the rest is for finding out what became of it
+            if handle.once:  # reserve half of the time for polling the outcome
                 until_ms -= self.left_ms(deadline_ms) / 2
-            call, operation = self._written(
-                place, payload, covered, w, until_ms, ahead_ms, ttl_ms, tried, once=of.once
+            call, operation = self._start_write(
+                place, payload, covered, w, until_ms, ahead_ms, ttl_ms, previous, once=handle.once
             )
             try:
-                answer = await call.future
-            except asyncio.CancelledError:
+                response = await call.future
+            except CancelledError:
                 self._calls.drop(call)
                 raise
-            if type(answer) is not Failure:
-                after = self._acknowledged(place, answer, self._calls.now_ms())
+            if type(response) is not Failure:
+                after = self._finish_write(place, response, self._calls.now_ms())
                 if is_rewrite or not self._lost_to_future(place, operation, covered):
                     return after
-                is_rewrite, tried = True, None
+                is_rewrite, previous = True, None
                 continue
-            if of.once and answer.unknown:
-                if await self._was_applied(place, operation, answer, deadline_ms):
+            if handle.once and response.unknown:
+                if await self._was_applied(place, operation, response, deadline_ms):
                     return b""
                 continue
-            if of.once and is_transient_overload(answer):
+            if handle.once and is_transient_overload(response):
                 # Nothing was applied, so the time reserved for learning the outcome is free.
-                pause_ms = max(float(answer.retry_after_ms), PAUSE_MS)
+                pause_ms = max(float(response.retry_after_ms), PAUSE_MS)
                 if self.left_ms(deadline_ms) > 2 * pause_ms:
-                    await asyncio.sleep(pause_ms / 1000)
+                    await self._calls.sleep(pause_ms)
                     continue
-            if answer.code is not Code.WRITE_TOO_OLD or answer.unknown or ahead_ms > AHEAD_MS_MAX:
-                raise write_error(answer, place, operation)
-            # A record on which many write keeps only the newest ids; its floor is above our
-            # stamp, nothing was done, and a newer stamp is a new chance.
-            ahead_ms, tried = 2 * ahead_ms or 1, None
+            if (
+                response.code is not Code.WRITE_TOO_OLD
+                or response.unknown
+                or ahead_ms > AHEAD_MS_MAX
+            ):
+                raise write_error(response, place, operation)
+            # A hot record keeps only recent operation ids, and ours is below its low watermark.
+            # Nothing was applied, so retry with a later timestamp.
+            ahead_ms, previous = 2 * ahead_ms or 1, None
 
-    def walk(self, of: Handle, wanted: Wanted) -> RangeScan:
-        """Where a query or a scan begins. Raises InvalidRequest."""
+    def walk(self, handle: Handle, selection: Wanted) -> RangeScan:
+        """Return the starting position of a query or scan. Raises InvalidRequest."""
         view = self._router.view
-        if type(wanted.reverse) is not bool:
-            raise InvalidRequest(f"`reverse` is True or False, not {wanted.reverse!r}")
-        if wanted.key is ALL_KEYS:
-            walk = scan_of(of.table, view.ring.partitions)
+        as_flag("reverse", selection.reverse)
+        if selection.key is ALL_KEYS:
+            walk = scan_of(handle.table, view.ring.partitions)
         else:
-            _, key, start, partition, _ = self.place(of.table, wanted.key, wanted.start)
-            stop = None if wanted.stop is None else as_key(wanted.stop)
-            prefix = self.place(of.table, wanted.key, wanted.prefix).sort_key
+            _, key, start, partition, _ = self.place(handle.table, selection.key, selection.start)
+            stop = None if selection.stop is None else as_key(selection.stop)
+            prefix = self.place(handle.table, selection.key, selection.prefix).sort_key
             walk = query_of(
                 partition,
-                of.table,
+                handle.table,
                 key,
                 start,
                 stop,
                 prefix,
-                reverse=wanted.reverse,
+                reverse=selection.reverse,
                 sort_key_bytes_max=view.limits.sort_key_bytes_max,
             )
-        if wanted.after is None:
+        if selection.after is None:
             return walk
-        if type(wanted.after) is not bytes:
-            raise InvalidRequest(f"a cursor is bytes, not {type(wanted.after).__name__}")
-        return walk.resumed(wanted.after)
+        if type(selection.after) is not bytes:
+            raise InvalidRequest(f"cursor must be bytes, not {type(selection.after).__name__}")
+        return walk.resumed(selection.after)
 
     async def page(
-        self, of: Handle, span: KeyRange, limit: int, r: Any, within: Within
+        self, handle: Handle, span: KeyRange, limit: int, r: Any, time_limit: Within
     ) -> QueryResponse:
-        """The first items of a span, from a coordinator. Raises DynamoError."""
-        table, partition = self._router.view.table_by_id(of.table), partition_of_key(span.after)
-        deadline_ms = within.deadline_ms or self.deadline_ms(within.timeout_ms)
+        """Read the first items of a key range through a coordinator. Raises DynamoError."""
+        table, partition = self._router.view.table_by_id(handle.table), partition_of_key(span.after)
+        deadline_ms = time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms)
         quorum = as_quorum("R", r, table)
         place = Place(table, b"", b"", partition)
-        done: QueryResponse = await self._coordinated(
+        response: QueryResponse = await self._request_coordinator(
             QUERY, (*span, limit, 0 if r is None else quorum), place, quorum, deadline_ms
         )
-        self._clock.observe(done.stamp, self._calls.now_ms())
-        return done
+        self._clock.observe(response.stamp, self._calls.now_ms())
+        return response
 
     async def keys(
         self, id: TableId, span: KeyRange, limit: int, deadline_ms: float
@@ -283,113 +286,114 @@ class Operations:
         """Return a page of a strong table; some items may be unresolved. Raises DynamoError."""
         place = Place(self._router.view.table_by_id(id), b"", b"", partition_of_key(span.after))
         body, needed = (*span, limit), place.table.r
-        done: QueryResponse = await self._coordinated(QUERY_KEYS, body, place, needed, deadline_ms)
-        return done
+        response: QueryResponse = await self._request_coordinator(
+            QUERY_KEYS, body, place, needed, deadline_ms
+        )
+        return response
 
     async def _was_applied(
         self, place: Place, operation: OperationId, failure: Failure, deadline_ms: float
     ) -> bool:
-        """Whether a write was applied, or never will be. Raises OutcomeUnknown if nobody can tell
-        in time."""
+        """Poll a write's outcome until it is final. Raises OutcomeUnknown at the deadline."""
         while self.left_ms(deadline_ms) > PAUSE_MS:
             with suppress(Unavailable):
                 state = await self.outcome(place, operation, deadline_ms)
                 if state != "unknown":
                     return state == "applied"
-            await asyncio.sleep(PAUSE_MS / 1000)
+            await self._calls.sleep(PAUSE_MS)
         raise write_error(failure, place, operation)
 
     async def changed(
-        self, of: Handle, cursor: bytes, tried: list[NodeId], waits: bool
+        self, handle: Handle, cursor: bytes, tried: list[NodeId], waits: bool
     ) -> WatchResponse:
-        """Which items were written behind a cursor (empty: from now on), from a node that is not
-        among `tried`: those that last had nothing to tell, for they may hear of nothing, and that
-        did not answer. `waits`: if there are none yet, for some. Raises DynamoError."""
+        """Fetch the keys written after a cursor (empty: from now). Raises DynamoError.
+
+        `waits` makes it a long poll. Nodes that fail or report nothing are added to `tried` and
+        skipped next time, because they may be partitioned.
+        """
         self._calls.require_usable()
-        peer = self._router.anyone(tried)
+        peer = self._router.pick_any(tried)
         if peer is None:
             tried.clear()
-            peer = self._router.anyone()
+            peer = self._router.pick_any()
         if peer is None:
-            raise Failure(Code.NOT_SERVING, "no node can be asked").error()
+            raise Failure(Code.NOT_SERVING, "no node is reachable").error()
         tried.append(peer.node)
-        now_ms, wait_ms = self._calls.now_ms(), WATCH_MS if waits else HEAR_MS
-        body, deadline_ms = (wait_ms, of.table, cursor), now_ms + wait_ms + LATE_MS
+        now_ms, wait_ms = self._calls.now_ms(), WATCH_MS if waits else WATCH_NO_WAIT_MS
+        body, deadline_ms = (wait_ms, handle.table, cursor), now_ms + wait_ms + WATCH_GRACE_MS
         call = Single(self._calls, peer, WATCH, WATCH_RESPONSE, deadline_ms, body, waits=True)
-        answer = await self._calls.run(call, now_ms)
-        if type(answer) is Failure:
-            raise answer.error()
-        told: WatchResponse = answer
-        if told.keys:
+        response = await self._calls.run(call, now_ms)
+        if type(response) is Failure:
+            raise response.error()
+        changes: WatchResponse = response
+        if changes.keys:
             tried.remove(peer.node)
-        return told
+        return changes
 
-    async def current(self, of: Handle, key: ItemKey, within: Within) -> Item:
-        """An item's bytes. No such read that begins later finds older ones. Raises DynamoError."""
+    async def current(self, handle: Handle, key: ItemKey, time_limit: Within) -> Item:
+        """Read an item's raw values, monotonically across all such reads. Raises DynamoError."""
         _, id, partition_key, sort_key = parse_item_key(key)
         table = self._router.view.table_by_id(id)
         r = max(table.r, table.r_whole)
-        handle = of._replace(codec=RAW, blocking_repair=True)
-        return await self.get(handle, partition_key, sort_key, r, within)
+        handle = handle._replace(codec=RAW, blocking_repair=True)
+        return await self.get(handle, partition_key, sort_key, r, time_limit)
 
     async def touch(
-        self, of: Handle, whose: object, whose_sort: object, w: object, within: Within
+        self, handle: Handle, raw_key: object, raw_sort_key: object, w: object, time_limit: Within
     ) -> bool:
-        """Whether there was a value, which lives on for `of.ttl` at least. Raises DynamoError; what
-        became of a touch that failed is not known."""
-        place = self.place(of.table, whose, whose_sort)
-        deadline_ms = within.deadline_ms or self.deadline_ms(within.timeout_ms)
+        """Extend an item's expiry and return whether it exists. A failure's outcome is unknown."""
+        place = self.place(handle.table, raw_key, raw_sort_key)
+        deadline_ms = time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms)
         quorum = as_quorum("W", w, place.table)
-        body = (place.table.id, place.key, place.sort_key, ttl_ms_of(of.ttl), quorum)
+        body = (place.table.id, place.key, place.sort_key, ttl_ms_of(handle.ttl), quorum)
         try:
-            answer = await self._coordinated(TOUCH, body, place, quorum, deadline_ms)
+            response = await self._request_coordinator(TOUCH, body, place, quorum, deadline_ms)
         except Unavailable as error:
             raise error.failure._replace(unknown=True).error() from None
-        found: bool = answer.found
+        found: bool = response.found
         return found
 
     async def outcome(self, place: Place, operation: OperationId, deadline_ms: float) -> str:
-        """`applied`, `not applied` or `unknown`. Raises DynamoError."""
+        """Return `applied`, `not applied` or `unknown`. Raises DynamoError."""
         body = (place.table.id, place.key, place.sort_key, operation)
-        answer = await self._coordinated(OUTCOME_REQUEST, body, place, 1, deadline_ms)
-        state: str = answer.state
+        response = await self._request_coordinator(OUTCOME_REQUEST, body, place, 1, deadline_ms)
+        state: str = response.state
         return state
 
     def deadline_ms(self, timeout_ms: object) -> float:
-        """The deadline of an operation that begins now. Raises InvalidRequest, Closed."""
-        known = isinstance(timeout_ms, int | float) and not isinstance(timeout_ms, bool)
-        if not known or not 0 < timeout_ms <= TIMEOUT_MS_MAX:  # type: ignore[operator]
-            most = f"at most {TIMEOUT_MS_MAX:.0f}"
-            raise InvalidRequest(f"a timeout is ms above zero, {most}, not {timeout_ms!r}")
+        """Return the deadline of an operation that starts now. Raises InvalidRequest, Closed."""
+        is_number = isinstance(timeout_ms, int | float) and not isinstance(timeout_ms, bool)
+        if not is_number or not 0 < timeout_ms <= TIMEOUT_MS_MAX:  # type: ignore[operator]
+            raise InvalidRequest(
+                f"timeout_ms must be above 0 and at most {TIMEOUT_MS_MAX:.0f}, not {timeout_ms!r}"
+            )
         self._calls.require_usable()
         return self._calls.now_ms() + float(timeout_ms)  # type: ignore[arg-type]
 
     def left_ms(self, deadline_ms: float) -> float:
-        """How much of a deadline is left."""
         return deadline_ms - self._calls.now_ms()
 
-    def _asked(self, place: Place, r: object, deadline_ms: float) -> ReplicaRead:
-        """The replicas are asked for an item."""
+    def _start_read(self, place: Place, r: object, deadline_ms: float) -> ReplicaRead:
         table, key, sort_key, partition, _ = place
         quorum, calls = as_quorum("R", r, table) + table.extra, self._calls
         calls.hedging.budget.earn()
-        whole_key = item_key(partition, table.id, key, sort_key)
-        read = ReplicaRead(self._router, whole_key, partition, table.n, quorum, deadline_ms)
+        stored_key = item_key(partition, table.id, key, sort_key)
+        read = ReplicaRead(self._router, stored_key, partition, table.n, quorum, deadline_ms)
         calls.begin(read, calls.now_ms())
         return read
 
-    def _found(self, place: Place, codec: Codec, key: ItemKey, read: QuorumRead) -> Item:
-        """What R replicas say: mostly the same, and mostly one value."""
+    def _resolve_read(self, place: Place, codec: Codec, key: ItemKey, read: QuorumRead) -> Item:
+        """Merge the replicas' records, with a fast path for identical single-value records."""
         now_ms = self._calls.now_ms()
         wall_ms, rule = self._clock.wall_ms(now_ms), place.table.conflict_rule
-        seen = None if rule == "crdt" else glance_at_all(read)
-        if seen is not None:
-            data, (payload, stamp, end) = seen
+        sole_value = None if rule == "crdt" else glance_at_all(read)
+        if sole_value is not None:
+            data, (payload, stamp, expiry_ms) = sole_value
             self._clock.observe(stamp, now_ms)
-            return item_of_one(codec, key, data, None if end <= wall_ms else payload)
-        record, behind = read.merged(rule, self._router.view.window)
-        if behind:
-            self._ask_repair(place, key)
+            return item_of_one(codec, key, data, None if expiry_ms <= wall_ms else payload)
+        record, stale = read.merged(rule, self._router.view.window)
+        if stale:
+            self._request_read_repair(place, key)
         self._clock.observe(highest_stamp(record), now_ms)
         payloads = payloads_of(record, rule, wall_ms)
         return item_of(codec, payloads, partial(_context_of, key, record))
@@ -397,15 +401,15 @@ class Operations:
     async def _get_from_coordinator(
         self, place: Place, codec: Codec, r: object, deadline_ms: float, repair: bool = False
     ) -> Item:
-        """What a coordinator finds; `repair`: and has made durable at W owners."""
+        """With `repair`, the coordinator first makes the result durable on W owners."""
         quorum = as_quorum("R", r, place.table)
-        asked_r = 0 if r is None else quorum  # the table may be altered before it is answered
-        body = (place.table.id, place.key, place.sort_key, asked_r, place.strict, repair)
-        answer = await self._coordinated(GET, body, place, quorum, deadline_ms)
-        self._clock.observe(answer.stamp, self._calls.now_ms())
-        return item_of(codec, answer.payloads, answer.context)
+        wire_r = 0 if r is None else quorum  # the table may be altered before it is answered
+        body = (place.table.id, place.key, place.sort_key, wire_r, place.strict, repair)
+        response = await self._request_coordinator(GET, body, place, quorum, deadline_ms)
+        self._clock.observe(response.stamp, self._calls.now_ms())
+        return item_of(codec, response.payloads, response.context)
 
-    def _written(
+    def _start_write(
         self,
         place: Place,
         payload: bytes | None,
@@ -414,30 +418,29 @@ class Operations:
         until_ms: float,
         ahead_ms: int,
         ttl_ms: int,
-        tried: Tried | None,
+        previous: PreviousAttempt | None,
         *,
         once: bool,
     ) -> tuple[Coordinated, OperationId]:
-        """A coordinator is asked to write; the operation's id."""
         router, now_ms = self._router, self._calls.now_ms()
         table, key, sort_key, partition, strict = place
         quorum = as_quorum("W", w, table)
-        if tried is None:
-            tried = self._clock.operation(now_ms, ahead_ms, (table.id, key, sort_key)), False
-        operation, is_open = tried
-        asked_w = 0 if w is None else quorum
-        body = (table.id, key, sort_key, covered, payload, operation, asked_w, strict)
+        if previous is None:
+            previous = self._clock.operation(now_ms, ahead_ms, (table.id, key, sort_key)), False
+        operation, is_open = previous
+        wire_w = 0 if w is None else quorum
+        body = (table.id, key, sort_key, covered, payload, operation, wire_w, strict)
         call = Coordinated(
             router, PUT, body, partition, table.n, until_ms, quorum, True, once, is_open, (ttl_ms,)
         )
         self._calls.begin(call, now_ms)
         return call, operation
 
-    def _acknowledged(self, place: Place, done: Any, now_ms: float) -> bytes:
-        """W replicas have it: the context after it."""
+    def _finish_write(self, place: Place, response: Any, now_ms: float) -> bytes:
+        """Record an acknowledged write's timestamp and return its context."""
         table, key, sort_key, _, _ = place
-        self._clock.wrote((table.id, key, sort_key), done.stamp, now_ms)
-        context: bytes = done.context
+        self._clock.record_write((table.id, key, sort_key), response.stamp, now_ms)
+        context: bytes = response.context
         return context
 
     def _future_stamp(self, place: Place) -> int:
@@ -459,17 +462,17 @@ class Operations:
         stamp = self._future_stamp(place)
         return stamp > 0 and stamp > compute_value_stamp(operation, context)
 
-    async def _coordinated(
+    async def _request_coordinator(
         self, kind: int, body: tuple[Any, ...], place: Place, needed: int, deadline_ms: float
     ) -> Any:
         n, partition = place.table.n, place.partition
         call = Coordinated(self._router, kind, body, partition, n, deadline_ms, needed)
-        answer = await self._calls.run(call, self._calls.now_ms())
-        if type(answer) is Failure:
-            raise answer.error()
-        return answer
+        response = await self._calls.run(call, self._calls.now_ms())
+        if type(response) is Failure:
+            raise response.error()
+        return response
 
-    def _ask_repair(self, place: Place, key: ItemKey) -> None:
+    def _request_read_repair(self, place: Place, key: ItemKey) -> None:
         for peer in self._router.owners(place.partition, place.table.n):
             if peer.link is not None:
                 peer.link.send((REPAIR_REQUEST, key))
@@ -483,35 +486,44 @@ class Operations:
         deadline_ms: float,
         *,
         is_write: bool = False,
-        behind: tuple[Any, ...] = (),
+        trailer: tuple[Any, ...] = (),
     ) -> Any:
-        """A coordinator's answer to a request on a strong item, or a Failure."""
+        """Send a request for a strong item; return the response or a Failure."""
         table, key, sort_key, partition, _ = place
-        whole = (table.id, key, sort_key, *body)
-        asked = partition, table.n, deadline_ms, table.w, is_write
-        call = Coordinated(self._router, kind, whole, *asked, behind=behind)
+        fields = (table.id, key, sort_key, *body)
+        call = Coordinated(
+            self._router,
+            kind,
+            fields,
+            partition,
+            table.n,
+            deadline_ms,
+            needed=table.w,
+            is_write=is_write,
+            trailer=trailer,
+        )
         return await self._calls.run(call, self._calls.now_ms())
 
     def new_operation(self, ahead_ms: int) -> OperationId:
-        """The id of a change; `ahead_ms` lifts it above those that an item has forgotten."""
+        """Return a new operation id. `ahead_ms` advances it past an item's low watermark."""
         return self._clock.operation(self._calls.now_ms(), ahead_ms)
 
     def check(self, place: Place, payload: bytes | None) -> None:
-        """Raise ValueTooLarge."""
+        """Raise ValueTooLarge if the payload exceeds the table's limit."""
         if payload is not None:
-            most = place.table.value_bytes_max or self._router.view.limits.value_bytes_max
-            if len(payload) > most:
-                raise ValueTooLarge(f"the value has {len(payload)} bytes, at most {most}")
+            size_max = place.table.value_bytes_max or self._router.view.limits.value_bytes_max
+            if len(payload) > size_max:
+                raise ValueTooLarge(f"the value has {len(payload)} bytes, at most {size_max}")
 
 
 def item_of_one(codec: Codec, key: ItemKey, data: bytes, payload: bytes | None) -> Item:
-    """What a record with one value shows. Raises CannotDecode."""
+    """Build the item for a single-value record. Raises CannotDecode."""
     values = [] if payload is None else [decoded(codec, payload)]
     return Item(values, partial(_context_of_bytes, key, data))
 
 
 def item_of(codec: Codec, payloads: Sequence[bytes], context: Context) -> Item:
-    """What was found, decoded. Raises CannotDecode."""
+    """Build an item from its encoded siblings. Raises CannotDecode."""
     return Item([decoded(codec, payload) for payload in payloads], context)
 
 
@@ -524,7 +536,7 @@ def _context_of_bytes(key: ItemKey, data: bytes) -> bytes:
 
 
 def write_error(failure: Failure, place: Place, operation: OperationId) -> DynamoError:
-    """What a caller is told: that nothing was changed, or how to ask what was."""
+    """Return a failed write's error: OutcomeUnknown if it may have been applied."""
     if not failure.unknown:
         return failure.error()
     token = encode_operation(place.table.id, place.key, place.sort_key, operation)

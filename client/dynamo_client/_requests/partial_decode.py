@@ -1,10 +1,10 @@
-"""What a reader wants of a record, for a fraction of what decoding it costs.
+"""A fast path that decodes only the value of a single-value record.
 
     digest · [format, mark, vector, gaps, floor, operations, …, [value]]
                       skipped ──────────────────────────────▶   read
 
-Almost every record has one value and its reader writes nothing back: the value's payload and stamp
-are all that is used. The layout is that of `dynamo.records.codec`; a test holds both together.
+Most records have one value, and most readers need only its payload and timestamp. A test checks
+this layout against `dynamo.records.codec`.
 """
 
 from typing import Any, Final, TypeAlias
@@ -16,8 +16,8 @@ from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.records.codec import DIGEST_BYTES, EXPIRING_FORMAT, RECORD_FORMAT, RETRIED_FORMAT
 from dynamo.records.expiry_times import NEVER
 
-Seen: TypeAlias = tuple[bytes | None, int, int]
-"""Payload, stamp, when it ends."""
+SoleValue: TypeAlias = tuple[bytes | None, int, int]
+"""Payload, timestamp and expiry time in ms."""
 
 _SOLE: TypeAlias = tuple[tuple[Raw, Raw, int, bytes, bytes | None]]
 _SHAPES: Final[dict[int, Any]] = {
@@ -28,23 +28,23 @@ _SHAPES: Final[dict[int, Any]] = {
 _DECODERS: Final = {form: Decoder(shape).decode for form, shape in _SHAPES.items()}
 
 
-def glance(data: bytes) -> Seen | None:
-    """What is seen of a record with exactly one value; None: decode it."""
+def glance(data: bytes) -> SoleValue | None:
+    """Return a record's only value, or None if the record needs full decoding."""
     try:
         form = data[DIGEST_BYTES + 1]
         parts: tuple[Any, ...] = _DECODERS[form](data[DIGEST_BYTES:])
-    except Exception:  # whatever is said of bytes that are no record, or one with other parts
+    except Exception:  # the full decoder handles other shapes and reports corruption
         return None
     value: tuple[Any, ...] = parts[-1][0]
     _, _, stamp, operation, payload = value
     return payload, stamp, parts[-2].get(operation, NEVER) if form == EXPIRING_FORMAT else NEVER
 
 
-def glance_at_all(read: QuorumRead) -> tuple[bytes, Seen] | None:
-    """The record that all answers are, and what is seen of it; None: merge them."""
+def glance_at_all(read: QuorumRead) -> tuple[bytes, SoleValue] | None:
+    """Return the record and its only value if all replicas agree, otherwise None."""
     first = read.answers[0][1]
     for _, data in read.answers:
         if data != first:
             return None
-    seen = None if first is None else glance(first)
-    return None if first is None or seen is None else (first, seen)
+    value = None if first is None else glance(first)
+    return None if first is None or value is None else (first, value)

@@ -1,17 +1,15 @@
-"""Client-driven reads: the client asks the replicas itself (the paper's section 6.4).
+"""The state machine of a client-driven read (Dynamo paper, section 6.4).
 
-    R best owners in parallel ─▶ R answers: equal bytes? decode once : merge, name the difference
-       │  the best says its record, the others its digest: one that differs is asked again, for all
-       └─ silent for longer than 95 % are ─▶ a hedge to the next one, for at most 5 % of reads
-       └─ refused, lost or suspect ────────▶ the next one, whatever the budget
+The best owner returns its record and R - 1 others return digests. An owner whose digest differs is
+then asked for its record. A slow response triggers a hedge, within the hedge budget; an owner that
+rejects the read, disconnects or is suspect is replaced regardless of the budget.
 
-Clients never write records: when answers differ, an owner is asked to repair.
+Clients never write records, so read repair is delegated to an owner.
 """
 
-import asyncio
 from math import inf
 from operator import attrgetter
-from typing import Any, Final
+from typing import Final
 
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.errors import Code, Failure, ProtocolViolation
@@ -27,6 +25,7 @@ from dynamo.model.types import ItemKey, PartitionId
 from dynamo.wire import Message
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, SUSPECT_AFTER_MS, Peer
 from dynamo_client._cluster.router import Router, unreachable
+from dynamo_client._cluster.scheduler import Future
 
 SILENT_MS: Final = 400.0
 """A read goes to a coordinator once the owners it needs have sent nothing at all for so long.
@@ -36,12 +35,11 @@ _score = attrgetter("score")
 
 
 class ReplicaRead:
-    """One such read; its answer is the completed `QuorumRead`, or a `Failure`."""
+    """Resolves to the completed `QuorumRead` or a `Failure`."""
 
     __slots__ = (
-        "_asked",
-        "_briefly",
         "_calls",
+        "_digest_peers",
         "_epoch",
         "_hedge_ms",
         "_hedged",
@@ -49,6 +47,7 @@ class ReplicaRead:
         "_partition",
         "_read",
         "_router",
+        "_sent_ms",
         "deadline_ms",
         "future",
         "id",
@@ -66,34 +65,33 @@ class ReplicaRead:
     ) -> None:
         self.id = 0
         self._router, self._calls = router, router.calls
-        self.future: asyncio.Future[Any] = self._calls.future()
+        self.future: Future = self._calls.future()
         self.key, self._partition, self._n, self.deadline_ms = key, partition, n, deadline_ms
         self._read = QuorumRead(r + router.extra(partition, n))
         self._epoch = router.view.ring.epoch
-        self._asked: dict[Peer, float] = {}
-        self._briefly: list[Peer] = []
-        """Those that were asked for their digest alone."""
+        self._sent_ms: dict[Peer, float] = {}
+        self._digest_peers: list[Peer] = []
         self._hedge_ms = inf
         self._hedged = False
 
     def advance(self, now_ms: float) -> None:
-        """Ask as many owners as the quorum lacks, the best first."""
+        """Send to as many more owners as the quorum needs, best first."""
         if self._epoch != self._router.view.ring.epoch:
             self._fail(Code.WRONG_RING, "the ring has changed", ())
             return
         read = self._read
-        best = self._best(now_ms)
+        best = self._rank_owners(now_ms)
         missing = max(0, read.short_by)
         if missing > len(best):
-            self._short()
+            self._park_or_fail()
             return
         known = None
-        first_too = not read.asked
+        is_first_round = not read.asked
         for peer in best[:missing]:
             self._ask(peer, now_ms, known)
             if known is not None:
-                self._briefly.append(peer)
-            if first_too:
+                self._digest_peers.append(peer)
+            if is_first_round:
                 known = DIGEST_ONLY
         if missing < len(best):
             self._hedge_ms = now_ms + self._calls.hedging.delay_ms
@@ -101,41 +99,40 @@ class ReplicaRead:
             self._hedge_ms = now_ms + SILENT_MS
         self._calls.wake(self, min(self._hedge_ms, self.deadline_ms))
 
-    def answered(self, peer: Peer, message: Message, now_ms: float) -> None:
-        """A replica's record, its digest, or why it does not count."""
+    def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
+        """Handle a replica's record, digest or rejection."""
         kind = message[0]
         if (kind != REPLICA_RECORD and kind != REPLICA_DIGEST) or len(message) != 3:
-            self._refused(peer, parse(message), now_ms)
+            self._handle_rejection(peer, parse(message), now_ms)
             return
-        said = message[2]
-        if said is not None and type(said) is not bytes:
+        data = message[2]
+        if data is not None and type(data) is not bytes:
             raise ProtocolViolation("a record is not bytes")
-        if peer not in self._asked:
+        if peer not in self._sent_ms:
             return
-        if kind == REPLICA_DIGEST and peer not in self._briefly:
-            raise ProtocolViolation("a digest in place of a record")
-        sent_ms = self._asked.pop(peer)
+        if kind == REPLICA_DIGEST and peer not in self._digest_peers:
+            raise ProtocolViolation("expected a record, got a digest")
+        sent_ms = self._sent_ms.pop(peer)
         took_ms = now_ms - sent_ms
-        peer.answered(took_ms)
+        peer.record_response(took_ms)
         read = self._read
         if kind == REPLICA_RECORD:
-            complete = read.answer(peer.node, said)
+            complete = read.answer(peer.node, data)
         else:
-            self._briefly.remove(peer)
-            complete = read.answer_digest(peer.node, said)
+            self._digest_peers.remove(peer)
+            complete = read.answer_digest(peer.node, data)
         if complete:
-            self._calls.hedging.answered(took_ms)
-            self._settle(now_ms)
+            self._calls.hedging.record_response(took_ms)
+            self._compare_digests(now_ms)
 
-    def lost(self, peer: Peer, reason: str, now_ms: float) -> None:
-        """A replica is gone: the next one takes its place."""
-        if self._asked.pop(peer, None) is not None:
-            peer.released()
+    def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
+        if self._sent_ms.pop(peer, None) is not None:
+            peer.release_slot()
             self._read.refuse(peer.node, reason)
             self.advance(now_ms)
 
-    def due(self, now_ms: float) -> None:
-        """A replica is slow, or the deadline is here."""
+    def on_timer(self, now_ms: float) -> None:
+        """Handle the hedge delay or the deadline."""
         if now_ms >= self.deadline_ms:
             self._expire()
             return
@@ -148,15 +145,15 @@ class ReplicaRead:
         self._calls.wake(self, min(self._hedge_ms, self.deadline_ms))
 
     def release(self) -> None:
-        """Those still asked are slower than the quorum; their answers are not awaited."""
-        if self._asked:
+        """Free the slots of replicas that were slower than the quorum."""
+        if self._sent_ms:
             now_ms = self._calls.now_ms()
-            for peer, sent_ms in self._asked.items():
-                peer.released(now_ms - sent_ms)
-            self._asked.clear()
+            for peer, sent_ms in self._sent_ms.items():
+                peer.release_slot(now_ms - sent_ms)
+            self._sent_ms.clear()
 
-    def _best(self, now_ms: float) -> list[Peer]:
-        """Owners that can be asked, by score, suspects last."""
+    def _rank_owners(self, now_ms: float) -> list[Peer]:
+        """Return the available, untried owners by score, suspects last."""
         asked = self._read.asked
         best = [
             peer
@@ -176,13 +173,12 @@ class ReplicaRead:
 
     def _send(self, peer: Peer, now_ms: float, known: bytes | None) -> None:
         assert peer.link is not None, "only linked nodes are asked"
-        self._asked[peer] = now_ms
-        peer.asked(now_ms)
+        self._sent_ms[peer] = now_ms
+        peer.record_request(now_ms)
         peer.link.send((REPLICA_GET, self.id, self.key, known))
 
-    def _settle(self, now_ms: float) -> None:
-        """All have answered. Whose digest is not of the record that the first one sent is asked for
-        its own: by the same ring, or there is no quorum of either."""
+    def _compare_digests(self, now_ms: float) -> None:
+        """Finish, or fetch the records whose digests differ. A quorum must use a single ring."""
         read = self._read
         others = read.settle()
         if read.reached:
@@ -201,24 +197,25 @@ class ReplicaRead:
         if read.short_by > 0:
             self.advance(now_ms)
 
-    def _refused(self, peer: Peer, answer: object, now_ms: float) -> None:
-        if not isinstance(answer, ReplicaRefused):
-            raise ProtocolViolation(f"{type(answer).__name__} was not asked for")
-        if self._asked.pop(peer, None) is not None:
-            peer.released()
-            self._read.refuse(peer.node, answer.cause)
-            self._router.suspect_ring()
+    def _handle_rejection(self, peer: Peer, response: object, now_ms: float) -> None:
+        if not isinstance(response, ReplicaRefused):
+            raise ProtocolViolation(f"unexpected response {type(response).__name__}")
+        if self._sent_ms.pop(peer, None) is not None:
+            peer.release_slot()
+            self._read.refuse(peer.node, response.cause)
+            self._router.recheck_ring()
             self.advance(now_ms)
 
     def _hedge(self, now_ms: float) -> None:
-        """One replica more: in place of a suspect one, or within the budget, once. Another suspect
-        is asked only in place of one: from it no answer is sooner. None by another ring than the
-        first: answers by two rings make no quorum of either."""
+        """Send to one more replica: always to replace a suspect, otherwise once and within budget.
+
+        Never hedge after a ring change: responses from two rings form a quorum of neither.
+        """
         if self._epoch != self._router.view.ring.epoch:
             self._hedge_ms = inf
             return
-        hedging, best = self._calls.hedging, self._best(now_ms)
-        suspect = any(peer.is_suspect(now_ms) for peer in self._asked)
+        hedging, best = self._calls.hedging, self._rank_owners(now_ms)
+        suspect = any(peer.is_suspect(now_ms) for peer in self._sent_ms)
         better = bool(best) and not self._hedged and not best[0].is_suspect(now_ms)
         if best and (suspect or (better and hedging.budget.spend())):
             self._hedged = True
@@ -231,14 +228,14 @@ class ReplicaRead:
 
         That owner may still reach the others, so the caller repeats the read through it.
         """
-        if not (self._asked and (self._read.answers or self._read.digests)):
+        if not (self._sent_ms and (self._read.answers or self._read.digests)):
             return False
         since_ms = now_ms - SILENT_MS
-        all_silent = all(0 < peer.waiting_since_ms <= since_ms for peer in self._asked)
-        return all_silent and not self._best(now_ms)
+        all_silent = all(0 < peer.waiting_since_ms <= since_ms for peer in self._sent_ms)
+        return all_silent and not self._rank_owners(now_ms)
 
-    def _short(self) -> None:
-        """Too few owners can be asked: wait for those that may come, or fail."""
+    def _park_or_fail(self) -> None:
+        """With too few owners available, wait if a slot or link may appear."""
         read = self._read
         owners = self._router.owners(self._partition, self._n)
         others = [peer for peer in owners if peer.node not in read.asked]
@@ -255,7 +252,7 @@ class ReplicaRead:
             for peer in self._router.owners(self._partition, self._n)
             if peer.node not in self._read.asked
         ]
-        self._fail(Code.DEADLINE_EXCEEDED, "the time ran out", late + unreachable(others))
+        self._fail(Code.DEADLINE_EXCEEDED, "the request timed out", late + unreachable(others))
 
     def _fail(self, code: Code, message: str, causes: tuple[tuple[str, str], ...]) -> None:
         read = self._read

@@ -1,4 +1,4 @@
-"""How long values live, as applications say it."""
+"""Parse the `ttl` argument."""
 
 from datetime import timedelta
 from typing import TypeAlias
@@ -10,18 +10,18 @@ from dynamo.util.durations import duration_ms
 NEVER = "never"
 
 Ttl: TypeAlias = str | timedelta | None
-"""`90s`, `15m`, `12h`, `30d`, a timedelta, `never`, or None: as the table has it."""
+"""`90s`, `15m`, `12h`, `30d`, a timedelta, `never`, or None for the table's TTL."""
 
 
-def ttl_ms_of(given: object) -> int:
-    """As nodes take it: 0 for the table's. Raises InvalidRequest."""
-    if given is None:
+def ttl_ms_of(ttl: object) -> int:
+    """Return the TTL in ms; 0 selects the table's. Raises InvalidRequest."""
+    if ttl is None:
         return 0
-    if given == NEVER:
+    if ttl == NEVER:
         return FOREVER_MS
-    if isinstance(given, timedelta):
-        return max(int(given / timedelta(milliseconds=1)), 1)  # nodes refuse what is too short
+    if isinstance(ttl, timedelta):
+        return max(int(ttl / timedelta(milliseconds=1)), 1)  # nodes enforce the minimum
     try:
-        return duration_ms(given)  # type: ignore[arg-type]
+        return duration_ms(ttl)  # type: ignore[arg-type]
     except ValueError as error:
-        raise InvalidRequest(f"a ttl is a timedelta, `{NEVER}`, or text: {error}") from None
+        raise InvalidRequest(f"ttl must be a timedelta, `{NEVER}` or a duration: {error}") from None

@@ -1,15 +1,15 @@
-"""What `dynamo snapshot`, `restore`, `export` and `import` do, for programs (docs/guide/backups.md).
+"""Snapshot, restore, export and import (docs/guide/backups.md). All raise DynamoError.
 
-Files are the caller's, and are written in its loop: a server does this in a process or thread apart
-(`dynamo_client.sync_backups`). All raise DynamoError.
+File I/O blocks the caller's event loop, so a server should use `dynamo_client.sync_backups` in a
+separate thread or process.
 """
 
 from pathlib import Path
 
-from dynamo_client.backups import progress as carrying
+from dynamo_client.backups import restorer
 from dynamo_client.backups.manifest import Manifest
+from dynamo_client.backups.progress import Progress
 from dynamo_client.backups.restorer import Restored
-from dynamo_client.backups.restorer import restore as put_back
 from dynamo_client.backups.snapshot_writer import take
 from dynamo_client.backups.transfer.exporter import export_file
 from dynamo_client.backups.transfer.importer import import_file
@@ -18,13 +18,13 @@ from dynamo_client.database import Database
 
 
 async def snapshot(db: Database, directory: str | Path) -> Manifest:
-    """Keep all that the cluster holds now in a new directory, while it serves."""
-    return await take(db, str(directory), _quietly())
+    """Write an online snapshot of the whole cluster to a new directory."""
+    return await take(db, str(directory), _silent_progress())
 
 
 async def restore(db: Database, directory: str | Path) -> Restored:
-    """Put a snapshot into a new cluster, of whatever size. Done again it goes on."""
-    return await put_back(db, str(directory), _quietly())
+    """Restore a snapshot into a new cluster of any size. Call it again to resume."""
+    return await restorer.restore(db, str(directory), _silent_progress())
 
 
 async def export_table(db: Database, table: str, file: str | Path, *, resume: bool = False) -> int:
@@ -32,7 +32,7 @@ async def export_table(db: Database, table: str, file: str | Path, *, resume: bo
 
     `resume` continues an interrupted export.
     """
-    progress = _quietly()
+    progress = _silent_progress()
     await export_file(db, table, str(file), resume, progress)
     return progress.count
 
@@ -55,8 +55,8 @@ async def import_table(
     file's expiry times. Warnings go to the logger `dynamo.inputs`.
     """
     options = ImportOptions(skip, key, sort_key, encoding, ignore_ttl)
-    return await import_file(db, table, str(file), options, _quietly())
+    return await import_file(db, table, str(file), options, _silent_progress())
 
 
-def _quietly() -> carrying.Progress:
-    return carrying.Progress(lambda _: None, "items")
+def _silent_progress() -> Progress:
+    return Progress(lambda _: None, "items")

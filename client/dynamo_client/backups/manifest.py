@@ -1,9 +1,9 @@
-"""A snapshot on a disk, and whether it is still what was written.
+"""The on-disk format of a snapshot.
 
-    DIR/records          key, record, key, record, …: msgpack's `bin`, in the order of keys
-    DIR/manifest.json    what it is of, and the sha256 of `records`; its own is its last field
+    DIR/records          alternating keys and records as msgpack `bin`, in key order
+    DIR/manifest.json    metadata, the SHA-256 of `records`, and its own checksum
 
-It is called DIR.partial until it is whole. Nothing is read from one that was altered.
+The directory is named DIR.partial until it is complete. Both checksums are verified before use.
 """
 
 import json
@@ -25,31 +25,31 @@ from dynamo.model.types import ItemKey
 FORMAT = 1
 RECORDS, MANIFEST = "records", "manifest.json"
 BUFFER_BYTES_MAX = 64 << 20
-"""No legal record is longer."""
+"""An upper bound on the size of one record."""
 
 
 @dataclass(frozen=True)
 class Manifest:
-    """What a snapshot is of."""
+    """A snapshot's metadata. The field names are the keys of manifest.json."""
 
     taken: str
-    """When, by the clock of who took it (ISO 8601)."""
+    """The time of the snapshot by the client's clock (ISO 8601)."""
     cluster: str
-    """The fingerprint of the cluster, as `dynamo status` tells it."""
+    """The source cluster's fingerprint."""
     partitions: int
     tables: list[dict[str, Any]]
     writers: dict[str, str]
-    """By node the life of its disk: a restored cluster has others."""
+    """Each node's actor id. The cluster that restores the snapshot must have different ones."""
     lacking: dict[str, str]
-    """The nodes that could not tell all that they hold, and why."""
+    """The nodes whose data could not be read completely, with the reasons."""
     items: int = 0
     bytes: int = 0
     sha256: str = ""
     format: int = field(default=FORMAT)
 
 
-class Records:
-    """Takes records for a new snapshot."""
+class RecordWriter:
+    """Appends records to a new snapshot and checksums them."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file, self._hash = file, sha256()
@@ -57,35 +57,36 @@ class Records:
         self.items = self.bytes = 0
 
     def write(self, key: ItemKey, record: bytes) -> None:
-        """Add one."""
         data = self._pack(key) + self._pack(record)
         self._hash.update(data)
         self._file.write(data)
         self.items += 1
         self.bytes += len(data)
 
-    def described(self, manifest: Manifest) -> Manifest:
-        """With what was written."""
+    def complete_manifest(self, manifest: Manifest) -> Manifest:
+        """Return the manifest with the totals and checksum of the records written."""
         return replace(manifest, items=self.items, bytes=self.bytes, sha256=self._hash.hexdigest())
 
 
 @contextmanager
-def new_snapshot(name: str, manifest: Manifest) -> Iterator[Records]:
-    """A snapshot that exists when this ends, and not at all if something is raised. `manifest` may
-    be changed until then. Raises InvalidRequest if there is something already."""
+def new_snapshot(name: str, manifest: Manifest) -> Iterator[RecordWriter]:
+    """Create a snapshot atomically; `manifest` is written on exit and may change until then.
+
+    Raises InvalidRequest if the directory exists or cannot be written.
+    """
     directory, partial = Path(name), Path(f"{name}.partial")
     if directory.exists():
-        raise InvalidRequest(f"{name} exists already")
+        raise InvalidRequest(f"{name} exists already; choose a new directory")
     try:
-        shutil.rmtree(partial, ignore_errors=True)  # of one that was killed
+        shutil.rmtree(partial, ignore_errors=True)  # left by an interrupted run
         partial.mkdir(parents=True)
         try:
             with (partial / RECORDS).open("wb") as file:
-                records = Records(file)
+                records = RecordWriter(file)
                 yield records
                 sync_file(file)
             with (partial / MANIFEST).open("wb") as file:
-                file.write(_told(records.described(manifest)))
+                file.write(_encode_manifest(records.complete_manifest(manifest)))
                 sync_file(file)
             sync_directory(partial)
             partial.rename(directory)
@@ -98,25 +99,25 @@ def new_snapshot(name: str, manifest: Manifest) -> Iterator[Records]:
 
 
 def read_manifest(name: str) -> Manifest:
-    """What a snapshot is of. Raises InvalidRequest if it is none, CorruptData if it was altered."""
+    """Read a manifest. Raises InvalidRequest if it is missing, CorruptData if it is damaged."""
     file = Path(name) / MANIFEST
     try:
-        told = read_json(file)
-        check = told.pop("check")
-        if told["format"] > FORMAT:
-            raise InvalidRequest(f"{name} is of format {told['format']}; take a newer `dynamo`")
-        manifest = Manifest(**told)
+        fields = read_json(file)
+        check = fields.pop("check")
+        if fields["format"] > FORMAT:
+            raise InvalidRequest(f"{name} has format {fields['format']}; use a newer `dynamo`")
+        manifest = Manifest(**fields)
     except OSError as error:
-        raise InvalidRequest(f"{name} is no snapshot: {file}: {error.strerror}") from None
+        raise InvalidRequest(f"{name} is not a snapshot: {file}: {error.strerror}") from None
     except (AttributeError, KeyError, TypeError, ValueError) as error:
         raise CorruptData(f"{file} is damaged: {error!r}") from None
-    if _check(told) != check:
-        raise CorruptData(f"{file} is damaged: it is not what was written")
+    if _checksum(fields) != check:
+        raise CorruptData(f"{file} is damaged: checksum mismatch; use another copy")
     return manifest
 
 
 def verify(name: str, manifest: Manifest) -> None:
-    """Read all records. Raises CorruptData unless they are what was written."""
+    """Raise CorruptData unless the records match the manifest's checksum."""
     file = Path(name) / RECORDS
     try:
         with file.open("rb") as records:
@@ -125,23 +126,26 @@ def verify(name: str, manifest: Manifest) -> None:
         raise CorruptData(f"{file} cannot be read: {error.strerror}") from None
     if found != manifest.sha256:
         size = file.stat().st_size
-        raise CorruptData(f"{file} is damaged: {size:,} bytes, written were {manifest.bytes:,}")
+        raise CorruptData(
+            f"{file} is damaged: checksum mismatch ({size:,} of {manifest.bytes:,} bytes); "
+            "use another copy"
+        )
 
 
 def read_records(name: str) -> Iterator[tuple[ItemKey, bytes]]:
-    """The records of a snapshot that was verified, in the order of keys."""
+    """Yield a verified snapshot's records in key order."""
     with (Path(name) / RECORDS).open("rb") as file:
         parts = iter(msgpack.Unpacker(file, max_buffer_size=BUFFER_BYTES_MAX))
         yield from zip(parts, parts, strict=True)
 
 
-def _told(manifest: Manifest) -> bytes:
-    told = asdict(manifest)
-    return json.dumps({**told, "check": _check(told)}, indent=2, ensure_ascii=False).encode()
+def _encode_manifest(manifest: Manifest) -> bytes:
+    fields = asdict(manifest)
+    return json.dumps({**fields, "check": _checksum(fields)}, indent=2, ensure_ascii=False).encode()
 
 
-def _check(told: dict[str, Any]) -> str:
-    return sha256(json.dumps(told, sort_keys=True).encode()).hexdigest()
+def _checksum(fields: dict[str, Any]) -> str:
+    return sha256(json.dumps(fields, sort_keys=True).encode()).hexdigest()
 
 
 def sync_file(file: BinaryIO) -> None:
@@ -151,7 +155,7 @@ def sync_file(file: BinaryIO) -> None:
 
 
 def sync_directory(directory: Path) -> None:
-    """As `dynamo.storage.files` does, which wants what only nodes have installed."""
+    """Sync a directory. `dynamo.storage.files` is not used because it needs the `node` extra."""
     handle = os.open(directory, os.O_RDONLY)
     try:
         os.fsync(handle)

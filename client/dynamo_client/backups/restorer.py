@@ -1,7 +1,7 @@
-"""A snapshot goes into a new cluster: each record, with its history, to all owners of its item.
+"""Restore a snapshot by sending each record, with its causal history, to all of its owners.
 
-The new cluster may have other nodes, another N and another Q: an item is placed as any write would
-be. Its nodes are other writers than those of the old one, so no dot is issued again.
+Keys are hashed again, so the new cluster may differ in nodes, N and partition count. Its nodes have
+new actor ids, so no dot is reused.
 """
 
 import asyncio
@@ -29,68 +29,69 @@ from dynamo_client.backups.manifest import Manifest, read_manifest, read_records
 from dynamo_client.backups.progress import PATIENCE_MS, Progress, together
 from dynamo_client.database import Database
 
-ITEMS_AT_ONCE = 512
-"""Records that are sent before the next are read. Raising it: faster, longer pauses of the nodes;
-lowering it: the reverse."""
-BYTES_AT_ONCE = 2 << 20
-ASK_MS = 10_000.0
-"""How long a node may take to make these durable."""
-PAUSE_MS = 100
-"""Before a node that could not take them is asked again."""
+BATCH_ITEMS = 512
+"""Records per batch. Raising it speeds up a restore but pauses the nodes for longer."""
+BATCH_BYTES = 2 << 20
+REQUEST_TIMEOUT_MS = 10_000.0
+"""How long a node may take to make a batch durable."""
+RETRY_PAUSE_MS = 100
 
 Digests = dict[tuple[int, int], int]
-"""By partition and N: the root of the hash tree over its items."""
+"""Merkle roots by (partition, N)."""
 
 
 class Restored(NamedTuple):
-    """What became of it."""
+    """The result of a restore."""
 
     manifest: Manifest
     differing: list[int]
-    """Partitions of which some owner holds something else than the snapshot."""
+    """The partitions in which some owner's data differs from the snapshot."""
 
 
-async def restore(db: Database, name: str, said: Progress) -> Restored:
-    """Check the snapshot, then send all of it, then compare. Done again, it goes on. Raises
-    DynamoError."""
+async def restore(db: Database, name: str, progress: Progress) -> Restored:
+    """Verify a snapshot, send it and compare Merkle roots. Resumable. Raises DynamoError."""
     manifest = read_manifest(name)
     await asyncio.to_thread(verify, name, manifest)
     view = db.view()
-    tables = _tables(manifest, view)
+    tables = _match_tables(manifest, view)
     writers = tuple(manifest.writers.values())
-    whole = await _all(db, BEGIN_RESTORE, bytes.fromhex(manifest.sha256), writers)
-    if whole.issuperset(view.rings.members):
-        raise InvalidRequest("records are here already: this snapshot was restored, all of it")
-    wanted: Digests = defaultdict(int)
-    for batch in _batches(_placed(name, tables, view)):
-        await _send(db, batch, view, whole)
+    finished = await _broadcast(db, BEGIN_RESTORE, bytes.fromhex(manifest.sha256), writers)
+    if finished.issuperset(view.rings.members):
+        raise InvalidRequest(
+            "this snapshot is already fully restored; to repeat it, use a new cluster"
+        )
+    expected: Digests = defaultdict(int)
+    for batch in _batches(_place_records(name, tables, view)):
+        await _send(db, batch, view, finished)
         for partition, table, key, record in batch:
-            if not table.is_strong:  # hash trees are over records
-                wanted[partition, table.n] ^= fingerprint(key, record)
-        said.add(len(batch))
+            if not table.is_strong:  # Merkle trees do not cover strong tables
+                expected[partition, table.n] ^= fingerprint(key, record)
+        progress.add(len(batch))
     differing: set[int] = set()
     for node in view.rings.members:
         for place, digest in (await digests(db, node)).items():
-            if wanted.get(place, 0) != digest:
+            if expected.get(place, 0) != digest:
                 differing.add(place[0])
-    await _all(db, END_RESTORE)
+    await _broadcast(db, END_RESTORE)
     return Restored(manifest, sorted(differing))
 
 
 async def digests(db: Database, node: NodeId) -> Digests:
-    """What a node holds, when it has looked through all of it. Raises Unavailable."""
-    until_s = asyncio.get_running_loop().time() + PATIENCE_MS / 1000
+    """Fetch a node's Merkle roots once it has built its trees. Raises Unavailable."""
+    deadline_s = asyncio.get_running_loop().time() + PATIENCE_MS / 1000
     while True:
-        told: DigestsResponse = await _ask(db, node, DIGESTS_REQUEST, DIGESTS_RESPONSE)
-        if not told.growing:
-            return {(partition, n): digest for partition, n, digest in told.digests}
-        if asyncio.get_running_loop().time() >= until_s:
-            raise Failure(Code.DEADLINE_EXCEEDED, f"{node} still reads what it holds").error()
-        await asyncio.sleep(PAUSE_MS / 1000)
+        response: DigestsResponse = await _request(db, node, DIGESTS_REQUEST, DIGESTS_RESPONSE)
+        if not response.growing:
+            return {(partition, n): digest for partition, n, digest in response.digests}
+        if asyncio.get_running_loop().time() >= deadline_s:
+            raise Failure(
+                Code.DEADLINE_EXCEEDED, f"{node} is still building its Merkle trees; restore again"
+            ).error()
+        await asyncio.sleep(RETRY_PAUSE_MS / 1000)
 
 
-class Placed(NamedTuple):
-    """A record where it belongs in the new cluster."""
+class PlacedRecord(NamedTuple):
+    """A record with its key and partition in the new cluster."""
 
     partition: PartitionId
     table: TableConfig
@@ -98,75 +99,76 @@ class Placed(NamedTuple):
     record: bytes
 
 
-def _tables(manifest: Manifest, view: View) -> dict[int, TableConfig]:
-    """The new cluster's tables by the ids of the old one. Raises InvalidRequest."""
+def _match_tables(manifest: Manifest, view: View) -> dict[int, TableConfig]:
+    """Map the snapshot's table ids to the new cluster's tables. Raises InvalidRequest."""
     found: dict[int, TableConfig] = {}
     for old in manifest.tables:
         new = view.by_name.get(old["name"])
         if new is None or new.conflict_rule != old["conflict_rule"]:
             rule = f"{old['name']} with the conflict rule {old['conflict_rule']}"
-            raise InvalidRequest(f"the new cluster needs a table {rule}, as the old one had")
+            raise InvalidRequest(f"the new cluster needs a table {rule}; create it first")
         found[old["id"]] = new
     return found
 
 
-def _placed(name: str, tables: Mapping[int, TableConfig], view: View) -> Iterator[Placed]:
+def _place_records(
+    name: str, tables: Mapping[int, TableConfig], view: View
+) -> Iterator[PlacedRecord]:
     for old_key, record in read_records(name):
         _, old, key, sort_key = parse_item_key(old_key)
         table = tables[old]
         partition = partition_of(token_of(TableId(table.id), key), view.ring.partitions)
-        yield Placed(partition, table, item_key(partition, table.id, key, sort_key), record)
+        yield PlacedRecord(partition, table, item_key(partition, table.id, key, sort_key), record)
 
 
-def _batches(items: Iterator[Placed]) -> Iterator[list[Placed]]:
-    batch: list[Placed] = []
+def _batches(items: Iterator[PlacedRecord]) -> Iterator[list[PlacedRecord]]:
+    batch: list[PlacedRecord] = []
     size = 0
     for item in items:
         batch.append(item)
         size += len(item.record)
-        if len(batch) == ITEMS_AT_ONCE or size >= BYTES_AT_ONCE:
+        if len(batch) == BATCH_ITEMS or size >= BATCH_BYTES:
             yield batch
             batch, size = [], 0
     if batch:
         yield batch
 
 
-async def _send(db: Database, batch: list[Placed], view: View, whole: set[NodeId]) -> None:
-    """Return when all owners hold all of it durably; those who are `whole` do already."""
+async def _send(db: Database, batch: list[PlacedRecord], view: View, finished: set[NodeId]) -> None:
+    """Store a batch durably on all of its owners, except those that have finished restoring."""
     by_owner: dict[NodeId, list[tuple[ItemKey, bytes]]] = defaultdict(list)
     for partition, table, key, record in batch:
         for owner in view.rings.owners(partition, table.n):
-            if owner not in whole:
+            if owner not in finished:
                 by_owner[owner].append((key, record))
     await together(
-        _ask(db, owner, PUT_RESTORED, RESTORED, view.ring.epoch, tuple(items))
+        _request(db, owner, PUT_RESTORED, RESTORED, view.ring.epoch, tuple(items))
         for owner, items in by_owner.items()
     )
 
 
-async def _all(db: Database, kind: int, *body: object) -> set[NodeId]:
-    """The nodes that know every owner to have all."""
-    whole: set[NodeId] = set()
+async def _broadcast(db: Database, kind: int, *body: object) -> set[NodeId]:
+    """Send a request to all members; return those that report the restore as complete."""
+    finished: set[NodeId] = set()
 
     async def ask(node: NodeId) -> None:
-        if (await _ask(db, node, kind, RESTORED, *body)).whole:
-            whole.add(node)
+        if (await _request(db, node, kind, RESTORED, *body)).whole:
+            finished.add(node)
 
     await together(ask(node) for node in db.view().rings.members)
-    return whole
+    return finished
 
 
-async def _ask(db: Database, node: NodeId, kind: int, wanted: int, *body: Any) -> Any:
-    """The answer, of kind `wanted`, also of a node that starts again meanwhile. Raises
-    DynamoError."""
+async def _request(db: Database, node: NodeId, kind: int, response_kind: int, *body: Any) -> Any:
+    """Send a request, retrying across a node restart. Raises DynamoError."""
     loop = asyncio.get_running_loop()
-    until_s = loop.time() + PATIENCE_MS / 1000
+    deadline_s = loop.time() + PATIENCE_MS / 1000
     while True:
         try:
-            return await db.ask(node, kind, wanted, *body, timeout_ms=ASK_MS)
+            return await db.ask(node, kind, response_kind, *body, timeout_ms=REQUEST_TIMEOUT_MS)
         except Unavailable as error:
             failure = error.failure
-            if failure.code == Code.WRONG_RING or loop.time() >= until_s:
-                told = failure._replace(message=f"{node}: {failure.message}; restore again")
-                raise told.error() from None
-            await asyncio.sleep(max(failure.retry_after_ms, PAUSE_MS) / 1000)
+            if failure.code == Code.WRONG_RING or loop.time() >= deadline_s:
+                failure = failure._replace(message=f"{node}: {failure.message}; restore again")
+                raise failure.error() from None
+            await asyncio.sleep(max(failure.retry_after_ms, RETRY_PAUSE_MS) / 1000)

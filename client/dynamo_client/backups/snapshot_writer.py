@@ -1,13 +1,11 @@
-"""A snapshot of a cluster: what each node holds at one moment, merged item by item.
+"""Take a snapshot by merging a point-in-time view of every node, item by item.
 
 n1 ── pinned ── pages in key order ─┐
 n2 ── pinned ── pages in key order ─┼─▶ all copies of an item ─▶ their join ─▶ a file
 n3 ── pinned ── hints for n1 ───────┘
 
-Law: every write that W replicas had acknowledged before it began is in it, as long as fewer than W
-nodes cannot tell what they hold.
-
-Of a strong item its owners hold registers (dynamo.strong); the one that accepted last has the value.
+Invariant: the snapshot has every write that W replicas acknowledged before it began, provided that
+fewer than W nodes are unreadable. For a strong item, the highest accepted ballot wins.
 """
 
 import asyncio
@@ -16,7 +14,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from datetime import UTC, datetime
-from heapq import merge as in_order
+from heapq import merge as merge_sorted
 from itertools import groupby
 from operator import itemgetter
 
@@ -47,58 +45,60 @@ _FIRST = ItemKey(b"")
 
 
 class Nodes:
-    """Those that a snapshot is taken of."""
+    """Reads the nodes' pinned views and tracks which are incomplete."""
 
     def __init__(self, db: Database) -> None:
         self._db = db
         self.lacking: dict[str, str] = {}
-        """Who cannot tell all that it holds, and why."""
-        self._spared = min((table.w_least for table in db.view().tables.values()), default=1)
+        """The nodes whose data could not be read completely, with the reasons."""
+        self._smallest_w = min((table.w_least for table in db.view().tables.values()), default=1)
 
     async def begin(self, node: NodeId) -> SnapshotBegun | None:
-        """Have a node keep what it holds now; None if it does not answer."""
+        """Pin a node's current data. Return None if that fails."""
         try:
             begun: SnapshotBegun = await self._db.ask(node, BEGIN_SNAPSHOT, SNAPSHOT_BEGUN)
         except DynamoError as error:
-            self.lacks(node, str(error))
+            self._mark_incomplete(node, str(error))
             return None
         if begun.lacking:
-            self.lacks(node, f"rebuilds {begun.lacking} partitions")
+            self._mark_incomplete(node, f"rebuilding {begun.lacking} partitions")
         return begun
 
     async def page(self, node: NodeId, after: ItemKey, until: ItemKey) -> SnapshotPage | None:
-        """What it held, page by page; None if it is lost."""
+        """Read a page of a node's pinned data. Return None if that fails."""
         try:
             page: SnapshotPage = await self._db.ask(
                 node, READ_SNAPSHOT, SNAPSHOT_PAGE, after, until, timeout_ms=PAGE_TIMEOUT_MS
             )
         except DynamoError as error:
-            self.lacks(node, str(error))
+            self._mark_incomplete(node, str(error))
             return None
         if page.damaged:
-            self.lacks(node, f"{page.damaged} records are damaged there")
+            self._mark_incomplete(node, f"{page.damaged} records are damaged there")
         return page
 
     async def end(self, node: NodeId) -> None:
-        """All was read; a node that does not hear it notices by itself."""
+        """Release the pinned view. If the request is lost, the node releases it on its own."""
         with suppress(DynamoError):
             await self._db.ask(node, READ_SNAPSHOT, SNAPSHOT_PAGE, _FIRST, _FIRST)
 
-    def lacks(self, node: NodeId, why: str) -> None:
-        """Something that was acknowledged may be missing there. Raises Unavailable once there are
-        so many such nodes that it may be missing everywhere."""
-        self.lacking.setdefault(node, why)
-        if len(self.lacking) >= self._spared:
+    def _mark_incomplete(self, node: NodeId, reason: str) -> None:
+        """Raise Unavailable once enough nodes are incomplete to hide an acknowledged write."""
+        self.lacking.setdefault(node, reason)
+        if len(self.lacking) >= self._smallest_w:
             causes = tuple(self.lacking.items())
-            told = f"what W={self._spared} nodes acknowledged may be only where it cannot be read"
-            raise Failure(Code.NOT_SERVING, told, causes=causes).error()
+            message = (
+                f"too many nodes are unreadable to include every write at W={self._smallest_w}; "
+                "retry when they have recovered"
+            )
+            raise Failure(Code.NOT_SERVING, message, causes=causes).error()
 
 
-class Run:
-    """Records of one node that are in the order of their items."""
+class SortedRun:
+    """One node's records under one key prefix, buffered in key order."""
 
     def __init__(self, nodes: Nodes, node: NodeId, prefix: bytes = b"") -> None:
-        """`prefix`: what stands before the items' keys: those of hints."""
+        """`prefix` selects hints or strong registers, and is stripped from the keys."""
         self._nodes, self._node, self._prefix = nodes, node, prefix
         self._after = ItemKey(prefix)
         self._rows: deque[tuple[ItemKey, bytes]] = deque()
@@ -106,11 +106,11 @@ class Run:
 
     @property
     def last(self) -> ItemKey | None:
-        """The last item that was read; None if none waits."""
+        """The last buffered key, or None."""
         return self._rows[-1][0] if self._rows else None
 
     async def read(self) -> None:
-        """The next page."""
+        """Buffer the next page."""
         until = ItemKey(self._prefix + PREFIX)
         page = await self._nodes.page(self._node, self._after, until)
         if page is not None and page.items:
@@ -119,69 +119,71 @@ class Run:
             self._after = page.items[-1][0]
         self.has_more = page is not None and not page.last
 
-    def upto(self, key: ItemKey | None) -> list[tuple[ItemKey, bytes]]:
-        """Take the records of all items up to one (None: all)."""
+    def take_through(self, key: ItemKey | None) -> list[tuple[ItemKey, bytes]]:
+        """Remove and return the buffered records up to and including `key` (None: all)."""
         taken = []
         while self._rows and (key is None or self._rows[0][0] <= key):
             taken.append(self._rows.popleft())
         return taken
 
 
-async def take(db: Database, name: str, said: Progress) -> Manifest:
-    """Make the snapshot in a new directory. Raises DynamoError."""
+async def take(db: Database, name: str, progress: Progress) -> Manifest:
+    """Write a snapshot to a new directory. Raises DynamoError."""
     view, nodes = db.view(), Nodes(db)
     begun = await asyncio.gather(*map(nodes.begin, view.rings.members))
-    here = {node: told for node, told in zip(view.rings.members, begun, strict=True) if told}
-    if any(told.epoch != view.ring.epoch for told in here.values()):
+    pinned = {
+        node: response for node, response in zip(view.rings.members, begun, strict=True) if response
+    }
+    if any(response.epoch != view.ring.epoch for response in pinned.values()):
         raise Failure(Code.WRONG_RING, "the members are changing; try again").error()
     manifest = Manifest(
         taken=datetime.now(UTC).isoformat(timespec="seconds"),
         cluster=db.fingerprint(),
         partitions=view.ring.partitions,
         tables=[asdict(table) for table in view.tables.values()],
-        writers={node: told.actor for node, told in here.items()},
+        writers={node: response.actor for node, response in pinned.items()},
         lacking=nodes.lacking,
     )
-    runs = [Run(nodes, node) for node in here]
-    runs += [Run(nodes, node, register_key(_FIRST)) for node in here]
+    runs = [SortedRun(nodes, node) for node in pinned]
+    runs += [SortedRun(nodes, node, register_key(_FIRST)) for node in pinned]
     runs += [
-        Run(nodes, node, hint_key(owner, _FIRST))
-        for node, told in here.items()
-        for owner in told.hinted
+        SortedRun(nodes, node, hint_key(owner, _FIRST))
+        for node, response in pinned.items()
+        for owner in response.hinted
     ]
     with new_snapshot(name, manifest) as records:
-        async for key, copies in _items(runs):
+        async for key, copies in _merge_runs(runs):
             if (table := view.tables.get(table_of_key(key))) is not None:
-                records.write(key, joined(copies, table, view.window))
-                said.add()
-        await asyncio.gather(*map(nodes.end, here))
-    return records.described(manifest)
+                records.write(key, _merge_copies(copies, table, view.window))
+                progress.add()
+        await asyncio.gather(*map(nodes.end, pinned))
+    return records.complete_manifest(manifest)
 
 
-async def _items(runs: Sequence[Run]) -> AsyncIterator[tuple[ItemKey, list[bytes]]]:
-    """Each item once, in order, with all that differs of its copies."""
+async def _merge_runs(runs: Sequence[SortedRun]) -> AsyncIterator[tuple[ItemKey, list[bytes]]]:
+    """Yield each key once, in order, with its distinct records."""
     while True:
         empty = [run for run in runs if run.has_more and run.last is None]
         await asyncio.gather(*(run.read() for run in empty))
         waiting = [run for run in runs if run.last is not None]
         if not waiting:
             return
-        # Behind the last item of a page others may follow that another run has already.
+        # Stop at the earliest page end: later keys may have copies that are not read yet.
         upto = min((run.last for run in waiting if run.has_more and run.last), default=None)
-        rows = in_order(*(run.upto(upto) for run in waiting), key=itemgetter(0))
+        rows = merge_sorted(*(run.take_through(upto) for run in waiting), key=itemgetter(0))
         for key, copies in groupby(rows, itemgetter(0)):
             yield key, [*dict.fromkeys(record for _, record in copies)]
 
 
-def joined(copies: Sequence[bytes], table: TableConfig, window: RetryWindow) -> bytes:
-    """What all copies of an item know together. Raises CorruptData."""
+def _merge_copies(copies: Sequence[bytes], table: TableConfig, window: RetryWindow) -> bytes:
+    """Merge an item's replicas into one record. Raises CorruptData."""
     if table.is_strong:
         return as_first(copies)
     if not all(map(verified, copies)):
-        raise CorruptData("a node sent a record whose digest does not fit its bytes")
+        raise CorruptData("a node sent a record with a wrong digest; run `dynamo-node verify`")
     if len(copies) == 1:
         return copies[0]
-    whole, *others = map(decode_record, copies)
+    merged, *others = map(decode_record, copies)
     for other in others:
-        whole = merge(whole, other, table.conflict_rule, window)
-    return encode_record(whole)
+        merged = merge(merged, other, table.conflict_rule, window)
+    return encode_record(merged)

@@ -1,7 +1,6 @@
-"""What commands read besides their arguments: files, and standard input as `-`.
+"""Read values from arguments, files and standard input.
 
-It is read before a connection is made: somebody who types takes longer than a node waits, and a
-Ctrl-C ends the command at once.
+Input is read before connecting, so that slow typing causes no timeout and Ctrl-C exits at once.
 """
 
 import sys
@@ -11,17 +10,17 @@ from typing import Any, BinaryIO
 from dynamo.errors import InvalidRequest
 from dynamo.inputs.json_files import parse_json
 
-STANDARD = "-"
+STDIN = "-"
 
 
 def value_of(text: str | None, raw_file: str | None, json_value: bool) -> Any:
-    """What is to be written. Raises InvalidRequest."""
+    """Return the value that `put` should store. Raises InvalidRequest."""
     if (text is None) == (raw_file is None):
         raise InvalidRequest("give either a VALUE (-: standard input) or --raw-file")
     if raw_file is not None:
-        return _bytes_of(raw_file)
-    if text == STANDARD:
-        text = _typed_text()
+        return _read_bytes(raw_file)
+    if text == STDIN:
+        text = _read_stdin_text()
     if not json_value:
         return text
     try:
@@ -30,17 +29,17 @@ def value_of(text: str | None, raw_file: str | None, json_value: bool) -> Any:
         raise InvalidRequest(f"VALUE is not JSON: {error}") from None
 
 
-def standard_input(awaited: str) -> BinaryIO:
-    """Its bytes; who sits before it is told what is awaited. Raises InvalidRequest."""
+def standard_input(description: str) -> BinaryIO:
+    """Return binary stdin, with a prompt on a terminal. Raises InvalidRequest if it is closed."""
     if sys.stdin is None:
         raise InvalidRequest("standard input is closed")
     if sys.stdin.isatty():
-        told = f"reading {awaited} from the terminal; Ctrl-D on a new line ends it"
-        print(told, file=sys.stderr, flush=True)
+        prompt = f"reading {description} from the terminal; Ctrl-D on a new line ends it"
+        print(prompt, file=sys.stderr, flush=True)
     return sys.stdin.buffer
 
 
-def _typed_text() -> str:
+def _read_stdin_text() -> str:
     try:
         return standard_input("the value").read().decode()
     except UnicodeDecodeError:
@@ -49,8 +48,8 @@ def _typed_text() -> str:
         ) from None
 
 
-def _bytes_of(name: str) -> bytes:
-    if name == STANDARD:
+def _read_bytes(name: str) -> bytes:
+    if name == STDIN:
         return standard_input("the value").read()
     try:
         return Path(name).read_bytes()

@@ -1,14 +1,14 @@
-"""What `dynamo` says: sentences for people, one JSON object for machines (docs/reference/cli.md).
+"""Format results and errors as text or JSON (docs/reference/cli.md).
 
 The result goes to stdout, everything else to stderr. Bytes that are not text become
-`{"base64": …}` in JSON and `base64:…` for people.
+`{"base64": …}` in JSON and `base64:…` in text.
 """
 
 import json
 import math
 import sys
 from base64 import b64encode, urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import date, time, timedelta
 from decimal import Decimal
 from typing import Any
@@ -26,6 +26,7 @@ from dynamo.errors import (
     Unavailable,
 )
 from dynamo.terminal import escape_controls
+from dynamo_client.cli.output import DONE, NOT_APPLIED, UNKNOWN
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.errors import NoNodeAnswered, NotFound, OutcomeUnknown, Siblings
 
@@ -39,12 +40,12 @@ START_HINT = (
 
 
 def emit(value: dict[str, Any]) -> None:
-    """The one JSON object of a `--json` command."""
+    """Print the result of a `--json` command."""
     print_line(json.dumps(plain(value), ensure_ascii=False, indent=2, allow_nan=False))
 
 
 def tell(lines: Iterable[str], notes: Iterable[str] = ()) -> None:
-    """The result for people, and what stands beside it."""
+    """Print result lines to stdout and notes to stderr."""
     for line in lines:
         print_line(line)
     for line in notes:
@@ -58,16 +59,16 @@ def print_line(line: str, *, flush: bool = False) -> None:
 
 
 def plain(value: Any) -> Any:
-    """The value in what JSON has."""
+    """Convert a value to JSON-compatible types."""
     if isinstance(value, dict):
         # `map` takes one stack frame per nesting level, a comprehension two.
-        return dict(zip(map(_name, value), map(plain, value.values()), strict=True))
+        return dict(zip(map(_format_key, value), map(plain, value.values()), strict=True))
     if isinstance(value, list | tuple) and not isinstance(value, msgpack.ExtType):
         return list(map(plain, value))
     if isinstance(value, set):
         return sorted(map(plain, value), key=str)
     if isinstance(value, bytes):
-        return _text(value) if _is_text(value) else {"base64": b64encode(value).decode()}
+        return value.decode() if _is_text(value) else {"base64": b64encode(value).decode()}
     if isinstance(value, float) and not math.isfinite(value):
         return str(value)
     if value is None or isinstance(value, str | int | float):
@@ -76,40 +77,49 @@ def plain(value: Any) -> Any:
 
 
 def shown(value: Any) -> str:
-    """The value on one or more lines for people."""
+    """Format a value for text output."""
     if isinstance(value, str):
         return value
     if isinstance(value, bytes):
-        return _text(value) if _is_text(value) else f"base64:{b64encode(value).decode()}"
+        return value.decode() if _is_text(value) else f"base64:{b64encode(value).decode()}"
     if isinstance(value, date | time | timedelta | Decimal | UUID):
         return str(plain(value))
     return json.dumps(plain(value), ensure_ascii=False)
 
 
+def columns(rows: Sequence[tuple[str, ...]]) -> list[str]:
+    """Format rows as aligned columns."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return [
+        "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
+        for row in rows
+    ]
+
+
 def context_text(context: bytes) -> str:
-    """A context as a word for the command line."""
+    """Encode a context or cursor as unpadded URL-safe Base64."""
     return urlsafe_b64encode(context).rstrip(b"=").decode()
 
 
 def context_from(text: str) -> bytes:
-    """The inverse. Raises InvalidContext."""
+    """Invert `context_text`. Raises InvalidContext."""
     try:
         return urlsafe_b64decode(text.encode("ascii") + b"=" * (-len(text) % 4))
     except ValueError:
         raise InvalidContext("the context is not one that `dynamo` printed") from None
 
 
-def failed(error: DynamoError, json_wanted: bool, is_write: bool) -> int:
-    """Tell what went wrong; the exit status."""
-    if json_wanted:
+def failed(error: DynamoError, use_json: bool, is_write: bool) -> int:
+    """Print an error and return its exit status."""
+    if use_json:
         emit(as_json(error))
     else:
-        tell((), _as_lines(error, is_write))
+        tell((), _format_error(error, is_write))
     return status_of(error)
 
 
 def status_of(error: DynamoError) -> int:
-    """The exit status of an error."""
+    """Return an error's exit status."""
     if isinstance(error, InvalidRequest):
         return WRONG_USAGE
     if isinstance(error, NotFound):
@@ -118,7 +128,7 @@ def status_of(error: DynamoError) -> int:
 
 
 def lenient(codec: Codec = MSGPACK) -> Codec:
-    """The codec, except that bytes which it did not write are shown as they are."""
+    """Wrap a codec so that undecodable values are returned as bytes."""
 
     def decode(payload: bytes) -> Any:
         try:
@@ -129,11 +139,11 @@ def lenient(codec: Codec = MSGPACK) -> Codec:
     return codec._replace(decode=decode)
 
 
-def _as_lines(error: DynamoError, is_write: bool) -> list[str]:
+def _format_error(error: DynamoError, is_write: bool) -> list[str]:
     if isinstance(error, NoNodeAnswered):
-        # Where a seed speaks, but is no node, the sentence says already what is wrong.
-        somebody = isinstance(error.__cause__, ProtocolViolation)
-        return [f"dynamo: {error}" if somebody else f"dynamo: {error}. {START_HINT}"]
+        # If another service is listening, advice to start a cluster would mislead.
+        is_other_service = isinstance(error.__cause__, ProtocolViolation)
+        return [f"dynamo: {error}" if is_other_service else f"dynamo: {error}. {START_HINT}"]
     if isinstance(error, OutcomeUnknown):
         return [
             f"unknown: {error.failure.sentence()}",
@@ -146,19 +156,19 @@ def _as_lines(error: DynamoError, is_write: bool) -> list[str]:
 
 
 def as_json(error: DynamoError) -> dict[str, Any]:
-    """What went wrong, for machines."""
-    told: dict[str, Any] = {"error": error.kind, "message": str(error)}
+    """Return an error's JSON object."""
+    report: dict[str, Any] = {"error": error.kind, "message": str(error)}
     if isinstance(error, Unavailable):
         failure = error.failure
-        told |= {"outcome": error.outcome, **_counts(failure)}
+        report |= {"outcome": error.outcome, **_failure_fields(failure)}
     if isinstance(error, OutcomeUnknown):
-        told["operation_id"] = error.operation_id
+        report["operation_id"] = error.operation_id
     if isinstance(error, Siblings):
-        told |= {"values": error.values, "context": context_text(error.context)}
-    return told
+        report |= {"values": error.values, "context": context_text(error.context)}
+    return report
 
 
-def _counts(failure: Failure) -> dict[str, Any]:
+def _failure_fields(failure: Failure) -> dict[str, Any]:
     return {
         "code": Code(failure.code).name.lower(),
         "needed": failure.needed,
@@ -169,7 +179,7 @@ def _counts(failure: Failure) -> dict[str, Any]:
     }
 
 
-def _name(key: Any) -> str:
+def _format_key(key: Any) -> str:
     return key if isinstance(key, str) else shown(key)
 
 
@@ -179,7 +189,3 @@ def _is_text(value: bytes) -> bool:
     except UnicodeDecodeError:
         return False
     return True
-
-
-def _text(value: bytes) -> str:
-    return value.decode()

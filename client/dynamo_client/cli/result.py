@@ -1,4 +1,4 @@
-"""What a command is about, and what it answers."""
+"""The targets and results of commands."""
 
 from typing import Any, NamedTuple
 
@@ -6,17 +6,17 @@ from dynamo_client.cli.output import DONE, NOT_FOUND
 
 
 class CommandResult(NamedTuple):
-    """A command's result: its exit status, its JSON object, its lines for people."""
+    """A command's exit status, JSON output and text output."""
 
     status: int
     json: dict[str, Any]
     lines: list[str]
     notes: tuple[str, ...] = ()
-    """Lines beside the result, on stderr."""
+    """Lines for stderr, in text mode."""
 
 
 class Target(NamedTuple):
-    """The item a command is about."""
+    """The item that a command operates on."""
 
     table: str
     key: str
@@ -24,13 +24,13 @@ class Target(NamedTuple):
     strict: bool = False
 
     def as_json(self) -> dict[str, Any]:
-        """Its part of the JSON object."""
         return {"table": self.table, "key": self.key, "sort_key": self.sort_key}
 
 
-def touched(target: Target, found: bool) -> CommandResult:
-    """Whether something was there, which lives on."""
-    told = {**target.as_json(), "found": found}
-    if found:
-        return CommandResult(DONE, told, ["touched"])
-    return CommandResult(NOT_FOUND, told, [], (f"{target.key!r} is not in {target.table}",))
+def not_found(target: Target, report: dict[str, Any]) -> CommandResult:
+    return CommandResult(NOT_FOUND, report, [], (f"{target.key!r} is not in {target.table}",))
+
+
+def touch_result(target: Target, found: bool) -> CommandResult:
+    report = {**target.as_json(), "found": found}
+    return CommandResult(DONE, report, ["touched"]) if found else not_found(target, report)

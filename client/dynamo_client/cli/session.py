@@ -1,6 +1,6 @@
-"""`dynamo --session FILE`: commands that name the same file are one session, one after the other.
+"""`dynamo --session FILE`: successive commands share a session token through a file.
 
-The file holds the session's token, as `db.token()` and gRPC give it; the first command makes it.
+The token has the format of `db.token()` and the gRPC API. The first command creates the file.
 """
 
 from pathlib import Path
@@ -10,19 +10,19 @@ from dynamo.records.sessions import TOKEN_BYTES_MAX
 from dynamo_client.cli.output import tell
 
 
-def token_in(file: Path) -> bytes:
-    """What earlier commands have seen. Raises InvalidRequest if nothing could be kept there."""
+def load_token(file: Path) -> bytes:
+    """Read the token. Raises InvalidRequest if the file is not writable."""
     try:
         with file.open("a+b") as opened:
             opened.seek(0)
             return opened.read(TOKEN_BYTES_MAX + 1)
     except OSError as error:
-        raise InvalidRequest(f"{file} cannot keep a session: {error.strerror}") from None
+        raise InvalidRequest(f"cannot use {file} as a session file: {error.strerror}") from None
 
 
-def keep(file: Path, token: bytes) -> None:
-    """For the next command. What this one has done stands, so a failure is only told."""
+def save_token(file: Path, token: bytes) -> None:
+    """Write the token. A failure is only a warning, because the command has already run."""
     try:
         file.write_bytes(token)
     except OSError as error:
-        tell((), (f"the session was not kept in {file}: {error.strerror}",))
+        tell((), (f"cannot save the session to {file}: {error.strerror}",))

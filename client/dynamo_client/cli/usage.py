@@ -1,4 +1,4 @@
-"""Command lines as people write them: numbers below 0, and what to do about an unknown option."""
+"""Argument parsing: negative numbers, and advice for common mistakes."""
 
 import re
 from itertools import takewhile
@@ -7,11 +7,10 @@ from typing import Any
 from typer.core import TyperCommand, TyperGroup
 
 
-class Commands(TyperGroup):
-    """All commands. Who gives one an option that it has not is told where that would belong."""
+class RootGroup(TyperGroup):
+    """Adds advice to "no such option" errors."""
 
     def invoke(self, ctx: Any) -> Any:
-        """Run the command. Raises what it raises, `NoSuchOption` with advice."""
         try:
             return super().invoke(ctx)
         except Exception as error:
@@ -28,11 +27,10 @@ class Commands(TyperGroup):
             error.message += "; a KEY or VALUE that begins with - goes after --"
 
 
-class Changes(TyperGroup):
-    """`dynamo member`: who leaves out whether a change is to be shown or done is told both."""
+class MemberGroup(TyperGroup):
+    """Suggests `plan` or `commit` for a command such as `dynamo member join`."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """The command that is meant, and its arguments."""
         plan = self.get_command(ctx, "plan")
         if isinstance(plan, TyperGroup) and args[0] in plan.commands:
             path, change = ctx.command_path, args[0]
@@ -43,15 +41,14 @@ class Changes(TyperGroup):
 
 
 class TakesNumbers(TyperCommand):
-    """A command whose arguments may be numbers below 0: `dynamo put cart k -1`."""
+    """A command that accepts negative numbers as arguments: `dynamo put cart k -1`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """No option begins with a digit. But once unknown ones are let through, one that is
-        misspelt would be written as a value, so they are looked for here."""
-        said = [*takewhile(lambda arg: arg != "--", args)]
-        if any(re.match(r"-[0-9.]", arg) for arg in said):
+        """Allow unknown options, but reject misspelled long ones, which would become values."""
+        leading = [*takewhile(lambda arg: arg != "--", args)]
+        if any(re.match(r"-[0-9.]", arg) for arg in leading):
             known = {"--help", *(name for each in self.params for name in each.opts)}
-            for arg in said:
+            for arg in leading:
                 if arg.startswith("--") and arg.partition("=")[0] not in known:
                     ctx.fail(f"No such option: {arg}")
             ctx.ignore_unknown_options = True

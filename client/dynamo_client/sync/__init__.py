@@ -1,4 +1,4 @@
-"""The same client without await: a thread of its own runs the loop.
+"""The blocking client, which runs the asyncio client on a background thread.
 
     with connect("127.0.0.1:7400") as db:
         cart = db.table("cart")
@@ -122,7 +122,7 @@ def connect(
     connect_timeout_ms: int = 3000,
     session: bool | bytes = False,
 ) -> "Database":
-    """A database to be opened with `with`. Arguments and errors as in `dynamo_client.connect`."""
+    """Return a database to open with `with`. See `dynamo_client.connect` for the arguments."""
     return Database(
         asynchronous.connect(
             *seeds,
@@ -137,7 +137,7 @@ def connect(
 
 
 class Database:
-    """One client of one cluster, for any number of threads."""
+    """A thread-safe connection. `dynamo_client.Database` documents the arguments and errors."""
 
     def __init__(self, database: asynchronous.Database) -> None:
         self._codec = database.codec
@@ -169,65 +169,29 @@ class Database:
         self._connector.close()
 
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> "Table":
-        """A table by its name; `strict`: as of the other client. Raises UnknownTable."""
+        """Open an eventually consistent table. Raises UnknownTable."""
         table = bind_table(self._connector, name, lambda db: db.table(name, codec, strict=strict))
         return Table(self._connector, table, name, codec or self._codec)
 
     def strong(self, name: str, codec: Codec | None = None) -> "StrongTable":
-        """A strong table by its name. Raises UnknownTable, InvalidRequest."""
+        """Open a strong table. Raises UnknownTable or InvalidRequest."""
         table = bind_table(self._connector, name, lambda db: db.strong(name, codec))
         return StrongTable(self._connector, table, name, codec or self._codec)
 
     def session(self, token: bytes = b"") -> "Session":
-        """Tables that read their own writes; as of the other client. Raises InvalidRequest."""
+        """Start a session, or resume one from its token. Raises InvalidRequest."""
         return Session(self._connector, token, self._codec)
 
     def token(self) -> bytes:
-        """The connection's own session, for another one. Raises InvalidRequest if it has none."""
+        """Return the token of this connection's session. Raises InvalidRequest without one."""
 
-        async def said() -> bytes:
+        async def read_token() -> bytes:
             return self._database.token()
 
-        return self.wait(said)
-
-    def outcome(self, operation_id: str, *, timeout_ms: float | None = None) -> str:
-        """What became of a write: `applied`, `not applied` or `unknown`."""
-        return self.wait(lambda: self._database.outcome(operation_id, timeout_ms=timeout_ms))
-
-    def status(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
-        """The cluster in plain words and numbers."""
-        return self.wait(lambda: self._database.status(timeout_ms=timeout_ms))
-
-    def repair(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
-        """Ask every node to compare itself with all its co-owners now."""
-        return self.wait(lambda: self._database.repair(timeout_ms=timeout_ms))
-
-    def create_table(self, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
-        """Have one more table, for everybody at once; as of the other client."""
-        self.wait(lambda: self._database.create_table(name, timeout_ms=timeout_ms, **fields))
-
-    def alter_table(self, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
-        """Change a table's fields; as of the other client."""
-        self.wait(lambda: self._database.alter_table(name, timeout_ms=timeout_ms, **fields))
-
-    def drop_table(self, name: str, *, timeout_ms: float = 5000) -> None:
-        """Remove a table and all it holds."""
-        self.wait(lambda: self._database.drop_table(name, timeout_ms=timeout_ms))
-
-    def tables(self) -> dict[str, dict[str, Any]]:
-        """Every table by name, as a node knows them now."""
-        return self.wait(self._database.tables)
-
-    def ring(self) -> Ring:
-        """Who holds what, as last learned."""
-        return self._database.ring()
-
-    def target(self) -> Ring | None:
-        """Who holds what when the change of members that is under way ends; None without any."""
-        return self._database.target()
+        return self.wait(read_token)
 
     def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run a coroutine in the loop's thread; an interrupt here cancels it there."""
+        """Run a coroutine on the background loop; an interrupt in the caller cancels it."""
         return self._connector.wait(make)
 
     def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
@@ -235,12 +199,56 @@ class Database:
         return self._connector.submit(make)
 
     def check(self) -> asyncio.AbstractEventLoop:
-        """The loop, if this thread of this process may use it."""
+        """Return the background loop. Raises Closed if the caller cannot use it."""
         return self._connector.connection().check()
 
     @property
     def _database(self) -> asynchronous.Database:
         return self._connector.connection().database
+
+    # Generated below this line by tools/generate_sync.py; do not edit.
+
+    def outcome(self, operation_id: str, *, timeout_ms: float | None = None) -> str:
+        """Return a write's outcome: `applied`, `not applied` (final) or `unknown`."""
+        return self._connector.wait(
+            lambda: self._database.outcome(operation_id, timeout_ms=timeout_ms)
+        )
+
+    def status(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
+        """Return the state of the ring, the tables and each node."""
+        return self._connector.wait(lambda: self._database.status(timeout_ms=timeout_ms))
+
+    def repair(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
+        """Start anti-entropy on every node, without waiting for it to finish."""
+        return self._connector.wait(lambda: self._database.repair(timeout_ms=timeout_ms))
+
+    def create_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
+        """Create a table; `fields` are the table settings of cluster.yml."""
+        self._connector.wait(
+            lambda: self._database.create_table(name, timeout_ms=timeout_ms, **fields)
+        )
+
+    def alter_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
+        """Change a table's settings. Raises like `create_table`."""
+        self._connector.wait(
+            lambda: self._database.alter_table(name, timeout_ms=timeout_ms, **fields)
+        )
+
+    def drop_table(self, name: str, *, timeout_ms: float = 5000) -> None:
+        """Drop a table and delete its items in the background. Raises like `create_table`."""
+        self._connector.wait(lambda: self._database.drop_table(name, timeout_ms=timeout_ms))
+
+    def tables(self) -> dict[str, dict[str, Any]]:
+        """Fetch each table's settings by name; `settling` is true during a quorum transition."""
+        return self._connector.wait(lambda: self._database.tables())
+
+    def ring(self) -> Ring:
+        """Return the latest known ring."""
+        return self._database.ring()
+
+    def target(self) -> Ring | None:
+        """Return the target ring of the membership change in progress, or None."""
+        return self._database.target()
 
 
 class Client(Database):

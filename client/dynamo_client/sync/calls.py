@@ -1,4 +1,4 @@
-"""Waiting in one thread for what runs in the loop of another."""
+"""Block the calling thread on coroutines that run on the background event loop."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -17,10 +17,10 @@ class Caller(Protocol):
     """Runs coroutines on a background event loop."""
 
     def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run a coroutine there and wait for it."""
+        """Run a coroutine and return its result."""
 
     def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
-        """Begin it there."""
+        """Start a coroutine."""
 
 
 def with_fn(
@@ -30,23 +30,23 @@ def with_fn(
 ) -> T:
     """Run an update whose function is called in this thread."""
     # Not a SimpleQueue: imported before monkey-patching, that would block every greenlet.
-    questions: Queue[tuple[Any, asyncio.Future[Any], tuple[KeyLock, ...]] | None] = Queue()
+    callbacks: Queue[tuple[Any, asyncio.Future[Any], tuple[KeyLock, ...]] | None] = Queue()
     held_before = HELD_TURNS.get()
 
-    async def ask(seen: Any) -> Any:
-        answer = asyncio.get_running_loop().create_future()
-        questions.put((seen, answer, HELD_TURNS.get()))
-        return await answer
+    async def call_in_caller(current: Any) -> Any:
+        result = asyncio.get_running_loop().create_future()
+        callbacks.put((current, result, HELD_TURNS.get()))
+        return await result
 
-    done = database.submit(lambda: begin(ask))
-    done.add_done_callback(lambda _: questions.put(None))
+    done = database.submit(lambda: begin(call_in_caller))
+    done.add_done_callback(lambda _: callbacks.put(None))
     try:
-        while (question := questions.get()) is not None:
-            seen, answer, held = question
+        while (callback := callbacks.get()) is not None:
+            current, result, held = callback
             HELD_TURNS.set(held)
-            value = fn(seen)
+            value = fn(current)
             with suppress(RuntimeError):  # the loop has closed, which `done` reports
-                answer.get_loop().call_soon_threadsafe(_tell, answer, value)
+                result.get_loop().call_soon_threadsafe(_resolve, result, value)
     except BaseException:
         done.cancel()
         raise
@@ -66,6 +66,6 @@ def result_of(future: "Future[T]") -> T:
         raise
 
 
-def _tell(answer: "asyncio.Future[Any]", value: Any) -> None:
-    if not answer.done():
-        answer.set_result(value)
+def _resolve(result: "asyncio.Future[Any]", value: Any) -> None:
+    if not result.done():
+        result.set_result(value)

@@ -1,4 +1,4 @@
-"""`dynamo_client.documents` without await: the same names, arguments and errors."""
+"""The blocking interface to `dynamo_client.documents`."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -8,131 +8,153 @@ from dynamo_client import documents
 from dynamo_client._requests.document import Together
 from dynamo_client._runtime.connector import Connector, PerConnection
 
-PartOf = TypeVar("PartOf", bound=documents.Part)
+PartT = TypeVar("PartOf", bound=documents.Part)
 
 
-class Part(Generic[PartOf]):
-    """Something in a document, or the item itself."""
+class Part(Generic[PartT]):
+    """A CRDT within a document: the item itself or a field of a map."""
 
-    def __init__(self, database: Connector, create: Callable[[], PartOf]) -> None:
-        self._database, self._wait = database, database.wait
-        self._binding = PerConnection(database, lambda _: create())
+    def __init__(self, connector: Connector, create: Callable[[], PartT]) -> None:
+        self._connector = connector
+        self._binding = PerConnection(connector, lambda _: create())
 
     @property
-    def _part(self) -> PartOf:
+    def _part(self) -> PartT:
         return self._binding.get()
-
-    def get(self) -> Any:
-        """What it is now."""
-        return self._wait(self._part.get)
 
     @contextmanager
     def atomic(self) -> Iterator[Self]:
-        """The same part, whose changes wait until the block ends, and are one then."""
-        together = Together(self._part.document)
-        yield type(self)(self._database, lambda: self._part.of(together))
-        self._wait(together.send)
+        """Yield a copy whose changes are buffered, then applied atomically when the block ends."""
+        buffer = Together(self._part.document)
+        yield type(self)(self._connector, lambda: self._part.of(buffer))
+        self._connector.wait(buffer.send)
 
     def __repr__(self) -> str:
         part = self._binding.peek()
         return f"{type(self).__name__}()" if part is None else repr(part)
 
+    # Generated below this line by tools/generate_sync.py; do not edit.
+
+    def get(self) -> Any:
+        """Read the current value."""
+        return self._connector.wait(lambda: self._part.get())
+
 
 class Counter(Part[documents.Counter]):
-    """A number that is added to. Whatever is tried again is counted once."""
+    """An integer counter. The client's retries are counted once."""
+
+    # Generated below this line by tools/generate_sync.py; do not edit.
 
     def add(self, amount: int = 1) -> None:
-        """Count up, or down by a negative amount."""
-        self._wait(lambda: self._part.add(amount))
+        """Add `amount`, which may be negative."""
+        self._connector.wait(lambda: self._part.add(amount))
 
 
 class Set(Part[documents.Set]):
-    """Elements, each once. One that is added while somebody removes it stays."""
+    """An observed-remove set: an add wins over a concurrent remove."""
+
+    # Generated below this line by tools/generate_sync.py; do not edit.
 
     def add(self, element: Any) -> None:
-        """Put an element in."""
-        self._wait(lambda: self._part.add(element))
+        """Add an element, which must be hashable and encodable by the table's codec."""
+        self._connector.wait(lambda: self._part.add(element))
 
     def remove(self, element: Any) -> None:
-        """Take an element out, if it is there."""
-        self._wait(lambda: self._part.remove(element))
+        """Remove an element if it is present."""
+        self._connector.wait(lambda: self._part.remove(element))
 
     def clear(self) -> None:
-        """Take out all that is there now."""
-        self._wait(self._part.clear)
+        """Remove all current elements."""
+        self._connector.wait(lambda: self._part.clear())
+
+    def get(self) -> set[Any]:
+        """Read the elements. Lists are returned as tuples."""
+        return self._connector.wait(lambda: self._part.get())
 
 
 class Register(Part[documents.Register]):
-    """One value, the latest. None if there is none."""
+    """A last-writer-wins value; None if unset."""
+
+    # Generated below this line by tools/generate_sync.py; do not edit.
 
     def put(self, value: Any) -> None:
         """Replace the value."""
-        self._wait(lambda: self._part.put(value))
+        self._connector.wait(lambda: self._part.put(value))
 
     def clear(self) -> None:
-        """Take the value out."""
-        self._wait(self._part.clear)
+        """Unset the value."""
+        self._connector.wait(lambda: self._part.clear())
 
 
 class Flag(Part[documents.Flag]):
-    """True or False. One that is raised while somebody lowers it is up."""
+    """A boolean: an enable wins over a concurrent disable."""
+
+    # Generated below this line by tools/generate_sync.py; do not edit.
 
     def enable(self) -> None:
-        """It is True from now on."""
-        self._wait(self._part.enable)
+        """Set the flag to True."""
+        self._connector.wait(lambda: self._part.enable())
 
     def disable(self) -> None:
-        """It is False from now on."""
-        self._wait(self._part.disable)
+        """Set the flag to False."""
+        self._connector.wait(lambda: self._part.disable())
 
 
 class Extreme(Part[documents.Maximum]):
-    """The largest number that was put, or the smallest. None if there is none."""
+    """The largest or smallest number written; None if unset."""
+
+    # Generated below this line by tools/generate_sync.py; do not edit.
 
     def put(self, number: float) -> None:
-        """Another number, which counts if it is beyond all others."""
-        self._wait(lambda: self._part.put(number))
+        """Record a number, which is kept if it is a new extreme."""
+        self._connector.wait(lambda: self._part.put(number))
 
     def clear(self) -> None:
-        """Begin anew."""
-        self._wait(self._part.clear)
+        """Unset the value."""
+        self._connector.wait(lambda: self._part.clear())
 
 
 class Map(Part[documents.Map]):
-    """Fields by name, each of a kind of its own; a field is there while anything is in it."""
+    """Named CRDT fields. A field exists while it has content."""
+
+    # Generated below this line by tools/generate_sync.py; do not edit.
 
     def counter(self, name: str) -> Counter:
-        """A number that is added to."""
-        return Counter(self._database, lambda: self._part.counter(name))
+        """Return a counter field."""
+        return Counter(self._connector, lambda: self._part.counter(name))
 
     def set(self, name: str) -> Set:
-        """Elements, each once."""
-        return Set(self._database, lambda: self._part.set(name))
+        """Return a set field."""
+        return Set(self._connector, lambda: self._part.set(name))
 
     def register(self, name: str) -> Register:
-        """The latest value."""
-        return Register(self._database, lambda: self._part.register(name))
+        """Return a last-writer-wins field."""
+        return Register(self._connector, lambda: self._part.register(name))
 
     def flag(self, name: str) -> Flag:
-        """True or False."""
-        return Flag(self._database, lambda: self._part.flag(name))
+        """Return a boolean field."""
+        return Flag(self._connector, lambda: self._part.flag(name))
 
     def maximum(self, name: str) -> Extreme:
-        """The largest number."""
-        return Extreme(self._database, lambda: self._part.maximum(name))
+        """Return a field that keeps the largest number."""
+        return Extreme(self._connector, lambda: self._part.maximum(name))
 
     def minimum(self, name: str) -> Extreme:
-        """The smallest number."""
-        return Extreme(self._database, lambda: self._part.minimum(name))
+        """Return a field that keeps the smallest number."""
+        return Extreme(self._connector, lambda: self._part.minimum(name))
 
     def map(self, name: str) -> "Map":
-        """A map in the map."""
-        return Map(self._database, lambda: self._part.map(name))
+        """Return a nested map."""
+        return Map(self._connector, lambda: self._part.map(name))
+
+    def get(self) -> dict[str, Any]:
+        """Read all fields as Python values."""
+        return self._connector.wait(lambda: self._part.get())
 
     def remove(self, name: str) -> None:
-        """Take a field out, with all that is in it now."""
-        self._wait(lambda: self._part.remove(name))
+        """Remove a field and its current content."""
+        self._connector.wait(lambda: self._part.remove(name))
 
     def clear(self) -> None:
-        """Take out all fields that are there now."""
-        self._wait(self._part.clear)
+        """Remove all current fields."""
+        self._connector.wait(lambda: self._part.clear())

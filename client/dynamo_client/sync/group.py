@@ -1,4 +1,4 @@
-"""`dynamo_client.streams.group` without await: the same arguments and errors."""
+"""The blocking interface to `dynamo_client.streams.group`."""
 
 from types import TracebackType
 from typing import Generic, TypeVar
@@ -10,19 +10,19 @@ T = TypeVar("T")
 
 
 class Group(Generic[T]):
-    """One consumer of a group: `with`, and then `for`, in one thread at a time."""
+    """A member of a consumer group. Use `with`, then `for`, in one thread at a time."""
 
     def __init__(self, database: Caller, consumer: group.Group[T]) -> None:
         self._database, self._consumer = database, consumer
 
     @property
     def slices(self) -> tuple[int, ...]:
-        """Those that this consumer reads now; none while others do all the work."""
+        """The slices assigned to this consumer, which may be none."""
         return self._consumer.slices
 
     @property
     def left(self) -> int:
-        """How many writes a node had still to tell, in the slice that is furthest behind."""
+        """The lag, in writes, of the slice that is furthest behind."""
         return self._consumer.left
 
     def __enter__(self) -> "Group[T]":

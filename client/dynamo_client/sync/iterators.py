@@ -1,55 +1,73 @@
-"""`dynamo_client.streams.entries` and `changes` without await: what a `for` loop goes over."""
+"""Blocking iterators for queries, scans and watches. Each is for one thread at a time."""
+
+from typing import Generic, Self, TypeVar, cast
 
 from dynamo_client.item import Entry
-from dynamo_client.streams import changes, entries
-from dynamo_client.streams.changes import Change
+from dynamo_client.streams import changes, entries, strong_changes
+from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.sync.calls import Caller
 
+T = TypeVar("T")
 
-class Entries:
-    """An iterator over items in the order of their keys, for one thread at a time."""
 
-    def __init__(self, database: Caller, entries: entries.Entries) -> None:
-        self._database, self._entries = database, entries
+class _EntryIterator(Generic[T]):
+    def __init__(self, caller: Caller, source: entries.Entries) -> None:
+        self._caller, self._source = caller, source
 
     @property
     def cursor(self) -> bytes | None:
-        """Where to go on (`after=`) behind what was taken; None: nothing is left."""
-        return self._entries.cursor
+        """Pass as `after=` to resume after the last item returned; None at the end."""
+        return self._source.cursor
 
-    def __iter__(self) -> "Entries":
+    def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Entry:
-        if not (self._entries.ready or self._database.wait(self._entries.more)):
+    def __next__(self) -> T:
+        if not (self._source.ready or self._caller.wait(self._source.more)):
             raise StopIteration
-        return self._entries.take()
+        return cast(T, self._source.take())
 
 
-class Changes:
-    """An iterator over what is written, without an end, for one thread at a time."""
-
-    def __init__(self, database: Caller, changes: changes.Changes) -> None:
-        self._database, self._changes = database, changes
+class _ChangeIterator(Generic[T]):
+    def __init__(
+        self, caller: Caller, source: changes.Changes | strong_changes.StrongChanges
+    ) -> None:
+        self._caller, self._source = caller, source
 
     @property
     def cursor(self) -> bytes | None:
-        """Where to go on (`watch(cursor)`) behind what was taken."""
-        return self._changes.cursor
+        """Pass to `watch` to resume after the last change returned."""
+        return self._source.cursor
 
     @property
     def left(self) -> int:
-        """How many writes a node had still to tell when it was last asked."""
-        return self._changes.left
+        """The lag in writes at the last poll."""
+        return self._source.left
 
     def begin(self) -> None:
-        """From here on no write is missed; without it, from when the first change is asked for."""
-        self._database.wait(self._changes.begin)
+        """Start watching now, rather than at the first iteration."""
+        self._caller.wait(self._source.begin)
 
-    def __iter__(self) -> "Changes":
+    def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Change:
-        if not self._changes.ready:
-            self._database.wait(self._changes.more)
-        return self._changes.take()
+    def __next__(self) -> T:
+        if not self._source.ready:
+            self._caller.wait(self._source.more)
+        return cast(T, self._source.take())
+
+
+class Entries(_EntryIterator[Entry]):
+    """A table's items in key order."""
+
+
+class StrongEntries(_EntryIterator[StrongEntry]):
+    """A strong table's items in key order."""
+
+
+class Changes(_ChangeIterator[changes.Change]):
+    """An endless stream of a table's changes."""
+
+
+class StrongChanges(_ChangeIterator[strong_changes.StrongChange]):
+    """An endless stream of a strong table's changes."""

@@ -1,147 +1,225 @@
-"""`dynamo_client.strong` without await: the same names, arguments and errors."""
+"""The blocking interface to `dynamo_client.strong`."""
 
 from collections.abc import Callable, Iterable
 from typing import Any, Unpack
 
 from dynamo.errors import DynamoError
 from dynamo_client import strong
+from dynamo_client._requests.ttl import Ttl
 from dynamo_client._runtime.connector import Connector, PerConnection
 from dynamo_client.codecs import Codec
-from dynamo_client.streams import strong_changes, strong_entries
-from dynamo_client.streams.group import Options
+from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.streams.strong_changes import StrongChange
-from dynamo_client.streams.strong_entries import StrongEntry
-from dynamo_client.strong import StrongItem
-from dynamo_client.sync.calls import Caller, with_fn
+from dynamo_client.strong import StrongItem, StrongWrite
+from dynamo_client.sync.calls import with_fn
 from dynamo_client.sync.group import Group
+from dynamo_client.sync.iterators import StrongChanges, StrongEntries
 from dynamo_client.table import Key
 
 
 class StrongTable:
-    """One strong table; arguments and errors as in the asynchronous one."""
+    """A strong table. `dynamo_client.StrongTable` documents the arguments and errors."""
 
     def __init__(
-        self, database: Connector, table: PerConnection[strong.StrongTable], name: str, codec: Codec
+        self,
+        connector: Connector,
+        table: PerConnection[strong.StrongTable],
+        name: str,
+        codec: Codec,
     ) -> None:
-        self._database, self._binding = database, table
+        self._connector, self._binding = connector, table
         self.name, self.codec = name, codec
 
     @property
     def _table(self) -> strong.StrongTable:
         return self._binding.get()
 
+    def update(
+        self,
+        key: Key,
+        fn: Callable[[Any], Any],
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+        ttl: Ttl = None,
+    ) -> StrongItem:
+        """Atomically replace the value with `fn(value)`; `fn` runs in the calling thread."""
+        table = self._table
+        return with_fn(
+            self._connector,
+            fn,
+            lambda callback: table.update(
+                key, callback, sort_key=sort_key, timeout_ms=timeout_ms, ttl=ttl
+            ),
+        )
+
+    # Generated below this line by tools/generate_sync.py; do not edit.
+
     def get(self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None) -> StrongItem:
-        """The item as every change before left it."""
-        table = self._table
-        return self._database.wait(lambda: table.get(key, sort_key=sort_key, timeout_ms=timeout_ms))
+        """Read an item's latest value and version."""
+        return self._connector.wait(
+            lambda: self._table.get(key, sort_key=sort_key, timeout_ms=timeout_ms)
+        )
 
-    def put(self, key: Key, value: Any, **options: Any) -> int:
-        """Write a value; the version that it made. Options: if_absent, if_version, sort_key,
-        timeout_ms, ttl."""
-        table = self._table
-        return self._database.wait(lambda: table.put(key, value, **options))
+    def put(
+        self,
+        key: Key,
+        value: Any,
+        *,
+        if_absent: bool = False,
+        if_version: int | None = None,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+        ttl: Ttl = None,
+    ) -> int:
+        """Write a value and return its version. Raises Conflict if a condition fails."""
+        return self._connector.wait(
+            lambda: self._table.put(
+                key,
+                value,
+                if_absent=if_absent,
+                if_version=if_version,
+                sort_key=sort_key,
+                timeout_ms=timeout_ms,
+                ttl=ttl,
+            )
+        )
 
-    def delete(self, key: Key, **options: Any) -> None:
-        """Remove the value. Options: if_version, sort_key, timeout_ms."""
-        table = self._table
-        self._database.wait(lambda: table.delete(key, **options))
+    def delete(
+        self,
+        key: Key,
+        *,
+        if_version: int | None = None,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+    ) -> None:
+        """Delete an item if it exists. Raises Conflict if `if_version` does not match."""
+        self._connector.wait(
+            lambda: self._table.delete(
+                key, if_version=if_version, sort_key=sort_key, timeout_ms=timeout_ms
+            )
+        )
 
-    def touch(self, key: Key, **options: Any) -> bool:
-        """Let the value live on; whether there was one. Options: ttl, if_version, sort_key,
-        timeout_ms."""
-        table = self._table
-        return self._database.wait(lambda: table.touch(key, **options))
+    def touch(
+        self,
+        key: Key,
+        *,
+        ttl: Ttl = None,
+        if_version: int | None = None,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+    ) -> bool:
+        """Extend an item's expiry to at least `ttl` from now; return whether it exists."""
+        return self._connector.wait(
+            lambda: self._table.touch(
+                key,
+                ttl=ttl,
+                if_version=if_version,
+                sort_key=sort_key,
+                timeout_ms=timeout_ms,
+            )
+        )
 
-    def compare_and_set(self, key: Key, old: Any, new: Any, **options: Any) -> int:
-        """Write `new` if the value equals `old`. Options: sort_key, timeout_ms, ttl."""
-        table = self._table
-        return self._database.wait(lambda: table.compare_and_set(key, old, new, **options))
+    def compare_and_set(
+        self,
+        key: Key,
+        old: Any,
+        new: Any,
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+        ttl: Ttl = None,
+    ) -> int:
+        """Write `new` if the value equals `old` (None: missing), and return the new version."""
+        return self._connector.wait(
+            lambda: self._table.compare_and_set(
+                key, old, new, sort_key=sort_key, timeout_ms=timeout_ms, ttl=ttl
+            )
+        )
 
     def batch_get(
         self, keys: Iterable[Key | tuple[Key, Key]], *, timeout_ms: float | None = None
     ) -> list[StrongItem | DynamoError]:
-        """Many items at once; an error stands in the place of its item."""
-        return self._database.wait(lambda: self._table.batch_get(list(keys), timeout_ms=timeout_ms))
+        """Read many items independently; return an item or an error for each."""
+        return self._connector.wait(
+            lambda: self._table.batch_get(list(keys), timeout_ms=timeout_ms)
+        )
 
     def batch_put(
-        self, writes: Iterable[tuple[Any, ...]], *, timeout_ms: float | None = None
+        self,
+        writes: Iterable[StrongWrite | tuple[Any, ...]],
+        *,
+        timeout_ms: float | None = None,
     ) -> list[int | DynamoError]:
-        """Many writes at once: their versions, or why there is none."""
-        return self._database.wait(
+        """Write many items independently; return a version or an error for each."""
+        return self._connector.wait(
             lambda: self._table.batch_put(list(writes), timeout_ms=timeout_ms)
         )
 
-    def query(self, key: Key, **options: Any) -> "StrongEntries":
-        """The items of one key in the order of their sort keys, for `for`. Options: start, stop,
-        prefix, reverse, limit, after, timeout_ms."""
-        return StrongEntries(self._database.connection(), self._table.query(key, **options))
+    def query(
+        self,
+        key: Key,
+        *,
+        start: Key = b"",
+        stop: Key | None = None,
+        prefix: Key = b"",
+        reverse: bool = False,
+        limit: int | None = None,
+        after: bytes | None = None,
+        timeout_ms: float | None = None,
+    ) -> StrongEntries:
+        """Like `Table.query`; each item is read linearizably and has a `version`."""
+        return StrongEntries(
+            self._connector.connection(),
+            self._table.query(
+                key,
+                start=start,
+                stop=stop,
+                prefix=prefix,
+                reverse=reverse,
+                limit=limit,
+                after=after,
+                timeout_ms=timeout_ms,
+            ),
+        )
 
-    def scan(self, **options: Any) -> "StrongEntries":
-        """All items of the table. Options: limit, after, timeout_ms."""
-        return StrongEntries(self._database.connection(), self._table.scan(**options))
+    def scan(
+        self,
+        *,
+        limit: int | None = None,
+        after: bytes | None = None,
+        timeout_ms: float | None = None,
+    ) -> StrongEntries:
+        """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
+        return StrongEntries(
+            self._connector.connection(),
+            self._table.scan(limit=limit, after=after, timeout_ms=timeout_ms),
+        )
 
-    def watch(self, cursor: bytes | None = None, **options: Any) -> "StrongChanges":
-        """What is written from now on, or behind a cursor, for `for`. Options: existing,
-        timeout_ms, patience_ms."""
-        return StrongChanges(self._database.connection(), self._table.watch(cursor, **options))
+    def watch(
+        self,
+        cursor: bytes | None = None,
+        *,
+        existing: bool = False,
+        timeout_ms: float | None = None,
+        patience_ms: float = 30000,
+    ) -> StrongChanges:
+        """Like `Table.watch`, but delivers every version and deletion of an item, in order."""
+        return StrongChanges(
+            self._connector.connection(),
+            self._table.watch(
+                cursor,
+                existing=existing,
+                timeout_ms=timeout_ms,
+                patience_ms=patience_ms,
+            ),
+        )
 
     def group(
-        self, name: str, leases: "StrongTable", **options: Unpack[Options]
+        self, name: str, leases: "StrongTable", **options: Unpack[GroupOptions]
     ) -> Group[StrongChange]:
-        """A consumer of a group that shares the changes. Options: existing, slices, lease_ms."""
-        return Group(self._database.connection(), self._table.group(name, leases._table, **options))
-
-    def update(self, key: Key, fn: Callable[[Any], Any], **options: Any) -> StrongItem:
-        """Let `fn` make a new value of the present one; it runs in this thread. Options: sort_key,
-        timeout_ms, ttl."""
-        table = self._table
-        return with_fn(self._database, fn, lambda ask: table.update(key, ask, **options))
-
-
-class StrongEntries:
-    """An iterator over items in the order of their keys, for one thread at a time."""
-
-    def __init__(self, database: Caller, entries: strong_entries.StrongEntries) -> None:
-        self._database, self._entries = database, entries
-
-    @property
-    def cursor(self) -> bytes | None:
-        """Where to go on (`after=`) behind what was taken; None: nothing is left."""
-        return self._entries.cursor
-
-    def __iter__(self) -> "StrongEntries":
-        return self
-
-    def __next__(self) -> StrongEntry:
-        if not (self._entries.ready or self._database.wait(self._entries.more)):
-            raise StopIteration
-        return self._entries.take()
-
-
-class StrongChanges:
-    """An iterator over what is written, without an end, for one thread at a time."""
-
-    def __init__(self, database: Caller, changes: strong_changes.StrongChanges) -> None:
-        self._database, self._changes = database, changes
-
-    @property
-    def cursor(self) -> bytes | None:
-        """Where to go on (`watch(cursor)`) behind what was taken."""
-        return self._changes.cursor
-
-    @property
-    def left(self) -> int:
-        """How many writes a node had still to tell when it was last asked."""
-        return self._changes.left
-
-    def begin(self) -> None:
-        """From here on no change is missed; without it, from when the first is asked for."""
-        self._database.wait(self._changes.begin)
-
-    def __iter__(self) -> "StrongChanges":
-        return self
-
-    def __next__(self) -> StrongChange:
-        if not self._changes.ready:
-            self._database.wait(self._changes.more)
-        return self._changes.take()
+        """Return a member of a consumer group, like `Table.group`."""
+        return Group(
+            self._connector.connection(),
+            self._table.group(name, leases._table, **options),
+        )

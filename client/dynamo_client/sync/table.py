@@ -1,11 +1,9 @@
-"""`dynamo_client.table` and `session` without await: the same names, arguments and errors."""
+"""The blocking interface to `dynamo_client.table` and `dynamo_client.session`."""
 
 from collections.abc import Callable, Iterable
 from typing import Any, Unpack
 
-from dynamo.errors import (
-    DynamoError,
-)
+from dynamo.errors import DynamoError
 from dynamo_client import session as asynchronous_session
 from dynamo_client import table as asynchronous_table
 from dynamo_client._requests.batch.operations import Write
@@ -26,12 +24,12 @@ from dynamo_client.table import Key
 
 
 class Session:
-    """Tables whose reads show all that this session has written and read before."""
+    """Opens tables with read-your-writes and monotonic reads."""
 
-    def __init__(self, database: Connector, token: bytes, codec: Codec) -> None:
-        self._database, self._token, self._codec = database, token, codec
+    def __init__(self, connector: Connector, token: bytes, codec: Codec) -> None:
+        self._connector, self._token, self._codec = connector, token, codec
         self._latest: asynchronous_session.Session | None = None
-        self._binding = PerConnection(database, self._resume)
+        self._binding = PerConnection(connector, self._resume)
 
     @property
     def _session(self) -> asynchronous_session.Session:
@@ -43,37 +41,68 @@ class Session:
         return self._latest
 
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> "Table":
-        """As `Database.table`. Raises UnknownTable."""
+        """Open a table in this session, like `Database.table`."""
         table = bind_table(
-            self._database, name, lambda _: self._session.table(name, codec, strict=strict)
+            self._connector,
+            name,
+            lambda _: self._session.table(name, codec, strict=strict),
         )
-        return Table(self._database, table, name, codec or self._codec)
+        return Table(self._connector, table, name, codec or self._codec)
 
     def token(self) -> bytes:
-        """The session for another process (`db.session(token)`)."""
+        """Return a token with which `db.session` resumes this session in another process."""
 
-        async def said() -> bytes:
+        async def read_token() -> bytes:
             return self._session.token()
 
-        return self._database.wait(said)
+        return self._connector.wait(read_token)
 
 
 class Table:
-    """One table; arguments and errors as in the asynchronous one."""
+    """An eventually consistent table. `dynamo_client.Table` documents the arguments and errors."""
 
     def __init__(
         self,
-        database: Connector,
+        connector: Connector,
         table: PerConnection[asynchronous_table.Table],
         name: str,
         codec: Codec,
     ) -> None:
-        self._database, self._binding = database, table
+        self._connector, self._binding = connector, table
         self.name, self.codec = name, codec
 
     @property
     def _table(self) -> asynchronous_table.Table:
         return self._binding.get()
+
+    def update(
+        self,
+        key: Key,
+        fn: Callable[[list[Any]], Any],
+        *,
+        sort_key: Key = b"",
+        r: int | None = None,
+        w: int | None = None,
+        timeout_ms: float | None = None,
+        ttl: Ttl = None,
+    ) -> Item:
+        """Replace an item's siblings with `fn(siblings)`; `fn` runs in the calling thread."""
+        table = self._table
+        return with_fn(
+            self._connector,
+            fn,
+            lambda callback: table.update(
+                key,
+                callback,
+                sort_key=sort_key,
+                r=r,
+                w=w,
+                timeout_ms=timeout_ms,
+                ttl=ttl,
+            ),
+        )
+
+    # Generated below this line by tools/generate_sync.py; do not edit.
 
     def get(
         self,
@@ -85,16 +114,15 @@ class Table:
         blocking_repair: bool = False,
         session: Session | None = None,
     ) -> Item:
-        """All live values of an item."""
-        table, repair = self._table, blocking_repair
-        return self._database.wait(
-            lambda: table.get(
+        """Read an item's siblings from R replicas."""
+        return self._connector.wait(
+            lambda: self._table.get(
                 key,
                 sort_key=sort_key,
                 r=r,
                 timeout_ms=timeout_ms,
-                blocking_repair=repair,
-                session=_its(session),
+                blocking_repair=blocking_repair,
+                session=None if session is None else session._session,
             )
         )
 
@@ -110,18 +138,17 @@ class Table:
         ttl: Ttl = None,
         session: Session | None = None,
     ) -> bytes:
-        """Write a value; the context of this write."""
-        table = self._table
-        return self._database.wait(
-            lambda: table.put(
+        """Write a value, replacing the siblings that `context` covers; return the new context."""
+        return self._connector.wait(
+            lambda: self._table.put(
                 key,
                 value,
                 context,
                 sort_key=sort_key,
                 w=w,
                 timeout_ms=timeout_ms,
-                session=_its(session),
                 ttl=ttl,
+                session=None if session is None else session._session,
             )
         )
 
@@ -134,10 +161,9 @@ class Table:
         w: int | None = None,
         timeout_ms: float | None = None,
     ) -> bool:
-        """Let what is there live on; whether anything was there."""
-        table = self._table
-        return self._database.wait(
-            lambda: table.touch(key, ttl=ttl, sort_key=sort_key, w=w, timeout_ms=timeout_ms)
+        """Extend an item's expiry to at least `ttl` from now; return whether it exists."""
+        return self._connector.wait(
+            lambda: self._table.touch(key, ttl=ttl, sort_key=sort_key, w=w, timeout_ms=timeout_ms)
         )
 
     def delete(
@@ -150,11 +176,15 @@ class Table:
         timeout_ms: float | None = None,
         session: Session | None = None,
     ) -> bytes:
-        """Remove what the context covers; without one, what a read finds now."""
-        table = self._table
-        return self._database.wait(
-            lambda: table.delete(
-                key, context, sort_key=sort_key, w=w, timeout_ms=timeout_ms, session=_its(session)
+        """Delete the siblings that `context` covers (default: read first); return the new context."""
+        return self._connector.wait(
+            lambda: self._table.delete(
+                key,
+                context,
+                sort_key=sort_key,
+                w=w,
+                timeout_ms=timeout_ms,
+                session=None if session is None else session._session,
             )
         )
 
@@ -171,19 +201,21 @@ class Table:
         r: int | None = None,
         timeout_ms: float | None = None,
     ) -> Entries:
-        """The items of one key in the order of their sort keys, for `for`."""
-        found = self._table.query(
-            key,
-            start=start,
-            stop=stop,
-            prefix=prefix,
-            reverse=reverse,
-            limit=limit,
-            after=after,
-            r=r,
-            timeout_ms=timeout_ms,
+        """Iterate over one partition key's items in sort key order."""
+        return Entries(
+            self._connector.connection(),
+            self._table.query(
+                key,
+                start=start,
+                stop=stop,
+                prefix=prefix,
+                reverse=reverse,
+                limit=limit,
+                after=after,
+                r=r,
+                timeout_ms=timeout_ms,
+            ),
         )
-        return Entries(self._database.connection(), found)
 
     def scan(
         self,
@@ -193,21 +225,11 @@ class Table:
         r: int | None = None,
         timeout_ms: float | None = None,
     ) -> Entries:
-        """All items of the table, those of one key together."""
-        found = self._table.scan(limit=limit, after=after, r=r, timeout_ms=timeout_ms)
-        return Entries(self._database.connection(), found)
-
-    def counter(self, key: Key, **options: Unpack[Options]) -> Counter:
-        """An item that is a number to add to (in a table of the rule `crdt`)."""
-        return Counter(self._database, lambda: self._table.counter(key, **options))
-
-    def set(self, key: Key, **options: Unpack[Options]) -> Set:
-        """An item that is a set."""
-        return Set(self._database, lambda: self._table.set(key, **options))
-
-    def map(self, key: Key, **options: Unpack[Options]) -> Map:
-        """An item with fields: counters, sets, registers, flags, extremes, and maps again."""
-        return Map(self._database, lambda: self._table.map(key, **options))
+        """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
+        return Entries(
+            self._connector.connection(),
+            self._table.scan(limit=limit, after=after, r=r, timeout_ms=timeout_ms),
+        )
 
     def watch(
         self,
@@ -215,13 +237,39 @@ class Table:
         *,
         existing: bool = False,
         timeout_ms: float | None = None,
-        patience_ms: float = 30_000,
+        patience_ms: float = 30000,
     ) -> Changes:
-        """What is written from now on, or behind a cursor, for `for`."""
-        changes = self._table.watch(
-            cursor, existing=existing, timeout_ms=timeout_ms, patience_ms=patience_ms
+        """Iterate over changes, starting now or after the `cursor` of an earlier watch."""
+        return Changes(
+            self._connector.connection(),
+            self._table.watch(
+                cursor,
+                existing=existing,
+                timeout_ms=timeout_ms,
+                patience_ms=patience_ms,
+            ),
         )
-        return Changes(self._database.connection(), changes)
+
+    def group(
+        self, name: str, leases: "StrongTable", **options: Unpack[GroupOptions]
+    ) -> Group[Change]:
+        """Return a member of a consumer group: a context manager that iterates over its changes."""
+        return Group(
+            self._connector.connection(),
+            self._table.group(name, leases._table, **options),
+        )
+
+    def counter(self, key: Key, **options: Unpack[Options]) -> Counter:
+        """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`."""
+        return Counter(self._connector, lambda: self._table.counter(key, **options))
+
+    def set(self, key: Key, **options: Unpack[Options]) -> Set:
+        """Return a CRDT set. Raises like `counter`."""
+        return Set(self._connector, lambda: self._table.set(key, **options))
+
+    def map(self, key: Key, **options: Unpack[Options]) -> Map:
+        """Return a CRDT map. Raises like `counter`."""
+        return Map(self._connector, lambda: self._table.map(key, **options))
 
     def batch_get(
         self,
@@ -231,10 +279,11 @@ class Table:
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
     ) -> list[Item | DynamoError]:
-        """Many items at once; an error stands in the place of its item."""
-        table, repair = self._table, blocking_repair
-        return self._database.wait(
-            lambda: table.batch_get(list(keys), r=r, timeout_ms=timeout_ms, blocking_repair=repair)
+        """Read up to 1,000 keys or (key, sort key) pairs; return an item or an error for each."""
+        return self._connector.wait(
+            lambda: self._table.batch_get(
+                list(keys), r=r, timeout_ms=timeout_ms, blocking_repair=blocking_repair
+            )
         )
 
     def batch_put(
@@ -244,39 +293,7 @@ class Table:
         w: int | None = None,
         timeout_ms: float | None = None,
     ) -> list[bytes | DynamoError]:
-        """Many writes at once: their contexts, or why there is none."""
-        table = self._table
-        return self._database.wait(
-            lambda: table.batch_put(list(writes), w=w, timeout_ms=timeout_ms)
+        """Write up to 1,000 items independently; return a new context or an error for each."""
+        return self._connector.wait(
+            lambda: self._table.batch_put(list(writes), w=w, timeout_ms=timeout_ms)
         )
-
-    def group(
-        self, name: str, leases: StrongTable, **options: Unpack[GroupOptions]
-    ) -> Group[Change]:
-        """A consumer of a group that shares the changes. Options: existing, slices, lease_ms."""
-        return Group(self._database.connection(), self._table.group(name, leases._table, **options))
-
-    def update(
-        self,
-        key: Key,
-        fn: Callable[[list[Any]], Any],
-        *,
-        sort_key: Key = b"",
-        r: int | None = None,
-        w: int | None = None,
-        timeout_ms: float | None = None,
-        ttl: Ttl = None,
-    ) -> Item:
-        """Read, let `fn` make one value of all siblings, write it; `fn` runs in this thread."""
-        table = self._table
-        return with_fn(
-            self._database,
-            fn,
-            lambda ask: table.update(
-                key, ask, sort_key=sort_key, r=r, w=w, timeout_ms=timeout_ms, ttl=ttl
-            ),
-        )
-
-
-def _its(session: Session | None) -> asynchronous_session.Session | None:
-    return None if session is None else session._session

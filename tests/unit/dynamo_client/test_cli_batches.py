@@ -8,7 +8,7 @@ import pytest
 from cluster_thread import ClusterThread, cluster_thread
 from typer.testing import CliRunner
 
-from dynamo_client.cli.application import app
+from dynamo_client.cli import app
 
 Dynamo = Callable[..., Any]
 

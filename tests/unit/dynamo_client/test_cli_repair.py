@@ -47,7 +47,7 @@ async def test_it_waits_until_every_pair_of_owners_agrees(db: Database) -> None:
 async def test_who_is_away_is_named_at_once_and_not_waited_for(
     cluster: LocalCluster, db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cli_repair, "AWAY_S", 0.0)
+    monkeypatch.setattr(cli_repair, "UNREACHABLE_GRACE_S", 0.0)
     await cluster.stop("n2")
     said: list[str] = []
     async with asyncio.timeout(30):

@@ -45,13 +45,13 @@ NO_QUORUM = Failure(Code.QUORUM_NOT_REACHED, "", 2, 1, 1, (("nx", "unreachable")
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A busy machine is not taken for a silent node."""
-    monkeypatch.setattr(calls, "PATIENCE_MS_MIN", 5000.0)
+    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 5000.0)
 
 
 @pytest.fixture
 def impatient(patient: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """For tests of silence."""
-    monkeypatch.setattr(calls, "PATIENCE_MS_MIN", 10.0)
+    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 10.0)
 
 
 @pytest.fixture
@@ -148,7 +148,7 @@ async def test_busy_until_the_end_is_not_applied(
 async def test_the_retry_budget_ends_retries_under_overload(
     db: Database, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(calls, "PATIENCE_MS_MIN", 5000.0)  # silence has a budget of its own
+    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 5000.0)  # silence has a budget of its own
     for node in cluster.nodes.values():
         node.rule(PUT, refuse(BUSY))
     cart = db.table("cart")
@@ -164,7 +164,7 @@ async def test_no_put_fails_while_one_node_is_full_and_the_budget_is_gone(
 ) -> None:
     """Found by `dynamo-bench chaos --faults full`: a third of all puts came to the full node first,
     each cost a retry of a budget of a tenth, and once that was spent puts failed as overloaded."""
-    monkeypatch.setattr(calls, "PATIENCE_MS_MIN", 1000.0)  # nobody is suspect on a busy machine
+    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 1000.0)  # nobody is suspect on a busy machine
     cluster["n1"].rule(PUT, refuse(FULL))
     router = db._opened_router()
     while router.calls.retries.spend():

@@ -16,11 +16,11 @@ async def test_a_dial_given_up_while_connecting_is_no_verdict() -> None:
     async with LocalCluster(nodes=1) as cluster:
         (seed,) = parse_seeds(cluster.seeds)
         async with Links(Calls(), b"", 3000) as links:
-            peer = await links.greet(seed)
+            peer = await links.connect_seed(seed)
             assert peer.link is not None
             peer.link.abort("dialing was given up")
             await until(lambda: peer.link is None, "the link is gone")
             links.keep(peer.node, (seed.host, seed.port))
             assert peer.is_undecided
-            await links.decided(peer)
+            await links.wait_for_dial(peer)
             assert peer.link is not None

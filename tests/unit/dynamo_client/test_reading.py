@@ -29,7 +29,7 @@ from dynamo.wire import Link
 from dynamo_client import Database, DeadlineExceeded, QuorumNotReached, connect
 from dynamo_client._cluster import hedging
 from dynamo_client._cluster.hedging import Hedging
-from dynamo_client._cluster.peer import FADE, Peer
+from dynamo_client._cluster.peer import LATENCY_DECAY, Peer
 
 NODE = NodeId("n1")
 
@@ -202,28 +202,28 @@ async def test_cancelling_a_read_leaves_nothing_behind(db: Database, cluster: Fa
 def test_the_hedge_delay_follows_the_answers() -> None:
     hedging = Hedging()
     for _ in range(2000):
-        hedging.answered(30.0)
+        hedging.record_response(30.0)
     assert 25 < hedging.delay_ms < 40
     for _ in range(20_000):
-        hedging.answered(0.2)
+        hedging.record_response(0.2)
     assert hedging.delay_ms == pytest.approx(2.0)
 
 
 def test_a_busy_or_slow_node_is_asked_later_and_forgiven() -> None:
     one, other = Peer(NODE), Peer(NODE)
-    one.asked(0.0)
+    one.record_request(0.0)
     assert one.score > other.score
-    one.answered(50.0)
+    one.record_response(50.0)
     assert one.score > other.score
     slow = one.latency_ms
-    one.fade()
-    one.fade()
-    assert one.latency_ms == pytest.approx(slow * FADE)
+    one.decay_latency()
+    one.decay_latency()
+    assert one.latency_ms == pytest.approx(slow * LATENCY_DECAY)
 
 
 def test_a_node_that_owes_a_word_is_suspect() -> None:
     peer = Peer(NODE)
-    peer.asked(1000.0)
+    peer.record_request(1000.0)
     assert not peer.is_suspect(1100.0)
     assert peer.is_suspect(1151.0)
 

@@ -4,7 +4,7 @@ import pytest
 
 from dynamo_client import connect
 from dynamo_client._cluster import discovery as welcome
-from dynamo_client.cli.actions import seen
+from dynamo_client.cli.commands.status import describe_peer_views
 from dynamo_node import LocalCluster
 
 
@@ -30,11 +30,13 @@ def test_what_the_others_think_of_a_node_stands_beside_it_the_worst_first() -> N
         "n4": {"members": {"n3": view("alive", 90), "n1": view("alive", 320.6)}},
         "n5": {"members": {"n3": view("suspect", 3)}},
     }
-    assert seen("n3", nodes) == (
+    assert describe_peer_views("n3", nodes) == (
         "suspect to n1 for 12 s; unsteady to n5 for 3 s; silent to n2 for 70 s; "
         "alive to n4 for 90 s"
     )
-    assert seen("n1", nodes) == "alive to n2, n4 for 321 s"
-    assert seen("n4", nodes) == ""
+    assert describe_peer_views("n1", nodes) == "alive to n2, n4 for 321 s"
+    assert describe_peer_views("n4", nodes) == ""
     nodes["n3"] = {"members": {"n4": view("left", 5, False)}}
-    assert seen("n4", nodes) == "stopped to n3 for 5 s", "it is a member all the same"
+    assert describe_peer_views("n4", nodes) == "stopped to n3 for 5 s", (
+        "it is a member all the same"
+    )

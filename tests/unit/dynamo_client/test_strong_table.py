@@ -38,7 +38,7 @@ LEDGER = 8
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody is taken for silent because the machine is busy."""
-    monkeypatch.setattr(calls, "PATIENCE_MS_MIN", 5000.0)
+    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 5000.0)
 
 
 @pytest.fixture
@@ -152,7 +152,7 @@ async def test_a_conflict_beside_an_open_attempt_is_not_the_last_word(
     cluster: FakeCluster, ledger: StrongTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The other coordinator may apply it yet: so it is asked again, marked, until that is sure."""
-    monkeypatch.setattr(calls, "PATIENCE_MS_MIN", 10.0)
+    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 10.0)
     first, *others = owners_of(cluster, LEDGER, b"alice")
     first.rule(STRONG_PUT, conflict_late)
     for other in others:

@@ -330,7 +330,7 @@ async def test_batches_whose_answers_came_together_are_unpacked_one_in_a_pass_of
     asker, passes, resumed = Asker(Calls()), 0, list[int]()
 
     async def ask() -> None:
-        await asker.answers_to([])  # all that it asked for is there
+        await asker.send_all([])  # all that it asked for is there
         resumed.append(passes)
 
     batches = [asyncio.create_task(ask()) for _ in range(4)]
@@ -341,7 +341,7 @@ async def test_batches_whose_answers_came_together_are_unpacked_one_in_a_pass_of
         await asyncio.sleep(0)
     assert len(set(resumed)) == 3, "two of them in one pass"
     assert passes < 10
-    await asker.answers_to([])  # whoever comes later waits for nobody
+    await asker.send_all([])  # whoever comes later waits for nobody
 
 
 async def test_a_batch_that_finds_no_room_writes_nothing(

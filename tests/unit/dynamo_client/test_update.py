@@ -18,13 +18,13 @@ CART = 1
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody is taken for silent because the machine is busy."""
-    monkeypatch.setattr(calls, "PATIENCE_MS_MIN", 5000.0)
+    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 5000.0)
 
 
 @pytest.fixture
 def impatient(patient: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """Silence is noticed soon."""
-    monkeypatch.setattr(calls, "PATIENCE_MS_MIN", 10.0)
+    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 10.0)
 
 
 @pytest.fixture

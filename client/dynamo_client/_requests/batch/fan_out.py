@@ -1,6 +1,4 @@
-"""Batches that are their single operations, side by side under one deadline; those for one node
-share its frames. So are strong items, each decided by a round of its own, and reads of documents.
-"""
+"""Run a batch as concurrent single operations. Each strong item needs its own Paxos round."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -9,30 +7,35 @@ from typing import TypeVar
 from dynamo.errors import DynamoError, InvalidRequest, ValueTooLarge
 from dynamo.messages.batch import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 
-AT_ONCE = 128
-"""Items of one batch that are under way. Raising it: faster from afar; lowering it: less is taken
-from the client's other calls."""
+CONCURRENCY = 128
+"""Items of one batch in flight. Raising it helps on slow links; lowering it leaves more capacity
+for the client's other calls."""
 
 T = TypeVar("T")
 
 
 def check_size(size: int) -> None:
-    """Raise ValueTooLarge if a batch cannot hold so many bytes of values."""
+    """Raise ValueTooLarge if a batch's values exceed the byte limit."""
     if size > BATCH_BYTES_MAX:
-        raise ValueTooLarge(f"the values have {size} bytes, a batch at most {BATCH_BYTES_MAX}")
+        raise ValueTooLarge(f"the batch has {size} bytes, at most {BATCH_BYTES_MAX}; split it")
+
+
+def check_count(items: int) -> None:
+    """Raise InvalidRequest if a batch exceeds the item limit."""
+    if items > BATCH_ITEMS_MAX:
+        raise InvalidRequest(f"the batch has {items} items, at most {BATCH_ITEMS_MAX}; split it")
 
 
 async def fates(operations: Sequence[Callable[[], Awaitable[T]]]) -> list[T | DynamoError]:
-    """What each returns or raises. Raises InvalidRequest for too many, and begins none then."""
-    if len(operations) > BATCH_ITEMS_MAX:
-        raise InvalidRequest(f"the batch has {len(operations)} items, at most {BATCH_ITEMS_MAX}")
-    turns = asyncio.Semaphore(AT_ONCE)
+    """Return each operation's result or error. Raises InvalidRequest if there are too many."""
+    check_count(len(operations))
+    slots = asyncio.Semaphore(CONCURRENCY)
 
-    async def fate(operation: Callable[[], Awaitable[T]]) -> T | DynamoError:
-        async with turns:
+    async def run_one(operation: Callable[[], Awaitable[T]]) -> T | DynamoError:
+        async with slots:
             try:
                 return await operation()
             except DynamoError as error:
                 return error
 
-    return await asyncio.gather(*map(fate, operations))
+    return await asyncio.gather(*map(run_one, operations))

@@ -1,9 +1,7 @@
-"""What of a batch one node is asked in one message, and how much is on its way at a time.
+"""Sub-batches: the items of a batch that go to one node in one message.
 
-    batch ─▶ by node ─▶ at most ITEMS_AT_ONCE_MAX items or about 1 MiB each ─▶ one answer each
-
-A portion whose node is lost, or silent for too long, ends with a failure; its items then go on as
-single operations, which know whom else to ask.
+Each has at most ITEMS_AT_ONCE_MAX items or about 1 MiB. A sub-batch does not fail over: if its node
+disconnects or stays silent it fails, and the batch retries its items.
 """
 
 import asyncio
@@ -16,27 +14,28 @@ from dynamo.messages.kv import Failed, ReplicaRefused, failure_of, parse
 from dynamo.wire import Message
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.peer import Peer
+from dynamo_client._cluster.scheduler import Future
 from dynamo_client._requests.coordinated import REFUSALS
 
 IN_FLIGHT_ITEMS_MAX = 1024
-"""Items of this client's batches that coordinators work on; more wait. A node refuses more."""
+"""Batch items that one client may have in flight at coordinators, matching the nodes' limit."""
 
 
 class SubBatch:
-    """(kind, id, …) to one node for many items; its answer is of kind `wanted`, or a failure."""
+    """Resolves to the node's response or a `Failure`."""
 
     __slots__ = (
         "_calls",
+        "_failover_timeout_ms",
         "_kind",
-        "_patience_ms",
-        "_wanted",
-        "asked",
+        "_response_kind",
         "body",
         "deadline_ms",
         "future",
         "id",
         "items",
         "peer",
+        "was_sent",
     )
 
     def __init__(
@@ -47,83 +46,84 @@ class SubBatch:
         body: tuple[Any, ...],
         items: list[int],
         deadline_ms: float,
-        patience_ms: float,
+        failover_timeout_ms: float,
     ) -> None:
-        """`kinds`: of question and answer; `items`: where in the batch its items stand;
-        `patience_ms`: how long the node may say nothing at all."""
+        """`kinds` is (request, response), `items` has indexes into the batch, and
+        `failover_timeout_ms` is how long the node may be completely silent."""
         self.id = 0
-        self.future: asyncio.Future[Any] = calls.future()
+        self.future: Future = calls.future()
         self._calls, self.peer, self.items = calls, peer, items
-        self._kind, self._wanted = kinds
-        self.body, self.deadline_ms, self._patience_ms = body, deadline_ms, patience_ms
-        self.asked = False
+        self._kind, self._response_kind = kinds
+        self.body, self.deadline_ms, self._failover_timeout_ms = (
+            body,
+            deadline_ms,
+            failover_timeout_ms,
+        )
+        self.was_sent = False
 
     def advance(self, now_ms: float) -> None:
-        """Send it."""
         if self.peer.link is None:
             self._fail(Code.NOT_SERVING, "it is not linked")
             return
-        self.asked = True
-        self.peer.asked(now_ms)
+        self.was_sent = True
+        self.peer.record_request(now_ms)
         self.peer.link.send((self._kind, self.id, *self.body))
-        self._calls.wake(self, min(self.deadline_ms, now_ms + self._patience_ms))
+        self._calls.wake(self, min(self.deadline_ms, now_ms + self._failover_timeout_ms))
 
-    def answered(self, peer: Peer, message: Message, now_ms: float) -> None:
-        """The answer, checked."""
+    def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
         parsed = parse(message)
         if isinstance(parsed, Failed):
             self._calls.finish(self, failure_of(parsed))
         elif isinstance(parsed, ReplicaRefused):
             self._calls.finish(self, Failure(Code.NOT_SERVING, parsed.cause))
-        elif message[0] == self._wanted and self._fits(len(message[2])):
+        elif message[0] == self._response_kind and self._is_valid_count(len(message[2])):
             self._calls.finish(self, parsed)
         else:
-            raise ProtocolViolation(f"an answer of kind {message[0]} was not asked for")
+            raise ProtocolViolation(f"unexpected response of kind {message[0]}")
         if self._kind == BATCH_PUT:
             self._note_refusal(
                 parse(message[2][-1]) if message[0] == BATCH_RESPONSE else parsed, now_ms
             )
 
-    def _note_refusal(self, answer: object, now_ms: float) -> None:
-        """What is said of the last write holds for the next ones: who refuses all is never busy."""
-        if isinstance(answer, Failed) and (failure := failure_of(answer)).code in REFUSALS:
-            self.peer.refused_write(now_ms, failure.retry_after_ms)
+    def _note_refusal(self, response: object, now_ms: float) -> None:
+        """Avoid a node that rejected the last write; it would otherwise look the least busy."""
+        if isinstance(response, Failed) and (failure := failure_of(response)).code in REFUSALS:
+            self.peer.record_write_rejection(now_ms, failure.retry_after_ms)
 
-    def _fits(self, answers: int) -> bool:
-        """Whether an answer has so many parts: of records those that fit in a message."""
-        asked = len(self.items)
-        return answers == asked or (self._wanted == REPLICA_RECORDS and 0 < answers < asked)
+    def _is_valid_count(self, count: int) -> bool:
+        """Only a replica read may be truncated to fit a message."""
+        expected = len(self.items)
+        return count == expected or (
+            self._response_kind == REPLICA_RECORDS and 0 < count < expected
+        )
 
-    def lost(self, peer: Peer, reason: str, now_ms: float) -> None:
-        """The node is gone."""
+    def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
         if peer is self.peer:
             self._fail(Code.NOT_SERVING, reason)
 
-    def due(self, now_ms: float) -> None:
-        """It is late; a node that says other things meanwhile may take until the deadline."""
+    def on_timer(self, now_ms: float) -> None:
+        """Time out a silent node. One that sends other responses gets until the deadline."""
         silent_ms = now_ms - (self.peer.waiting_since_ms or now_ms)
-        if now_ms >= self.deadline_ms or silent_ms >= self._patience_ms:
+        if now_ms >= self.deadline_ms or silent_ms >= self._failover_timeout_ms:
             self._fail(Code.DEADLINE_EXCEEDED, "no answer in time")
         else:
-            self._calls.wake(self, min(self.deadline_ms, now_ms + self._patience_ms))
+            self._calls.wake(self, min(self.deadline_ms, now_ms + self._failover_timeout_ms))
 
     def release(self) -> None:
-        """Not waited for any more."""
-        if self.asked:
-            self.peer.released()
+        if self.was_sent:
+            self.peer.release_slot()
 
     def _fail(self, code: Code, cause: str) -> None:
-        """What was sent may have been done."""
         causes = ((str(self.peer.node), cause),)
-        self._calls.finish(self, Failure(code, "", causes=causes, unknown=self.asked))
+        self._calls.finish(self, Failure(code, "", causes=causes, unknown=self.was_sent))
 
 
 class Asker:
-    """Asks nodes, and gives out what they answer to one batch in each pass of the event loop.
+    """Sends sub-batches, and resumes only one completed batch per event loop iteration.
 
-    To unpack a batch takes as long as nodes take to read one. Were all that have arrived unpacked
-    in one pass, the next ones would leave together at its end: nodes and client would wait for each
-    other in turn, a third of the time (decision 027).
+    Decoding a batch takes as long as the nodes take to read one. Decoding all of them in one
+    iteration would delay every next request until its end, leaving client and nodes idle in turn
+    for a third of the time (decision 027).
     """
 
     __slots__ = ("_calls", "_is_taken", "_waiting")
@@ -132,18 +132,18 @@ class Asker:
         self._calls = calls
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._is_taken = False
-        """Whether a batch has had this pass."""
+        """Whether a batch has been resumed in this iteration."""
 
-    async def answers_to(self, portions: list[SubBatch]) -> list[Any]:
-        """Ask for all of them at once, and wait for all answers; a failure is one."""
+    async def send_all(self, sub_batches: list[SubBatch]) -> list[Any]:
+        """Send all sub-batches and return their responses or failures."""
         calls, now_ms = self._calls, self._calls.now_ms()
-        for portion in portions:
-            calls.begin(portion, now_ms)
+        for sub_batch in sub_batches:
+            calls.begin(sub_batch, now_ms)
         try:
-            answers = [await portion.future for portion in portions]
+            responses = [await sub_batch.future for sub_batch in sub_batches]
         except asyncio.CancelledError:
-            for portion in portions:
-                calls.drop(portion)
+            for sub_batch in sub_batches:
+                calls.drop(sub_batch)
             raise
         if self._is_taken:
             turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -151,53 +151,52 @@ class Asker:
             await turn
         else:
             self._is_taken = True
-            asyncio.get_running_loop().call_soon(self._pass_on)
-        return answers
+            asyncio.get_running_loop().call_soon(self._resume_next)
+        return responses
 
-    def _pass_on(self) -> None:
-        """Another pass has begun: it is the next one's."""
+    def _resume_next(self) -> None:
         while self._waiting:
             turn = self._waiting.popleft()
             if not turn.done():  # else it was cancelled
                 turn.set_result(None)
-                asyncio.get_running_loop().call_soon(self._pass_on)
+                asyncio.get_running_loop().call_soon(self._resume_next)
                 return
         self._is_taken = False
 
 
 class InFlightLimit:
-    """Places for so many items at a time; who finds too few waits, first come first served."""
+    """A FIFO semaphore whose callers take several slots at once."""
 
-    __slots__ = ("_left", "_waiting")
+    __slots__ = ("_free", "_waiting")
 
-    def __init__(self, places: int) -> None:
-        self._left = places
+    def __init__(self, slots: int) -> None:
+        self._free = slots
         self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()
 
     async def enter(self, items: int, left_s: float) -> None:
-        """Take places for all of them. Raises TimeoutError."""
-        if not self._waiting and items <= self._left:
-            self._left -= items
+        """Take one slot per item. Raises TimeoutError."""
+        if not self._waiting and items <= self._free:
+            self._free -= items
             return
-        place: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append((items, place))
+        granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiting.append((items, granted))
         try:
-            await asyncio.wait_for(asyncio.shield(place), left_s)
+            await asyncio.wait_for(asyncio.shield(granted), left_s)
         except (TimeoutError, asyncio.CancelledError):
-            if place.done():
+            if granted.done():
                 self.leave(items)
             else:
-                self._waiting.remove((items, place))
-                self._let_in()
+                self._waiting.remove((items, granted))
+                self._admit_waiters()
             raise
 
     def leave(self, items: int) -> None:
-        """Give them back."""
-        self._left += items
-        self._let_in()
+        """Release the slots."""
+        self._free += items
+        self._admit_waiters()
 
-    def _let_in(self) -> None:
-        while self._waiting and self._waiting[0][0] <= self._left:
-            items, place = self._waiting.popleft()
-            self._left -= items
-            place.set_result(None)
+    def _admit_waiters(self) -> None:
+        while self._waiting and self._waiting[0][0] <= self._free:
+            items, granted = self._waiting.popleft()
+            self._free -= items
+            granted.set_result(None)

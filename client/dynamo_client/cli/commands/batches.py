@@ -1,14 +1,15 @@
-"""`dynamo batch-put` and `batch-get`: many items of one table, as lines of JSON.
+"""`dynamo batch-get` and `batch-put`, which reads JSON Lines.
 
     {"key": "alice", "value": ["apples"], "sort_key": "", "context": "AZQBgaxu…", "ttl": "30d"}
 
-Of a line only key and value must be there. What `batch-get --json` prints has the same names. In a
-strong table "if_version" takes the place of "context".
+Only key and value are required. Strong tables take "if_version" instead of "context".
 """
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import IO, Any
+from typing import IO, Annotated, Any
+
+import typer
 
 from dynamo.errors import DynamoError, InvalidRequest, KeyTooLarge
 from dynamo.inputs.errors import InputError
@@ -18,6 +19,8 @@ from dynamo.messages.batch import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client._requests.ttl import ttl_ms_of
 from dynamo_client.backups.transfer.rows import encode_field, parse_key
+from dynamo_client.cli.application import app
+from dynamo_client.cli.input import standard_input
 from dynamo_client.cli.output import (
     DONE,
     NOT_FOUND,
@@ -28,84 +31,116 @@ from dynamo_client.cli.output import (
     shown,
     status_of,
 )
+from dynamo_client.cli.parameters import Blind, Strict, TableName
 from dynamo_client.cli.result import CommandResult
+from dynamo_client.cli.runner import exit_on_error, run
+from dynamo_client.cli.usage import TakesNumbers
 from dynamo_client.database import Database
 from dynamo_client.item import Item
 from dynamo_client.strong import Conflict, StrongItem, StrongTable
 from dynamo_client.table import Table
 
-NAMES = ("key", "value", "sort_key", "context", "if_version", "ttl")
+FIELDS = ("key", "value", "sort_key", "context", "if_version", "ttl")
 
 
-async def get(db: Database, table: str, keys: list[str], strict: bool) -> CommandResult:
-    """Each key's values; not found if one is missing, else as bad as the worst item."""
+@app.command("batch-get", cls=TakesNumbers)
+def batch_get(
+    context: typer.Context,
+    table: TableName,
+    keys: Annotated[list[str], typer.Argument(metavar="KEY", help="Partition keys, as text.")],
+    strict: Strict = False,
+) -> None:
+    """Read many items."""
+    run(context, lambda db: _get_all(db, table, keys, strict))
+
+
+@app.command("batch-put")
+def batch_put(
+    context: typer.Context,
+    table: TableName,
+    blind: Blind = False,
+    strict: Strict = False,
+) -> None:
+    """Write many items from stdin.
+
+    Each line is JSON, such as {"key": "alice", "value": 1}, optionally with sort_key, ttl and
+    context (strong tables: if_version). Without a context it replaces the current value.
+    """
+    with exit_on_error(context):
+        batches = [*_read_batches(standard_input('lines {"key": …, "value": …}'))]
+    run(context, lambda db: _put_all(db, table, batches, blind, strict), is_write=True)
+
+
+async def _get_all(db: Database, table: str, keys: list[str], strict: bool) -> CommandResult:
+    """Read in batches. The exit status is the highest of any item."""
     status, results, lines, notes = DONE, list[dict[str, Any]](), list[str](), list[str]()
-    over = _opened(db, table, strict)
+    opened = _open_table(db, table, strict)
     for first in range(0, len(keys), BATCH_ITEMS_MAX):
         names = keys[first : first + BATCH_ITEMS_MAX]
-        found: Sequence[Item | StrongItem | DynamoError] = await over.batch_get(names)
+        found: Sequence[Item | StrongItem | DynamoError] = await opened.batch_get(names)
         for key, item in zip(names, found, strict=True):
-            told: dict[str, Any] = {"key": key, "sort_key": ""}
+            report: dict[str, Any] = {"key": key, "sort_key": ""}
             if not isinstance(item, DynamoError):
-                told |= _found(item)
-                lines += [f"{key}: {shown(value)}" for value in told["values"]]
+                report |= _item_json(item)
+                lines += [f"{key}: {shown(value)}" for value in report["values"]]
                 if not item.found:
                     notes.append(f"{key!r} is not in {table}")
                     status = max(status, NOT_FOUND)
             else:
-                told |= as_json(item)
+                report |= as_json(item)
                 notes.append(f"{key}: {item}")
                 status = max(status, status_of(item))
-            results.append(told)
+            results.append(report)
     return CommandResult(status, {"table": table, "results": results}, lines, tuple(notes))
 
 
-async def put(
+async def _put_all(
     db: Database, table: str, batches: list[list[Write]], blind: bool, strict: bool
 ) -> CommandResult:
-    """Write all; each in place of what its context covers, or of what is there now."""
     results, notes, status = list[dict[str, Any]](), list[str](), DONE
-    over = _opened(db, table, strict)
-    wrong, name = (int, "if_version") if isinstance(over, Table) else (bytes, "context")
+    opened = _open_table(db, table, strict)
+    wrong, name = (int, "if_version") if isinstance(opened, Table) else (bytes, "context")
     if any(isinstance(write.context, wrong) for writes in batches for write in writes):
-        raise InvalidRequest(f"a line for {table} has no {name}: strong tables have versions")
+        raise InvalidRequest(
+            f"{table} does not accept {name}; strong tables take if_version, others take context"
+        )
     for writes in batches:
-        if not blind and isinstance(over, Table):
-            writes = await _in_place_of_what_is_there(over, writes)
-        written: Sequence[bytes | int | DynamoError] = await over.batch_put(writes)
-        for write, after in zip(writes, written, strict=True):
-            told = {"key": write.key, "sort_key": write.sort_key}
-            if isinstance(after, DynamoError):
-                told |= as_json(after)
-                if isinstance(after, Conflict):
-                    told |= {"outcome": "not applied", **_found(after.item)}
-                notes.append(f"{write.key}: {after}")
-                status = max(status, status_of(after))
-            elif isinstance(after, int):
-                told |= {"outcome": "applied", "version": after}
+        if not blind and isinstance(opened, Table):
+            writes = await _fill_contexts(opened, writes)
+        written: Sequence[bytes | int | DynamoError] = await opened.batch_put(writes)
+        for write, result in zip(writes, written, strict=True):
+            report = {"key": write.key, "sort_key": write.sort_key}
+            if isinstance(result, DynamoError):
+                report |= as_json(result)
+                if isinstance(result, Conflict):
+                    report |= {"outcome": "not applied", **_item_json(result.item)}
+                notes.append(f"{write.key}: {result}")
+                status = max(status, status_of(result))
+            elif isinstance(result, int):
+                report |= {"outcome": "applied", "version": result}
             else:
-                told |= {"outcome": "applied", "context": context_text(after)}
-            results.append(told)
-    fates = Counter(str(told.get("outcome", "not applied")) for told in results)
-    summary = [f"{count} {fate}" for fate, count in sorted(fates.items())]
+                report |= {"outcome": "applied", "context": context_text(result)}
+            results.append(report)
+    outcomes = Counter(str(report.get("outcome", "not applied")) for report in results)
+    summary = [f"{count} {outcome}" for outcome, count in sorted(outcomes.items())]
     return CommandResult(status, {"table": table, "results": results}, summary, tuple(notes))
 
 
-def _opened(db: Database, table: str, strict: bool) -> Table | StrongTable:
+def _open_table(db: Database, table: str, strict: bool) -> Table | StrongTable:
     if db.is_strong(table):
         return db.strong(table, lenient())
     return db.table(table, lenient(), strict=strict)
 
 
-def _found(item: Item | StrongItem) -> dict[str, Any]:
+def _item_json(item: Item | StrongItem) -> dict[str, Any]:
     if isinstance(item, Item):
         return {"found": item.found, "values": item.values, "context": context_text(item.context)}
     values = [item.value] if item.found else []
     return {"found": item.found, "values": values, "version": item.version}
 
 
-async def _in_place_of_what_is_there(table: Table, writes: list[Write]) -> list[Write]:
-    """Those that name no context get that of what is there. Raises what a read of it raised."""
+async def _fill_contexts(table: Table, writes: list[Write]) -> list[Write]:
+    """Read the current context for each write that has none. Raises DynamoError."""
     unread = [write for write in writes if write.context is None]
     found = await table.batch_get([(write.key, write.sort_key) for write in unread])
     contexts = {}
@@ -119,9 +154,8 @@ async def _in_place_of_what_is_there(table: Table, writes: list[Write]) -> list[
     ]
 
 
-def batched(stream: IO[bytes]) -> Iterator[list[Write]]:
-    """The lines, as many at a time as a batch holds; an item that comes again begins another.
-    Raises InvalidRequest with the number of the line that is wrong."""
+def _read_batches(stream: IO[bytes]) -> Iterator[list[Write]]:
+    """Split the input into batches; a repeated item starts a new one. Raises InvalidRequest."""
     batch: list[Write] = []
     items: set[tuple[str, str]] = set()
     size = 0
@@ -143,7 +177,7 @@ def _read_writes(stream: IO[bytes]) -> Iterator[tuple[Write, int]]:
         with open_source(stream) as source:
             for number, record in read_records(source, ("key", "value")):
                 try:
-                    write = _parse_write(respell_fields(record, NAMES))
+                    write = _parse_write(respell_fields(record, FIELDS))
                     size = len(encode_field("value", list(write)))
                 except InvalidRequest as error:
                     error.args = (f"line {number}: {error}",)
@@ -154,9 +188,9 @@ def _read_writes(stream: IO[bytes]) -> Iterator[tuple[Write, int]]:
 
 
 def _parse_write(record: Record) -> Write:
-    if not {"key", "value"} <= record.keys() <= set(NAMES):
+    if not {"key", "value"} <= record.keys() <= set(FIELDS):
         raise InvalidRequest(
-            f"expected key and value, and optionally {', '.join(NAMES[2:])}; "
+            f"expected key and value, and optionally {', '.join(FIELDS[2:])}; "
             f"found {', '.join(record)}. `dynamo import` reads other records"
         )
     key = _parse_text_key(record, "key")
@@ -164,13 +198,15 @@ def _parse_write(record: Record) -> Write:
         raise KeyTooLarge("`key` is empty")
     context, version = record.get("context"), record.get("if_version")
     if context is not None and not isinstance(context, str):
-        raise InvalidRequest("a context is the text that `dynamo` printed")
+        raise InvalidRequest(f"context must be a string that `dynamo` printed, not {context!r}")
     if version is not None and (type(version) is not int or version < 0 or context is not None):
-        raise InvalidRequest("if_version is a JSON number from 0, instead of a context")
-    seen = version if context is None else context_from(context)
+        raise InvalidRequest(
+            "if_version must be an integer from 0, and cannot be used with context"
+        )
+    condition = version if context is None else context_from(context)
     ttl = None if record.get("ttl") == "" else record.get("ttl")
     ttl_ms_of(ttl)
-    return Write(key, record["value"], seen, _parse_text_key(record, "sort_key"), ttl)
+    return Write(key, record["value"], condition, _parse_text_key(record, "sort_key"), ttl)
 
 
 def _parse_text_key(record: Record, field: str) -> str:

@@ -1,18 +1,35 @@
 """`dynamo compact`: make every node return its unused disk space, and wait for the result."""
 
 import asyncio
-from typing import Any
+from typing import Annotated, Any
+
+import typer
 
 from dynamo.errors import Unavailable
 from dynamo.messages.kv import COMPACT_REQUEST, STATUS_REQUEST, STATUS_RESPONSE
 from dynamo.model.types import NodeId
-from dynamo_client.cli.actions import columns
-from dynamo_client.cli.output import DONE, NOT_APPLIED
+from dynamo_client.cli.application import app
+from dynamo_client.cli.output import DONE, NOT_APPLIED, columns
 from dynamo_client.cli.result import CommandResult
+from dynamo_client.cli.runner import run
 from dynamo_client.database import Database
 
 POLL_S = 0.2
 REPLY_TIMEOUT_MS = 10_000
+
+
+@app.command("compact")
+def compact_command(
+    context: typer.Context,
+    wait_ms: Annotated[
+        float, typer.Option("--wait-ms", min=0, help="How long to wait for all nodes to finish.")
+    ] = 600_000,
+) -> None:
+    """Return unused disk space to the file system.
+
+    Nodes keep serving. Exits with 1 if a node is unreachable, too old or not finished in time.
+    """
+    run(context, lambda db: compact(db, wait_ms))
 
 
 async def compact(db: Database, wait_ms: float) -> CommandResult:

@@ -1,7 +1,4 @@
-"""`dynamo count`, `add`, `remove` and `field`: changes of items that merge by themselves.
-
-`get` and `delete` are as for all other items.
-"""
+"""`dynamo count`, `add`, `remove` and `field`: change CRDT items."""
 
 from collections.abc import Awaitable, Callable
 from typing import Annotated
@@ -9,31 +6,30 @@ from typing import Annotated
 import typer
 
 from dynamo.errors import Unavailable
-from dynamo_client.cli.application import KeyText, SortKey, TableName, run
-from dynamo_client.cli.commands.members import app
+from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, lenient
+from dynamo_client.cli.parameters import KeyText, SortKey, TableName
 from dynamo_client.cli.result import CommandResult, Target
+from dynamo_client.cli.runner import run
 from dynamo_client.cli.usage import TakesNumbers
 from dynamo_client.database import Database
 from dynamo_client.documents import Counter, Map, Set
 from dynamo_client.session import Session
 
-__all__ = ["app"]
-
 Fields = Annotated[
     list[str] | None,
-    typer.Option("--field", metavar="F", help="A field of a map; again for one in a map in it."),
+    typer.Option("--field", metavar="F", help="A field of a map; repeat for nested maps."),
 ]
 Elements = Annotated[
-    list[str], typer.Argument(metavar="ELEMENT", help="Written as text; several are one change.")
+    list[str], typer.Argument(metavar="ELEMENT", help="Text elements, applied atomically.")
 ]
-Path = Annotated[
+FieldPath = Annotated[
     list[str],
-    typer.Option("--field", metavar="F", help="The field; again for one in a map in it."),
+    typer.Option("--field", metavar="F", help="A field of a map; repeat for nested maps."),
 ]
 Number = Annotated[float, typer.Argument(metavar="NUMBER")]
 
-fields = typer.Typer(help="Registers, flags and extremes in a map.", no_args_is_help=True)
+fields = typer.Typer(help="Change registers, flags and extremes in a map.", no_args_is_help=True)
 app.add_typer(fields, name="field")
 
 
@@ -46,22 +42,22 @@ def count(
     field: Fields = None,
     sort_key: SortKey = "",
 ) -> None:
-    """Add to a counter, then read it: what others count meanwhile is in it as well."""
-    told = {**Target(table, key, sort_key).as_json(), "outcome": "applied"}
+    """Add to a counter and print its value. The value includes concurrent increments."""
+    report = {**Target(table, key, sort_key).as_json(), "outcome": "applied"}
 
-    async def counted(db: Database) -> CommandResult:
-        # In a session, or a small R might show what was before.
+    async def action(db: Database) -> CommandResult:
+        # Without a session, a small R could miss the increment.
         session = db if context.obj.session else db.session()
-        counter = _counter(session, table, key, sort_key, field or [])
+        counter = _open_counter(session, table, key, sort_key, field or [])
         await counter.add(amount)
         try:
             value = await counter.get()
         except Unavailable as error:
-            unread = f"what it is now could not be read: {error}"
-            return CommandResult(DONE, {**told, "value": None}, ["applied"], (unread,))
-        return CommandResult(DONE, {**told, "value": value}, [f"applied: {value} now"])
+            unread = f"cannot read the new value: {error}"
+            return CommandResult(DONE, {**report, "value": None}, ["applied"], (unread,))
+        return CommandResult(DONE, {**report, "value": value}, [f"applied: {value} now"])
 
-    run(context, counted, is_write=True)
+    run(context, action, is_write=True)
 
 
 @app.command(cls=TakesNumbers)
@@ -73,14 +69,14 @@ def add(
     field: Fields = None,
     sort_key: SortKey = "",
 ) -> None:
-    """Put elements into a set."""
+    """Add elements to a set."""
 
-    async def added(db: Database) -> None:
-        async with _set(db, table, key, sort_key, field or []).atomic() as there:
+    async def action(db: Database) -> None:
+        async with _open_set(db, table, key, sort_key, field or []).atomic() as buffered:
             for element in elements:
-                await there.add(element)
+                await buffered.add(element)
 
-    _change(context, Target(table, key, sort_key), added)
+    _run_change(context, Target(table, key, sort_key), action)
 
 
 @app.command(cls=TakesNumbers)
@@ -92,14 +88,14 @@ def remove(
     field: Fields = None,
     sort_key: SortKey = "",
 ) -> None:
-    """Take elements out of a set, if they are there."""
+    """Remove elements from a set."""
 
-    async def removed(db: Database) -> None:
-        async with _set(db, table, key, sort_key, field or []).atomic() as there:
+    async def action(db: Database) -> None:
+        async with _open_set(db, table, key, sort_key, field or []).atomic() as buffered:
             for element in elements:
-                await there.remove(element)
+                await buffered.remove(element)
 
-    _change(context, Target(table, key, sort_key), removed)
+    _run_change(context, Target(table, key, sort_key), action)
 
 
 @fields.command("put", cls=TakesNumbers)
@@ -108,21 +104,26 @@ def put_register(
     table: TableName,
     key: KeyText,
     value: Annotated[str, typer.Argument(metavar="VALUE", help="Written as text.")],
-    path: Path,
+    path: FieldPath,
     sort_key: SortKey = "",
 ) -> None:
     """Replace the value of a register."""
     _change_map(
-        context, Target(table, key, sort_key), path, lambda at: at.register(path[-1]).put(value)
+        context,
+        Target(table, key, sort_key),
+        path,
+        lambda parent: parent.register(path[-1]).put(value),
     )
 
 
 @fields.command("enable", cls=TakesNumbers)
 def enable_flag(
-    context: typer.Context, table: TableName, key: KeyText, path: Path, sort_key: SortKey = ""
+    context: typer.Context, table: TableName, key: KeyText, path: FieldPath, sort_key: SortKey = ""
 ) -> None:
-    """Raise a flag; `field remove` lowers it."""
-    _change_map(context, Target(table, key, sort_key), path, lambda at: at.flag(path[-1]).enable())
+    """Set a flag; `field remove` clears it."""
+    _change_map(
+        context, Target(table, key, sort_key), path, lambda parent: parent.flag(path[-1]).enable()
+    )
 
 
 @fields.command("max", cls=TakesNumbers)
@@ -131,12 +132,15 @@ def put_maximum(
     table: TableName,
     key: KeyText,
     number: Number,
-    path: Path,
+    path: FieldPath,
     sort_key: SortKey = "",
 ) -> None:
     """Keep the largest number."""
     _change_map(
-        context, Target(table, key, sort_key), path, lambda at: at.maximum(path[-1]).put(number)
+        context,
+        Target(table, key, sort_key),
+        path,
+        lambda parent: parent.maximum(path[-1]).put(number),
     )
 
 
@@ -146,56 +150,64 @@ def put_minimum(
     table: TableName,
     key: KeyText,
     number: Number,
-    path: Path,
+    path: FieldPath,
     sort_key: SortKey = "",
 ) -> None:
     """Keep the smallest number."""
     _change_map(
-        context, Target(table, key, sort_key), path, lambda at: at.minimum(path[-1]).put(number)
+        context,
+        Target(table, key, sort_key),
+        path,
+        lambda parent: parent.minimum(path[-1]).put(number),
     )
 
 
 @fields.command("remove", cls=TakesNumbers)
 def remove_field(
-    context: typer.Context, table: TableName, key: KeyText, path: Path, sort_key: SortKey = ""
+    context: typer.Context, table: TableName, key: KeyText, path: FieldPath, sort_key: SortKey = ""
 ) -> None:
-    """Take a field out, of whatever kind, with all that is in it now."""
-    _change_map(context, Target(table, key, sort_key), path, lambda at: at.remove(path[-1]))
+    """Remove a field of any type."""
+    _change_map(context, Target(table, key, sort_key), path, lambda parent: parent.remove(path[-1]))
 
 
 def _change_map(
-    context: typer.Context, target: Target, path: list[str], act: Callable[[Map], Awaitable[None]]
+    context: typer.Context,
+    target: Target,
+    path: list[str],
+    change: Callable[[Map], Awaitable[None]],
 ) -> None:
-    """`act` gets the map that the last field of the path is in."""
-    _change(context, target, lambda db: act(_map(db, *target[:3], path[:-1])))
+    """Apply `change` to the map that contains the path's last field."""
+    _run_change(context, target, lambda db: change(_open_map(db, *target[:3], path[:-1])))
 
 
-def _change(
-    context: typer.Context, target: Target, act: Callable[[Database], Awaitable[None]]
+def _run_change(
+    context: typer.Context, target: Target, change: Callable[[Database], Awaitable[None]]
 ) -> None:
-    async def done(db: Database) -> CommandResult:
-        await act(db)
+    async def action(db: Database) -> CommandResult:
+        await change(db)
         return CommandResult(DONE, {**target.as_json(), "outcome": "applied"}, ["applied"])
 
-    run(context, done, is_write=True)
+    run(context, action, is_write=True)
 
 
-def _counter(
+def _open_counter(
     db: Database | Session, table: str, key: str, sort_key: str, fields: list[str]
 ) -> Counter:
     if not fields:
         return db.table(table).counter(key, sort_key=sort_key)
-    return _map(db, table, key, sort_key, fields[:-1]).counter(fields[-1])
+    return _open_map(db, table, key, sort_key, fields[:-1]).counter(fields[-1])
 
 
-def _set(db: Database, table: str, key: str, sort_key: str, fields: list[str]) -> Set:
+def _open_set(db: Database, table: str, key: str, sort_key: str, fields: list[str]) -> Set:
     if not fields:
         return db.table(table, lenient()).set(key, sort_key=sort_key)
-    return _map(db, table, key, sort_key, fields[:-1]).set(fields[-1])
+    return _open_map(db, table, key, sort_key, fields[:-1]).set(fields[-1])
 
 
-def _map(db: Database | Session, table: str, key: str, sort_key: str, fields: list[str]) -> Map:
-    found = db.table(table, lenient()).map(key, sort_key=sort_key)
+def _open_map(
+    db: Database | Session, table: str, key: str, sort_key: str, fields: list[str]
+) -> Map:
+    current = db.table(table, lenient()).map(key, sort_key=sort_key)
     for name in fields:
-        found = found.map(name)
-    return found
+        current = current.map(name)
+    return current

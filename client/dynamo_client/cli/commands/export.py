@@ -1,6 +1,5 @@
-"""`dynamo export` and `dynamo import`: a table's items as a file that people and tools read."""
+"""`dynamo export` and `dynamo import`."""
 
-from collections.abc import Callable
 from typing import Annotated
 
 import typer
@@ -11,10 +10,12 @@ from dynamo_client.backups.transfer.exporter import export_file
 from dynamo_client.backups.transfer.importer import import_file
 from dynamo_client.backups.transfer.json_format import STANDARD, can_resume, partial
 from dynamo_client.backups.transfer.reader import ImportOptions
-from dynamo_client.cli.application import TableName, app, run, told_errors
+from dynamo_client.cli.application import app
 from dynamo_client.cli.input import standard_input
 from dynamo_client.cli.output import DONE, tell
+from dynamo_client.cli.parameters import TableName
 from dynamo_client.cli.result import CommandResult
+from dynamo_client.cli.runner import exit_on_error, progress_reporter, run
 from dynamo_client.database import Database
 
 ExportFile = Annotated[
@@ -38,26 +39,24 @@ def export_(
     context: typer.Context,
     table: TableName,
     file: ExportFile,
-    resume: Annotated[
-        bool, typer.Option("--resume", help="Go on where an earlier one was cut off.")
-    ] = False,
+    resume: Annotated[bool, typer.Option("--resume", help="Resume an interrupted export.")] = False,
 ) -> None:
-    """Write all items of a table to a file; writes go on meanwhile."""
+    """Export a table's items and expiry times to a file."""
 
-    async def act(db: Database) -> CommandResult:
+    async def action(db: Database) -> CommandResult:
         if context.obj.json and file == STANDARD:
-            raise InvalidRequest("with --json stdout holds one object; name a file")
+            raise InvalidRequest("--json cannot share stdout with the export; name a file")
         db.view().table(table)
-        said = Progress(sayer(context), "items")
+        progress = Progress(progress_reporter(context), "items")
         try:
-            await export_file(db, table, file, resume, said)
+            await export_file(db, table, file, resume, progress)
         except BaseException:
             if can_resume(file) and partial(file).exists():
-                tell((), (f"stopped after {said.count:,} items; --resume goes on",))
+                tell((), (f"stopped after {progress.count:,} items; continue with --resume",))
             raise
-        return _told({"table": table, "file": file, "items": said.count}, file == STANDARD)
+        return _summarize({"table": table, "file": file, "items": progress.count}, file == STANDARD)
 
-    run(context, act)
+    run(context, action)
 
 
 @app.command(name="import")
@@ -65,7 +64,7 @@ def import_(
     context: typer.Context,
     table: TableName,
     file: ImportFile,
-    skip: Annotated[int, typer.Option(min=0, metavar="N", help="Leave out the first N rows.")] = 0,
+    skip: Annotated[int, typer.Option(min=0, metavar="N", help="Skip the first N rows.")] = 0,
     key: Annotated[
         str | None,
         typer.Option(metavar="FIELD", help="Store each whole record under this field's value."),
@@ -80,32 +79,27 @@ def import_(
         bool, typer.Option("--ignore-ttl", help="Ignore the expiry times in the file.")
     ] = False,
 ) -> None:
-    """Write all items of a file to a table, in the place of what is there."""
+    """Import a file, replacing items with the same keys."""
     options = ImportOptions(skip, key, sort_key, encoding, ignore_ttl)
     if file == STANDARD:
-        with told_errors(context):
+        with exit_on_error(context):
             standard_input("lines of JSON")
 
-    async def act(db: Database) -> CommandResult:
+    async def action(db: Database) -> CommandResult:
         db.view().table(table)
-        said = Progress(sayer(context), "items")
+        progress = Progress(progress_reporter(context), "items")
         try:
-            items = await import_file(db, table, file, options, said)
+            items = await import_file(db, table, file, options, progress)
         except BaseException as error:
-            if said.count or not isinstance(error, InvalidRequest):
-                tell((), (f"stopped; go on with --skip {skip + said.count}",))
+            if progress.count or not isinstance(error, InvalidRequest):
+                tell((), (f"stopped; continue with --skip {skip + progress.count}",))
             raise
-        return _told({"table": table, "file": file, "items": items}, False)
+        return _summarize({"table": table, "file": file, "items": items}, False)
 
-    run(context, act)
-
-
-def _told(told: dict[str, object], quiet: bool) -> CommandResult:
-    """`quiet`: stdout is full of items."""
-    line = f"{told['items']:,} items"
-    return CommandResult(DONE, told, [] if quiet else [line], (line,) if quiet else ())
+    run(context, action)
 
 
-def sayer(context: typer.Context) -> Callable[[str], None]:
-    """How progress is told: on stderr, and not to machines."""
-    return lambda line: None if context.obj.json else tell((), (line,))
+def _summarize(report: dict[str, object], quiet: bool) -> CommandResult:
+    """`quiet` sends the summary to stderr, because stdout has the items."""
+    line = f"{report['items']:,} items"
+    return CommandResult(DONE, report, [] if quiet else [line], (line,) if quiet else ())

@@ -1,10 +1,4 @@
-"""`dynamo member plan|commit …`, `cancel`, `force`, and `dynamo transfers`: who belongs to it.
-
-plan …   ─▶ what it would move; changes nothing
-commit … ─▶ the same, decided: data begins to move
-cancel   ─▶ the old owners alone again, while it moves
-transfers ─▶ how far it is, and what waits for what
-"""
+"""`dynamo member plan|commit|cancel|force` and `dynamo transfers`."""
 
 from typing import Annotated, Any
 
@@ -24,22 +18,23 @@ from dynamo.membership.reconfiguration.plan import (
 from dynamo.model.types import NodeId
 from dynamo.ring import Member
 from dynamo_client._cluster.seeds import parse_seeds
-from dynamo_client.cli import member_change as change
-from dynamo_client.cli.application import app, run
+from dynamo_client.cli import member_change
+from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE
 from dynamo_client.cli.result import CommandResult
-from dynamo_client.cli.usage import Changes
+from dynamo_client.cli.runner import run
+from dynamo_client.cli.usage import MemberGroup
 from dynamo_client.database import Database
 
-__all__ = ["app"]
-
-member = typer.Typer(cls=Changes, help="Who belongs to the cluster.", no_args_is_help=True)
+member = typer.Typer(
+    cls=MemberGroup, help="Add, remove, replace or reweight nodes.", no_args_is_help=True
+)
 plan = typer.Typer(
-    help="Show what a change would move; change nothing.",
+    help="Show what a membership change would move, without applying it.",
     no_args_is_help=True,
 )
 commit = typer.Typer(
-    help="Carry a change out. Exit status: 0 decided, data moves; 1 not decided.",
+    help="Apply a membership change. Exit status: 0 decided (data starts moving), 1 not decided.",
     no_args_is_help=True,
 )
 member.add_typer(plan, name="plan")
@@ -47,174 +42,188 @@ member.add_typer(commit, name="commit")
 app.add_typer(member, name="member")
 
 Node = Annotated[str, typer.Argument(metavar="NODE", help="A member's name.")]
-Newcomer = Annotated[str, typer.Argument(metavar="NEW", help="The newcomer's name.")]
+NewNode = Annotated[str, typer.Argument(metavar="NEW", help="The joining node's name.")]
 Host = Annotated[
-    str, typer.Option(metavar="H", help="Copies avoid sharing it; by default the name.")
+    str, typer.Option(metavar="H", help="Host for replica placement (default: the node's name).")
 ]
-Zone = Annotated[str, typer.Option(metavar="Z", help="Copies avoid sharing it.")]
-Share = Annotated[float, typer.Option(metavar="X", help="Share of the data relative to others.")]
-Weighing = Annotated[float, typer.Argument(metavar="X", help="Relative to others; 0 drains it.")]
-Place = Annotated[
-    str, typer.Option(metavar="HOST:PORT", help="Where the others reach the newcomer.")
+Zone = Annotated[str, typer.Option(metavar="Z", help="Zone for replica placement.")]
+WeightOption = Annotated[
+    float, typer.Option(metavar="X", help="Share of the data relative to others.")
 ]
+WeightArgument = Annotated[
+    float, typer.Argument(metavar="X", help="Relative to others; 0 drains it.")
+]
+Address = Annotated[str, typer.Option(metavar="HOST:PORT", help="The joining node's address.")]
 OnEpoch = Annotated[
     int | None,
-    typer.Option("--epoch", metavar="E", help="Refuse unless this ring, as planned, is in force."),
+    typer.Option("--epoch", metavar="E", help="Fail unless the ring still has this epoch."),
 ]
-Wait = Annotated[bool, typer.Option("--wait", help="Return when the data has moved.")]
+Wait = Annotated[bool, typer.Option("--wait", help="Wait until the data has moved.")]
 
 
 @plan.command(name="join")
 def plan_join(
-    context: typer.Context, node: Newcomer, host: Host = "", zone: Zone = "", weight: Share = 1.0
+    context: typer.Context,
+    node: NewNode,
+    host: Host = "",
+    zone: Zone = "",
+    weight: WeightOption = 1.0,
 ) -> None:
-    """A new node takes its share."""
-    _show(context, Join(_newcomer(node, host, zone, weight)))
+    """Plan adding a node."""
+    _show_plan(context, Join(_build_member(node, host, zone, weight)))
 
 
 @plan.command(name="leave")
 def plan_leave(context: typer.Context, node: Node) -> None:
-    """A member gives up all it holds."""
-    _show(context, Leave(NodeId(node)))
+    """Plan removing a node."""
+    _show_plan(context, Leave(NodeId(node)))
 
 
 @plan.command(name="replace")
 def plan_replace(
     context: typer.Context,
     dead: Node,
-    node: Newcomer,
+    node: NewNode,
     host: Host = "",
     zone: Zone = "",
-    weight: Share = 1.0,
+    weight: WeightOption = 1.0,
 ) -> None:
-    """A new node takes what a dead one held, or was to hold by the change under way."""
-    _show(context, Replace(NodeId(dead), _newcomer(node, host, zone, weight)))
+    """Plan replacing a dead node, even during another change."""
+    _show_plan(context, Replace(NodeId(dead), _build_member(node, host, zone, weight)))
 
 
 @plan.command(name="weight")
-def plan_weight(context: typer.Context, node: Node, share: Weighing) -> None:
-    """A member's share of the data changes."""
-    _show(context, Weight(NodeId(node), share))
+def plan_weight(context: typer.Context, node: Node, share: WeightArgument) -> None:
+    """Plan changing a node's share of the data."""
+    _show_plan(context, Weight(NodeId(node), share))
 
 
 @commit.command(name="join")
 def commit_join(
     context: typer.Context,
-    node: Newcomer,
-    address: Place,
+    node: NewNode,
+    address: Address,
     host: Host = "",
     zone: Zone = "",
-    weight: Share = 1.0,
+    weight: WeightOption = 1.0,
     epoch: OnEpoch = None,
     wait: Wait = False,
 ) -> None:
-    """A new node takes its share. Start it with `dynamo-node run --join` first."""
-    fields = (node, host, zone, weight, *_place(address))
-    run(context, lambda db: change.commit(db, "join", fields, epoch, wait))
+    """Add a node. Start it with `dynamo-node run --join` first."""
+    fields = (node, host, zone, weight, *_parse_address(address))
+    run(context, lambda db: member_change.commit(db, "join", fields, epoch, wait))
 
 
 @commit.command(name="leave")
 def commit_leave(
     context: typer.Context, node: Node, epoch: OnEpoch = None, wait: Wait = False
 ) -> None:
-    """A member gives up all it holds. When that has moved, it may be stopped."""
-    run(context, lambda db: change.commit(db, "leave", (node,), epoch, wait))
+    """Remove a node. Stop it once its data has moved."""
+    run(context, lambda db: member_change.commit(db, "leave", (node,), epoch, wait))
 
 
 @commit.command(name="replace")
 def commit_replace(
     context: typer.Context,
     dead: Node,
-    node: Newcomer,
-    address: Place,
+    node: NewNode,
+    address: Address,
     host: Host = "",
     zone: Zone = "",
-    weight: Share = 1.0,
+    weight: WeightOption = 1.0,
     epoch: OnEpoch = None,
     wait: Wait = False,
 ) -> None:
-    """A new node takes what a dead one held, or was to hold by the change under way."""
-    fields = (dead, node, host, zone, weight, *_place(address))
-    run(context, lambda db: change.commit(db, "replace", fields, epoch, wait))
+    """Replace a dead node.
+
+    This is the only change allowed during another one, which then continues with NEW in place of
+    NODE. NODE may be a node that died while joining, or any member that is not leaving.
+    """
+    fields = (dead, node, host, zone, weight, *_parse_address(address))
+    run(context, lambda db: member_change.commit(db, "replace", fields, epoch, wait))
 
 
 @commit.command(name="weight")
 def commit_weight(
-    context: typer.Context, node: Node, share: Weighing, epoch: OnEpoch = None, wait: Wait = False
+    context: typer.Context,
+    node: Node,
+    share: WeightArgument,
+    epoch: OnEpoch = None,
+    wait: Wait = False,
 ) -> None:
-    """A member's share of the data changes."""
-    run(context, lambda db: change.commit(db, "weight", (node, share), epoch, wait))
+    """Change a node's share of the data."""
+    run(context, lambda db: member_change.commit(db, "weight", (node, share), epoch, wait))
 
 
 @member.command()
 def cancel(context: typer.Context) -> None:
-    """Take back the change under way: the old owners alone count again."""
-    run(context, lambda db: change.commit(db, "cancel", (), None, False))
+    """Cancel the change in progress and return to the previous owners."""
+    run(context, lambda db: member_change.commit(db, "cancel", (), None, False))
 
 
 @member.command()
 def force(
     context: typer.Context,
     lost: Annotated[
-        list[str] | None, typer.Argument(metavar="NODE", help="Members lost for ever.")
+        list[str] | None, typer.Argument(metavar="NODE", help="Permanently lost members.")
     ] = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Do it, whatever it may lose.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Confirm, accepting data loss.")] = False,
 ) -> None:
-    """End the change under way without waiting.
+    """Complete a change that permanently lost members are blocking.
 
-    First it says what that may lose. Only when members are lost for ever, so that it can neither
-    end nor be cancelled. Without a change it takes their votes from members that are named, so
-    that others can decide one again.
+    Without --yes, only lists what may be lost. With no change in progress, abandons the named
+    members' disks, for when half of the votes, or more copies than W tolerates, are lost; those
+    members then count again with what is left. Members that are serving cannot be named.
     """
-    run(context, lambda db: change.force(db, lost or [], yes))
+    run(context, lambda db: member_change.force(db, lost or [], yes))
 
 
 @app.command()
 def transfers(
     context: typer.Context,
-    wait: Annotated[bool, typer.Option("--wait", help="Show it until the data has moved.")] = False,
+    wait: Wait = False,
 ) -> None:
-    """How far a change of members is, and what waits for what."""
-    run(context, lambda db: change.transfers(db, wait))
+    """Show the progress of a membership change."""
+    run(context, lambda db: member_change.transfers(db, wait))
 
 
-def _newcomer(node: str, host: str, zone: str, weight: float) -> Member:
+def _build_member(node: str, host: str, zone: str, weight: float) -> Member:
     try:
-        check_name("the newcomer", node)
+        check_name("the joining node", node)
     except ConfigError as error:
         raise typer.BadParameter(str(error), param_hint="NEW") from None
     return Member(NodeId(node), host or node, zone, weight)
 
 
-def _place(address: str) -> tuple[str, int]:
-    """Where a newcomer listens: with its port, for the cluster keeps what is said here."""
+def _parse_address(address: str) -> tuple[str, int]:
+    """Require an explicit port, because the cluster stores this address."""
     try:
         (seed,) = parse_seeds(address)
     except (InvalidRequest, ValueError):
         seed = None
     if seed is None or not address.rstrip().endswith(f":{seed.port}"):
-        words = f"{address!r} is no HOST:PORT, such as 10.0.0.4:7400"
-        raise typer.BadParameter(words, param_hint="--address")
+        message = f"{address!r} is not HOST:PORT, such as 10.0.0.4:7400"
+        raise typer.BadParameter(message, param_hint="--address")
     return seed
 
 
-def _show(context: typer.Context, wish: Change) -> None:
-    async def planned(db: Database) -> CommandResult:
-        made = plan_of(wish, db.ring(), db.target())
-        return CommandResult(DONE, _as_json(made), made.show())
+def _show_plan(context: typer.Context, change: Change) -> None:
+    async def action(db: Database) -> CommandResult:
+        change_plan = plan_of(change, db.ring(), db.target())
+        return CommandResult(DONE, _as_json(change_plan), change_plan.show())
 
-    run(context, planned)
+    run(context, action)
 
 
-def _as_json(made: ChangePlan) -> dict[str, Any]:
-    head, *_ = made.show()
+def _as_json(change_plan: ChangePlan) -> dict[str, Any]:
+    head, *_ = change_plan.show()
     return {
         "change": head.partition(": ")[0],
-        "epoch": made.before.epoch,
-        "copies": made.copies,
+        "epoch": change_plan.before.epoch,
+        "copies": change_plan.copies,
         "moves": [
             {"partition": move.partition, "before": [*move.before], "after": [*move.after]}
-            for move in made.moves
+            for move in change_plan.moves
         ],
-        "not_satisfied": [*made.unsatisfied],
+        "not_satisfied": [*change_plan.unsatisfied],
     }

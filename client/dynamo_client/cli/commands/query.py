@@ -1,24 +1,23 @@
-"""`dynamo query` and `dynamo scan`: items in the order of their keys, a line for each value."""
+"""`dynamo query` and `dynamo scan`."""
 
 from typing import Annotated, Any
 
 import typer
 
 from dynamo.errors import InvalidRequest
-from dynamo_client.cli.application import KeyText, TableName, app, run
+from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, context_from, context_text, lenient, shown
+from dynamo_client.cli.parameters import KeyText, ReadQuorum, TableName
 from dynamo_client.cli.result import CommandResult
+from dynamo_client.cli.runner import run
 from dynamo_client.cli.usage import TakesNumbers
 from dynamo_client.database import Database
 from dynamo_client.item import Entry
 from dynamo_client.streams.entries import Entries
 from dynamo_client.streams.strong_entries import StrongEntry
 
-Limit = Annotated[int, typer.Option(min=1, metavar="N", help="Items at most.")]
-After = Annotated[
-    str | None, typer.Option(metavar="CURSOR", help="Go on where an earlier one has ended.")
-]
-Replicas = Annotated[int | None, typer.Option("--r", metavar="R", help="As of get.")]
+Limit = Annotated[int, typer.Option(min=1, metavar="N", help="Maximum number of items.")]
+After = Annotated[str | None, typer.Option(metavar="CURSOR", help="Resume after this cursor.")]
 
 
 @app.command(cls=TakesNumbers)
@@ -26,28 +25,31 @@ def query(
     context: typer.Context,
     table: TableName,
     key: KeyText,
-    start: Annotated[str, typer.Option("--from", metavar="S", help="The first sort key.")] = "",
+    start: Annotated[str, typer.Option("--from", metavar="S", help="Inclusive lower bound.")] = "",
     stop: Annotated[
-        str | None, typer.Option("--to", metavar="S", help="The first that is not wanted any more.")
+        str | None, typer.Option("--to", metavar="S", help="Exclusive upper bound.")
     ] = None,
-    prefix: Annotated[str, typer.Option(metavar="S", help="How sort keys must begin.")] = "",
-    reverse: Annotated[bool, typer.Option("--reverse", help="The last one first.")] = False,
+    prefix: Annotated[str, typer.Option(metavar="S", help="Sort key prefix.")] = "",
+    reverse: Annotated[bool, typer.Option("--reverse", help="Descending order.")] = False,
     limit: Limit = 100,
     after: After = None,
-    r: Replicas = None,
+    r: ReadQuorum = None,
 ) -> None:
-    """Print the items of one key in the order of their sort keys."""
+    """List one partition key's items in sort key order.
 
-    async def ask(db: Database) -> CommandResult:
-        wanted: dict[str, Any] = {"start": start, "stop": stop, "prefix": prefix}
-        wanted |= {"reverse": reverse, "limit": limit, "after": _cursor(after)}
+    Prints a tab-separated line for each value: sort key, value.
+    """
+
+    async def action(db: Database) -> CommandResult:
+        options: dict[str, Any] = {"start": start, "stop": stop, "prefix": prefix}
+        options |= {"reverse": reverse, "limit": limit, "after": _parse_cursor(after)}
         if db.is_strong(table):
-            entries: Entries = db.strong(table, lenient()).query(key, **wanted)
+            entries: Entries = db.strong(table, lenient()).query(key, **options)
         else:
-            entries = db.table(table, lenient()).query(key, **wanted, r=r)
-        return await _told(entries, {"table": table, "key": key}, with_key=False)
+            entries = db.table(table, lenient()).query(key, **options, r=r)
+        return await _collect(entries, {"table": table, "key": key}, with_key=False)
 
-    run(context, ask)
+    run(context, action)
 
 
 @app.command()
@@ -56,43 +58,45 @@ def scan(
     table: TableName,
     limit: Limit = 100,
     after: After = None,
-    r: Replicas = None,
+    r: ReadQuorum = None,
 ) -> None:
-    """Print the items of a table, those of one key together."""
+    """List a table's items.
 
-    async def ask(db: Database) -> CommandResult:
-        wanted: dict[str, Any] = {"limit": limit, "after": _cursor(after)}
+    Prints a tab-separated line for each value: key, sort key, value.
+    """
+
+    async def action(db: Database) -> CommandResult:
+        options: dict[str, Any] = {"limit": limit, "after": _parse_cursor(after)}
         if db.is_strong(table):
-            entries: Entries = db.strong(table, lenient()).scan(**wanted)
+            entries: Entries = db.strong(table, lenient()).scan(**options)
         else:
-            entries = db.table(table, lenient()).scan(**wanted, r=r)
-        return await _told(entries, {"table": table}, with_key=True)
+            entries = db.table(table, lenient()).scan(**options, r=r)
+        return await _collect(entries, {"table": table}, with_key=True)
 
-    run(context, ask)
+    run(context, action)
 
 
-async def _told(entries: Entries, of: dict[str, Any], *, with_key: bool) -> CommandResult:
+async def _collect(entries: Entries, header: dict[str, Any], *, with_key: bool) -> CommandResult:
     items: list[dict[str, Any]] = []
     lines: list[str] = []
     async for entry in entries:
         keys = {"key": entry.key, "sort_key": entry.sort_key}
-        items.append({**keys, "values": entry.values, **_state(entry)})
+        items.append({**keys, "values": entry.values, **_version_or_context(entry)})
         names = [shown(entry.key)] if with_key else []
         names.append(shown(entry.sort_key))
         lines += ["\t".join((*names, shown(value))) for value in entry.values]
     cursor = None if entries.cursor is None else context_text(entries.cursor)
-    notes = () if cursor is None else (f"go on with: --after {cursor}",)
-    return CommandResult(DONE, {**of, "items": items, "cursor": cursor}, lines, notes)
+    notes = () if cursor is None else (f"continue with: --after {cursor}",)
+    return CommandResult(DONE, {**header, "items": items, "cursor": cursor}, lines, notes)
 
 
-def _state(entry: Entry) -> dict[str, Any]:
-    """What the next write is told of this one."""
+def _version_or_context(entry: Entry) -> dict[str, Any]:
     if isinstance(entry, StrongEntry):
         return {"version": entry.version}
     return {"context": context_text(entry.context)}
 
 
-def _cursor(text: str | None) -> bytes | None:
+def _parse_cursor(text: str | None) -> bytes | None:
     try:
         return None if text is None else context_from(text)
     except InvalidRequest:

@@ -1,4 +1,4 @@
-"""`dynamo snapshot` and `dynamo restore`: all of a cluster in a directory, and into a new one."""
+"""`dynamo snapshot` and `dynamo restore`."""
 
 from typing import Annotated
 
@@ -7,41 +7,43 @@ import typer
 from dynamo_client.backups.progress import Progress
 from dynamo_client.backups.restorer import restore
 from dynamo_client.backups.snapshot_writer import take
-from dynamo_client.cli.application import app, run
-from dynamo_client.cli.commands.export import sayer
+from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, NOT_APPLIED
 from dynamo_client.cli.result import CommandResult
+from dynamo_client.cli.runner import progress_reporter, run
 from dynamo_client.database import Database
 
-Directory = Annotated[str, typer.Argument(metavar="DIR", help="Where it is.")]
+Directory = Annotated[str, typer.Argument(metavar="DIR", help="The snapshot directory.")]
 
 
 @app.command(name="snapshot")
 def snapshot_(context: typer.Context, directory: Directory) -> None:
-    """Keep all that the cluster holds now in a new directory, while it serves."""
+    """Write an online snapshot of the cluster to a new directory."""
 
-    async def act(db: Database) -> CommandResult:
-        made = await take(db, directory, Progress(sayer(context), "items"))
-        told = {"directory": directory, "items": made.items, "bytes": made.bytes}
-        notes = [f"without all of {node}: {why}" for node, why in made.lacking.items()]
-        lines = [f"{made.items:,} items, {made.bytes:,} bytes"]
-        return CommandResult(DONE, {**told, "lacking": made.lacking}, lines, tuple(notes))
+    async def action(db: Database) -> CommandResult:
+        manifest = await take(db, directory, Progress(progress_reporter(context), "items"))
+        report = {"directory": directory, "items": manifest.items, "bytes": manifest.bytes}
+        notes = [
+            f"incomplete data from {node}: {reason}" for node, reason in manifest.lacking.items()
+        ]
+        lines = [f"{manifest.items:,} items, {manifest.bytes:,} bytes"]
+        return CommandResult(DONE, {**report, "lacking": manifest.lacking}, lines, tuple(notes))
 
-    run(context, act)
+    run(context, action)
 
 
 @app.command(name="restore")
 def restore_(context: typer.Context, directory: Directory) -> None:
-    """Put a snapshot into a new cluster, of whatever size. Done again it goes on."""
+    """Restore a snapshot into a new cluster of any size. Run it again to resume."""
 
-    async def act(db: Database) -> CommandResult:
-        made = await restore(db, directory, Progress(sayer(context), "items"))
-        items, differing = made.manifest.items, made.differing
-        told = {"directory": directory, "items": items, "differing": differing}
-        lines = [f"{items:,} items, as of {made.manifest.taken}"]
+    async def action(db: Database) -> CommandResult:
+        restored = await restore(db, directory, Progress(progress_reporter(context), "items"))
+        items, differing = restored.manifest.items, restored.differing
+        report = {"directory": directory, "items": items, "differing": differing}
+        lines = [f"{items:,} items, as of {restored.manifest.taken}"]
         if not differing:
-            return CommandResult(DONE, told, lines)
-        note = f"{len(differing)} partitions hold something else too: somebody writes already"
-        return CommandResult(NOT_APPLIED, told, lines, (note,))
+            return CommandResult(DONE, report, lines)
+        note = f"{len(differing)} partitions differ from the snapshot; a client is already writing"
+        return CommandResult(NOT_APPLIED, report, lines, (note,))
 
-    run(context, act)
+    run(context, action)

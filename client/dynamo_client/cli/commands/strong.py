@@ -1,26 +1,24 @@
-"""What get, put, touch and delete do on a strong table."""
+"""The strong-table variants of the commands in `items`."""
 
 from typing import Any
 
-from dynamo_client.cli.output import DONE, NOT_APPLIED, NOT_FOUND, lenient, shown
-from dynamo_client.cli.result import CommandResult, Target, touched
+from dynamo_client.cli.output import DONE, NOT_APPLIED, lenient, shown
+from dynamo_client.cli.result import CommandResult, Target, not_found, touch_result
 from dynamo_client.database import Database
 from dynamo_client.strong import Conflict, StrongItem
 
 
 async def get(db: Database, target: Target) -> CommandResult:
-    """The value and its version."""
     item = await db.strong(target.table, lenient()).get(target.key, sort_key=target.sort_key)
-    told = {**target.as_json(), **_as_json(item)}
+    report = {**target.as_json(), **_as_json(item)}
     if not item.found:
-        return CommandResult(NOT_FOUND, told, [], (f"{target.key!r} is not in {target.table}",))
-    return CommandResult(DONE, told, [shown(item.value)], (f"version {item.version}",))
+        return not_found(target, report)
+    return CommandResult(DONE, report, [shown(item.value)], (f"version {item.version}",))
 
 
 async def put(
     db: Database, target: Target, value: Any, if_version: int | None, ttl: str | None
 ) -> CommandResult:
-    """Write, if the version is as expected."""
     table = db.strong(target.table, lenient())
     try:
         version = await table.put(
@@ -28,14 +26,13 @@ async def put(
         )
     except Conflict as conflict:
         return _conflict(target, conflict)
-    told = {**target.as_json(), "outcome": "applied", "version": version}
-    return CommandResult(DONE, told, [f"applied: version {version}"])
+    report = {**target.as_json(), "outcome": "applied", "version": version}
+    return CommandResult(DONE, report, [f"applied: version {version}"])
 
 
 async def touch(
     db: Database, target: Target, ttl: str | None, if_version: int | None
 ) -> CommandResult:
-    """Let the value live on, if the version is as expected."""
     table = db.strong(target.table, lenient())
     try:
         found = await table.touch(
@@ -43,11 +40,10 @@ async def touch(
         )
     except Conflict as conflict:
         return _conflict(target, conflict)
-    return touched(target, found)
+    return touch_result(target, found)
 
 
 async def delete(db: Database, target: Target, if_version: int | None) -> CommandResult:
-    """Remove, if the version is as expected."""
     table = db.strong(target.table, lenient())
     try:
         await table.delete(target.key, if_version=if_version, sort_key=target.sort_key)
@@ -57,8 +53,8 @@ async def delete(db: Database, target: Target, if_version: int | None) -> Comman
 
 
 def _conflict(target: Target, conflict: Conflict) -> CommandResult:
-    told = {**target.as_json(), "outcome": "not applied", **_as_json(conflict.item)}
-    return CommandResult(NOT_APPLIED, told, [], (f"not applied: {conflict}",))
+    report = {**target.as_json(), "outcome": "not applied", **_as_json(conflict.item)}
+    return CommandResult(NOT_APPLIED, report, [], (f"not applied: {conflict}",))
 
 
 def _as_json(item: StrongItem) -> dict[str, Any]:

@@ -6,10 +6,10 @@ import typer
 
 from dynamo.messages.membership import FINALIZE_UPGRADE
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
-from dynamo_client.cli.actions import columns
-from dynamo_client.cli.application import app, run
-from dynamo_client.cli.output import DONE, NOT_APPLIED
+from dynamo_client.cli.application import app
+from dynamo_client.cli.output import DONE, NOT_APPLIED, columns
 from dynamo_client.cli.result import CommandResult
+from dynamo_client.cli.runner import run
 from dynamo_client.database import Database
 
 upgrade = typer.Typer(help="Inspect and complete a rolling upgrade.", no_args_is_help=True)

@@ -1,5 +1,4 @@
-"""`dynamo watch`: what is written in a table, a line for each value as it comes; alone, or as one
-consumer of a group. `dynamo groups`: how far behind those are."""
+"""`dynamo watch` and `dynamo groups`."""
 
 import json
 from itertools import count
@@ -8,10 +7,10 @@ from typing import Annotated, TypeAlias
 import typer
 
 from dynamo.errors import InvalidRequest
-from dynamo_client.cli.actions import columns
-from dynamo_client.cli.application import TableName, app, run
+from dynamo_client.cli.application import app
 from dynamo_client.cli.output import (
     DONE,
+    columns,
     context_from,
     context_text,
     lenient,
@@ -20,7 +19,9 @@ from dynamo_client.cli.output import (
     shown,
     tell,
 )
+from dynamo_client.cli.parameters import TableName
 from dynamo_client.cli.result import CommandResult
+from dynamo_client.cli.runner import run
 from dynamo_client.database import Database
 from dynamo_client.streams.changes import Change, Changes
 from dynamo_client.streams.group import Group, groups_key
@@ -30,9 +31,9 @@ from dynamo_client.streams.strong_changes import StrongChange, StrongChanges
 DELETED = "(deleted)"
 FIGURES = ("consumers", "slices", "left")
 
-Followed: TypeAlias = Changes | StrongChanges | Group[Change] | Group[StrongChange]
+ChangeStream: TypeAlias = Changes | StrongChanges | Group[Change] | Group[StrongChange]
 Leases = Annotated[
-    str, typer.Option(metavar="TABLE", help="The strong table that keeps the groups.")
+    str, typer.Option(metavar="TABLE", help="The strong table that stores consumer groups.")
 ]
 
 
@@ -41,69 +42,74 @@ def watch(
     context: typer.Context,
     table: TableName,
     cursor: Annotated[
-        str | None, typer.Option(metavar="CURSOR", help="Go on where an earlier one has ended.")
+        str | None, typer.Option(metavar="CURSOR", help="Resume after this cursor.")
     ] = None,
-    existing: Annotated[bool, typer.Option("--existing", help="First all that is there.")] = False,
+    existing: Annotated[
+        bool, typer.Option("--existing", help="Print existing items first.")
+    ] = False,
     limit: Annotated[
-        int | None, typer.Option(min=1, metavar="N", help="End after so many changes.")
+        int | None, typer.Option(min=1, metavar="N", help="Stop after N changes.")
     ] = None,
     group: Annotated[
         str | None,
-        typer.Option(metavar="NAME", help="Share the changes with others of this group."),
+        typer.Option(metavar="NAME", help="Join this consumer group."),
     ] = None,
     leases: Leases = "ledger",
 ) -> None:
-    """Print what is written in a table, until interrupted. With --json one object for each change,
-    each on one line."""
+    """Print a table's changes until interrupted.
 
-    async def ask(db: Database) -> CommandResult:
+    Lines are as for scan, with (deleted) for a deletion; --json prints one object per line. In a
+    consumer group, a printed change counts as processed.
+    """
+
+    async def action(db: Database) -> CommandResult:
         opened = db.strong(table, lenient()) if db.is_strong(table) else db.table(table, lenient())
         if group is not None:
             if cursor is not None:
-                raise InvalidRequest("a group keeps its own cursors: leave out --cursor")
-            async with opened.group(group, db.strong(leases), existing=existing) as shared:
-                await _follow(shared, limit, as_json=context.obj.json)
+                raise InvalidRequest("a group keeps its own cursors; omit --cursor")
+            async with opened.group(group, db.strong(leases), existing=existing) as consumer:
+                await _print_changes(consumer, limit, as_json=context.obj.json)
             raise typer.Exit(DONE)
-        behind = None if cursor is None else context_from(cursor)
-        changes = opened.watch(behind, existing=existing)
+        start = None if cursor is None else context_from(cursor)
+        changes = opened.watch(start, existing=existing)
         try:
-            await _follow(changes, limit, as_json=context.obj.json)
+            await _print_changes(changes, limit, as_json=context.obj.json)
         finally:
-            if changes.cursor not in (None, behind) and not context.obj.json:
-                tell((), (f"go on with: --cursor {context_text(changes.cursor)}",))
+            if changes.cursor not in (None, start) and not context.obj.json:
+                tell((), (f"continue with: --cursor {context_text(changes.cursor)}",))
         raise typer.Exit(DONE)
 
-    run(context, ask)
+    run(context, action)
 
 
 @app.command()
 def groups(context: typer.Context, table: TableName, leases: Leases = "ledger") -> None:
-    """The groups that follow a table, and how many writes each was behind when it last said so."""
+    """List a table's consumer groups and their last reported lag."""
 
-    async def ask(db: Database) -> CommandResult:
+    async def action(db: Database) -> CommandResult:
         db.view().table(table)
-        told = {}
+        report = {}
         async for entry in db.strong(leases).query(groups_key(table)):
             _, members, slices = State.read(entry.value)
             figures = len(members), len(slices), max(each.left for each in slices)
-            told[shown(entry.sort_key)] = dict(zip(FIGURES, figures, strict=True))
-        rows = [(name, *map(str, each.values())) for name, each in told.items()]
+            report[shown(entry.sort_key)] = dict(zip(FIGURES, figures, strict=True))
+        rows = [(name, *map(str, each.values())) for name, each in report.items()]
         return CommandResult(
-            DONE, {"table": table, "groups": told}, columns([("group", *FIGURES), *rows])
+            DONE, {"table": table, "groups": report}, columns([("group", *FIGURES), *rows])
         )
 
-    run(context, ask)
+    run(context, action)
 
 
-async def _follow(changes: Followed, limit: int | None, *, as_json: bool) -> None:
+async def _print_changes(changes: ChangeStream, limit: int | None, *, as_json: bool) -> None:
     for _ in count() if limit is None else range(limit):
-        _tell(await changes.__anext__(), changes, as_json=as_json)
+        _print_change(await changes.__anext__(), changes, as_json=as_json)
 
 
-def _tell(change: Change | StrongChange, changes: Followed, *, as_json: bool) -> None:
+def _print_change(change: Change | StrongChange, changes: ChangeStream, *, as_json: bool) -> None:
     if as_json:
         cursor = None if isinstance(changes, Group) else changes.cursor
-        told = {
+        report = {
             "key": change.key,
             "sort_key": change.sort_key,
             "values": change.values,
@@ -116,7 +122,7 @@ def _tell(change: Change | StrongChange, changes: Followed, *, as_json: bool) ->
             "cursor": cursor and context_text(cursor),
             "left": changes.left,
         }
-        print_line(json.dumps(plain(told), ensure_ascii=False), flush=True)
+        print_line(json.dumps(plain(report), ensure_ascii=False), flush=True)
         return
     names = f"{shown(change.key)}\t{shown(change.sort_key)}"
     for value in map(shown, change.values) if change.values else (DELETED,):

@@ -1,0 +1,268 @@
+"""`dynamo get`, `put`, `touch`, `delete` and `outcome`."""
+
+from typing import Annotated, Any
+
+import typer
+
+from dynamo.errors import InvalidRequest
+from dynamo.inputs.json_files import parse_json
+from dynamo_client.cli.application import app
+from dynamo_client.cli.commands import strong
+from dynamo_client.cli.input import value_of
+from dynamo_client.cli.output import (
+    DONE,
+    NOT_APPLIED,
+    UNKNOWN,
+    context_from,
+    context_text,
+    lenient,
+    shown,
+)
+from dynamo_client.cli.parameters import Blind, KeyText, ReadQuorum, SortKey, Strict, TableName
+from dynamo_client.cli.result import CommandResult, Target, not_found, touch_result
+from dynamo_client.cli.runner import exit_on_error, run
+from dynamo_client.cli.usage import TakesNumbers
+from dynamo_client.database import Database
+from dynamo_client.item import Item
+
+VALUE_HELP = "Stored as text; - reads stdin. Put other values that start with - after --."
+STORED_AS_TEXT = "stored as text; use --json-value to store a list or object"
+
+ContextText = Annotated[
+    str | None,
+    typer.Option(
+        "--context", metavar="C", help="Replace only the siblings that this context covers."
+    ),
+]
+IfVersion = Annotated[
+    int | None,
+    typer.Option(
+        "--if-version", min=0, metavar="V", help="Strong tables: require this version (0: absent)."
+    ),
+]
+TtlText = Annotated[
+    str | None,
+    typer.Option("--ttl", metavar="T", help="Time to live: 90s, 15m, 12h, 30d or never."),
+]
+WriteQuorum = Annotated[
+    int | None, typer.Option("--w", metavar="W", help="Durable copies to wait for.")
+]
+
+
+@app.command(cls=TakesNumbers)
+def get(
+    context: typer.Context,
+    table: TableName,
+    key: KeyText,
+    sort_key: SortKey = "",
+    r: ReadQuorum = None,
+    strict: Strict = False,
+    blocking_repair: Annotated[
+        bool,
+        typer.Option("--blocking-repair", help="Wait until W owners have stored the result."),
+    ] = False,
+) -> None:
+    """Print an item's value, or its siblings and their context."""
+    target = Target(table, key, sort_key, strict)
+    run(context, lambda db: _get(db, target, r, blocking_repair))
+
+
+async def _get(db: Database, target: Target, r: int | None, blocking_repair: bool) -> CommandResult:
+    if db.is_strong(target.table):
+        return await strong.get(db, target)
+    table = db.table(target.table, lenient(), strict=target.strict)
+    item = await table.get(
+        target.key, sort_key=target.sort_key, r=r, blocking_repair=blocking_repair
+    )
+    report = {
+        **target.as_json(),
+        "found": item.found,
+        "values": item.values,
+        "context": context_text(item.context),
+    }
+    if not item.found:
+        return not_found(target, report)
+    if len(item.values) == 1:
+        return CommandResult(DONE, report, [shown(item.value)])
+    merge = "to replace all siblings, put with this --context"
+    return CommandResult(DONE, report, _format_siblings(item), (merge,))
+
+
+@app.command(cls=TakesNumbers)
+def put(
+    context: typer.Context,
+    table: TableName,
+    key: KeyText,
+    value: Annotated[str | None, typer.Argument(metavar="VALUE", help=VALUE_HELP)] = None,
+    sort_key: SortKey = "",
+    context_option: ContextText = None,
+    blind: Blind = False,
+    w: WriteQuorum = None,
+    if_version: IfVersion = None,
+    strict: Strict = False,
+    raw_file: Annotated[
+        str | None, typer.Option(metavar="F", help="Store this file's bytes; - for stdin.")
+    ] = None,
+    json_value: Annotated[bool, typer.Option("--json-value", help="Parse VALUE as JSON.")] = False,
+    ttl: TtlText = None,
+) -> None:
+    """Write a value, replacing the current one."""
+    target = Target(table, key, sort_key, strict)
+    with exit_on_error(context):
+        written = value_of(value, raw_file, json_value)
+    run(
+        context,
+        lambda db: _put(
+            db,
+            target,
+            written,
+            context=_parse_context(context_option, blind),
+            blind=blind,
+            w=w,
+            if_version=if_version,
+            ttl=ttl,
+        ),
+        is_write=True,
+    )
+
+
+async def _put(
+    db: Database,
+    target: Target,
+    value: Any,
+    context: bytes | None,
+    blind: bool,
+    w: int | None,
+    if_version: int | None = None,
+    ttl: str | None = None,
+) -> CommandResult:
+    notes = (STORED_AS_TEXT,) if _looks_like_json(value) else ()
+    if db.is_strong(target.table):
+        result = await strong.put(db, target, value, if_version, ttl)
+        return result._replace(notes=result.notes or notes)
+    _reject_if_version(target, if_version)
+    table = db.table(target.table, lenient(), strict=target.strict)
+    if context is None and not blind:
+        context = (await table.get(target.key, sort_key=target.sort_key)).context
+    after = await table.put(target.key, value, context, sort_key=target.sort_key, w=w, ttl=ttl)
+    return _applied(target, after)._replace(notes=notes)
+
+
+@app.command(cls=TakesNumbers)
+def touch(
+    context: typer.Context,
+    table: TableName,
+    key: KeyText,
+    sort_key: SortKey = "",
+    ttl: TtlText = None,
+    w: WriteQuorum = None,
+    if_version: IfVersion = None,
+) -> None:
+    """Extend an item's expiry to at least --ttl from now (default: the table's TTL)."""
+    target = Target(table, key, sort_key)
+    run(context, lambda db: _touch(db, target, ttl, w, if_version), is_write=True)
+
+
+async def _touch(
+    db: Database, target: Target, ttl: str | None, w: int | None, if_version: int | None
+) -> CommandResult:
+    if db.is_strong(target.table):
+        return await strong.touch(db, target, ttl, if_version)
+    _reject_if_version(target, if_version)
+    found = await db.table(target.table).touch(target.key, ttl=ttl, sort_key=target.sort_key, w=w)
+    return touch_result(target, found)
+
+
+@app.command(cls=TakesNumbers)
+def delete(
+    context: typer.Context,
+    table: TableName,
+    key: KeyText,
+    sort_key: SortKey = "",
+    context_option: ContextText = None,
+    blind: Blind = False,
+    w: WriteQuorum = None,
+    if_version: IfVersion = None,
+    strict: Strict = False,
+) -> None:
+    """Delete an item."""
+    target = Target(table, key, sort_key, strict)
+    run(
+        context,
+        lambda db: _delete(db, target, _parse_context(context_option, blind), blind, w, if_version),
+        is_write=True,
+    )
+
+
+async def _delete(
+    db: Database,
+    target: Target,
+    context: bytes | None,
+    blind: bool,
+    w: int | None,
+    if_version: int | None = None,
+) -> CommandResult:
+    if db.is_strong(target.table):
+        return await strong.delete(db, target, if_version)
+    _reject_if_version(target, if_version)
+    table = db.table(target.table, lenient(), strict=target.strict)
+    if context is None and not blind:
+        item = await table.get(target.key, sort_key=target.sort_key)
+        context = item.context
+        if not item.found:
+            report = {**target.as_json(), "outcome": "not found", "context": context_text(context)}
+            return not_found(target, report)
+    after = await table.delete(target.key, context or b"", sort_key=target.sort_key, w=w)
+    return _applied(target, after)
+
+
+@app.command()
+def outcome(
+    context: typer.Context,
+    operation_id: Annotated[
+        str, typer.Argument(metavar="ID", help="The id that the write printed.")
+    ],
+) -> None:
+    """Check whether a write was applied. Exit status: 0 applied, 1 not applied, 4 unknown."""
+    run(context, lambda db: _outcome(db, operation_id))
+
+
+async def _outcome(db: Database, operation_id: str) -> CommandResult:
+    state = await db.outcome(operation_id)
+    status = {"applied": DONE, "not applied": NOT_APPLIED}.get(state, UNKNOWN)
+    return CommandResult(status, {"operation_id": operation_id, "outcome": state}, [state])
+
+
+def _looks_like_json(value: Any) -> bool:
+    if not isinstance(value, str) or value[:1] not in ("[", "{"):
+        return False
+    try:
+        parse_json(value)
+    except ValueError:
+        return False
+    return True
+
+
+def _reject_if_version(target: Target, if_version: int | None) -> None:
+    if if_version is not None:
+        raise InvalidRequest(f"{target.table} is not a strong table; omit --if-version")
+
+
+def _applied(target: Target, context: bytes) -> CommandResult:
+    report = {**target.as_json(), "outcome": "applied", "context": context_text(context)}
+    return CommandResult(DONE, report, ["applied"])
+
+
+def _format_siblings(item: Item) -> list[str]:
+    lines = [f"{len(item.values)} siblings:"]
+    lines += [f"{number}: {shown(value)}" for number, value in enumerate(item.values, 1)]
+    lines.append(f"context: {context_text(item.context)}")
+    return lines
+
+
+def _parse_context(text: str | None, blind: bool) -> bytes | None:
+    if text is None:
+        return None
+    if blind:
+        raise InvalidRequest("pass --blind or --context, not both")
+    return context_from(text)

@@ -1,0 +1,159 @@
+"""`dynamo status`, `hints` and `ring`."""
+
+from typing import Any
+
+import typer
+
+from dynamo_client.cli.application import app
+from dynamo_client.cli.output import DONE, columns, shown
+from dynamo_client.cli.result import CommandResult
+from dynamo_client.cli.runner import run
+from dynamo_client.database import Database
+
+SKEW_REPORTED_MS = 100
+"""Smaller clock differences are not shown, because network delay can cause them."""
+
+
+@app.command()
+def status(context: typer.Context) -> None:
+    """Show node health, tables, hot keys and clock skew."""
+    run(context, _report_status)
+
+
+@app.command()
+def hints(context: typer.Context) -> None:
+    """Show the hints stored for unreachable nodes."""
+    run(context, _report_hints)
+
+
+@app.command()
+def ring(context: typer.Context) -> None:
+    """Show how many partitions each node owns."""
+    run(context, _report_ring)
+
+
+async def _report_status(db: Database) -> CommandResult:
+    report = await db.status()
+    rows = [("node", "address", "state", "peers", "seen as", "in flight", "to rebuild")]
+    for name, node in report["nodes"].items():
+        peers = node.get("peers", {})
+        up = sum(state == "up" for state in peers.values())
+        rows.append(
+            (
+                name,
+                node["address"],
+                node["state"] + (f" ({node['reason']})" if "reason" in node else ""),
+                f"{up} of {len(peers)} up" if peers else "",
+                describe_peer_views(name, report["nodes"]),
+                str(node.get("operations_in_flight", "")),
+                str(node.get("partitions_missing", "")),
+            )
+        )
+    tables = [
+        f"table {name}: N/R/W {table['n']}/{table['r']}/{table['w']}, {table['conflict_rule']}, "
+        + _quorum_kind(table)
+        + (f", ttl {table['ttl']}" if table["ttl"] else "")
+        for name, table in report["tables"].items()
+    ]
+    head = f"cluster {report['cluster']}, ring epoch {report['ring_epoch']}"
+    remarks = [*describe_skew(report["nodes"]), *describe_hot_keys(report["nodes"])]
+    return CommandResult(DONE, report, [head, "", *columns(rows), "", *tables, *remarks])
+
+
+def _quorum_kind(table: dict[str, Any]) -> str:
+    if table["conflict_rule"] == "strong":
+        return "majorities"
+    return "sloppy" if table["sloppy"] else "strict"
+
+
+def describe_skew(nodes: dict[str, Any]) -> list[str]:
+    """Describe the largest clock difference: `clocks: n2 is 320 ms ahead of n1`."""
+    pairs = [
+        (ms, other, name) if ms > 0 else (-ms, name, other)
+        for name, node in nodes.items()
+        for other, view in node.get("members", {}).items()
+        if (ms := view.get("clock_ahead_ms"))
+    ]
+    apart_ms, ahead, behind = max(pairs, default=(0, "", ""))
+    report = f"clocks: {ahead} is {apart_ms:.0f} ms ahead of {behind}"
+    return [report] if apart_ms >= SKEW_REPORTED_MS else []
+
+
+def describe_hot_keys(nodes: dict[str, Any]) -> list[str]:
+    """Describe each node's most requested keys: `hot at n1: cart alice, 31% (5200/s)`."""
+    return [
+        f"hot at {name}: {item['table']} {shown(item['key'])}"
+        + (f" {shown(item['sort_key'])}" if item["sort_key"] else "")
+        + f", {item['share']:.0%} ({item['per_second']}/s)"
+        for name, node in nodes.items()
+        for item in node.get("hottest", ())
+    ]
+
+
+def describe_peer_views(name: str, nodes: dict[str, Any]) -> str:
+    """Describe how peers see a node, worst first: `suspect to n2 for 12 s; alive to n3 …`.
+
+    `silent` means alive according to gossip only, `unsteady` flapping, `stopped` shut down cleanly.
+    """
+    views: dict[str, dict[str, float]] = {
+        state: {} for state in ("stopped", "dead", "suspect", "unsteady", "silent", "alive")
+    }
+    for other, report in nodes.items():
+        view = report.get("members", {}).get(name)
+        if view is not None:
+            state = "stopped" if view["state"] == "left" else view["state"]
+            label = {("alive", False): "silent", ("suspect", True): "unsteady"}.get(
+                (state, view["answers"]), state
+            )
+            views[label][other] = view["for_s"]
+    return "; ".join(
+        f"{state} to {', '.join(observers) if len(observers) < 4 else len(observers)} for {max(observers.values()):.0f} s"
+        for state, observers in views.items()
+        if observers
+    )
+
+
+async def _report_hints(db: Database) -> CommandResult:
+    nodes = (await db.status())["nodes"]
+    stored = {name: node["hints"] for name, node in nodes.items() if node.get("hints")}
+    rows = [("kept by", "for", "hints")]
+    rows += [
+        (name, owner, str(n)) for name, counts in stored.items() for owner, n in counts.items()
+    ]
+    report = {
+        "hints": stored,
+        "bytes": {name: nodes[name]["hints_bytes"] for name in stored},
+        "silent": [name for name, node in nodes.items() if "hints" not in node],
+    }
+    notes = tuple(f"{name} is unreachable" for name in report["silent"])
+    return CommandResult(DONE, report, columns(rows) if stored else ["no hints"], notes)
+
+
+async def _report_ring(db: Database) -> CommandResult:
+    current = db.ring()
+    n = current.n_max
+    rows = [("node", "host", "zone", "weight", "first", f"of the first {n}")]
+    members = []
+    for member in current.members:
+        first = len(current.primaries_of(member.node, 1))
+        replicas = len(current.primaries_of(member.node, n))
+        rows.append(
+            (
+                member.node,
+                member.host,
+                member.zone or "-",
+                f"{member.weight:g}",
+                str(first),
+                str(replicas),
+            )
+        )
+        members.append({**member._asdict(), "first": first, "replica": replicas})
+    report = {
+        "epoch": current.epoch,
+        "partitions": current.partitions,
+        "n_max": n,
+        "members": members,
+        "preference_lists": [list(owners[:n]) for owners in current.owners],
+    }
+    head = f"ring epoch {current.epoch}, {current.partitions} partitions"
+    return CommandResult(DONE, report, [head, "", *columns(rows)])

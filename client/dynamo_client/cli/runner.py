@@ -1,0 +1,75 @@
+"""Run a command against the cluster and turn its result into output and an exit status."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import typer
+
+from dynamo.errors import DynamoError
+from dynamo_client.cli import output
+from dynamo_client.cli.result import CommandResult
+from dynamo_client.cli.session import load_token, save_token
+from dynamo_client.database import Database, connect
+
+CONNECT_TIMEOUT_MS_MIN = 1000
+"""Lets a command connect even if --timeout-ms is very short."""
+
+
+@dataclass(frozen=True)
+class GlobalOptions:
+    """The options that precede the command name."""
+
+    seeds: str
+    json: bool
+    timeout_ms: float
+    session: Path | None
+
+
+def run(
+    context: typer.Context,
+    action: Callable[[Database], Awaitable[CommandResult]],
+    is_write: bool = False,
+) -> None:
+    """Connect, run the action, print its result and exit with its status."""
+    options: GlobalOptions = context.obj
+
+    async def connect_and_run() -> CommandResult:
+        timeout_ms = options.timeout_ms
+        connect_timeout_ms = max(int(timeout_ms), CONNECT_TIMEOUT_MS_MIN)
+        session = options.session is not None and load_token(options.session)
+        async with connect(
+            options.seeds,
+            timeout_ms=timeout_ms,
+            connect_timeout_ms=connect_timeout_ms,
+            session=session,
+        ) as db:
+            try:
+                return await action(db)
+            finally:
+                if options.session is not None:
+                    save_token(options.session, db.token())
+
+    with exit_on_error(context, is_write):
+        result = asyncio.run(connect_and_run())
+    if options.json:
+        output.emit(result.json)
+    else:
+        output.tell(result.lines, result.notes)
+    raise typer.Exit(result.status)
+
+
+@contextmanager
+def exit_on_error(context: typer.Context, is_write: bool = False) -> Iterator[None]:
+    """Print any DynamoError and exit with the matching status."""
+    try:
+        yield
+    except DynamoError as error:
+        raise typer.Exit(output.failed(error, context.obj.json, is_write)) from None
+
+
+def progress_reporter(context: typer.Context) -> Callable[[str], None]:
+    """Return a function that prints progress to stderr, unless --json is set."""
+    return lambda line: None if context.obj.json else output.tell((), (line,))

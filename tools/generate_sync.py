@@ -1,0 +1,148 @@
+"""Generate the blocking client's forwarding methods: `python tools/generate_sync.py`.
+
+In each target, the code after MARKER is replaced with a wrapper for every public method of the
+asyncio class that is not written by hand above the marker. Imports are maintained by hand.
+"""
+
+import ast
+import subprocess
+import sys
+from pathlib import Path
+from textwrap import indent
+from typing import NamedTuple
+
+PACKAGE = Path(__file__).resolve().parents[1] / "client" / "dynamo_client"
+MARKER = "# Generated below this line by tools/generate_sync.py; do not edit."
+
+Function = ast.FunctionDef | ast.AsyncFunctionDef
+
+
+class Target(NamedTuple):
+    file: str
+    source: str
+    delegate: str
+    """The expression that yields the asyncio object."""
+    classes: tuple[str, ...] = ()
+    """The asyncio classes to wrap. If empty, the module's functions are wrapped."""
+    asyncio_only: tuple[str, ...] = ()
+
+
+CRDTS = ("Part", "Counter", "Set", "Register", "Flag", "Maximum", "Map")
+TARGETS = (
+    Target(
+        "sync/__init__.py",
+        "database.py",
+        "self._database",
+        classes=("Database",),
+        asyncio_only=(
+            "ask",
+            "change_members",
+            "clone",
+            "codec",
+            "fingerprint",
+            "is_strong",
+            "require_table",
+            "view",
+        ),
+    ),
+    Target("sync/table.py", "table.py", "self._table", ("Table",)),
+    Target("sync/strong.py", "strong.py", "self._table", ("StrongTable",), ("with_codec",)),
+    Target("sync/documents.py", "documents.py", "self._part", CRDTS, ("of",)),
+    Target("sync_backups.py", "backups/__init__.py", "backups"),
+)
+SYNC_NAMES = {"Maximum": "Extreme", "Minimum": "Extreme"}
+ITERATORS = ("Entries", "Changes", "StrongEntries", "StrongChanges", "Group")
+WRAPPED_PARAMETERS = {
+    "db": ("Database", "db._database"),
+    "leases": ("'StrongTable'", "leases._table"),
+    "session": ("Session | None", "None if session is None else session._session"),
+}
+"""Parameters that take a blocking object: its type, and the expression that unwraps it."""
+
+
+def generate() -> dict[Path, str]:
+    """Return the up-to-date text of each target file."""
+    return {PACKAGE / target.file: _generate_file(target) for target in TARGETS}
+
+
+def _generate_file(target: Target) -> str:
+    source = ast.parse((PACKAGE / target.source).read_text("utf-8"))
+    text = (PACKAGE / target.file).read_text("utf-8")
+    for name in target.classes:
+        scope = _find_class(ast.parse(text), SYNC_NAMES.get(name, name))
+        text = _replace_wrappers(text, scope.body, _find_class(source, name).body, target)
+    if not target.classes:
+        text = _replace_wrappers(text, ast.parse(text).body, source.body, target)
+    command = [sys.executable, "-m", "ruff", "format", "--stdin-filename", target.file]
+    return subprocess.check_output(command, input=text, encoding="utf-8", cwd=PACKAGE)
+
+
+def _find_class(module: ast.Module, name: str) -> ast.ClassDef:
+    return {node.name: node for node in module.body if isinstance(node, ast.ClassDef)}[name]
+
+
+def _replace_wrappers(
+    text: str, body: list[ast.stmt], source: list[ast.stmt], target: Target
+) -> str:
+    lines, margin = text.splitlines(), " " * body[0].col_offset
+    start = lines.index(margin + MARKER, body[0].lineno) + 1
+    skipped = {node.name for node in body if isinstance(node, Function) and node.lineno < start}
+    skipped.update(target.asyncio_only)
+    lines[start : body[-1].end_lineno] = [
+        indent(_render_wrapper(node, target), margin)
+        for node in source
+        if isinstance(node, Function) and not node.name.startswith("_") and node.name not in skipped
+    ]
+    return "\n".join(lines)
+
+
+def _render_wrapper(function: Function, target: Target) -> str:
+    docstring, result = ast.get_docstring(function), function.returns
+    if docstring is None or result is None or function.decorator_list:
+        raise ValueError(
+            f"cannot wrap {function.name} in {target.source}: "
+            "it needs a docstring, a return type and no decorator"
+        )
+    call = f"{target.delegate}.{function.name}({_forward_arguments(function.args)})"
+    returns = ast.unparse(result)
+    class_name = returns.strip("'").partition("[")[0]
+    if class_name == "Coroutine":
+        returns = returns.removeprefix("Coroutine[Any, Any, ").removesuffix("]")
+    if class_name == "Coroutine" or isinstance(function, ast.AsyncFunctionDef):
+        call = f"{'self._connector' if target.classes else 'db'}.wait(lambda: {call})"
+    elif class_name in ITERATORS:
+        call = f"{class_name}(self._connector.connection(), {call})"
+    elif class_name in CRDTS or class_name in SYNC_NAMES:
+        returns = SYNC_NAMES.get(class_name, returns)
+        call = f"{SYNC_NAMES.get(class_name, class_name)}(self._connector, lambda: {call})"
+    for parameter in (*function.args.args, *function.args.kwonlyargs):
+        if parameter.arg in WRAPPED_PARAMETERS:
+            parameter.annotation = ast.Name(WRAPPED_PARAMETERS[parameter.arg][0])
+    summary = docstring.partition("\n\n")[0]
+    statement = call if returns == "None" else f"return {call}"
+    body = indent(f'"""{summary}"""\n{statement}', "    ")
+    return f"\ndef {function.name}({ast.unparse(function.args)}) -> {returns}:\n{body}"
+
+
+def _forward_arguments(parameters: ast.arguments) -> str:
+    positional = (*parameters.posonlyargs, *parameters.args)
+    arguments = [_unwrap(parameter) for parameter in positional if parameter.arg != "self"]
+    if parameters.vararg:
+        arguments.append(f"*{parameters.vararg.arg}")
+    arguments += [f"{parameter.arg}={_unwrap(parameter)}" for parameter in parameters.kwonlyargs]
+    if parameters.kwarg:
+        arguments.append(f"**{parameters.kwarg.arg}")
+    return ", ".join(arguments)
+
+
+def _unwrap(parameter: ast.arg) -> str:
+    if parameter.arg in WRAPPED_PARAMETERS:
+        return WRAPPED_PARAMETERS[parameter.arg][1]
+    if parameter.annotation and ast.unparse(parameter.annotation).startswith("Iterable["):
+        return f"list({parameter.arg})"  # a caller's generator must run in the caller's thread
+    return parameter.arg
+
+
+if __name__ == "__main__":
+    for path, content in generate().items():
+        path.write_text(content, "utf-8")
