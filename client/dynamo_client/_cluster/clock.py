@@ -77,7 +77,7 @@ class ClusterClock:
         """Record the timestamp of a response."""
         self._clock.observe(stamp, int(now_ms + self._offset_ms))
 
-    def record_write(self, item: Item, stamp: int, now_ms: float) -> None:
+    def wrote(self, item: Item, stamp: int, now_ms: float) -> None:
         """Record a write, so that the item's next write is later even if `stamp` is far ahead."""
         wall_ms = int(now_ms + self._offset_ms)
         self._clock.observe(stamp, wall_ms)

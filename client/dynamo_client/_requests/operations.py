@@ -32,6 +32,7 @@ from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId, TableI
 from dynamo.records.codec import decode_record, encode_context, payloads_of
 from dynamo.records.operation_token import encode_operation
 from dynamo.records.record import Record, highest_stamp, seen_by_reader
+from dynamo.records.restamping import required_stamp, restamp
 from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import made
 from dynamo_client._cluster.router import Router
@@ -223,6 +224,7 @@ class Operations:
             if handle.once and response.unknown:
                 if await self._was_applied(place, operation, response, deadline_ms):
                     return b""
+                previous = None
                 continue
             if handle.once and is_transient_overload(response):
                 # Nothing was applied, so the time reserved for learning the outcome is free.
@@ -238,7 +240,10 @@ class Operations:
                 raise write_error(response, place, operation)
             # A hot record keeps only recent operation ids, and ours is below its low watermark.
             # Nothing was applied, so retry with a later timestamp.
-            ahead_ms, previous = 2 * ahead_ms or 1, None
+            ahead_ms = 2 * ahead_ms or 1
+            item = place.table.id, place.key, place.sort_key
+            operation = self._clock.operation(self._calls.now_ms(), ahead_ms, item)
+            previous = restamp(operation, required_stamp(response.message)), False
 
     def walk(self, handle: Handle, selection: Wanted) -> RangeScan:
         """Return the starting position of a query or scan. Raises InvalidRequest."""
@@ -439,7 +444,7 @@ class Operations:
     def _finish_write(self, place: Place, response: Any, now_ms: float) -> bytes:
         """Record an acknowledged write's timestamp and return its context."""
         table, key, sort_key, _, _ = place
-        self._clock.record_write((table.id, key, sort_key), response.stamp, now_ms)
+        self._clock.wrote((table.id, key, sort_key), response.stamp, now_ms)
         context: bytes = response.context
         return context
 

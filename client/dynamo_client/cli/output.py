@@ -26,7 +26,6 @@ from dynamo.errors import (
     Unavailable,
 )
 from dynamo.terminal import escape_controls
-from dynamo_client.cli.output import DONE, NOT_APPLIED, UNKNOWN
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.errors import NoNodeAnswered, NotFound, OutcomeUnknown, Siblings
 

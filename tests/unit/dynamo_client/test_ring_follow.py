@@ -7,7 +7,8 @@ import pytest
 from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, owners_of, refuse, silent
 
 from dynamo.errors import Code, Failure
-from dynamo.messages.kv import CLUSTER_REQUEST, PUT, REPLICA_GET, REPLICA_REFUSED, Received
+from dynamo.messages.events import Received
+from dynamo.messages.kv import CLUSTER_REQUEST, PUT, REPLICA_GET, REPLICA_REFUSED
 from dynamo.messages.membership import CLIENT_EPOCH
 from dynamo.ports import BEHIND
 from dynamo.ring import Ring, plan
@@ -33,7 +34,7 @@ def adopt(db: Database, ring: Ring, target: Ring | None = None) -> None:
     """The client learns another ring."""
     assert db._router is not None, "the database is open"
     view = db._router.view._replace(ring=ring, rings=Rings(ring, target))
-    db._router._follow(view)
+    db._router._install_view(view)
 
 
 async def test_every_link_is_told_the_epoch_and_told_again_when_it_changes(

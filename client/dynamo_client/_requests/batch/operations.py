@@ -30,7 +30,8 @@ from dynamo.messages.batch import (
     WriteOfBatch,
     runs_of,
 )
-from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of, parse
+from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of
+from dynamo.messages.registry import parse
 from dynamo.model.types import NodeId
 from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import has_types
@@ -354,7 +355,7 @@ class BatchOperations(Operations):
                 has_types(response, _PUT_RESPONSE_TYPES, _PUT_RESPONSE_TYPES)
                 and response[0] == PUT_RESPONSE
             ):
-                clock.record_write((id, places.keys[at], places.sort_keys[at]), response[3], now_ms)
+                clock.wrote((id, places.keys[at], places.sort_keys[at]), response[3], now_ms)
                 results[at] = response[2]
                 if clock.has_items_ahead():
                     _, _, covered, _, operation, _, _ = puts.items[at]

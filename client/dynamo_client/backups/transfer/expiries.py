@@ -37,7 +37,7 @@ class LiveValues(NamedTuple):
 
 async def read_live_values(db: Database, table: TableConfig, key: ItemKey) -> LiveValues | None:
     """Read from R replicas; return None if they are unreachable or lack the item."""
-    router = db._opened_router()
+    router = db._require_router()
     calls = router.calls
     deadline_ms = calls.now_ms() + PATIENCE_MS
     while True:
@@ -70,7 +70,7 @@ async def read_strong_expiry(
 
     Return None if it was replaced, or if no majority of the owners can report it.
     """
-    owners = db._opened_router().owners(partition_of_key(key), table.n)
+    owners = db._require_router().owners(partition_of_key(key), table.n)
     body = (key, db.ring().epoch, tuple(NO_BALLOT))
     requests = [
         asyncio.create_task(

@@ -18,24 +18,19 @@ from dynamo_client.backups.transfer.parquet_format import parquet_rows
 from dynamo_client.backups.transfer.rows import Row, line_of, row_of
 
 STANDARD = "-"
-"""Instead of a file's name: stdout or stdin, as JSON Lines."""
+"""The file name that means stdin or stdout."""
 
 
-class Rows(Protocol):
-    """Where rows go."""
-
+class RowWriter(Protocol):
     def write(self, row: Row) -> None:
-        """Add one."""
+        """Append a row."""
 
 
-class Lines:
-    """JSON Lines."""
-
+class JsonLinesWriter:
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
 
     def write(self, row: Row) -> None:
-        """Add a line."""
         self._file.write(line_of(row))
 
 
@@ -45,36 +40,40 @@ def is_parquet(name: str) -> bool:
 
 
 def can_resume(name: str) -> bool:
-    """Whether what an interrupted export leaves is of use: a Parquet file has its end first."""
+    """Return whether an interrupted export is usable. Parquet is unreadable without its footer."""
     return name != STANDARD and not is_parquet(name)
 
 
 def partial(name: str) -> Path:
-    """What a file is called until it is whole."""
+    """Return the path of an export until it is complete."""
     return Path(f"{name}.partial")
 
 
 @contextmanager
-def written(name: str, *, resume: bool) -> Iterator[Rows]:
-    """A new file; with `resume` behind the lines that an earlier attempt has left. It gets its name
-    at the end, unless something is raised. Raises InvalidRequest if there is one already."""
+def written(name: str, *, resume: bool) -> Iterator[RowWriter]:
+    """Create an export or, with `resume`, append to a partial one; publish it on success.
+
+    Raises InvalidRequest if the file exists or cannot be written.
+    """
     if name == STANDARD:
-        yield Lines(sys.stdout.buffer)
+        yield JsonLinesWriter(sys.stdout.buffer)
         sys.stdout.buffer.flush()
         return
     if Path(name).exists():
-        raise InvalidRequest(f"{name} exists already")
+        raise InvalidRequest(f"{name} exists already; remove it or choose another name")
     writes_parquet = is_parquet(name)
     with translate_os_errors(name):
         with partial(name).open("ab" if resume else "wb") as file:
-            with parquet_rows(file) if writes_parquet else nullcontext(Lines(file)) as rows:
+            with (
+                parquet_rows(file) if writes_parquet else nullcontext(JsonLinesWriter(file)) as rows
+            ):
                 yield rows
             sync_file(file)
         _publish(name)
 
 
 def last_row(name: str) -> Row | None:
-    """How far an earlier attempt came; a line that it began is cut off. Raises InvalidRequest."""
+    """Return a partial export's last row, truncating an incomplete line. Raises InvalidRequest."""
     if not can_resume(name):
         raise InvalidRequest(f"cannot resume {name}: Parquet and stdout exports must start again")
     if not partial(name).exists():
@@ -108,7 +107,7 @@ def _publish(name: str) -> None:
 
 @contextmanager
 def translate_os_errors(name: str) -> Iterator[None]:
-    """The system's refusals as ours."""
+    """Convert OSError to InvalidRequest."""
     try:
         yield
     except OSError as error:

@@ -68,14 +68,14 @@ def row_of(line: bytes) -> Row:
 
 def build_record(row: Row) -> Record:
     """Return the row's fields as JSON types."""
-    record = _named("key", row.key)
+    record = _build_key_field("key", row.key)
     if row.sort_key:
-        record |= _named("sort_key", row.sort_key)
+        record |= _build_key_field("sort_key", row.sort_key)
     if (values := json_of(row.payloads)) is not None:
         record["values"] = values
     elif (values := _build_typed_values(row.payloads)) is not None:
         record["typed_values"] = values
-    elif None not in (texts := [_text(payload) for payload in row.payloads]):
+    elif None not in (texts := [_decode_utf8(payload) for payload in row.payloads]):
         record["text"] = texts
     else:
         record["base64"] = [b64encode(payload).decode() for payload in row.payloads]
@@ -196,12 +196,12 @@ def _parse_key_field(record: Record, name: str) -> bytes:
     return parse_key(name, record.get(name))
 
 
-def _named(name: str, key: bytes) -> dict[str, Any]:
-    text = _text(key)
+def _build_key_field(name: str, key: bytes) -> dict[str, Any]:
+    text = _decode_utf8(key)
     return {f"{name}_base64": b64encode(key).decode()} if text is None else {name: text}
 
 
-def _text(payload: bytes) -> str | None:
+def _decode_utf8(payload: bytes) -> str | None:
     try:
         return payload.decode()
     except UnicodeDecodeError:
