@@ -24,7 +24,7 @@ class Codec(NamedTuple):
     decode: Callable[[bytes], Any]
 
 
-def encoded(codec: Codec, value: Any) -> bytes:
+def encode_value(codec: Codec, value: Any) -> bytes:
     """Encode a value. Raises CannotEncode."""
     try:
         payload = cast(Any, codec.encode)(value)  # a user's codec may return any type
@@ -35,7 +35,7 @@ def encoded(codec: Codec, value: Any) -> bytes:
     return payload
 
 
-def decoded(codec: Codec, payload: bytes) -> Any:
+def decode_value(codec: Codec, payload: bytes) -> Any:
     """Decode a value. Raises CannotDecode."""
     if codec is RAW:
         return payload
@@ -48,7 +48,7 @@ def decoded(codec: Codec, payload: bytes) -> Any:
 
 def all_decoded(codec: Codec, payloads: Iterable[bytes]) -> list[Any]:
     """Decode an item's siblings. Raises CannotDecode."""
-    return [decoded(codec, payload) for payload in payloads]
+    return [decode_value(codec, payload) for payload in payloads]
 
 
 def _encode_raw(value: Any) -> bytes:

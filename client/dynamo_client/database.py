@@ -20,8 +20,8 @@ from dynamo.records.operation_token import decode_operation
 from dynamo.ring import Ring
 from dynamo_client._cluster.calls import CLOSED, Calls
 from dynamo_client._cluster.clock import ClusterClock
-from dynamo_client._cluster.connections import Links
-from dynamo_client._cluster.discovery import first_view, settled
+from dynamo_client._cluster.connections import ConnectionPool
+from dynamo_client._cluster.discovery import fetch_first_view, wait_for_dials
 from dynamo_client._cluster.router import Router
 from dynamo_client._cluster.seeds import Seed, parse_seeds
 from dynamo_client._cluster.table_lookup import TableLookup
@@ -30,7 +30,7 @@ from dynamo_client._requests import admin
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import READS, Reads
-from dynamo_client._requests.single import Single
+from dynamo_client._requests.single import DirectCall
 from dynamo_client._runtime.forks import ForkGuard
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
@@ -323,16 +323,16 @@ class Database:
     async def _connect(self) -> Router:
         """Connect to the seeds, fetch the cluster view and start refreshing it."""
         calls, clock = Calls(), ClusterClock()
-        links = Links(calls, self._cluster, self._connect_timeout_ms)
+        links = ConnectionPool(calls, self._cluster, self._connect_timeout_ms)
         self._guard = ForkGuard(calls, links)
         await self._stack.enter_async_context(links)
         self._stack.callback(calls.stop, CLOSED)
-        view = await first_view(self._seeds, links, calls, clock, self._connect_timeout_ms)
+        view = await fetch_first_view(self._seeds, links, calls, clock, self._connect_timeout_ms)
         router = Router(calls, links, clock, view)
         self._stack.push_async_callback(router.close)
         freshness = asyncio.get_running_loop().create_task(router.keep_fresh(), name="freshness")
         self._stack.push_async_callback(_cancel_and_wait, freshness)
-        await settled(links)
+        await wait_for_dials(links)
         return router
 
     async def _request_all(self, kind: int, timeout_ms: float | None) -> dict[str, Any]:
@@ -362,7 +362,7 @@ class Database:
             reason = "not linked" if peer is None else peer.reason or "no link yet"
             raise Failure(Code.NOT_SERVING, reason).error()
         now_ms = router.calls.now_ms()
-        call = Single(router.calls, peer, kind, wanted, now_ms + timeout_ms, body)
+        call = DirectCall(router.calls, peer, kind, wanted, now_ms + timeout_ms, body)
         response = await router.calls.run(call, now_ms, ahead=True)
         if isinstance(response, Failure):
             raise response.error()

@@ -19,8 +19,8 @@ from dynamo.crdt.entries import Entry, Kind, Path, Removal
 from dynamo.errors import InvalidRequest
 from dynamo.records.codec import decode_shown
 from dynamo.records.record import Value
-from dynamo_client._requests.document import Changing, Together
-from dynamo_client.codecs import Codec, decoded, encoded, lists_to_tuples
+from dynamo_client._requests.document import ChangeBuffer, DocumentAccess
+from dynamo_client.codecs import Codec, decode_value, encode_value, lists_to_tuples
 from dynamo_client.errors import CannotDecode, CannotEncode
 from dynamo_client.item import Item
 
@@ -30,14 +30,14 @@ class Part:
 
     _kind: Kind
 
-    def __init__(self, document: Changing, path: Path = ()) -> None:
+    def __init__(self, document: DocumentAccess, path: Path = ()) -> None:
         self.document, self._path = document, path
 
     async def get(self) -> Any:
         """Read the current value."""
         entries = (await self.document.read()).values
         return documents.read(
-            entries, self._path, self._kind, partial(decoded, self.document.codec)
+            entries, self._path, self._kind, partial(decode_value, self.document.codec)
         )
 
     @asynccontextmanager
@@ -47,11 +47,11 @@ class Part:
         Nothing is sent if the block raises. Reads and removals in the block use the state at its
         first read, so concurrent additions survive. Write errors are raised on exit.
         """
-        buffer = Together(self.document)
+        buffer = ChangeBuffer(self.document)
         yield self.of(buffer)
         await buffer.send()
 
-    def of(self, document: Changing) -> Self:
+    def of(self, document: DocumentAccess) -> Self:
         """Return the same CRDT, accessed through `document`."""
         return type(self)(document, self._path)
 
@@ -83,7 +83,7 @@ class Set(Part):
 
     async def add(self, element: Any) -> None:
         """Add an element, which must be hashable and encodable by the table's codec."""
-        payload = encoded(self.document.codec, element)
+        payload = encode_value(self.document.codec, element)
         try:
             hash(element)
             _decode_element(
@@ -95,7 +95,7 @@ class Set(Part):
 
     async def remove(self, element: Any) -> None:
         """Remove an element if it is present."""
-        packed = encoded(self.document.codec, element)
+        packed = encode_value(self.document.codec, element)
         await self.document.remove(Removal(self._path, self._kind, packed))
 
     async def clear(self) -> None:
@@ -118,7 +118,7 @@ class Register(Part):
 
     async def put(self, value: Any) -> None:
         """Replace the value."""
-        await self._put(encoded(self.document.codec, value))
+        await self._put(encode_value(self.document.codec, value))
 
     async def clear(self) -> None:
         """Unset the value."""
@@ -226,12 +226,14 @@ def plain_value(codec: Codec, payloads: Iterable[bytes]) -> list[Any]:
 
 def plain(codec: Codec, entries: list[Value], path: Path) -> Any:
     """Return the Python value at a path, or None."""
-    return documents.plain(entries, path, partial(decoded, codec), partial(_decode_element, codec))
+    return documents.plain(
+        entries, path, partial(decode_value, codec), partial(_decode_element, codec)
+    )
 
 
 def _decode_element(codec: Codec, payload: bytes) -> Any:
     """Decode a set element to a hashable value. Raises CannotDecode."""
-    element = lists_to_tuples(decoded(codec, payload))
+    element = lists_to_tuples(decode_value(codec, payload))
     try:
         hash(element)
     except TypeError as error:

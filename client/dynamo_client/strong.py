@@ -21,17 +21,17 @@ from dynamo.model.types import ItemKey, TableId
 from dynamo.operations.strong_pages import resolve_page
 from dynamo.records.restamping import required_stamp, restamp
 from dynamo_client._cluster.connections import JITTER
-from dynamo_client._requests.batch.fan_out import check_size, fates
+from dynamo_client._requests.batch.fan_out import check_size, gather_results
 from dynamo_client._requests.operations import Handle, Operations, Place, Wanted, write_error
-from dynamo_client._requests.ttl import Ttl, ttl_ms_of
-from dynamo_client.codecs import Codec, all_decoded, decoded, encoded
+from dynamo_client._requests.ttl import Ttl, parse_ttl_ms
+from dynamo_client.codecs import Codec, all_decoded, decode_value, encode_value
 from dynamo_client.errors import NotFound
 from dynamo_client.streams.changes import Asking, Changes
 from dynamo_client.streams.group import Group, Leases
 from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.streams.strong_changes import StrongChange, StrongChanges, Versions
 from dynamo_client.streams.strong_entries import StrongEntries
-from dynamo_client.table import Key, check_watch_cursor, pairs_of
+from dynamo_client.table import Key, as_key_pairs, check_watch_cursor
 
 ANY_VERSION, NO_VALUE, NEVER = -1, 0, -2
 """Special expected versions (dynamo.messages.strong.StrongPut)."""
@@ -133,7 +133,10 @@ class StrongTable:
         `ttl` defaults to the table's. Expiry is linearizable too: once one client sees the item as
         expired, all do.
         """
-        expected, payload = _expected_version(if_absent, if_version), encoded(self.codec, value)
+        expected, payload = (
+            _expected_version(if_absent, if_version),
+            encode_value(self.codec, value),
+        )
         place = self._prepare(key, sort_key, timeout_ms)
         return await self._put(*place, payload, expected, ttl)
 
@@ -164,7 +167,7 @@ class StrongTable:
         version or has expired. After Unavailable, the expiry may or may not have been extended.
         """
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
-        body = (_expected_version(False, if_version), ttl_ms_of(ttl))
+        body = (_expected_version(False, if_version), parse_ttl_ms(ttl))
         response = await self._operations.asked(STRONG_TOUCH, place, body, deadline_ms)
         if type(response) is Failure:
             raise response._replace(unknown=True).error()
@@ -187,7 +190,7 @@ class StrongTable:
         Raises Conflict otherwise.
         """
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
-        payload = encoded(self.codec, new)
+        payload = encode_value(self.codec, new)
         item = await self._get(place, deadline_ms)
         while item.get() == old:
             try:
@@ -227,7 +230,7 @@ class StrongTable:
                 value = fn(item.get())
                 if inspect.isawaitable(value):
                     value = await value
-                payload = encoded(self.codec, value)
+                payload = encode_value(self.codec, value)
                 left_ms = self._operations.left_ms(deadline_ms)
                 try:
                     version = await self._put(place, deadline_ms, payload, item.version, ttl)
@@ -259,8 +262,8 @@ class StrongTable:
             check_size(size)
             return self._item(payload, version)
 
-        reads = [self._prepare(*pair, timeout_ms) for pair in pairs_of(keys)]
-        return await fates([partial(get, *each) for each in reads])
+        reads = [self._prepare(*pair, timeout_ms) for pair in as_key_pairs(keys)]
+        return await gather_results([partial(get, *each) for each in reads])
 
     async def batch_put(
         self, writes: Iterable[StrongWrite | tuple[Any, ...]], *, timeout_ms: float | None = None
@@ -274,14 +277,17 @@ class StrongTable:
         size = 0
         for key, value, if_version, sort_key, ttl in map(_as_write, writes):
             place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
-            payload, expected = encoded(self.codec, value), _expected_version(False, if_version)
+            payload, expected = (
+                encode_value(self.codec, value),
+                _expected_version(False, if_version),
+            )
             self._operations.check(place, payload)
-            ttl_ms_of(ttl)
+            parse_ttl_ms(ttl)
             check_size(size := size + len(payload))
             if (item := (place.key, place.sort_key)) in puts:
                 raise InvalidRequest(f"item {item!r} appears twice in the batch; keep one write")
             puts[item] = partial(self._put, place, deadline_ms, payload, expected, ttl)
-        return await fates([*puts.values()])
+        return await gather_results([*puts.values()])
 
     def query(
         self,
@@ -377,7 +383,7 @@ class StrongTable:
         expected: int,
         ttl: Ttl = None,
     ) -> int:
-        operations, ahead_ms, trailer = self._operations, 0, (ttl_ms_of(ttl),)
+        operations, ahead_ms, trailer = self._operations, 0, (parse_ttl_ms(ttl),)
         operations.check(place, payload)
         stamp_min = 0
         while True:
@@ -401,7 +407,7 @@ class StrongTable:
         return version
 
     def _item(self, payload: bytes | None, version: int) -> StrongItem:
-        return StrongItem(None if payload is None else decoded(self.codec, payload), version)
+        return StrongItem(None if payload is None else decode_value(self.codec, payload), version)
 
     def __repr__(self) -> str:
         return f"StrongTable({self.name!r}, codec={self.codec.name})"

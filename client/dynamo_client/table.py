@@ -15,7 +15,7 @@ from dynamo.util.tuples import made
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client._requests.document import Document, Options
-from dynamo_client._requests.item_operations import Carried, ItemOperations
+from dynamo_client._requests.item_operations import ItemOperations, SessionArgument
 from dynamo_client._requests.operations import REMOVED, Handle, Wanted, Within
 from dynamo_client._requests.ttl import Ttl
 from dynamo_client.codecs import RAW, Codec, all_decoded
@@ -75,7 +75,7 @@ class Table:
         r: int | None = None,
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
-        session: Carried | None = None,
+        session: SessionArgument | None = None,
     ) -> Coroutine[Any, Any, Item]:
         """Read an item's siblings from R replicas.
 
@@ -102,7 +102,7 @@ class Table:
         w: int | None = None,
         timeout_ms: float | None = None,
         ttl: Ttl = None,
-        session: Carried | None = None,
+        session: SessionArgument | None = None,
     ) -> bytes:
         """Write a value, replacing the siblings that `context` covers; return the new context.
 
@@ -143,7 +143,7 @@ class Table:
         sort_key: Key = b"",
         w: int | None = None,
         timeout_ms: float | None = None,
-        session: Carried | None = None,
+        session: SessionArgument | None = None,
     ) -> bytes:
         """Delete the siblings that `context` covers (default: read first); return the new context.
 
@@ -320,7 +320,7 @@ class Table:
         Items beyond 16 MiB in total yield ValueTooLarge. Raises InvalidRequest for too many or
         invalid keys before anything is sent.
         """
-        pairs = pairs_of(keys)
+        pairs = as_key_pairs(keys)
         handle = self._handle._replace(blocking_repair=blocking_repair)
         found = await self._operations.get_batch(handle, pairs, r, self._time_limit(timeout_ms))
         if self._documents:
@@ -393,7 +393,7 @@ def check_watch_cursor(cursor: object, existing: bool) -> None:
         raise InvalidRequest("pass cursor or existing=True, not both")
 
 
-def pairs_of(keys: Iterable[Key | tuple[Key, Key]]) -> list[tuple[Key, Key]]:
+def as_key_pairs(keys: Iterable[Key | tuple[Key, Key]]) -> list[tuple[Key, Key]]:
     """Normalize a batch's keys to (key, sort key) pairs. Raises InvalidRequest."""
     pairs = [key if isinstance(key, tuple) else (key, b"") for key in keys]
     if not {2}.issuperset(map(len, pairs)):

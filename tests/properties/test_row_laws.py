@@ -13,7 +13,7 @@ from dynamo.records.expiry_times import NEVER
 from dynamo_client.backups.transfer.csv_format import parse_cells
 from dynamo_client.backups.transfer.formats import ExportFormat, convert
 from dynamo_client.backups.transfer.parquet_format import parquet_rows, parse_columns
-from dynamo_client.backups.transfer.rows import Row, line_of, parse_record, row_of
+from dynamo_client.backups.transfer.rows import Row, format_line, parse_line, parse_record
 
 SAID = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats() | st.text(),
@@ -36,15 +36,15 @@ ROWS = exported_rows()
 
 @given(ROWS)
 def test_a_line_is_its_row(row: Row) -> None:
-    line = line_of(row)
+    line = format_line(row)
     assert line.endswith(b"\n")
     assert line.count(b"\n") == 1
-    assert row_of(line) == row
+    assert parse_line(line) == row
 
 
 @given(st.text(min_size=1), st.lists(st.text(), min_size=1, max_size=3))
 def test_what_json_can_say_is_readable(key: str, names: list[str]) -> None:
-    line = line_of(Row(key.encode(), b"", tuple(map(msgpack.packb, names))))
+    line = format_line(Row(key.encode(), b"", tuple(map(msgpack.packb, names))))
     assert json.loads(line) == {"key": key, "values": names}
 
 
@@ -60,7 +60,9 @@ def test_a_parquet_file_is_its_rows(rows: list[Row]) -> None:
 @given(st.lists(ROWS, max_size=3), st.sampled_from(["csv", "tsv"]))
 def test_csv_round_trips(rows: list[Row], extension: str) -> None:
     file = io.BytesIO()
-    convert(io.BytesIO(b"".join(map(line_of, rows))), file, ExportFormat(extension, gzipped=False))
+    convert(
+        io.BytesIO(b"".join(map(format_line, rows))), file, ExportFormat(extension, gzipped=False)
+    )
     assert [parse_record(parse_cells(record)) for record in records_in(file)] == rows
 
 

@@ -29,7 +29,7 @@ oldest affects only the order of blind writes to it in an `lww` table."""
 NODES_COMPARED: Final = 5
 """The median covers this many of the most recently sampled nodes."""
 
-Item = tuple[int, bytes, bytes]
+ItemId = tuple[int, bytes, bytes]
 """Table, key, sort key."""
 
 
@@ -48,7 +48,7 @@ class ClusterClock:
 
     def __init__(self) -> None:
         self._clock = HybridClock(AHEAD_MS_MAX)
-        self._ahead: dict[Item, int] = {}
+        self._ahead: dict[ItemId, int] = {}
         self._offset_ms = 0.0
         self._offsets: dict[NodeId, float] = {}
         self._latest_ms = 0
@@ -77,7 +77,7 @@ class ClusterClock:
         """Record the timestamp of a response."""
         self._clock.observe(stamp, int(now_ms + self._offset_ms))
 
-    def wrote(self, item: Item, stamp: int, now_ms: float) -> None:
+    def wrote(self, item: ItemId, stamp: int, now_ms: float) -> None:
         """Record a write, so that the item's next write is later even if `stamp` is far ahead."""
         wall_ms = int(now_ms + self._offset_ms)
         self._clock.observe(stamp, wall_ms)
@@ -88,7 +88,7 @@ class ClusterClock:
             if len(self._ahead) > ITEMS_AHEAD_MAX:
                 del self._ahead[next(iter(self._ahead))]
 
-    def future_stamp(self, item: Item, now_ms: float) -> int:
+    def future_stamp(self, item: ItemId, now_ms: float) -> int:
         """Return the item's stamp after this client's last write if it is too far ahead for an
         operation id, otherwise 0."""
         stamp = self._ahead.get(item, 0)
@@ -98,7 +98,9 @@ class ClusterClock:
         """Whether `future_stamp` can return anything but 0."""
         return bool(self._ahead)
 
-    def operation(self, now_ms: float, ahead_ms: int = 0, item: Item | None = None) -> OperationId:
+    def operation(
+        self, now_ms: float, ahead_ms: int = 0, item: ItemId | None = None
+    ) -> OperationId:
         """Return a new operation id, later than this client's writes of `item` except for a
         `future_stamp`. `ahead_ms` advances it past a record's low watermark."""
         wall_ms = int(now_ms + self._offset_ms)

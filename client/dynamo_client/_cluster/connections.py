@@ -33,7 +33,7 @@ JITTER = Random()
 """Separate from the global generator, which the application may have seeded."""
 
 
-class Listener(Protocol):
+class ConnectionListener(Protocol):
     """Receives connection events."""
 
     def on_messages(self, peer: Peer, messages: list[Message]) -> None:
@@ -46,10 +46,10 @@ class Listener(Protocol):
         """Handle a link that opened or a dial that failed."""
 
 
-class Links:
+class ConnectionPool:
     """A client's connection pool."""
 
-    def __init__(self, listener: Listener, cluster: bytes, dial_timeout_ms: int) -> None:
+    def __init__(self, listener: ConnectionListener, cluster: bytes, dial_timeout_ms: int) -> None:
         """`cluster` is the expected fingerprint; if empty, the first node's is adopted."""
         self.cluster = cluster
         self.peers: dict[NodeId, Peer] = {}
@@ -70,7 +70,7 @@ class Links:
         )
         self._set = LinkSet(callbacks, limits)
 
-    async def __aenter__(self) -> "Links":
+    async def __aenter__(self) -> "ConnectionPool":
         self._loop = asyncio.get_running_loop()
         await self._set.__aenter__()
         return self
@@ -277,5 +277,5 @@ class Links:
 
 
 def client_hello() -> Hello:
-    """Return this client's Hello. It has no fingerprint: `Links` checks the node's instead."""
+    """Return this client's Hello. It has no fingerprint: `ConnectionPool` checks the node's instead."""
     return Hello("client", f"python {os.getpid()}", b"")

@@ -7,8 +7,8 @@ from dynamo.errors import DynamoError, IncompatiblePeer, ProtocolViolation, Wron
 from dynamo.wire import reason_of
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.clock import ClusterClock
-from dynamo_client._cluster.connections import Links
-from dynamo_client._cluster.router import ask_cluster
+from dynamo_client._cluster.connections import ConnectionPool
+from dynamo_client._cluster.router import fetch_view
 from dynamo_client._cluster.seeds import Seed
 from dynamo_client._cluster.view import View
 from dynamo_client.errors import NoNodeAnswered
@@ -19,8 +19,12 @@ GRACE_S = 0.05
 """Added to the timeout, so that a dial that times out can report its own, more specific error."""
 
 
-async def first_view(
-    seeds: tuple[Seed, ...], links: Links, calls: Calls, clock: ClusterClock, timeout_ms: int
+async def fetch_first_view(
+    seeds: tuple[Seed, ...],
+    links: ConnectionPool,
+    calls: Calls,
+    clock: ClusterClock,
+    timeout_ms: int,
 ) -> View:
     """Query all seeds concurrently and return the first view.
 
@@ -29,7 +33,7 @@ async def first_view(
 
     async def fetch(seed: Seed) -> View:
         peer = await links.connect_seed(seed)
-        return await ask_cluster(calls, clock, peer, timeout_ms)
+        return await fetch_view(calls, clock, peer, timeout_ms)
 
     tasks = {asyncio.create_task(fetch(seed)): seed for seed in seeds}
     errors: dict[Seed, BaseException] = {}
@@ -52,7 +56,7 @@ async def first_view(
     raise _combine_errors(seeds, errors) from next(foreign, None)
 
 
-async def settled(links: Links) -> None:
+async def wait_for_dials(links: ConnectionPool) -> None:
     """Wait up to SETTLE_S for the pending dials to succeed or fail."""
     undecided = [peer for peer in links.peers.values() if peer.is_undecided]
     if undecided:

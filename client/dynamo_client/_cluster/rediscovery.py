@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from dynamo.errors import ProtocolViolation
 from dynamo.model.types import NodeId
-from dynamo_client._cluster.connections import JITTER, RECONNECT_MS_MAX, Links
+from dynamo_client._cluster.connections import JITTER, RECONNECT_MS_MAX, ConnectionPool
 from dynamo_client._cluster.seeds import Seed
 
 REFRESH_S_MIN, REFRESH_S_MAX = 0.25, 5.0
@@ -19,7 +19,7 @@ node that moved is found later; lowering them: more requests while a node is dow
 Refresh = Callable[[], asyncio.Task[None]]
 
 
-async def rediscover(links: Links, refresh: Refresh) -> None:
+async def rediscover(links: ConnectionPool, refresh: Refresh) -> None:
     """Run until cancelled. `refresh` fetches the cluster view from a linked node."""
     async with asyncio.TaskGroup() as group:
         group.create_task(_refresh_addresses(links, refresh))
@@ -27,7 +27,7 @@ async def rediscover(links: Links, refresh: Refresh) -> None:
             group.create_task(_redial_seed(links, seed, refresh))
 
 
-async def _refresh_addresses(links: Links, refresh: Refresh) -> None:
+async def _refresh_addresses(links: ConnectionPool, refresh: Refresh) -> None:
     pause_s = REFRESH_S_MIN
     while True:
         await links.wait_until(links.unreachable)
@@ -38,14 +38,14 @@ async def _refresh_addresses(links: Links, refresh: Refresh) -> None:
         pause_s = REFRESH_S_MIN if has_changed else min(2 * pause_s, REFRESH_S_MAX)
 
 
-async def _wait_for_change(links: Links, missing: set[NodeId], timeout_s: float) -> bool:
+async def _wait_for_change(links: ConnectionPool, missing: set[NodeId], timeout_s: float) -> bool:
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await links.wait_until(lambda: links.unreachable() != missing)
     return links.unreachable() != missing
 
 
-async def _redial_seed(links: Links, seed: Seed, refresh: Refresh) -> None:
+async def _redial_seed(links: ConnectionPool, seed: Seed, refresh: Refresh) -> None:
     while True:
         await links.wait_until(lambda: _may_help(links, seed))
         with suppress(OSError, ProtocolViolation):
@@ -54,7 +54,7 @@ async def _redial_seed(links: Links, seed: Seed, refresh: Refresh) -> None:
         await asyncio.sleep(JITTER.uniform(0.5, 1.0) * RECONNECT_MS_MAX / 1000)
 
 
-def _may_help(links: Links, seed: Seed) -> bool:
+def _may_help(links: ConnectionPool, seed: Seed) -> bool:
     """Return whether the seed may lead to a node that the members' own addresses do not."""
     missing = links.unreachable()
     if not missing or any(peer.address == seed for peer in links.peers.values()):

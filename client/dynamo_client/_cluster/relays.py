@@ -13,7 +13,7 @@ from dynamo.model.types import NodeId
 from dynamo.wire import Callbacks, Link, Message
 from dynamo.wire.handshake import RELAY_READY
 from dynamo_client._cluster.calls import Calls
-from dynamo_client._cluster.connections import SLOW_DIAL_S, Links, client_hello
+from dynamo_client._cluster.connections import SLOW_DIAL_S, ConnectionPool, client_hello
 from dynamo_client._cluster.peer import Peer
 
 NODES_TRIED = 3
@@ -23,7 +23,7 @@ NODES_TRIED = 3
 class Relays:
     """One client's relayed connections. They are opened on demand and carry no reads or writes."""
 
-    def __init__(self, links: Links, calls: Calls) -> None:
+    def __init__(self, links: ConnectionPool, calls: Calls) -> None:
         self._links, self._calls = links, calls
         self._opening: defaultdict[NodeId, asyncio.Lock] = defaultdict(asyncio.Lock)
 

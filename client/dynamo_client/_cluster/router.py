@@ -10,12 +10,12 @@ from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.hashing import PARTITIONS_MAX
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.clock import NODES_COMPARED, ClusterClock
-from dynamo_client._cluster.connections import Links
+from dynamo_client._cluster.connections import ConnectionPool
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.rediscovery import rediscover
 from dynamo_client._cluster.relays import Relays
-from dynamo_client._cluster.view import View, view_from
-from dynamo_client._requests.single import Single
+from dynamo_client._cluster.view import View, parse_view
+from dynamo_client._requests.single import DirectCall
 
 EAGER_MAX = 16
 """Rings up to this size are fully connected at once; larger ones on demand."""
@@ -25,7 +25,7 @@ REFRESH_S = 30.0
 further; each refresh costs a few KiB."""
 
 REFRESH_TIMEOUT_MS = 1000.0
-REFRESH_ATTEMPTS, BEHIND_S = 20, 0.02
+REFRESH_ATTEMPTS, STALE_VIEW_PAUSE_S = 20, 0.02
 """Retries, and the pause between them, when a node does not have an announced epoch yet."""
 REFRESH_PAUSE_MS = 1000.0
 """The minimum interval between refreshes that rejections trigger."""
@@ -34,7 +34,9 @@ REFRESH_PAUSE_MS = 1000.0
 class Router:
     """Maps partitions to peers."""
 
-    def __init__(self, calls: Calls, links: Links, clock: ClusterClock, view: View) -> None:
+    def __init__(
+        self, calls: Calls, links: ConnectionPool, clock: ClusterClock, view: View
+    ) -> None:
         self.calls, self.links, self.clock = calls, links, clock
         self.view = view
         self.relays = Relays(links, calls)
@@ -141,7 +143,7 @@ class Router:
         samples: list[tuple[NodeId, int, float, float]] = []
 
         async def ask(peer: Peer) -> None:
-            call = Single(
+            call = DirectCall(
                 calls, peer, CLUSTER_REQUEST, CLUSTER_RESPONSE, sent_ms + REFRESH_TIMEOUT_MS
             )
             with suppress(DynamoError):
@@ -161,7 +163,7 @@ class Router:
             await self._refresh_once()
             if self.view.ring.epoch >= self._announced_epoch:
                 return
-            await asyncio.sleep(BEHIND_S)
+            await asyncio.sleep(STALE_VIEW_PAUSE_S)
         self._announced_epoch = 0
 
     async def _refresh_once(self) -> None:
@@ -169,7 +171,7 @@ class Router:
         if peer is None:
             return
         try:
-            view = await ask_cluster(self.calls, self.clock, peer, REFRESH_TIMEOUT_MS)
+            view = await fetch_view(self.calls, self.clock, peer, REFRESH_TIMEOUT_MS)
         except DynamoError:
             return  # the next refresh may pick another node
         finally:
@@ -196,19 +198,19 @@ class Router:
         return self.links.keep(node, self.view.addresses[node])
 
 
-async def ask_cluster(calls: Calls, clock: ClusterClock, peer: Peer, timeout_ms: float) -> View:
+async def fetch_view(calls: Calls, clock: ClusterClock, peer: Peer, timeout_ms: float) -> View:
     """Fetch a node's cluster view and sample its clock. Raises DynamoError."""
     sent_ms = calls.now_ms()
-    call = Single(calls, peer, CLUSTER_REQUEST, CLUSTER_RESPONSE, sent_ms + timeout_ms)
+    call = DirectCall(calls, peer, CLUSTER_REQUEST, CLUSTER_RESPONSE, sent_ms + timeout_ms)
     response = await calls.run(call, sent_ms, ahead=True)
     if isinstance(response, Failure):
         raise response.error()
     assert isinstance(response, ClusterResponse), "asked for the cluster"
     clock.learn(peer.node, response.wall_ms, sent_ms, calls.now_ms())
-    return view_from(response)
+    return parse_view(response)
 
 
-def first_linked(
+def pick_available(
     peers: Sequence[Peer], tried: Sequence[NodeId], now_ms: float, *, to_write: bool
 ) -> Peer | None:
     """Return the first untried peer with a link and a free slot, or None.
@@ -224,7 +226,7 @@ def first_linked(
     return fallback
 
 
-def unreachable(peers: Sequence[Peer]) -> tuple[tuple[str, str], ...]:
+def describe_unreachable(peers: Sequence[Peer]) -> tuple[tuple[str, str], ...]:
     """Return (node, reason) for each peer without a link."""
     return tuple(
         (peer.node, f"unreachable: {peer.reason or 'no link yet'}")

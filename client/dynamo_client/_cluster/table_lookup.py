@@ -13,10 +13,10 @@ from dynamo.errors import DynamoError
 from dynamo.wire import Link
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.clock import ClusterClock
-from dynamo_client._cluster.connections import Links
-from dynamo_client._cluster.discovery import first_view
+from dynamo_client._cluster.connections import ConnectionPool
+from dynamo_client._cluster.discovery import fetch_first_view
 from dynamo_client._cluster.peer import Peer
-from dynamo_client._cluster.router import BEHIND_S, Router, ask_cluster
+from dynamo_client._cluster.router import STALE_VIEW_PAUSE_S, Router, fetch_view
 from dynamo_client._cluster.seeds import Seed
 from dynamo_client._cluster.view import View
 
@@ -42,7 +42,7 @@ class TableLookup:
 
         async def poll(peer: Peer) -> None:
             while (view := await self._fetch(peer)) is not None and view.ring.epoch < epoch:
-                await asyncio.sleep(BEHIND_S)
+                await asyncio.sleep(STALE_VIEW_PAUSE_S)
 
         with suppress(TimeoutError):
             async with asyncio.timeout(LOOKUP_TIMEOUT_MS / 1000):
@@ -87,7 +87,7 @@ class TableLookup:
     async def _fetch(self, peer: Peer) -> View | None:
         router = self._router
         try:
-            view = await ask_cluster(router.calls, router.clock, peer, LOOKUP_TIMEOUT_MS)
+            view = await fetch_view(router.calls, router.clock, peer, LOOKUP_TIMEOUT_MS)
         except DynamoError:
             return None
         router.adopt(view)
@@ -104,5 +104,5 @@ def _find_readable(links: list[Link]) -> list[Link]:
 
 async def _fetch_once(seeds: tuple[Seed, ...], cluster: bytes) -> View:
     calls = Calls()
-    async with Links(calls, cluster, LOOKUP_TIMEOUT_MS) as links:
-        return await first_view(seeds, links, calls, ClusterClock(), LOOKUP_TIMEOUT_MS)
+    async with ConnectionPool(calls, cluster, LOOKUP_TIMEOUT_MS) as links:
+        return await fetch_first_view(seeds, links, calls, ClusterClock(), LOOKUP_TIMEOUT_MS)

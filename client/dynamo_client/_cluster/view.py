@@ -43,7 +43,7 @@ class View(NamedTuple):
         return table
 
 
-def view_from(message: ClusterResponse) -> View:
+def parse_view(message: ClusterResponse) -> View:
     """Parse a node's response. Raises ProtocolViolation."""
     try:
         ring = Ring.from_value(message.ring)

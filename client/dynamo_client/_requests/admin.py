@@ -12,7 +12,7 @@ from dynamo.messages.membership import ADMIN_REQUEST, ADMIN_RESPONSE, AdminRespo
 from dynamo.model.schema import table_as_value
 from dynamo.wire.frames import pack_message
 from dynamo_client._cluster.router import Router
-from dynamo_client._requests.single import Single
+from dynamo_client._requests.single import DirectCall
 
 RETRY_PAUSE_S = 0.05
 """The pause before retrying a command that lost its epoch to another or found the node busy."""
@@ -30,7 +30,7 @@ async def send_command(
     if peer is None:
         raise Failure(Code.NOT_SERVING, "no node is linked").error()
     body = (action, epoch, fields)
-    call = Single(router.calls, peer, ADMIN_REQUEST, ADMIN_RESPONSE, now_ms + timeout_ms, body)
+    call = DirectCall(router.calls, peer, ADMIN_REQUEST, ADMIN_RESPONSE, now_ms + timeout_ms, body)
     response = await router.calls.run(call, now_ms, ahead=True)
     if isinstance(response, Failure):
         raise response.error()

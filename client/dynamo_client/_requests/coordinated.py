@@ -19,7 +19,7 @@ from dynamo.model.types import NodeId, PartitionId
 from dynamo.operations.retries import Attempts, RetryStep, late_after
 from dynamo.wire import Message
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
-from dynamo_client._cluster.router import Router, first_linked, unreachable
+from dynamo_client._cluster.router import Router, describe_unreachable, pick_available
 from dynamo_client._cluster.scheduler import Future
 
 PAUSE_MS: Final = 20.0
@@ -35,13 +35,13 @@ writes it must fit a link's send buffer. Lowering it: less throughput over long 
 _PAYLOAD_FIELD: Final = 4
 """The value's position in the body of a Put or StrongPut."""
 
-REFUSALS: Final = (Code.OVERLOADED, Code.NOT_SERVING)
+REJECTION_CODES: Final = (Code.OVERLOADED, Code.NOT_SERVING)
 """Write failures that are likely to apply to the node's next write too."""
-NON_OWNER_RETRY_CODES: Final = (*REFUSALS, Code.QUORUM_NOT_REACHED)
+NON_OWNER_RETRY_CODES: Final = (*REJECTION_CODES, Code.QUORUM_NOT_REACHED)
 """Failures from a non-owner after which another member is tried."""
 
 
-class Coordinated:
+class CoordinatedCall:
     """Resolves to a parsed response, or a `Failure` that says whether a write may have applied."""
 
     __slots__ = (
@@ -147,7 +147,7 @@ class Coordinated:
             return
         assert isinstance(parsed, Failed)
         failure = failure_of(parsed)
-        if self._attempts.is_write and failure.code in REFUSALS:
+        if self._attempts.is_write and failure.code in REJECTION_CODES:
             peer.record_write_rejection(now_ms, failure.retry_after_ms)
             if STAMP_AHEAD in failure.message:
                 self._router.recheck_clock()
@@ -216,8 +216,8 @@ class Coordinated:
     def _choose_coordinator(self, now_ms: float) -> Peer | None:
         tried = self._attempts.tried
         if self._attempts.is_write:
-            return first_linked(self._owners, tried, now_ms, to_write=True)
-        return first_linked(sorted(self._owners, key=_score), tried, now_ms, to_write=False)
+            return pick_available(self._owners, tried, now_ms, to_write=True)
+        return pick_available(sorted(self._owners, key=_score), tried, now_ms, to_write=False)
 
     def _send(self, peer: Peer, now_ms: float) -> None:
         assert peer.link is not None, "only linked nodes are chosen"
@@ -267,7 +267,7 @@ class Coordinated:
         """Allow a retry without budget if one node is overloaded, but not if all are."""
         if failure.code == Code.QUORUM_NOT_REACHED or self._calls.retries.spend():
             return True
-        refused = self._attempts.is_write and failure.code in REFUSALS
+        refused = self._attempts.is_write and failure.code in REJECTION_CODES
         return refused and not all(peer.rejects_writes(now_ms) for peer in self._untried())
 
     def _await_ring(self, now_ms: float) -> None:
@@ -324,10 +324,10 @@ class Coordinated:
         if attempts.is_open or self._router.links.is_reconnecting():
             self._calls.park(self)  # a node may reconnect before the deadline
             return
-        if attempts.failure is not None and attempts.failure.code in REFUSALS:
+        if attempts.failure is not None and attempts.failure.code in REJECTION_CODES:
             self._back_off(attempts.failure.retry_after_ms or PAUSE_MS, now_ms)
             return
-        causes = unreachable(self._owners)
+        causes = describe_unreachable(self._owners)
         code = Code.QUORUM_NOT_REACHED
         failure = Failure(code, "no node is reachable", self._needed, causes=causes)
         self._calls.finish(self, self._attempts.verdict(self._attempts.failure or failure))
@@ -337,7 +337,7 @@ class Coordinated:
             self._calls.finish(self, self._attempts.verdict(None))
             return
         silent = tuple((str(node), "no answer in time") for node in self._attempts.pending)
-        causes = silent or unreachable(self._owners)
+        causes = silent or describe_unreachable(self._owners)
         late = Failure(Code.DEADLINE_EXCEEDED, "the request timed out", causes=causes)
         late = late_after(late, self._attempts.failure)
         self._calls.finish(self, self._attempts.verdict(late))

@@ -37,7 +37,7 @@ class Options(TypedDict, total=False):
     """The TTL of the whole document, renewed by each change."""
 
 
-class Changing(Protocol):
+class DocumentAccess(Protocol):
     """The interface through which CRDT types read and change their document."""
 
     codec: Codec
@@ -128,10 +128,10 @@ class Document:
         )
 
 
-class Together:
+class ChangeBuffer:
     """Buffers changes until `send` applies them atomically."""
 
-    def __init__(self, document: Changing) -> None:
+    def __init__(self, document: DocumentAccess) -> None:
         self._document, self.codec = document, document.codec
         self.waiting = [*document.waiting]
         self._observed: Item | None = None

@@ -73,7 +73,7 @@ class ItemOperations(Protocol):
         """Read a changed item without decoding it."""
 
 
-class Carried(Protocol):
+class SessionArgument(Protocol):
     """The `session` argument of a single call."""
 
     def instead_of(self, usual: ItemOperations) -> ItemOperations:

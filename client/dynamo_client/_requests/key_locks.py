@@ -6,14 +6,14 @@ from contextlib import asynccontextmanager
 from contextvars import ContextVar
 
 from dynamo.errors import Code, Failure
-from dynamo_client._cluster.clock import Item
+from dynamo_client._cluster.clock import ItemId
 from dynamo_client._requests.coordinated import MARGIN_MS
 
 _QUEUED_TOO_LONG = Failure(
     Code.DEADLINE_EXCEEDED, "other updates of this item by this client took all the time"
 )
 
-HELD_TURNS: ContextVar[tuple["KeyLock", ...]] = ContextVar("held_turns", default=())
+HELD_LOCKS: ContextVar[tuple["KeyLock", ...]] = ContextVar("held_turns", default=())
 """The locks of the enclosing updates. An update nested in `fn` must not wait for them."""
 
 
@@ -44,13 +44,13 @@ class KeyLocks:
     """The locks of all items with an update in progress."""
 
     def __init__(self) -> None:
-        self._items: dict[Item, KeyLock] = {}
+        self._items: dict[ItemId, KeyLock] = {}
 
     @asynccontextmanager
-    async def take(self, key: Item, left_ms: float) -> AsyncIterator[KeyLock]:
+    async def take(self, key: ItemId, left_ms: float) -> AsyncIterator[KeyLock]:
         """Hold an item's lock. Raises DeadlineExceeded."""
         key_lock = self._items.setdefault(key, KeyLock())
-        held = HELD_TURNS.get()
+        held = HELD_LOCKS.get()
         if key_lock in held:
             yield KeyLock()
             return
@@ -61,11 +61,11 @@ class KeyLocks:
                     await key_lock.lock.acquire()
             except TimeoutError:
                 raise _QUEUED_TOO_LONG.error() from None
-            HELD_TURNS.set((*held, key_lock))
+            HELD_LOCKS.set((*held, key_lock))
             try:
                 yield key_lock
             finally:
-                HELD_TURNS.set(held)
+                HELD_LOCKS.set(held)
                 key_lock.lock.release()
         finally:
             key_lock.users -= 1

@@ -37,14 +37,14 @@ from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import made
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_quorum
-from dynamo_client._requests.coordinated import Coordinated
+from dynamo_client._requests.coordinated import CoordinatedCall
 from dynamo_client._requests.future_stamps import compute_value_stamp, raise_stamp
 from dynamo_client._requests.key_locks import KeyLocks
-from dynamo_client._requests.partial_decode import glance_at_all
+from dynamo_client._requests.partial_decode import decode_if_identical
 from dynamo_client._requests.quorum_read import ReplicaRead
-from dynamo_client._requests.single import Single
-from dynamo_client._requests.ttl import ttl_ms_of
-from dynamo_client.codecs import RAW, Codec, decoded, encoded
+from dynamo_client._requests.single import DirectCall
+from dynamo_client._requests.ttl import parse_ttl_ms
+from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.item import Context, Item
 
@@ -195,11 +195,11 @@ class Operations:
         The context is empty if the response was lost and only the outcome could be recovered.
         """
         place = self.place(handle.table, raw_key, raw_sort_key, strict=handle.strict)
-        payload = None if value is REMOVED else encoded(handle.codec, value)
+        payload = None if value is REMOVED else encode_value(handle.codec, value)
         deadline_ms = time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms)
         self.check(place, payload)
         covered, ahead_ms = as_context(context), 0
-        ttl_ms = 0 if handle.ttl is None else ttl_ms_of(handle.ttl)
+        ttl_ms = 0 if handle.ttl is None else parse_ttl_ms(handle.ttl)
         is_rewrite = False
         while True:
             if previous is None and self._clock.has_items_ahead():
@@ -326,7 +326,7 @@ class Operations:
         tried.append(peer.node)
         now_ms, wait_ms = self._calls.now_ms(), WATCH_MS if waits else WATCH_NO_WAIT_MS
         body, deadline_ms = (wait_ms, handle.table, cursor), now_ms + wait_ms + WATCH_GRACE_MS
-        call = Single(self._calls, peer, WATCH, WATCH_RESPONSE, deadline_ms, body, waits=True)
+        call = DirectCall(self._calls, peer, WATCH, WATCH_RESPONSE, deadline_ms, body, waits=True)
         response = await self._calls.run(call, now_ms)
         if type(response) is Failure:
             raise response.error()
@@ -350,7 +350,7 @@ class Operations:
         place = self.place(handle.table, raw_key, raw_sort_key)
         deadline_ms = time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms)
         quorum = as_quorum("W", w, place.table)
-        body = (place.table.id, place.key, place.sort_key, ttl_ms_of(handle.ttl), quorum)
+        body = (place.table.id, place.key, place.sort_key, parse_ttl_ms(handle.ttl), quorum)
         try:
             response = await self._request_coordinator(TOUCH, body, place, quorum, deadline_ms)
         except Unavailable as error:
@@ -391,17 +391,17 @@ class Operations:
         """Merge the replicas' records, with a fast path for identical single-value records."""
         now_ms = self._calls.now_ms()
         wall_ms, rule = self._clock.wall_ms(now_ms), place.table.conflict_rule
-        sole_value = None if rule == "crdt" else glance_at_all(read)
+        sole_value = None if rule == "crdt" else decode_if_identical(read)
         if sole_value is not None:
             data, (payload, stamp, expiry_ms) = sole_value
             self._clock.observe(stamp, now_ms)
-            return item_of_one(codec, key, data, None if expiry_ms <= wall_ms else payload)
+            return build_single_item(codec, key, data, None if expiry_ms <= wall_ms else payload)
         record, stale = read.merged(rule, self._router.view.window)
         if stale:
             self._request_read_repair(place, key)
         self._clock.observe(highest_stamp(record), now_ms)
         payloads = payloads_of(record, rule, wall_ms)
-        return item_of(codec, payloads, partial(_context_of, key, record))
+        return build_item(codec, payloads, partial(_context_of, key, record))
 
     async def _get_from_coordinator(
         self, place: Place, codec: Codec, r: object, deadline_ms: float, repair: bool = False
@@ -412,7 +412,7 @@ class Operations:
         body = (place.table.id, place.key, place.sort_key, wire_r, place.strict, repair)
         response = await self._request_coordinator(GET, body, place, quorum, deadline_ms)
         self._clock.observe(response.stamp, self._calls.now_ms())
-        return item_of(codec, response.payloads, response.context)
+        return build_item(codec, response.payloads, response.context)
 
     def _start_write(
         self,
@@ -426,7 +426,7 @@ class Operations:
         previous: PreviousAttempt | None,
         *,
         once: bool,
-    ) -> tuple[Coordinated, OperationId]:
+    ) -> tuple[CoordinatedCall, OperationId]:
         router, now_ms = self._router, self._calls.now_ms()
         table, key, sort_key, partition, strict = place
         quorum = as_quorum("W", w, table)
@@ -435,7 +435,7 @@ class Operations:
         operation, is_open = previous
         wire_w = 0 if w is None else quorum
         body = (table.id, key, sort_key, covered, payload, operation, wire_w, strict)
-        call = Coordinated(
+        call = CoordinatedCall(
             router, PUT, body, partition, table.n, until_ms, quorum, True, once, is_open, (ttl_ms,)
         )
         self._calls.begin(call, now_ms)
@@ -471,7 +471,7 @@ class Operations:
         self, kind: int, body: tuple[Any, ...], place: Place, needed: int, deadline_ms: float
     ) -> Any:
         n, partition = place.table.n, place.partition
-        call = Coordinated(self._router, kind, body, partition, n, deadline_ms, needed)
+        call = CoordinatedCall(self._router, kind, body, partition, n, deadline_ms, needed)
         response = await self._calls.run(call, self._calls.now_ms())
         if type(response) is Failure:
             raise response.error()
@@ -496,7 +496,7 @@ class Operations:
         """Send a request for a strong item; return the response or a Failure."""
         table, key, sort_key, partition, _ = place
         fields = (table.id, key, sort_key, *body)
-        call = Coordinated(
+        call = CoordinatedCall(
             self._router,
             kind,
             fields,
@@ -521,15 +521,15 @@ class Operations:
                 raise ValueTooLarge(f"the value has {len(payload)} bytes, at most {size_max}")
 
 
-def item_of_one(codec: Codec, key: ItemKey, data: bytes, payload: bytes | None) -> Item:
+def build_single_item(codec: Codec, key: ItemKey, data: bytes, payload: bytes | None) -> Item:
     """Build the item for a single-value record. Raises CannotDecode."""
-    values = [] if payload is None else [decoded(codec, payload)]
+    values = [] if payload is None else [decode_value(codec, payload)]
     return Item(values, partial(_context_of_bytes, key, data))
 
 
-def item_of(codec: Codec, payloads: Sequence[bytes], context: Context) -> Item:
+def build_item(codec: Codec, payloads: Sequence[bytes], context: Context) -> Item:
     """Build an item from its encoded siblings. Raises CannotDecode."""
-    return Item([decoded(codec, payload) for payload in payloads], context)
+    return Item([decode_value(codec, payload) for payload in payloads], context)
 
 
 def _context_of(key: ItemKey, record: Record) -> bytes:

@@ -28,7 +28,7 @@ _SHAPES: Final[dict[int, Any]] = {
 _DECODERS: Final = {form: Decoder(shape).decode for form, shape in _SHAPES.items()}
 
 
-def glance(data: bytes) -> SoleValue | None:
+def decode_sole_value(data: bytes) -> SoleValue | None:
     """Return a record's only value, or None if the record needs full decoding."""
     try:
         form = data[DIGEST_BYTES + 1]
@@ -40,11 +40,11 @@ def glance(data: bytes) -> SoleValue | None:
     return payload, stamp, parts[-2].get(operation, NEVER) if form == EXPIRING_FORMAT else NEVER
 
 
-def glance_at_all(read: QuorumRead) -> tuple[bytes, SoleValue] | None:
+def decode_if_identical(read: QuorumRead) -> tuple[bytes, SoleValue] | None:
     """Return the record and its only value if all replicas agree, otherwise None."""
     first = read.answers[0][1]
     for _, data in read.answers:
         if data != first:
             return None
-    value = None if first is None else glance(first)
+    value = None if first is None else decode_sole_value(first)
     return None if first is None or value is None else (first, value)

@@ -24,7 +24,7 @@ from dynamo.messages.registry import parse
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.wire import Message
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, SUSPECT_AFTER_MS, Peer
-from dynamo_client._cluster.router import Router, unreachable
+from dynamo_client._cluster.router import Router, describe_unreachable
 from dynamo_client._cluster.scheduler import Future
 
 SILENT_MS: Final = 400.0
@@ -243,7 +243,7 @@ class ReplicaRead:
         if full or any(peer.is_undecided for peer in others):
             self._calls.park(self)
             return
-        self._fail(Code.QUORUM_NOT_REACHED, "", unreachable(others))
+        self._fail(Code.QUORUM_NOT_REACHED, "", describe_unreachable(others))
 
     def _expire(self) -> None:
         late = tuple((node, "no answer in time") for node in self._read.pending)
@@ -252,7 +252,9 @@ class ReplicaRead:
             for peer in self._router.owners(self._partition, self._n)
             if peer.node not in self._read.asked
         ]
-        self._fail(Code.DEADLINE_EXCEEDED, "the request timed out", late + unreachable(others))
+        self._fail(
+            Code.DEADLINE_EXCEEDED, "the request timed out", late + describe_unreachable(others)
+        )
 
     def _fail(self, code: Code, message: str, causes: tuple[tuple[str, str], ...]) -> None:
         read = self._read

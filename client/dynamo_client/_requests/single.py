@@ -11,7 +11,7 @@ from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.scheduler import Future
 
 
-class Single:
+class DirectCall:
     """Resolves to a response of `response_kind` or a `Failure`."""
 
     __slots__ = (

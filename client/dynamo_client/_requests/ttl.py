@@ -13,7 +13,7 @@ Ttl: TypeAlias = str | timedelta | None
 """`90s`, `15m`, `12h`, `30d`, a timedelta, `never`, or None for the table's TTL."""
 
 
-def ttl_ms_of(ttl: object) -> int:
+def parse_ttl_ms(ttl: object) -> int:
     """Return the TTL in ms; 0 selects the table's. Raises InvalidRequest."""
     if ttl is None:
         return 0

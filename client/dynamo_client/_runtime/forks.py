@@ -11,14 +11,14 @@ from weakref import WeakSet
 
 from dynamo.errors import Failure
 from dynamo_client._cluster.calls import Calls
-from dynamo_client._cluster.connections import JITTER, Links
+from dynamo_client._cluster.connections import JITTER, ConnectionPool
 from dynamo_client.errors import FORKED
 
 
 class ForkGuard:
     """Records a connection's process and event loop, and disables the connection after a fork."""
 
-    def __init__(self, calls: Calls, links: Links) -> None:
+    def __init__(self, calls: Calls, links: ConnectionPool) -> None:
         self.loop = asyncio.get_running_loop()
         self._pid = os.getpid()
         self._calls, self._links = calls, links

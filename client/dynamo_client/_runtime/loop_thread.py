@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, TypeVar
 from dynamo_client._runtime.event_loop import BackgroundLoop, find_green_selector_module
 from dynamo_client.database import Database
 from dynamo_client.errors import Closed
-from dynamo_client.sync.calls import result_of
+from dynamo_client.sync.calls import wait_for_result
 
 T = TypeVar("T")
 
@@ -69,7 +69,7 @@ class LoopThread:
 
     def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine on the loop; an interrupt in the caller cancels it."""
-        return result_of(self.submit(make))
+        return wait_for_result(self.submit(make))
 
     def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
         """Start a coroutine on the loop. Raises Closed."""

@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
-AT_ONCE = 64
+CONCURRENT_ROWS = 64
 """Concurrent row writes. Raising it helps on slow links; lowering it uses less memory and leaves
 more capacity for other clients."""
-PATIENCE_MS = 30_000.0
+TRANSFER_TIMEOUT_MS = 30_000.0
 """How long one page or row is retried; long enough for a node to restart."""
 REPORT_INTERVAL_S = 5.0
 
@@ -28,7 +28,7 @@ class Progress:
             self._report(f"{self.count:,} {self._unit}")
 
 
-async def together(coroutines: Iterable[Coroutine[Any, Any, object]]) -> None:
+async def run_concurrently(coroutines: Iterable[Coroutine[Any, Any, object]]) -> None:
     """Run coroutines concurrently. The first error cancels the others and is raised."""
     try:
         async with asyncio.TaskGroup() as group:

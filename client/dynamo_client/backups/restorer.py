@@ -26,7 +26,7 @@ from dynamo.records.fingerprint import fingerprint
 from dynamo.ring import partition_of, token_of
 from dynamo_client._cluster.view import View
 from dynamo_client.backups.manifest import Manifest, read_manifest, read_records, verify
-from dynamo_client.backups.progress import PATIENCE_MS, Progress, together
+from dynamo_client.backups.progress import TRANSFER_TIMEOUT_MS, Progress, run_concurrently
 from dynamo_client.database import Database
 
 BATCH_ITEMS = 512
@@ -78,7 +78,7 @@ async def restore(db: Database, name: str, progress: Progress) -> Restored:
 
 async def digests(db: Database, node: NodeId) -> Digests:
     """Fetch a node's Merkle roots once it has built its trees. Raises Unavailable."""
-    deadline_s = asyncio.get_running_loop().time() + PATIENCE_MS / 1000
+    deadline_s = asyncio.get_running_loop().time() + TRANSFER_TIMEOUT_MS / 1000
     while True:
         response: DigestsResponse = await _request(db, node, DIGESTS_REQUEST, DIGESTS_RESPONSE)
         if not response.growing:
@@ -141,7 +141,7 @@ async def _send(db: Database, batch: list[PlacedRecord], view: View, finished: s
         for owner in view.rings.owners(partition, table.n):
             if owner not in finished:
                 by_owner[owner].append((key, record))
-    await together(
+    await run_concurrently(
         _request(db, owner, PUT_RESTORED, RESTORED, view.ring.epoch, tuple(items))
         for owner, items in by_owner.items()
     )
@@ -155,14 +155,14 @@ async def _broadcast(db: Database, kind: int, *body: object) -> set[NodeId]:
         if (await _request(db, node, kind, RESTORED, *body)).whole:
             finished.add(node)
 
-    await together(ask(node) for node in db.view().rings.members)
+    await run_concurrently(ask(node) for node in db.view().rings.members)
     return finished
 
 
 async def _request(db: Database, node: NodeId, kind: int, response_kind: int, *body: Any) -> Any:
     """Send a request, retrying across a node restart. Raises DynamoError."""
     loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + PATIENCE_MS / 1000
+    deadline_s = loop.time() + TRANSFER_TIMEOUT_MS / 1000
     while True:
         try:
             return await db.ask(node, kind, response_kind, *body, timeout_ms=REQUEST_TIMEOUT_MS)

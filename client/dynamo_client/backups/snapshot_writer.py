@@ -44,7 +44,7 @@ PAGE_TIMEOUT_MS = 10_000.0
 _FIRST = ItemKey(b"")
 
 
-class Nodes:
+class SnapshotSources:
     """Reads the nodes' pinned views and tracks which are incomplete."""
 
     def __init__(self, db: Database) -> None:
@@ -97,7 +97,7 @@ class Nodes:
 class SortedRun:
     """One node's records under one key prefix, buffered in key order."""
 
-    def __init__(self, nodes: Nodes, node: NodeId, prefix: bytes = b"") -> None:
+    def __init__(self, nodes: SnapshotSources, node: NodeId, prefix: bytes = b"") -> None:
         """`prefix` selects hints or strong registers, and is stripped from the keys."""
         self._nodes, self._node, self._prefix = nodes, node, prefix
         self._after = ItemKey(prefix)
@@ -129,7 +129,7 @@ class SortedRun:
 
 async def take(db: Database, name: str, progress: Progress) -> Manifest:
     """Write a snapshot to a new directory. Raises DynamoError."""
-    view, nodes = db.view(), Nodes(db)
+    view, nodes = db.view(), SnapshotSources(db)
     begun = await asyncio.gather(*map(nodes.begin, view.rings.members))
     pinned = {
         node: response for node, response in zip(view.rings.members, begun, strict=True) if response

@@ -13,7 +13,7 @@ from dynamo.inputs.json_files import parse_json
 STDIN = "-"
 
 
-def value_of(text: str | None, raw_file: str | None, json_value: bool) -> Any:
+def read_value(text: str | None, raw_file: str | None, json_value: bool) -> Any:
     """Return the value that `put` should store. Raises InvalidRequest."""
     if (text is None) == (raw_file is None):
         raise InvalidRequest("give either a VALUE (-: standard input) or --raw-file")
@@ -29,7 +29,7 @@ def value_of(text: str | None, raw_file: str | None, json_value: bool) -> Any:
         raise InvalidRequest(f"VALUE is not JSON: {error}") from None
 
 
-def standard_input(description: str) -> BinaryIO:
+def open_stdin(description: str) -> BinaryIO:
     """Return binary stdin, with a prompt on a terminal. Raises InvalidRequest if it is closed."""
     if sys.stdin is None:
         raise InvalidRequest("standard input is closed")
@@ -41,7 +41,7 @@ def standard_input(description: str) -> BinaryIO:
 
 def _read_stdin_text() -> str:
     try:
-        return standard_input("the value").read().decode()
+        return open_stdin("the value").read().decode()
     except UnicodeDecodeError:
         raise InvalidRequest(
             "standard input is not UTF-8 text; --raw-file - stores its bytes"
@@ -50,7 +50,7 @@ def _read_stdin_text() -> str:
 
 def _read_bytes(name: str) -> bytes:
     if name == STDIN:
-        return standard_input("the value").read()
+        return open_stdin("the value").read()
     try:
         return Path(name).read_bytes()
     except OSError as error:

@@ -38,9 +38,9 @@ START_HINT = (
 )
 
 
-def emit(value: dict[str, Any]) -> None:
+def print_json(value: dict[str, Any]) -> None:
     """Print the result of a `--json` command."""
-    print_line(json.dumps(plain(value), ensure_ascii=False, indent=2, allow_nan=False))
+    print_line(json.dumps(to_json_types(value), ensure_ascii=False, indent=2, allow_nan=False))
 
 
 def tell(lines: Iterable[str], notes: Iterable[str] = ()) -> None:
@@ -57,15 +57,15 @@ def print_line(line: str, *, flush: bool = False) -> None:
     print(escape_controls(line) if is_terminal else line, flush=flush)
 
 
-def plain(value: Any) -> Any:
+def to_json_types(value: Any) -> Any:
     """Convert a value to JSON-compatible types."""
     if isinstance(value, dict):
         # `map` takes one stack frame per nesting level, a comprehension two.
-        return dict(zip(map(_format_key, value), map(plain, value.values()), strict=True))
+        return dict(zip(map(_format_key, value), map(to_json_types, value.values()), strict=True))
     if isinstance(value, list | tuple) and not isinstance(value, msgpack.ExtType):
-        return list(map(plain, value))
+        return list(map(to_json_types, value))
     if isinstance(value, set):
-        return sorted(map(plain, value), key=str)
+        return sorted(map(to_json_types, value), key=str)
     if isinstance(value, bytes):
         return value.decode() if _is_text(value) else {"base64": b64encode(value).decode()}
     if isinstance(value, float) and not math.isfinite(value):
@@ -75,18 +75,18 @@ def plain(value: Any) -> Any:
     return value.isoformat() if isinstance(value, date) else str(value)
 
 
-def shown(value: Any) -> str:
+def format_value(value: Any) -> str:
     """Format a value for text output."""
     if isinstance(value, str):
         return value
     if isinstance(value, bytes):
         return value.decode() if _is_text(value) else f"base64:{b64encode(value).decode()}"
     if isinstance(value, date | time | timedelta | Decimal | UUID):
-        return str(plain(value))
-    return json.dumps(plain(value), ensure_ascii=False)
+        return str(to_json_types(value))
+    return json.dumps(to_json_types(value), ensure_ascii=False)
 
 
-def columns(rows: Sequence[tuple[str, ...]]) -> list[str]:
+def format_columns(rows: Sequence[tuple[str, ...]]) -> list[str]:
     """Format rows as aligned columns."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return [
@@ -95,29 +95,29 @@ def columns(rows: Sequence[tuple[str, ...]]) -> list[str]:
     ]
 
 
-def context_text(context: bytes) -> str:
+def format_context(context: bytes) -> str:
     """Encode a context or cursor as unpadded URL-safe Base64."""
     return urlsafe_b64encode(context).rstrip(b"=").decode()
 
 
-def context_from(text: str) -> bytes:
-    """Invert `context_text`. Raises InvalidContext."""
+def parse_context(text: str) -> bytes:
+    """Invert `format_context`. Raises InvalidContext."""
     try:
         return urlsafe_b64decode(text.encode("ascii") + b"=" * (-len(text) % 4))
     except ValueError:
         raise InvalidContext("the context is not one that `dynamo` printed") from None
 
 
-def failed(error: DynamoError, use_json: bool, is_write: bool) -> int:
+def report_error(error: DynamoError, use_json: bool, is_write: bool) -> int:
     """Print an error and return its exit status."""
     if use_json:
-        emit(as_json(error))
+        print_json(error_json(error))
     else:
         tell((), _format_error(error, is_write))
-    return status_of(error)
+    return exit_status(error)
 
 
-def status_of(error: DynamoError) -> int:
+def exit_status(error: DynamoError) -> int:
     """Return an error's exit status."""
     if isinstance(error, InvalidRequest):
         return WRONG_USAGE
@@ -126,7 +126,7 @@ def status_of(error: DynamoError) -> int:
     return UNKNOWN if isinstance(error, OutcomeUnknown) else NOT_APPLIED
 
 
-def lenient(codec: Codec = MSGPACK) -> Codec:
+def lenient_codec(codec: Codec = MSGPACK) -> Codec:
     """Wrap a codec so that undecodable values are returned as bytes."""
 
     def decode(payload: bytes) -> Any:
@@ -154,7 +154,7 @@ def _format_error(error: DynamoError, is_write: bool) -> list[str]:
     return [f"dynamo: {error}"]
 
 
-def as_json(error: DynamoError) -> dict[str, Any]:
+def error_json(error: DynamoError) -> dict[str, Any]:
     """Return an error's JSON object."""
     report: dict[str, Any] = {"error": error.kind, "message": str(error)}
     if isinstance(error, Unavailable):
@@ -163,7 +163,7 @@ def as_json(error: DynamoError) -> dict[str, Any]:
     if isinstance(error, OutcomeUnknown):
         report["operation_id"] = error.operation_id
     if isinstance(error, Siblings):
-        report |= {"values": error.values, "context": context_text(error.context)}
+        report |= {"values": error.values, "context": format_context(error.context)}
     return report
 
 
@@ -179,7 +179,7 @@ def _failure_fields(failure: Failure) -> dict[str, Any]:
 
 
 def _format_key(key: Any) -> str:
-    return key if isinstance(key, str) else shown(key)
+    return key if isinstance(key, str) else format_value(key)
 
 
 def _is_text(value: bytes) -> bool:

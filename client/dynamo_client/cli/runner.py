@@ -55,7 +55,7 @@ def run(
     with exit_on_error(context, is_write):
         result = asyncio.run(connect_and_run())
     if options.json:
-        output.emit(result.json)
+        output.print_json(result.json)
     else:
         output.tell(result.lines, result.notes)
     raise typer.Exit(result.status)
@@ -67,7 +67,7 @@ def exit_on_error(context: typer.Context, is_write: bool = False) -> Iterator[No
     try:
         yield
     except DynamoError as error:
-        raise typer.Exit(output.failed(error, context.obj.json, is_write)) from None
+        raise typer.Exit(output.report_error(error, context.obj.json, is_write)) from None
 
 
 def progress_reporter(context: typer.Context) -> Callable[[str], None]:

@@ -40,7 +40,7 @@ class MemberGroup(TyperGroup):
         return super().resolve_command(ctx, args)
 
 
-class TakesNumbers(TyperCommand):
+class NumericArgumentsCommand(TyperCommand):
     """A command that accepts negative numbers as arguments: `dynamo put cart k -1`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:

@@ -7,7 +7,7 @@ from inspect import signature
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from dynamo.crdt.entries import Change
-from dynamo_client._requests.document import Changing, Document, Options
+from dynamo_client._requests.document import Document, DocumentAccess, Options
 from dynamo_client.codecs import Codec
 from dynamo_client.documents import Counter, Map, Set
 from dynamo_client.streams.group import Group
@@ -158,5 +158,5 @@ class _LazyDocument:
         self.codec = table.codec
         self._table, self._key, self._options = table, key, options
 
-    async def _resolve(self) -> Changing:
+    async def _resolve(self) -> DocumentAccess:
         return (await self._table._resolve()).map(self._key, **self._options).document

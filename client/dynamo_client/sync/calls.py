@@ -7,7 +7,7 @@ from contextlib import suppress
 from queue import Queue
 from typing import Any, Protocol, TypeVar
 
-from dynamo_client._requests.key_locks import HELD_TURNS, KeyLock
+from dynamo_client._requests.key_locks import HELD_LOCKS, KeyLock
 from dynamo_client.errors import Closed
 
 T = TypeVar("T")
@@ -23,7 +23,7 @@ class Caller(Protocol):
         """Start a coroutine."""
 
 
-def with_fn(
+def run_update(
     database: Caller,
     fn: Callable[[Any], Any],
     begin: Callable[[Callable[[Any], Coroutine[Any, Any, Any]]], Coroutine[Any, Any, T]],
@@ -31,11 +31,11 @@ def with_fn(
     """Run an update whose function is called in this thread."""
     # Not a SimpleQueue: imported before monkey-patching, that would block every greenlet.
     callbacks: Queue[tuple[Any, asyncio.Future[Any], tuple[KeyLock, ...]] | None] = Queue()
-    held_before = HELD_TURNS.get()
+    held_before = HELD_LOCKS.get()
 
     async def call_in_caller(current: Any) -> Any:
         result = asyncio.get_running_loop().create_future()
-        callbacks.put((current, result, HELD_TURNS.get()))
+        callbacks.put((current, result, HELD_LOCKS.get()))
         return await result
 
     done = database.submit(lambda: begin(call_in_caller))
@@ -43,7 +43,7 @@ def with_fn(
     try:
         while (callback := callbacks.get()) is not None:
             current, result, held = callback
-            HELD_TURNS.set(held)
+            HELD_LOCKS.set(held)
             value = fn(current)
             with suppress(RuntimeError):  # the loop has closed, which `done` reports
                 result.get_loop().call_soon_threadsafe(_resolve, result, value)
@@ -51,11 +51,11 @@ def with_fn(
         done.cancel()
         raise
     finally:
-        HELD_TURNS.set(held_before)
-    return result_of(done)
+        HELD_LOCKS.set(held_before)
+    return wait_for_result(done)
 
 
-def result_of(future: "Future[T]") -> T:
+def wait_for_result(future: "Future[T]") -> T:
     """The future's result; it is cancelled if waiting is interrupted."""
     try:
         return future.result()

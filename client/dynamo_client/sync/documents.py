@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from typing import Any, Generic, Self, TypeVar
 
 from dynamo_client import documents
-from dynamo_client._requests.document import Together
+from dynamo_client._requests.document import ChangeBuffer
 from dynamo_client._runtime.connector import Connector, PerConnection
 
 PartT = TypeVar("PartOf", bound=documents.Part)
@@ -25,7 +25,7 @@ class Part(Generic[PartT]):
     @contextmanager
     def atomic(self) -> Iterator[Self]:
         """Yield a copy whose changes are buffered, then applied atomically when the block ends."""
-        buffer = Together(self._part.document)
+        buffer = ChangeBuffer(self._part.document)
         yield type(self)(self._connector, lambda: self._part.of(buffer))
         self._connector.wait(buffer.send)
 

@@ -11,7 +11,7 @@ from dynamo_client.codecs import Codec
 from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.streams.strong_changes import StrongChange
 from dynamo_client.strong import StrongItem, StrongWrite
-from dynamo_client.sync.calls import with_fn
+from dynamo_client.sync.calls import run_update
 from dynamo_client.sync.group import Group
 from dynamo_client.sync.iterators import StrongChanges, StrongEntries
 from dynamo_client.table import Key
@@ -45,7 +45,7 @@ class StrongTable:
     ) -> StrongItem:
         """Atomically replace the value with `fn(value)`; `fn` runs in the calling thread."""
         table = self._table
-        return with_fn(
+        return run_update(
             self._connector,
             fn,
             lambda callback: table.update(

@@ -15,7 +15,7 @@ from dynamo_client.codecs import Codec
 from dynamo_client.item import Item
 from dynamo_client.streams.changes import Change
 from dynamo_client.streams.group import Options as GroupOptions
-from dynamo_client.sync.calls import with_fn
+from dynamo_client.sync.calls import run_update
 from dynamo_client.sync.documents import Counter, Map, Set
 from dynamo_client.sync.group import Group
 from dynamo_client.sync.iterators import Changes, Entries
@@ -88,7 +88,7 @@ class Table:
     ) -> Item:
         """Replace an item's siblings with `fn(siblings)`; `fn` runs in the calling thread."""
         table = self._table
-        return with_fn(
+        return run_update(
             self._connector,
             fn,
             lambda callback: table.update(

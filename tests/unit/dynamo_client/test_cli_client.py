@@ -19,7 +19,7 @@ from dynamo.errors import Code, Failure
 from dynamo.messages.kv import GET, PUT
 from dynamo_client.cli import app
 from dynamo_client.cli.commands.status import describe_hot_keys
-from dynamo_client.cli.input import value_of
+from dynamo_client.cli.input import read_value
 
 Dynamo = Callable[..., Any]
 
@@ -163,7 +163,7 @@ def test_who_sits_before_standard_input_is_told_what_is_awaited(
     with open(ours, "wb", buffering=0) as keyboard, open(theirs) as terminal:
         monkeypatch.setattr(sys, "stdin", terminal)
         keyboard.write(b"apples\n\x04")
-        assert value_of("-", None, False) == "apples\n"
+        assert read_value("-", None, False) == "apples\n"
     told = "reading the value from the terminal; Ctrl-D on a new line ends it\n"
     assert capsys.readouterr().err == told
 

@@ -17,7 +17,7 @@ from dynamo.messages.snapshot import DIGESTS_REQUEST, END_RESTORE
 from dynamo.model.types import NodeId
 from dynamo_client import Database, sync
 from dynamo_client.backups import manifest as snapshot_files
-from dynamo_client.backups.snapshot_writer import Nodes
+from dynamo_client.backups.snapshot_writer import SnapshotSources
 from dynamo_client.cli import app
 
 
@@ -159,4 +159,4 @@ def test_a_cluster_without_tables_can_have_a_snapshot() -> None:
         def view(self) -> Any:
             return SimpleNamespace(tables={})
 
-    assert not Nodes(Empty()).lacking  # type: ignore[arg-type]
+    assert not SnapshotSources(Empty()).lacking  # type: ignore[arg-type]

@@ -1,12 +1,12 @@
 """What a client remembers of stamps ahead of its clock is bounded, and given up in time."""
 
 from dynamo.model.types import NodeId
-from dynamo_client._cluster.clock import AHEAD_MS_MAX, ITEMS_AHEAD_MAX, ClusterClock, Item
+from dynamo_client._cluster.clock import AHEAD_MS_MAX, ITEMS_AHEAD_MAX, ClusterClock, ItemId
 
 NOW_MS = 1_700_000_000_000.0
 
 
-def item(number: int) -> Item:
+def item(number: int) -> ItemId:
     return 1, b"key %d" % number, b""
 
 

@@ -9,7 +9,7 @@ from dynamo.model.types import Actor, Stamp
 from dynamo.records.codec import DIGEST_BYTES, RECORD_FORMAT, decode_record, encode_record
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import Record, Value, highest_stamp, operation_id, siblings
-from dynamo_client._requests.partial_decode import glance
+from dynamo_client._requests.partial_decode import decode_sole_value
 
 payloads = st.none() | st.binary(max_size=40)
 stamps = st.integers(0, (1 << 63) - 1)
@@ -29,12 +29,14 @@ def record(written: list[tuple[bytes | None, int]]) -> Record:
 def test_a_glance_agrees_with_decoding(written: list[tuple[bytes | None, int]]) -> None:
     data = encode_record(record(written))
     decoded = decode_record(data)
-    seen = glance(data)
+    seen = decode_sole_value(data)
     if len(written) == 1:
         assert seen == (siblings(decoded)[0].payload, highest_stamp(decoded), NEVER)
         ending = decoded._replace(expiries={decoded.values[0].operation: 5})
-        assert glance(encode_record(ending)) == (*seen[:2], 5)
-        assert glance(encode_record(decoded._replace(retried=(*ending.expiries,)))) == seen
+        assert decode_sole_value(encode_record(ending)) == (*seen[:2], 5)
+        assert (
+            decode_sole_value(encode_record(decoded._replace(retried=(*ending.expiries,)))) == seen
+        )
     else:
         assert seen is None
 
@@ -44,10 +46,10 @@ def test_a_glance_agrees_with_decoding(written: list[tuple[bytes | None, int]]) 
 @example(bytes(DIGEST_BYTES) + msgpack.packb((RECORD_FORMAT, 0, 0, 0, 0, 0, {1: 1})))
 def test_a_glance_at_anything_else_says_nothing(data: bytes) -> None:
     sound = encode_record(record([(b"value", 7)]))
-    assert glance(data) is None
-    assert glance(sound + data[:1]) == (None if data else (b"value", 7, NEVER))
+    assert decode_sole_value(data) is None
+    assert decode_sole_value(sound + data[:1]) == (None if data else (b"value", 7, NEVER))
 
 
 def test_a_large_value_is_seen_whole() -> None:
     large = bytes(1 << 20)
-    assert glance(encode_record(record([(large, 7)]))) == (large, 7, NEVER)
+    assert decode_sole_value(encode_record(record([(large, 7)]))) == (large, 7, NEVER)

@@ -11,7 +11,7 @@ from dynamo.errors import DeadlineExceeded
 from dynamo.messages.kv import CLUSTER_REQUEST
 from dynamo.messages.strong import STRONG_PUT
 from dynamo_client import Client, NoNodeAnswered, StrongTable, Table, UnknownTable, sync
-from dynamo_client._requests.key_locks import HELD_TURNS
+from dynamo_client._requests.key_locks import HELD_LOCKS
 from dynamo_client.lazy.tables import LazyStrongTable, LazyTable
 
 
@@ -85,7 +85,7 @@ async def test_updates_through_separate_table_objects_do_not_conflict() -> None:
 
 async def test_queued_update_without_time_to_finish_is_not_sent() -> None:
     async def fail_after_a_slow_write(_: object) -> None:
-        HELD_TURNS.get()[0].record_write(b"\x01", 1, took_ms=60_000)
+        HELD_LOCKS.get()[0].record_write(b"\x01", 1, took_ms=60_000)
         await asyncio.sleep(0)
         raise KeyError
 

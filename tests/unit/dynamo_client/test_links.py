@@ -4,7 +4,7 @@ import pytest
 from cluster_process import until
 
 from dynamo_client._cluster.calls import Calls
-from dynamo_client._cluster.connections import Links
+from dynamo_client._cluster.connections import ConnectionPool
 from dynamo_client._cluster.seeds import parse_seeds
 from dynamo_node import LocalCluster
 
@@ -15,7 +15,7 @@ async def test_a_dial_given_up_while_connecting_is_no_verdict() -> None:
     another link opens. That node is dialed at once: whoever asks for it meanwhile must wait."""
     async with LocalCluster(nodes=1) as cluster:
         (seed,) = parse_seeds(cluster.seeds)
-        async with Links(Calls(), b"", 3000) as links:
+        async with ConnectionPool(Calls(), b"", 3000) as links:
             peer = await links.connect_seed(seed)
             assert peer.link is not None
             peer.link.abort("dialing was given up")

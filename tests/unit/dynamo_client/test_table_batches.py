@@ -43,7 +43,7 @@ from dynamo_client import (
 )
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._requests.batch import items as batch_items
-from dynamo_client._requests.batch.sub_batch import Asker, InFlightLimit
+from dynamo_client._requests.batch.sub_batch import InFlightLimit, SubBatchSender
 from dynamo_client.codecs import JSON, RAW
 
 KEYS = [f"key-{number}" for number in range(40)]
@@ -327,7 +327,7 @@ async def test_who_finds_no_room_waits_in_order() -> None:
 
 
 async def test_batches_whose_answers_came_together_are_unpacked_one_in_a_pass_of_the_loop() -> None:
-    asker, passes, resumed = Asker(Calls()), 0, list[int]()
+    asker, passes, resumed = SubBatchSender(Calls()), 0, list[int]()
 
     async def ask() -> None:
         await asker.send_all([])  # all that it asked for is there

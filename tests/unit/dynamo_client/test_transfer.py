@@ -21,9 +21,9 @@ from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST
 from dynamo.records.expiry_times import NEVER
 from dynamo_client import MSGPACK, Database, connect
 from dynamo_client.backups import export_table, import_table
-from dynamo_client.backups.transfer import json_format as row_files
-from dynamo_client.backups.transfer.rows import Row, line_of, row_of
-from dynamo_client.cli.output import shown
+from dynamo_client.backups.transfer import export_files as row_files
+from dynamo_client.backups.transfer.rows import Row, format_line, parse_line
+from dynamo_client.cli.output import format_value
 
 TYPED = {
     ("shirt", 2): [Decimal("19.90"), UUID(int=1), datetime(2030, 1, 2, tzinfo=UTC)],
@@ -54,12 +54,12 @@ def write(file: Path, *records: Any) -> Path:
 
 
 def read_expiries(file: Path) -> dict[Any, int]:
-    (row,) = map(row_of, file.read_bytes().splitlines())
+    (row,) = map(parse_line, file.read_bytes().splitlines())
     return dict(zip(map(MSGPACK.decode, row.payloads), row.expiries_ms, strict=True))
 
 
 def write_export(file: Path, rows: list[Row], resume: bool = False) -> bytes:
-    with row_files.written(str(file), resume=resume) as output:
+    with row_files.open_export(str(file), resume=resume) as output:
         for row in rows:
             output.write(row)
     return file.read_bytes()
@@ -194,8 +194,8 @@ def test_csv_keeps_text_as_text(tmp_path: Path, text: str) -> None:
 
 def test_a_converted_format_resumes(tmp_path: Path) -> None:
     rows = [Row(key, b"", (b"\x01",)) for key in (b"a", b"b")]
-    (tmp_path / "x.json.partial").write_bytes(line_of(rows[0]) + b'{"ke')
-    assert row_files.last_row(str(tmp_path / "x.json")) == rows[0]
+    (tmp_path / "x.json.partial").write_bytes(format_line(rows[0]) + b'{"ke')
+    assert row_files.recover_last_row(str(tmp_path / "x.json")) == rows[0]
     data = write_export(tmp_path / "x.json", rows[1:], resume=True)
     assert [record["key"] for record in json.loads(data)] == ["a", "b"]
     assert [path.name for path in tmp_path.iterdir()] == ["x.json"]
@@ -211,8 +211,8 @@ def test_the_directory_is_synced_after_the_rename(
 
 
 def test_typed_values_are_printed_as_text() -> None:
-    assert shown(Decimal("19.90")) == "19.90"
-    printed = json.loads(shown(TYPED))['["shirt", 2]']
+    assert format_value(Decimal("19.90")) == "19.90"
+    printed = json.loads(format_value(TYPED))['["shirt", 2]']
     assert printed == ["19.90", str(UUID(int=1)), "2030-01-02T00:00:00+00:00"]
 
 

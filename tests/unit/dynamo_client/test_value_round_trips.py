@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 import dynamo_client as client
 from dynamo.errors import ERRORS, Code, Failure
-from dynamo_client.codecs import MSGPACK, decoded, encoded
+from dynamo_client.codecs import MSGPACK, decode_value, encode_value
 
 BERLIN = ZoneInfo("Europe/Berlin")
 SCALARS = st.one_of(
@@ -38,7 +38,7 @@ class HashableDict(dict[str, int]):
 
 
 def round_trip(value: Any) -> Any:
-    return decoded(MSGPACK, encoded(MSGPACK, value))
+    return decode_value(MSGPACK, encode_value(MSGPACK, value))
 
 
 @given(st.dictionaries(KEYS, st.lists(SCALARS, max_size=2), max_size=2))
@@ -62,7 +62,7 @@ def test_supported_values_round_trip(value: Any) -> None:
     ],
 )
 def test_stored_format_is_stable(value: Any, stored: bytes) -> None:
-    assert msgpack.unpackb(encoded(MSGPACK, value)) == msgpack.ExtType(68, stored)
+    assert msgpack.unpackb(encode_value(MSGPACK, value)) == msgpack.ExtType(68, stored)
     assert repr(round_trip(value)) == repr(value)
 
 
@@ -83,14 +83,14 @@ def test_unknown_zone_keeps_the_instant() -> None:
     ],
 )
 def test_plain_msgpack_is_unchanged(value: Any) -> None:
-    assert encoded(MSGPACK, value) == msgpack.packb(value)
+    assert encode_value(MSGPACK, value) == msgpack.packb(value)
     assert round_trip(value) == value
 
 
 @pytest.mark.parametrize("value", [{HashableDict(): 1}, 2**64, {1}, time(tzinfo=BERLIN), "\ud800"])
 def test_unreadable_or_lossy_values_are_refused(value: Any) -> None:
     with pytest.raises(client.CannotEncode):
-        encoded(MSGPACK, value)
+        encode_value(MSGPACK, value)
 
 
 def test_nesting_that_msgpack_writes_but_cannot_read_is_refused() -> None:
@@ -98,7 +98,7 @@ def test_nesting_that_msgpack_writes_but_cannot_read_is_refused() -> None:
     for _ in range(1024):
         value = [value]
     with pytest.raises(client.CannotEncode):
-        encoded(MSGPACK, value)
+        encode_value(MSGPACK, value)
 
 
 async def test_unreadable_set_element_is_refused() -> None:

@@ -21,7 +21,7 @@ REFUSED: Final = 1000
 Found: TypeAlias = Item | DynamoError
 
 
-class Places:
+class BatchLocations:
     """The keys and partitions of a batch's items."""
 
     def __init__(self, table: TableConfig, strict: bool) -> None:
@@ -51,10 +51,12 @@ class Places:
         return len(set(self.keys)) == count or len(set(self.pairs())) == count
 
 
-class Findings:
+class BatchRead:
     """The responses and results of a batch read."""
 
-    def __init__(self, handle: Handle, places: Places, r: object, deadline_ms: float) -> None:
+    def __init__(
+        self, handle: Handle, places: BatchLocations, r: object, deadline_ms: float
+    ) -> None:
         self.handle, self.places, self.r, self.deadline_ms = handle, places, r, deadline_ms
         self.codec = handle.codec
         self.has_documents = places.table.conflict_rule == "crdt"

@@ -36,15 +36,15 @@ from dynamo.model.types import NodeId
 from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import has_types
 from dynamo_client._cluster.peer import SUSPECT_AFTER_MS, Peer
-from dynamo_client._cluster.router import Router, first_linked
+from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_quorum
 from dynamo_client._requests.batch.fan_out import check_count, check_size
-from dynamo_client._requests.batch.items import Findings, Found, Places
+from dynamo_client._requests.batch.items import BatchLocations, BatchRead, Found
 from dynamo_client._requests.batch.sub_batch import (
     IN_FLIGHT_ITEMS_MAX,
-    Asker,
     InFlightLimit,
     SubBatch,
+    SubBatchSender,
 )
 from dynamo_client._requests.coordinated import MARGIN_MS
 from dynamo_client._requests.operations import (
@@ -53,13 +53,13 @@ from dynamo_client._requests.operations import (
     Place,
     Reads,
     Within,
-    item_of,
-    item_of_one,
+    build_item,
+    build_single_item,
     write_error,
 )
-from dynamo_client._requests.partial_decode import glance
-from dynamo_client._requests.ttl import ttl_ms_of
-from dynamo_client.codecs import RAW, encoded
+from dynamo_client._requests.partial_decode import decode_sole_value
+from dynamo_client._requests.ttl import parse_ttl_ms
+from dynamo_client.codecs import RAW, encode_value
 
 FAILED_ROUNDS: Final = 3
 """After this many rounds with a failed replica, the remaining items are read individually."""
@@ -89,7 +89,7 @@ class _BatchRequest(NamedTuple):
     """A batch for coordinators, before it is split by node."""
 
     kind: int
-    places: Places
+    places: BatchLocations
     items: list[Any]
     """The items in wire format."""
     sizes: list[int]
@@ -103,7 +103,10 @@ class BatchOperations(Operations):
 
     def __init__(self, router: Router, reads: Reads) -> None:
         super().__init__(router, reads)
-        self._in_flight, self._sender = InFlightLimit(IN_FLIGHT_ITEMS_MAX), Asker(self._calls)
+        self._in_flight, self._sender = (
+            InFlightLimit(IN_FLIGHT_ITEMS_MAX),
+            SubBatchSender(self._calls),
+        )
 
     async def get_batch(
         self, handle: Handle, keys: Sequence[tuple[object, object]], r: object, time_limit: Within
@@ -115,7 +118,7 @@ class BatchOperations(Operations):
             return []
         places = self._locate_all(handle, keys)
         quorum = as_quorum("R", r, places.table)
-        batch = Findings(handle, places, r, deadline_ms)
+        batch = BatchRead(handle, places, r, deadline_ms)
         if self._reads == "server" or handle.blocking_repair is not False:
             repair = as_flag("blocking_repair", handle.blocking_repair)
             await self._read_via_coordinators(batch, 0 if r is None else quorum, repair)
@@ -156,7 +159,7 @@ class BatchOperations(Operations):
 
     # reading
 
-    async def _read_replicas(self, batch: Findings, pending: list[int]) -> list[int]:
+    async def _read_replicas(self, batch: BatchRead, pending: list[int]) -> list[int]:
         """Run one round of replica reads; return the items that failed or did not fit a response."""
         sub_batches = self._plan_replica_reads(batch, pending)
         answers = await self._sender.send_all(sub_batches)
@@ -164,7 +167,7 @@ class BatchOperations(Operations):
             batch, pending, [*zip(sub_batches, answers, strict=True)]
         )
 
-    def _plan_replica_reads(self, batch: Findings, pending: list[int]) -> list[SubBatch]:
+    def _plan_replica_reads(self, batch: BatchRead, pending: list[int]) -> list[SubBatch]:
         """Request each item's record from one owner, and its digest from R - 1 others."""
         for_records: dict[Peer, list[int]] = {}
         for_digests: dict[Peer, list[int]] = {}
@@ -192,7 +195,7 @@ class BatchOperations(Operations):
         return sub_batches
 
     def _apply_replica_responses(
-        self, batch: Findings, pending: list[int], responses: list[tuple[SubBatch, Any]]
+        self, batch: BatchRead, pending: list[int], responses: list[tuple[SubBatch, Any]]
     ) -> list[int]:
         """Resolve the items that have a quorum, and return those to retry."""
         retries: set[int] = set()
@@ -228,7 +231,7 @@ class BatchOperations(Operations):
         return {peer for peer in peers if peer.link is None or peer.is_suspect(now_ms)}
 
     def _split_replica_read(
-        self, batch: Findings, peer: Peer, for_digests: list[int], for_records: list[int]
+        self, batch: BatchRead, peer: Peer, for_digests: list[int], for_records: list[int]
     ) -> list[SubBatch]:
         """Build one replica's messages. Digests come first, because they always fit a response."""
         indexes = for_digests + for_records
@@ -243,17 +246,17 @@ class BatchOperations(Operations):
             )
         return sub_batches
 
-    def _resolve_item(self, batch: Findings, index: int, wall_ms: int) -> None:
+    def _resolve_item(self, batch: BatchRead, index: int, wall_ms: int) -> None:
         """Decode an item on which R replicas agree."""
         key, data = batch.keys[index], batch.records[index]
-        sole_value = None if data is None or batch.has_documents else glance(data)
+        sole_value = None if data is None or batch.has_documents else decode_sole_value(data)
         try:
             if data is not None and sole_value is not None:
                 payload, stamp, end = sole_value
                 if stamp > batch.newest:
                     batch.newest = stamp
                 payload = None if end <= wall_ms else payload
-                found = item_of_one(batch.codec, key, data, payload)
+                found = build_single_item(batch.codec, key, data, payload)
             else:
                 read = QuorumRead(1)
                 read.answers.append((NodeId(""), data))
@@ -263,7 +266,7 @@ class BatchOperations(Operations):
         else:
             batch.take(index, found, 0 if data is None else len(data))
 
-    async def _read_via_coordinators(self, batch: Findings, quorum: int, repair: bool) -> None:
+    async def _read_via_coordinators(self, batch: BatchRead, quorum: int, repair: bool) -> None:
         body = (quorum, batch.handle.strict, repair)
         items = batch.places.pairs()
         gets = _BatchRequest(
@@ -281,12 +284,12 @@ class BatchOperations(Operations):
                     batch.take(index, response.error(), 0)
                 continue
             try:
-                found: Found = item_of(batch.handle.codec, response.payloads, response.context)
+                found: Found = build_item(batch.handle.codec, response.payloads, response.context)
             except DynamoError as error:
                 found = error
             batch.take(index, found, sum([len(payload) for payload in response.payloads]))
 
-    async def _get_alone(self, batch: Findings, index: int) -> Found:
+    async def _get_alone(self, batch: BatchRead, index: int) -> Found:
         at, time_limit = batch.places.at(index), Within(0.0, batch.deadline_ms)
         try:
             return await self.get(batch.handle, at.key, at.sort_key, batch.r, time_limit)
@@ -307,14 +310,18 @@ class BatchOperations(Operations):
         items: list[WriteOfBatch] = []
         sizes: list[int] = []
         for at, (_, value, context, _, ttl) in enumerate(writes):
-            key, sort_key, payload = places.keys[at], places.sort_keys[at], encoded(codec, value)
+            key, sort_key, payload = (
+                places.keys[at],
+                places.sort_keys[at],
+                encode_value(codec, value),
+            )
             if len(payload) > size_max:
                 self.check(places.at(at), payload)  # raises ValueTooLarge
             covered, operation = (
                 as_context(context),
                 clock.operation(now_ms, 0, (id, key, sort_key)),
             )
-            items.append((key, sort_key, covered, payload, operation, False, ttl_ms_of(ttl)))
+            items.append((key, sort_key, covered, payload, operation, False, parse_ttl_ms(ttl)))
             sizes.append(len(payload))
         check_size(sum(sizes))
         options = 0 if w is None else as_quorum("W", w, places.table), handle.strict
@@ -404,12 +411,12 @@ class BatchOperations(Operations):
 
     # shared by reads and writes
 
-    def _locate_all(self, handle: Handle, keys: Sequence[tuple[object, object]]) -> Places:
+    def _locate_all(self, handle: Handle, keys: Sequence[tuple[object, object]]) -> BatchLocations:
         """Like `place` for many items, with the table and limits looked up once."""
         id, strict, view = handle.table, handle.strict, self._router.view
         table, partitions, limits = view.table_by_id(id), view.ring.partitions, view.limits
         key_bytes_max, sort_key_bytes_max = limits.key_bytes_max, limits.sort_key_bytes_max
-        places = Places(table, strict)
+        places = BatchLocations(table, strict)
         for raw_key, raw_sort_key in keys:
             key, sort_key = as_key(raw_key), as_key(raw_sort_key)
             if not 0 < len(key) <= key_bytes_max or len(sort_key) > sort_key_bytes_max:
@@ -439,7 +446,7 @@ class BatchOperations(Operations):
             owners = [*router.owners(places.partitions[group[0]], table.n)]
             if any_owner and router.view.rings.target is None:
                 owners.sort(key=lambda each: (len(by_peer.get(each, ())), each.in_flight))
-            peer = first_linked(owners, (), now_ms, to_write=to_write)
+            peer = pick_available(owners, (), now_ms, to_write=to_write)
             if peer is not None:
                 by_peer.setdefault(peer, []).extend(group)
         left_ms = max(1, int(deadline_ms - now_ms - MARGIN_MS))
@@ -458,7 +465,7 @@ class BatchOperations(Operations):
         return sub_batches
 
     def _group_by_owners(
-        self, places: Places, pending: list[int], n: int, in_any_order: bool
+        self, places: BatchLocations, pending: list[int], n: int, in_any_order: bool
     ) -> list[list[int]]:
         """Group items by owners (by partition during a rebalance), in message-sized chunks.
 

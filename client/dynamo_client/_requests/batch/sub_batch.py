@@ -16,7 +16,7 @@ from dynamo.wire import Message
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.scheduler import Future
-from dynamo_client._requests.coordinated import REFUSALS
+from dynamo_client._requests.coordinated import REJECTION_CODES
 
 IN_FLIGHT_ITEMS_MAX = 1024
 """Batch items that one client may have in flight at coordinators, matching the nodes' limit."""
@@ -88,7 +88,10 @@ class SubBatch:
 
     def _note_refusal(self, response: object, now_ms: float) -> None:
         """Avoid a node that rejected the last write; it would otherwise look the least busy."""
-        if isinstance(response, Failed) and (failure := failure_of(response)).code in REFUSALS:
+        if (
+            isinstance(response, Failed)
+            and (failure := failure_of(response)).code in REJECTION_CODES
+        ):
             self.peer.record_write_rejection(now_ms, failure.retry_after_ms)
 
     def _is_valid_count(self, count: int) -> bool:
@@ -119,7 +122,7 @@ class SubBatch:
         self._calls.finish(self, Failure(code, "", causes=causes, unknown=self.was_sent))
 
 
-class Asker:
+class SubBatchSender:
     """Sends sub-batches, and resumes only one completed batch per event loop iteration.
 
     Decoding a batch takes as long as the nodes take to read one. Decoding all of them in one

@@ -24,7 +24,7 @@ from dynamo.records.expiry_times import NEVER
 from dynamo.strong.acceptor import NO_BALLOT
 from dynamo.strong.register import decode_register
 from dynamo_client._requests.quorum_read import ReplicaRead
-from dynamo_client.backups.progress import PATIENCE_MS
+from dynamo_client.backups.progress import TRANSFER_TIMEOUT_MS
 from dynamo_client.database import Database
 
 
@@ -39,7 +39,7 @@ async def read_live_values(db: Database, table: TableConfig, key: ItemKey) -> Li
     """Read from R replicas; return None if they are unreachable or lack the item."""
     router = db._require_router()
     calls = router.calls
-    deadline_ms = calls.now_ms() + PATIENCE_MS
+    deadline_ms = calls.now_ms() + TRANSFER_TIMEOUT_MS
     while True:
         table = router.view.table_by_id(table.id)
         quorum = table.r + table.extra
@@ -79,7 +79,7 @@ async def read_strong_expiry(
                 ACCEPTOR_STATE_REQUEST,
                 ACCEPTOR_STATE_RESPONSE,
                 *body,
-                timeout_ms=PATIENCE_MS,
+                timeout_ms=TRANSFER_TIMEOUT_MS,
             )
         )
         for peer in owners

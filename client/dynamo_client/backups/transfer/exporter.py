@@ -9,9 +9,9 @@ from dynamo.model.ranges import encode_cursor
 from dynamo.model.types import ItemKey
 from dynamo.records.expiry_times import NEVER
 from dynamo.ring import partition_of, token_of
-from dynamo_client.backups.progress import AT_ONCE, PATIENCE_MS, Progress
+from dynamo_client.backups.progress import CONCURRENT_ROWS, TRANSFER_TIMEOUT_MS, Progress
 from dynamo_client.backups.transfer.expiries import read_live_values, read_strong_expiry
-from dynamo_client.backups.transfer.json_format import last_row, written
+from dynamo_client.backups.transfer.export_files import open_export, recover_last_row
 from dynamo_client.backups.transfer.rows import Row
 from dynamo_client.codecs import MSGPACK, RAW
 from dynamo_client.database import Database
@@ -28,8 +28,8 @@ async def export_file(
 ) -> None:
     """Export each item as a `get` during the export would find it. Raises DynamoError."""
     reader = _TableReader(db, table)
-    entries = reader.scan(after=last_row(file) if resume else None)
-    with written(file, resume=resume) as output:
+    entries = reader.scan(after=recover_last_row(file) if resume else None)
+    with open_export(file, resume=resume) as output:
         try:
             while await entries.more():
                 for row in await reader.take_rows(entries):
@@ -57,13 +57,13 @@ class _TableReader:
         name = self._config.name
         cursor = None if after is None else encode_cursor(self._build_key(after))
         if self._config.is_strong:
-            return self._db.strong(name, RAW).scan(after=cursor, timeout_ms=PATIENCE_MS)
+            return self._db.strong(name, RAW).scan(after=cursor, timeout_ms=TRANSFER_TIMEOUT_MS)
         table = self._db.table(name, MSGPACK if self._is_crdt else RAW)
-        return table.scan(after=cursor, timeout_ms=PATIENCE_MS)
+        return table.scan(after=cursor, timeout_ms=TRANSFER_TIMEOUT_MS)
 
     async def take_rows(self, entries: Entries) -> list[Row]:
         """Complete some fetched entries, omitting those deleted or expired since the scan."""
-        taken = [entries.take() for _ in range(AT_ONCE) if entries.ready]
+        taken = [entries.take() for _ in range(CONCURRENT_ROWS) if entries.ready]
         rows = await asyncio.gather(*map(self._read_row, taken))
         return [row for row in rows if row is not None]
 
@@ -91,7 +91,7 @@ class _TableReader:
             if expires_ms is not None:
                 return self._add_expiries(row, (expires_ms,))
             table = self._db.strong(self._config.name, RAW)
-            item = await table.get(row.key, sort_key=row.sort_key, timeout_ms=PATIENCE_MS)
+            item = await table.get(row.key, sort_key=row.sort_key, timeout_ms=TRANSFER_TIMEOUT_MS)
             if not item.found:
                 return None
             row = row._replace(payloads=(item.value,))

@@ -14,7 +14,12 @@ from dynamo.records.expiry_times import NEVER
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
 from dynamo_client._requests.operations import Operations
 from dynamo_client._requests.ttl import Ttl
-from dynamo_client.backups.progress import AT_ONCE, PATIENCE_MS, Progress, together
+from dynamo_client.backups.progress import (
+    CONCURRENT_ROWS,
+    TRANSFER_TIMEOUT_MS,
+    Progress,
+    run_concurrently,
+)
 from dynamo_client.backups.transfer.reader import ImportOptions, RowReader
 from dynamo_client.backups.transfer.rows import Row
 from dynamo_client.codecs import RAW
@@ -31,7 +36,7 @@ async def import_file(
     writer = _TableWriter(db, table)
     reader = RowReader(options, writer.check)
     rows = reader.read(file)
-    while chunk := await asyncio.to_thread(lambda: list(islice(rows, AT_ONCE))):
+    while chunk := await asyncio.to_thread(lambda: list(islice(rows, CONCURRENT_ROWS))):
         await writer.write(chunk)
         progress.add(len(chunk))
     if reader.repeated:
@@ -71,11 +76,11 @@ class _TableWriter:
         self.expired += len(rows) - len(live)
         latest = {(row.key, row.sort_key): row for row in live}
         write = self._write_strong if self._config.is_strong else self._write_siblings
-        await together(map(write, latest.values()))
+        await run_concurrently(map(write, latest.values()))
 
     async def _write_siblings(self, row: Row) -> None:
         table = self._db.table(self._config.name, RAW)
-        found = await table.get(row.key, sort_key=row.sort_key, timeout_ms=PATIENCE_MS)
+        found = await table.get(row.key, sort_key=row.sort_key, timeout_ms=TRANSFER_TIMEOUT_MS)
         if _is_unchanged(row, found.values):
             return
         for payload, ttl in self._list_live_values(row):  # the shared context makes them siblings
@@ -84,18 +89,18 @@ class _TableWriter:
                 payload,
                 found.context,
                 sort_key=row.sort_key,
-                timeout_ms=PATIENCE_MS,
+                timeout_ms=TRANSFER_TIMEOUT_MS,
                 ttl=ttl,
             )
 
     async def _write_strong(self, row: Row) -> None:
         table = self._db.strong(self._config.name, RAW)
-        found = await table.get(row.key, sort_key=row.sort_key, timeout_ms=PATIENCE_MS)
+        found = await table.get(row.key, sort_key=row.sort_key, timeout_ms=TRANSFER_TIMEOUT_MS)
         if _is_unchanged(row, [found.value] if found.found else []):
             return
         for payload, ttl in self._list_live_values(row):
             await table.put(
-                row.key, payload, sort_key=row.sort_key, timeout_ms=PATIENCE_MS, ttl=ttl
+                row.key, payload, sort_key=row.sort_key, timeout_ms=TRANSFER_TIMEOUT_MS, ttl=ttl
             )
 
     def _list_live_values(self, row: Row) -> list[tuple[bytes, Ttl]]:

@@ -16,7 +16,7 @@ from typing import Any, BinaryIO
 from dynamo.errors import InvalidRequest
 from dynamo.inputs.json_files import parse_json
 from dynamo.inputs.records import Record
-from dynamo_client.backups.transfer.rows import Row, format_expiry, json_of
+from dynamo_client.backups.transfer.rows import Row, format_expiry, to_json_values
 
 GROUP_ROWS = 4096
 """Rows per row group. Raising it makes files smaller; lowering it saves memory."""
@@ -33,7 +33,7 @@ class ParquetRows:
         self._bytes = 0
 
     def write(self, row: Row) -> None:
-        values = json_of(row.payloads)
+        values = to_json_values(row.payloads)
         self._buffer.append(
             {
                 "key": row.key,

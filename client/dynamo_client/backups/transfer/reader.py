@@ -13,7 +13,7 @@ from dynamo.inputs.source import Source, open_source
 from dynamo.inputs.tables import MissingColumns
 from dynamo_client.backups.transfer.csv_format import parse_cells
 from dynamo_client.backups.transfer.dynamodb import convert_items
-from dynamo_client.backups.transfer.json_format import STANDARD, translate_os_errors
+from dynamo_client.backups.transfer.export_files import STDIO, translate_os_errors
 from dynamo_client.backups.transfer.parquet_format import parse_columns
 from dynamo_client.backups.transfer.rows import FIELDS, Row, encode_field, parse_key, parse_record
 
@@ -111,7 +111,7 @@ class RowReader:
 
 
 def _list_files(name: str) -> list[Path] | list[IO[bytes]]:
-    if name == STANDARD:
+    if name == STDIO:
         return [sys.stdin.buffer]
     path = Path(name)
     if not path.is_dir():

@@ -25,7 +25,7 @@ from dynamo.inputs.records import Record
 from dynamo.records.expiry_times import NEVER
 from dynamo.terminal import escape_controls
 from dynamo_client._requests.arguments import as_key
-from dynamo_client._requests.ttl import ttl_ms_of
+from dynamo_client._requests.ttl import parse_ttl_ms
 from dynamo_client.backups.transfer.typed_json import add_tags, has_extended_types, resolve_tags
 from dynamo_client.codecs import MSGPACK
 
@@ -50,13 +50,13 @@ class Row(NamedTuple):
     """A TTL that starts at the import; None is the table's default."""
 
 
-def line_of(row: Row) -> bytes:
+def format_line(row: Row) -> bytes:
     """Return the row as a line of JSON, with its newline."""
     return escape_controls(json.dumps(build_record(row), ensure_ascii=False)).encode() + b"\n"
 
 
-def row_of(line: bytes) -> Row:
-    """Invert `line_of`. Raises InvalidRequest."""
+def parse_line(line: bytes) -> Row:
+    """Invert `format_line`. Raises InvalidRequest."""
     try:
         record = parse_json(line)
     except ValueError as error:
@@ -71,7 +71,7 @@ def build_record(row: Row) -> Record:
     record = _build_key_field("key", row.key)
     if row.sort_key:
         record |= _build_key_field("sort_key", row.sort_key)
-    if (values := json_of(row.payloads)) is not None:
+    if (values := to_json_values(row.payloads)) is not None:
         record["values"] = values
     elif (values := _build_typed_values(row.payloads)) is not None:
         record["typed_values"] = values
@@ -99,7 +99,7 @@ def parse_record(record: Record) -> Row:
     if not isinstance(values, list) or not values:
         raise InvalidRequest(f"`{form}` must list at least one sibling; {_EXPECTED_FORM}")
     ttl = None if record.get("ttl") == "" else record.get("ttl")
-    ttl_ms_of(ttl)
+    parse_ttl_ms(ttl)
     expiries_ms = _parse_expiries(record.get("expires_at"), len(values))
     if ttl and expiries_ms:
         raise InvalidRequest("give either `ttl` or `expires_at`, not both")
@@ -144,7 +144,7 @@ def format_expiry(expires_ms: int) -> str:
     return (_EPOCH + expires_ms * _MILLISECOND).isoformat(timespec="milliseconds")
 
 
-def json_of(payloads: Sequence[bytes]) -> list[Any] | None:
+def to_json_values(payloads: Sequence[bytes]) -> list[Any] | None:
     """Return the default codec's values if JSON preserves them byte for byte, else None."""
     try:
         values = [MSGPACK.decode(payload) for payload in payloads]
@@ -161,7 +161,7 @@ def _build_typed_values(payloads: Sequence[bytes]) -> list[Any] | None:
             return None  # `text` and `base64` are what every release can import
         tagged = _through_json(add_tags(values))
         return tagged if [*map(MSGPACK.encode, resolve_tags(tagged))] == [*payloads] else None
-    except Exception:  # see `json_of`
+    except Exception:  # see `to_json_values`
         return None
 
 

@@ -17,24 +17,24 @@ from dynamo.inputs.records import Record, read_records, respell_fields
 from dynamo.inputs.source import open_source
 from dynamo.messages.batch import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 from dynamo_client._requests.batch.operations import Write
-from dynamo_client._requests.ttl import ttl_ms_of
+from dynamo_client._requests.ttl import parse_ttl_ms
 from dynamo_client.backups.transfer.rows import encode_field, parse_key
 from dynamo_client.cli.application import app
-from dynamo_client.cli.input import standard_input
+from dynamo_client.cli.input import open_stdin
 from dynamo_client.cli.output import (
     DONE,
     NOT_FOUND,
-    as_json,
-    context_from,
-    context_text,
-    lenient,
-    shown,
-    status_of,
+    error_json,
+    exit_status,
+    format_context,
+    format_value,
+    lenient_codec,
+    parse_context,
 )
 from dynamo_client.cli.parameters import Blind, Strict, TableName
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import exit_on_error, run
-from dynamo_client.cli.usage import TakesNumbers
+from dynamo_client.cli.usage import NumericArgumentsCommand
 from dynamo_client.database import Database
 from dynamo_client.item import Item
 from dynamo_client.strong import Conflict, StrongItem, StrongTable
@@ -43,7 +43,7 @@ from dynamo_client.table import Table
 FIELDS = ("key", "value", "sort_key", "context", "if_version", "ttl")
 
 
-@app.command("batch-get", cls=TakesNumbers)
+@app.command("batch-get", cls=NumericArgumentsCommand)
 def batch_get(
     context: typer.Context,
     table: TableName,
@@ -67,7 +67,7 @@ def batch_put(
     context (strong tables: if_version). Without a context it replaces the current value.
     """
     with exit_on_error(context):
-        batches = [*_read_batches(standard_input('lines {"key": …, "value": …}'))]
+        batches = [*_read_batches(open_stdin('lines {"key": …, "value": …}'))]
     run(context, lambda db: _put_all(db, table, batches, blind, strict), is_write=True)
 
 
@@ -82,14 +82,14 @@ async def _get_all(db: Database, table: str, keys: list[str], strict: bool) -> C
             report: dict[str, Any] = {"key": key, "sort_key": ""}
             if not isinstance(item, DynamoError):
                 report |= _item_json(item)
-                lines += [f"{key}: {shown(value)}" for value in report["values"]]
+                lines += [f"{key}: {format_value(value)}" for value in report["values"]]
                 if not item.found:
                     notes.append(f"{key!r} is not in {table}")
                     status = max(status, NOT_FOUND)
             else:
-                report |= as_json(item)
+                report |= error_json(item)
                 notes.append(f"{key}: {item}")
-                status = max(status, status_of(item))
+                status = max(status, exit_status(item))
             results.append(report)
     return CommandResult(status, {"table": table, "results": results}, lines, tuple(notes))
 
@@ -111,15 +111,15 @@ async def _put_all(
         for write, result in zip(writes, written, strict=True):
             report = {"key": write.key, "sort_key": write.sort_key}
             if isinstance(result, DynamoError):
-                report |= as_json(result)
+                report |= error_json(result)
                 if isinstance(result, Conflict):
                     report |= {"outcome": "not applied", **_item_json(result.item)}
                 notes.append(f"{write.key}: {result}")
-                status = max(status, status_of(result))
+                status = max(status, exit_status(result))
             elif isinstance(result, int):
                 report |= {"outcome": "applied", "version": result}
             else:
-                report |= {"outcome": "applied", "context": context_text(result)}
+                report |= {"outcome": "applied", "context": format_context(result)}
             results.append(report)
     outcomes = Counter(str(report.get("outcome", "not applied")) for report in results)
     summary = [f"{count} {outcome}" for outcome, count in sorted(outcomes.items())]
@@ -128,13 +128,13 @@ async def _put_all(
 
 def _open_table(db: Database, table: str, strict: bool) -> Table | StrongTable:
     if db.is_strong(table):
-        return db.strong(table, lenient())
-    return db.table(table, lenient(), strict=strict)
+        return db.strong(table, lenient_codec())
+    return db.table(table, lenient_codec(), strict=strict)
 
 
 def _item_json(item: Item | StrongItem) -> dict[str, Any]:
     if isinstance(item, Item):
-        return {"found": item.found, "values": item.values, "context": context_text(item.context)}
+        return {"found": item.found, "values": item.values, "context": format_context(item.context)}
     values = [item.value] if item.found else []
     return {"found": item.found, "values": values, "version": item.version}
 
@@ -203,9 +203,9 @@ def _parse_write(record: Record) -> Write:
         raise InvalidRequest(
             "if_version must be an integer from 0, and cannot be used with context"
         )
-    condition = version if context is None else context_from(context)
+    condition = version if context is None else parse_context(context)
     ttl = None if record.get("ttl") == "" else record.get("ttl")
-    ttl_ms_of(ttl)
+    parse_ttl_ms(ttl)
     return Write(key, record["value"], condition, _parse_text_key(record, "sort_key"), ttl)
 
 

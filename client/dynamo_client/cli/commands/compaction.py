@@ -9,7 +9,7 @@ from dynamo.errors import Unavailable
 from dynamo.messages.kv import COMPACT_REQUEST, STATUS_REQUEST, STATUS_RESPONSE
 from dynamo.model.types import NodeId
 from dynamo_client.cli.application import app
-from dynamo_client.cli.output import DONE, NOT_APPLIED, columns
+from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import run
 from dynamo_client.database import Database
@@ -44,7 +44,7 @@ async def compact(db: Database, wait_ms: float) -> CommandResult:
         rows.append((name, node["result"], _format_size(before), _format_size(after)))
     notes = tuple(f"{name}: {node['reason']}" for name, node in nodes.items() if "reason" in node)
     report = {"compacted": not notes, "nodes": nodes}
-    return CommandResult(NOT_APPLIED if notes else DONE, report, columns(rows), notes)
+    return CommandResult(NOT_APPLIED if notes else DONE, report, format_columns(rows), notes)
 
 
 async def _compact_node(db: Database, name: NodeId, deadline_s: float) -> dict[str, Any]:

@@ -7,11 +7,11 @@ import typer
 
 from dynamo.errors import Unavailable
 from dynamo_client.cli.application import app
-from dynamo_client.cli.output import DONE, lenient
+from dynamo_client.cli.output import DONE, lenient_codec
 from dynamo_client.cli.parameters import KeyText, SortKey, TableName
 from dynamo_client.cli.result import CommandResult, Target
 from dynamo_client.cli.runner import run
-from dynamo_client.cli.usage import TakesNumbers
+from dynamo_client.cli.usage import NumericArgumentsCommand
 from dynamo_client.database import Database
 from dynamo_client.documents import Counter, Map, Set
 from dynamo_client.session import Session
@@ -33,7 +33,7 @@ fields = typer.Typer(help="Change registers, flags and extremes in a map.", no_a
 app.add_typer(fields, name="field")
 
 
-@app.command(cls=TakesNumbers)
+@app.command(cls=NumericArgumentsCommand)
 def count(
     context: typer.Context,
     table: TableName,
@@ -60,7 +60,7 @@ def count(
     run(context, action, is_write=True)
 
 
-@app.command(cls=TakesNumbers)
+@app.command(cls=NumericArgumentsCommand)
 def add(
     context: typer.Context,
     table: TableName,
@@ -79,7 +79,7 @@ def add(
     _run_change(context, Target(table, key, sort_key), action)
 
 
-@app.command(cls=TakesNumbers)
+@app.command(cls=NumericArgumentsCommand)
 def remove(
     context: typer.Context,
     table: TableName,
@@ -98,7 +98,7 @@ def remove(
     _run_change(context, Target(table, key, sort_key), action)
 
 
-@fields.command("put", cls=TakesNumbers)
+@fields.command("put", cls=NumericArgumentsCommand)
 def put_register(
     context: typer.Context,
     table: TableName,
@@ -116,7 +116,7 @@ def put_register(
     )
 
 
-@fields.command("enable", cls=TakesNumbers)
+@fields.command("enable", cls=NumericArgumentsCommand)
 def enable_flag(
     context: typer.Context, table: TableName, key: KeyText, path: FieldPath, sort_key: SortKey = ""
 ) -> None:
@@ -126,7 +126,7 @@ def enable_flag(
     )
 
 
-@fields.command("max", cls=TakesNumbers)
+@fields.command("max", cls=NumericArgumentsCommand)
 def put_maximum(
     context: typer.Context,
     table: TableName,
@@ -144,7 +144,7 @@ def put_maximum(
     )
 
 
-@fields.command("min", cls=TakesNumbers)
+@fields.command("min", cls=NumericArgumentsCommand)
 def put_minimum(
     context: typer.Context,
     table: TableName,
@@ -162,7 +162,7 @@ def put_minimum(
     )
 
 
-@fields.command("remove", cls=TakesNumbers)
+@fields.command("remove", cls=NumericArgumentsCommand)
 def remove_field(
     context: typer.Context, table: TableName, key: KeyText, path: FieldPath, sort_key: SortKey = ""
 ) -> None:
@@ -200,14 +200,14 @@ def _open_counter(
 
 def _open_set(db: Database, table: str, key: str, sort_key: str, fields: list[str]) -> Set:
     if not fields:
-        return db.table(table, lenient()).set(key, sort_key=sort_key)
+        return db.table(table, lenient_codec()).set(key, sort_key=sort_key)
     return _open_map(db, table, key, sort_key, fields[:-1]).set(fields[-1])
 
 
 def _open_map(
     db: Database | Session, table: str, key: str, sort_key: str, fields: list[str]
 ) -> Map:
-    current = db.table(table, lenient()).map(key, sort_key=sort_key)
+    current = db.table(table, lenient_codec()).map(key, sort_key=sort_key)
     for name in fields:
         current = current.map(name)
     return current

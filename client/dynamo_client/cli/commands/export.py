@@ -6,12 +6,12 @@ import typer
 
 from dynamo.errors import InvalidRequest
 from dynamo_client.backups.progress import Progress
+from dynamo_client.backups.transfer.export_files import STDIO, can_resume, partial_path
 from dynamo_client.backups.transfer.exporter import export_file
 from dynamo_client.backups.transfer.importer import import_file
-from dynamo_client.backups.transfer.json_format import STANDARD, can_resume, partial
 from dynamo_client.backups.transfer.reader import ImportOptions
 from dynamo_client.cli.application import app
-from dynamo_client.cli.input import standard_input
+from dynamo_client.cli.input import open_stdin
 from dynamo_client.cli.output import DONE, tell
 from dynamo_client.cli.parameters import TableName
 from dynamo_client.cli.result import CommandResult
@@ -44,17 +44,17 @@ def export_(
     """Export a table's items and expiry times to a file."""
 
     async def action(db: Database) -> CommandResult:
-        if context.obj.json and file == STANDARD:
+        if context.obj.json and file == STDIO:
             raise InvalidRequest("--json cannot share stdout with the export; name a file")
         db.view().table(table)
         progress = Progress(progress_reporter(context), "items")
         try:
             await export_file(db, table, file, resume, progress)
         except BaseException:
-            if can_resume(file) and partial(file).exists():
+            if can_resume(file) and partial_path(file).exists():
                 tell((), (f"stopped after {progress.count:,} items; continue with --resume",))
             raise
-        return _summarize({"table": table, "file": file, "items": progress.count}, file == STANDARD)
+        return _summarize({"table": table, "file": file, "items": progress.count}, file == STDIO)
 
     run(context, action)
 
@@ -81,9 +81,9 @@ def import_(
 ) -> None:
     """Import a file, replacing items with the same keys."""
     options = ImportOptions(skip, key, sort_key, encoding, ignore_ttl)
-    if file == STANDARD:
+    if file == STDIO:
         with exit_on_error(context):
-            standard_input("lines of JSON")
+            open_stdin("lines of JSON")
 
     async def action(db: Database) -> CommandResult:
         db.view().table(table)

@@ -8,20 +8,20 @@ from dynamo.errors import InvalidRequest
 from dynamo.inputs.json_files import parse_json
 from dynamo_client.cli.application import app
 from dynamo_client.cli.commands import strong
-from dynamo_client.cli.input import value_of
+from dynamo_client.cli.input import read_value
 from dynamo_client.cli.output import (
     DONE,
     NOT_APPLIED,
     UNKNOWN,
-    context_from,
-    context_text,
-    lenient,
-    shown,
+    format_context,
+    format_value,
+    lenient_codec,
+    parse_context,
 )
 from dynamo_client.cli.parameters import Blind, KeyText, ReadQuorum, SortKey, Strict, TableName
 from dynamo_client.cli.result import CommandResult, Target, not_found, touch_result
 from dynamo_client.cli.runner import exit_on_error, run
-from dynamo_client.cli.usage import TakesNumbers
+from dynamo_client.cli.usage import NumericArgumentsCommand
 from dynamo_client.database import Database
 from dynamo_client.item import Item
 
@@ -49,7 +49,7 @@ WriteQuorum = Annotated[
 ]
 
 
-@app.command(cls=TakesNumbers)
+@app.command(cls=NumericArgumentsCommand)
 def get(
     context: typer.Context,
     table: TableName,
@@ -70,7 +70,7 @@ def get(
 async def _get(db: Database, target: Target, r: int | None, blocking_repair: bool) -> CommandResult:
     if db.is_strong(target.table):
         return await strong.get(db, target)
-    table = db.table(target.table, lenient(), strict=target.strict)
+    table = db.table(target.table, lenient_codec(), strict=target.strict)
     item = await table.get(
         target.key, sort_key=target.sort_key, r=r, blocking_repair=blocking_repair
     )
@@ -78,17 +78,17 @@ async def _get(db: Database, target: Target, r: int | None, blocking_repair: boo
         **target.as_json(),
         "found": item.found,
         "values": item.values,
-        "context": context_text(item.context),
+        "context": format_context(item.context),
     }
     if not item.found:
         return not_found(target, report)
     if len(item.values) == 1:
-        return CommandResult(DONE, report, [shown(item.value)])
+        return CommandResult(DONE, report, [format_value(item.value)])
     merge = "to replace all siblings, put with this --context"
     return CommandResult(DONE, report, _format_siblings(item), (merge,))
 
 
-@app.command(cls=TakesNumbers)
+@app.command(cls=NumericArgumentsCommand)
 def put(
     context: typer.Context,
     table: TableName,
@@ -109,7 +109,7 @@ def put(
     """Write a value, replacing the current one."""
     target = Target(table, key, sort_key, strict)
     with exit_on_error(context):
-        written = value_of(value, raw_file, json_value)
+        written = read_value(value, raw_file, json_value)
     run(
         context,
         lambda db: _put(
@@ -141,14 +141,14 @@ async def _put(
         result = await strong.put(db, target, value, if_version, ttl)
         return result._replace(notes=result.notes or notes)
     _reject_if_version(target, if_version)
-    table = db.table(target.table, lenient(), strict=target.strict)
+    table = db.table(target.table, lenient_codec(), strict=target.strict)
     if context is None and not blind:
         context = (await table.get(target.key, sort_key=target.sort_key)).context
     after = await table.put(target.key, value, context, sort_key=target.sort_key, w=w, ttl=ttl)
     return _applied(target, after)._replace(notes=notes)
 
 
-@app.command(cls=TakesNumbers)
+@app.command(cls=NumericArgumentsCommand)
 def touch(
     context: typer.Context,
     table: TableName,
@@ -173,7 +173,7 @@ async def _touch(
     return touch_result(target, found)
 
 
-@app.command(cls=TakesNumbers)
+@app.command(cls=NumericArgumentsCommand)
 def delete(
     context: typer.Context,
     table: TableName,
@@ -205,12 +205,16 @@ async def _delete(
     if db.is_strong(target.table):
         return await strong.delete(db, target, if_version)
     _reject_if_version(target, if_version)
-    table = db.table(target.table, lenient(), strict=target.strict)
+    table = db.table(target.table, lenient_codec(), strict=target.strict)
     if context is None and not blind:
         item = await table.get(target.key, sort_key=target.sort_key)
         context = item.context
         if not item.found:
-            report = {**target.as_json(), "outcome": "not found", "context": context_text(context)}
+            report = {
+                **target.as_json(),
+                "outcome": "not found",
+                "context": format_context(context),
+            }
             return not_found(target, report)
     after = await table.delete(target.key, context or b"", sort_key=target.sort_key, w=w)
     return _applied(target, after)
@@ -249,14 +253,14 @@ def _reject_if_version(target: Target, if_version: int | None) -> None:
 
 
 def _applied(target: Target, context: bytes) -> CommandResult:
-    report = {**target.as_json(), "outcome": "applied", "context": context_text(context)}
+    report = {**target.as_json(), "outcome": "applied", "context": format_context(context)}
     return CommandResult(DONE, report, ["applied"])
 
 
 def _format_siblings(item: Item) -> list[str]:
     lines = [f"{len(item.values)} siblings:"]
-    lines += [f"{number}: {shown(value)}" for number, value in enumerate(item.values, 1)]
-    lines.append(f"context: {context_text(item.context)}")
+    lines += [f"{number}: {format_value(value)}" for number, value in enumerate(item.values, 1)]
+    lines.append(f"context: {format_context(item.context)}")
     return lines
 
 
@@ -265,4 +269,4 @@ def _parse_context(text: str | None, blind: bool) -> bytes | None:
         return None
     if blind:
         raise InvalidRequest("pass --blind or --context, not both")
-    return context_from(text)
+    return parse_context(text)

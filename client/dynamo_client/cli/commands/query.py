@@ -6,11 +6,17 @@ import typer
 
 from dynamo.errors import InvalidRequest
 from dynamo_client.cli.application import app
-from dynamo_client.cli.output import DONE, context_from, context_text, lenient, shown
+from dynamo_client.cli.output import (
+    DONE,
+    format_context,
+    format_value,
+    lenient_codec,
+    parse_context,
+)
 from dynamo_client.cli.parameters import KeyText, ReadQuorum, TableName
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import run
-from dynamo_client.cli.usage import TakesNumbers
+from dynamo_client.cli.usage import NumericArgumentsCommand
 from dynamo_client.database import Database
 from dynamo_client.item import Entry
 from dynamo_client.streams.entries import Entries
@@ -20,7 +26,7 @@ Limit = Annotated[int, typer.Option(min=1, metavar="N", help="Maximum number of 
 After = Annotated[str | None, typer.Option(metavar="CURSOR", help="Resume after this cursor.")]
 
 
-@app.command(cls=TakesNumbers)
+@app.command(cls=NumericArgumentsCommand)
 def query(
     context: typer.Context,
     table: TableName,
@@ -44,9 +50,9 @@ def query(
         options: dict[str, Any] = {"start": start, "stop": stop, "prefix": prefix}
         options |= {"reverse": reverse, "limit": limit, "after": _parse_cursor(after)}
         if db.is_strong(table):
-            entries: Entries = db.strong(table, lenient()).query(key, **options)
+            entries: Entries = db.strong(table, lenient_codec()).query(key, **options)
         else:
-            entries = db.table(table, lenient()).query(key, **options, r=r)
+            entries = db.table(table, lenient_codec()).query(key, **options, r=r)
         return await _collect(entries, {"table": table, "key": key}, with_key=False)
 
     run(context, action)
@@ -68,9 +74,9 @@ def scan(
     async def action(db: Database) -> CommandResult:
         options: dict[str, Any] = {"limit": limit, "after": _parse_cursor(after)}
         if db.is_strong(table):
-            entries: Entries = db.strong(table, lenient()).scan(**options)
+            entries: Entries = db.strong(table, lenient_codec()).scan(**options)
         else:
-            entries = db.table(table, lenient()).scan(**options, r=r)
+            entries = db.table(table, lenient_codec()).scan(**options, r=r)
         return await _collect(entries, {"table": table}, with_key=True)
 
     run(context, action)
@@ -82,10 +88,10 @@ async def _collect(entries: Entries, header: dict[str, Any], *, with_key: bool) 
     async for entry in entries:
         keys = {"key": entry.key, "sort_key": entry.sort_key}
         items.append({**keys, "values": entry.values, **_version_or_context(entry)})
-        names = [shown(entry.key)] if with_key else []
-        names.append(shown(entry.sort_key))
-        lines += ["\t".join((*names, shown(value))) for value in entry.values]
-    cursor = None if entries.cursor is None else context_text(entries.cursor)
+        names = [format_value(entry.key)] if with_key else []
+        names.append(format_value(entry.sort_key))
+        lines += ["\t".join((*names, format_value(value))) for value in entry.values]
+    cursor = None if entries.cursor is None else format_context(entries.cursor)
     notes = () if cursor is None else (f"continue with: --after {cursor}",)
     return CommandResult(DONE, {**header, "items": items, "cursor": cursor}, lines, notes)
 
@@ -93,11 +99,11 @@ async def _collect(entries: Entries, header: dict[str, Any], *, with_key: bool) 
 def _version_or_context(entry: Entry) -> dict[str, Any]:
     if isinstance(entry, StrongEntry):
         return {"version": entry.version}
-    return {"context": context_text(entry.context)}
+    return {"context": format_context(entry.context)}
 
 
 def _parse_cursor(text: str | None) -> bytes | None:
     try:
-        return None if text is None else context_from(text)
+        return None if text is None else parse_context(text)
     except InvalidRequest:
         raise InvalidRequest("the cursor is not one that `dynamo` printed") from None

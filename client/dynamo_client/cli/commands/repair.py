@@ -7,7 +7,7 @@ from typing import Annotated, Any
 import typer
 
 from dynamo_client.cli.application import app
-from dynamo_client.cli.output import DONE, NOT_APPLIED, columns
+from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import progress_reporter, run
 from dynamo_client.database import Database
@@ -102,4 +102,4 @@ def _format_table(nodes: dict[str, Any]) -> list[str]:
         for peer, counts in node.get("in_sync", {}).items() or [("", None)]:
             equal = f"{counts['in_sync']} of {counts['trees']}" if counts else ""
             rows.append((name, state, peer, equal))
-    return columns(rows)
+    return format_columns(rows)

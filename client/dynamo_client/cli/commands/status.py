@@ -5,7 +5,7 @@ from typing import Any
 import typer
 
 from dynamo_client.cli.application import app
-from dynamo_client.cli.output import DONE, columns, shown
+from dynamo_client.cli.output import DONE, format_columns, format_value
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import run
 from dynamo_client.database import Database
@@ -57,7 +57,7 @@ async def _report_status(db: Database) -> CommandResult:
     ]
     head = f"cluster {report['cluster']}, ring epoch {report['ring_epoch']}"
     remarks = [*describe_skew(report["nodes"]), *describe_hot_keys(report["nodes"])]
-    return CommandResult(DONE, report, [head, "", *columns(rows), "", *tables, *remarks])
+    return CommandResult(DONE, report, [head, "", *format_columns(rows), "", *tables, *remarks])
 
 
 def _quorum_kind(table: dict[str, Any]) -> str:
@@ -82,8 +82,8 @@ def describe_skew(nodes: dict[str, Any]) -> list[str]:
 def describe_hot_keys(nodes: dict[str, Any]) -> list[str]:
     """Describe each node's most requested keys: `hot at n1: cart alice, 31% (5200/s)`."""
     return [
-        f"hot at {name}: {item['table']} {shown(item['key'])}"
-        + (f" {shown(item['sort_key'])}" if item["sort_key"] else "")
+        f"hot at {name}: {item['table']} {format_value(item['key'])}"
+        + (f" {format_value(item['sort_key'])}" if item["sort_key"] else "")
         + f", {item['share']:.0%} ({item['per_second']}/s)"
         for name, node in nodes.items()
         for item in node.get("hottest", ())
@@ -126,7 +126,7 @@ async def _report_hints(db: Database) -> CommandResult:
         "silent": [name for name, node in nodes.items() if "hints" not in node],
     }
     notes = tuple(f"{name} is unreachable" for name in report["silent"])
-    return CommandResult(DONE, report, columns(rows) if stored else ["no hints"], notes)
+    return CommandResult(DONE, report, format_columns(rows) if stored else ["no hints"], notes)
 
 
 async def _report_ring(db: Database) -> CommandResult:
@@ -156,4 +156,4 @@ async def _report_ring(db: Database) -> CommandResult:
         "preference_lists": [list(owners[:n]) for owners in current.owners],
     }
     head = f"ring epoch {current.epoch}, {current.partitions} partitions"
-    return CommandResult(DONE, report, [head, "", *columns(rows)])
+    return CommandResult(DONE, report, [head, "", *format_columns(rows)])

@@ -2,24 +2,24 @@
 
 from typing import Any
 
-from dynamo_client.cli.output import DONE, NOT_APPLIED, lenient, shown
+from dynamo_client.cli.output import DONE, NOT_APPLIED, format_value, lenient_codec
 from dynamo_client.cli.result import CommandResult, Target, not_found, touch_result
 from dynamo_client.database import Database
 from dynamo_client.strong import Conflict, StrongItem
 
 
 async def get(db: Database, target: Target) -> CommandResult:
-    item = await db.strong(target.table, lenient()).get(target.key, sort_key=target.sort_key)
+    item = await db.strong(target.table, lenient_codec()).get(target.key, sort_key=target.sort_key)
     report = {**target.as_json(), **_as_json(item)}
     if not item.found:
         return not_found(target, report)
-    return CommandResult(DONE, report, [shown(item.value)], (f"version {item.version}",))
+    return CommandResult(DONE, report, [format_value(item.value)], (f"version {item.version}",))
 
 
 async def put(
     db: Database, target: Target, value: Any, if_version: int | None, ttl: str | None
 ) -> CommandResult:
-    table = db.strong(target.table, lenient())
+    table = db.strong(target.table, lenient_codec())
     try:
         version = await table.put(
             target.key, value, if_version=if_version, sort_key=target.sort_key, ttl=ttl
@@ -33,7 +33,7 @@ async def put(
 async def touch(
     db: Database, target: Target, ttl: str | None, if_version: int | None
 ) -> CommandResult:
-    table = db.strong(target.table, lenient())
+    table = db.strong(target.table, lenient_codec())
     try:
         found = await table.touch(
             target.key, ttl=ttl, if_version=if_version, sort_key=target.sort_key
@@ -44,7 +44,7 @@ async def touch(
 
 
 async def delete(db: Database, target: Target, if_version: int | None) -> CommandResult:
-    table = db.strong(target.table, lenient())
+    table = db.strong(target.table, lenient_codec())
     try:
         await table.delete(target.key, if_version=if_version, sort_key=target.sort_key)
     except Conflict as conflict:

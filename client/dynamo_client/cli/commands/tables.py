@@ -8,7 +8,7 @@ import typer
 
 from dynamo.errors import InvalidRequest
 from dynamo_client.cli.application import app
-from dynamo_client.cli.output import DONE, NOT_APPLIED, columns
+from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
 from dynamo_client.cli.parameters import TableName
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import run
@@ -89,7 +89,7 @@ def list_(context: typer.Context) -> None:
         rows += [
             (name, *(str(each[key]) for key in LISTED_FIELDS)) for name, each in tables.items()
         ]
-        return CommandResult(DONE, {"tables": tables}, columns(rows))
+        return CommandResult(DONE, {"tables": tables}, format_columns(rows))
 
     run(context, action)
 
@@ -105,7 +105,7 @@ async def _describe_table(db: Database, name: str) -> CommandResult:
     if name not in tables:
         raise InvalidRequest(f"unknown table {name!r}; the tables are {', '.join(tables)}")
     settings = tables[name]
-    lines = columns([(key, str(value)) for key, value in settings.items()])
+    lines = format_columns([(key, str(value)) for key, value in settings.items()])
     waits = await _fetch_blockers(db) if settings["settling"] else []
     return CommandResult(DONE, {"table": name, **settings, "waits_for": waits}, lines, tuple(waits))
 

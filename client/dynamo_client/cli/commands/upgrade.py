@@ -7,7 +7,7 @@ import typer
 from dynamo.messages.membership import FINALIZE_UPGRADE
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
 from dynamo_client.cli.application import app
-from dynamo_client.cli.output import DONE, NOT_APPLIED, columns
+from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import run
 from dynamo_client.database import Database
@@ -54,7 +54,9 @@ async def _report_status(db: Database) -> CommandResult:
         advice = f"Upgrade or start {', '.join(pending)}, then run `dynamo upgrade finalize`."
     else:
         advice = "All nodes are upgraded; run `dynamo upgrade finalize`."
-    return CommandResult(DONE, {"finalized": finalized, "nodes": nodes}, [*columns(rows), advice])
+    return CommandResult(
+        DONE, {"finalized": finalized, "nodes": nodes}, [*format_columns(rows), advice]
+    )
 
 
 async def _finalize(db: Database) -> CommandResult:

@@ -10,14 +10,14 @@ from dynamo.errors import InvalidRequest
 from dynamo_client.cli.application import app
 from dynamo_client.cli.output import (
     DONE,
-    columns,
-    context_from,
-    context_text,
-    lenient,
-    plain,
+    format_columns,
+    format_context,
+    format_value,
+    lenient_codec,
+    parse_context,
     print_line,
-    shown,
     tell,
+    to_json_types,
 )
 from dynamo_client.cli.parameters import TableName
 from dynamo_client.cli.result import CommandResult
@@ -63,20 +63,24 @@ def watch(
     """
 
     async def action(db: Database) -> CommandResult:
-        opened = db.strong(table, lenient()) if db.is_strong(table) else db.table(table, lenient())
+        opened = (
+            db.strong(table, lenient_codec())
+            if db.is_strong(table)
+            else db.table(table, lenient_codec())
+        )
         if group is not None:
             if cursor is not None:
                 raise InvalidRequest("a group keeps its own cursors; omit --cursor")
             async with opened.group(group, db.strong(leases), existing=existing) as consumer:
                 await _print_changes(consumer, limit, as_json=context.obj.json)
             raise typer.Exit(DONE)
-        start = None if cursor is None else context_from(cursor)
+        start = None if cursor is None else parse_context(cursor)
         changes = opened.watch(start, existing=existing)
         try:
             await _print_changes(changes, limit, as_json=context.obj.json)
         finally:
             if changes.cursor not in (None, start) and not context.obj.json:
-                tell((), (f"continue with: --cursor {context_text(changes.cursor)}",))
+                tell((), (f"continue with: --cursor {format_context(changes.cursor)}",))
         raise typer.Exit(DONE)
 
     run(context, action)
@@ -92,10 +96,10 @@ def groups(context: typer.Context, table: TableName, leases: Leases = "ledger") 
         async for entry in db.strong(leases).query(groups_key(table)):
             _, members, slices = State.read(entry.value)
             figures = len(members), len(slices), max(each.left for each in slices)
-            report[shown(entry.sort_key)] = dict(zip(FIGURES, figures, strict=True))
+            report[format_value(entry.sort_key)] = dict(zip(FIGURES, figures, strict=True))
         rows = [(name, *map(str, each.values())) for name, each in report.items()]
         return CommandResult(
-            DONE, {"table": table, "groups": report}, columns([("group", *FIGURES), *rows])
+            DONE, {"table": table, "groups": report}, format_columns([("group", *FIGURES), *rows])
         )
 
     run(context, action)
@@ -115,15 +119,15 @@ def _print_change(change: Change | StrongChange, changes: ChangeStream, *, as_js
             "values": change.values,
             "version": change.version,
             **(
-                {"context": context_text(change.context)}
+                {"context": format_context(change.context)}
                 if isinstance(change, Change)
                 else {"number": change.number}
             ),
-            "cursor": cursor and context_text(cursor),
+            "cursor": cursor and format_context(cursor),
             "left": changes.left,
         }
-        print_line(json.dumps(plain(report), ensure_ascii=False), flush=True)
+        print_line(json.dumps(to_json_types(report), ensure_ascii=False), flush=True)
         return
-    names = f"{shown(change.key)}\t{shown(change.sort_key)}"
-    for value in map(shown, change.values) if change.values else (DELETED,):
+    names = f"{format_value(change.key)}\t{format_value(change.sort_key)}"
+    for value in map(format_value, change.values) if change.values else (DELETED,):
         print_line(f"{names}\t{value}", flush=True)

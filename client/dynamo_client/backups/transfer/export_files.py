@@ -15,9 +15,9 @@ from dynamo.inputs.source import RECORD_CHARS_MAX
 from dynamo_client.backups.manifest import sync_directory, sync_file
 from dynamo_client.backups.transfer.formats import choose_format, convert
 from dynamo_client.backups.transfer.parquet_format import parquet_rows
-from dynamo_client.backups.transfer.rows import Row, line_of, row_of
+from dynamo_client.backups.transfer.rows import Row, format_line, parse_line
 
-STANDARD = "-"
+STDIO = "-"
 """The file name that means stdin or stdout."""
 
 
@@ -31,7 +31,7 @@ class JsonLinesWriter:
         self._file = file
 
     def write(self, row: Row) -> None:
-        self._file.write(line_of(row))
+        self._file.write(format_line(row))
 
 
 def is_parquet(name: str) -> bool:
@@ -41,21 +41,21 @@ def is_parquet(name: str) -> bool:
 
 def can_resume(name: str) -> bool:
     """Return whether an interrupted export is usable. Parquet is unreadable without its footer."""
-    return name != STANDARD and not is_parquet(name)
+    return name != STDIO and not is_parquet(name)
 
 
-def partial(name: str) -> Path:
+def partial_path(name: str) -> Path:
     """Return the path of an export until it is complete."""
     return Path(f"{name}.partial")
 
 
 @contextmanager
-def written(name: str, *, resume: bool) -> Iterator[RowWriter]:
+def open_export(name: str, *, resume: bool) -> Iterator[RowWriter]:
     """Create an export or, with `resume`, append to a partial one; publish it on success.
 
     Raises InvalidRequest if the file exists or cannot be written.
     """
-    if name == STANDARD:
+    if name == STDIO:
         yield JsonLinesWriter(sys.stdout.buffer)
         sys.stdout.buffer.flush()
         return
@@ -63,7 +63,7 @@ def written(name: str, *, resume: bool) -> Iterator[RowWriter]:
         raise InvalidRequest(f"{name} exists already; remove it or choose another name")
     writes_parquet = is_parquet(name)
     with translate_os_errors(name):
-        with partial(name).open("ab" if resume else "wb") as file:
+        with partial_path(name).open("ab" if resume else "wb") as file:
             with (
                 parquet_rows(file) if writes_parquet else nullcontext(JsonLinesWriter(file)) as rows
             ):
@@ -72,19 +72,19 @@ def written(name: str, *, resume: bool) -> Iterator[RowWriter]:
         _publish(name)
 
 
-def last_row(name: str) -> Row | None:
+def recover_last_row(name: str) -> Row | None:
     """Return a partial export's last row, truncating an incomplete line. Raises InvalidRequest."""
     if not can_resume(name):
         raise InvalidRequest(f"cannot resume {name}: Parquet and stdout exports must start again")
-    if not partial(name).exists():
+    if not partial_path(name).exists():
         return None
-    with translate_os_errors(name), partial(name).open("r+b") as file:
+    with translate_os_errors(name), partial_path(name).open("r+b") as file:
         first = max(0, file.seek(0, os.SEEK_END) - 2 * RECORD_CHARS_MAX)
         file.seek(first)
         tail = file.read()
         end = tail.rfind(b"\n") + 1
         file.truncate(first + end)
-        return row_of(tail[tail.rfind(b"\n", 0, max(end - 1, 0)) + 1 : end]) if end else None
+        return parse_line(tail[tail.rfind(b"\n", 0, max(end - 1, 0)) + 1 : end]) if end else None
 
 
 def _publish(name: str) -> None:
@@ -93,16 +93,16 @@ def _publish(name: str) -> None:
     if form.needs_conversion:
         converted = Path(f"{name}.converting")
         try:
-            with partial(name).open("rb") as source, converted.open("wb") as target:
+            with partial_path(name).open("rb") as source, converted.open("wb") as target:
                 convert(source, target, form)
                 sync_file(target)
             converted.rename(name)
         finally:
             converted.unlink(missing_ok=True)
     else:
-        partial(name).rename(name)
+        partial_path(name).rename(name)
     sync_directory(Path(name).parent)
-    partial(name).unlink(missing_ok=True)
+    partial_path(name).unlink(missing_ok=True)
 
 
 @contextmanager
