@@ -416,7 +416,7 @@ class StrongTable:
 async def strong_outcome(
     operations: Operations, place: Place, operation: bytes, deadline_ms: float
 ) -> str:
-    """Return `applied`, `not applied` or `unknown`, and fence the write if it is not applied yet."""
+    """Return `applied`, `not applied` or `unknown`, and fence an unapplied write."""
     body = (NEVER, None, operation, True, 0)
     response = await operations.asked(STRONG_PUT, place, body, deadline_ms)
     if type(response) is not Failure:

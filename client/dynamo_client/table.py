@@ -47,7 +47,7 @@ _WRITE_DEFAULTS = tuple(Write(None, None))
 
 
 class Table:
-    """A table on one connection. `timeout_ms` defaults to the connection's, R and W to the table's."""
+    """An open table. `timeout_ms` defaults to the connection's, R and W to the table's."""
 
     def __init__(
         self,
@@ -266,7 +266,7 @@ class Table:
         return Changes(asking, self._decode, cursor, walk, patience_ms)
 
     def group(self, name: str, leases: Leases, **options: Unpack[GroupOptions]) -> Group[Change]:
-        """Return a member of a consumer group: a context manager that iterates over its changes.
+        """Return a consumer group member, which is a context manager and an iterator.
 
         The strong table `leases` stores the group's assignments and cursors. Options are
         `existing`, `slices` and `lease_ms`. Raises InvalidRequest.

@@ -32,11 +32,11 @@ class Cli:
         self.cluster = cluster
 
     async def __call__(self, *words: str) -> Program:
-        """As a person types it."""
+        """Run with text output."""
         return await run(*CLIENT_COMMAND, "--seeds", self.cluster.seeds, *words)
 
     async def json(self, status: int, *words: str) -> Any:
-        """As a script does; the object on stdout."""
+        """Run with --json and parse stdout."""
         done = await self("--json", *words)
         assert done.status == status, done.told()
         assert not done.err
@@ -102,7 +102,7 @@ async def test_siblings_are_printed_with_the_context_that_merges_them(cli: Cli) 
     assert (await cli("get", "cart", "carol")).out == ["both"]
 
 
-async def test_what_is_written_is_printed_as_it_comes(cli: Cli) -> None:
+async def test_watch_prints_changes(cli: Cli) -> None:
     await cli("put", "session", "erin", "here")
     first = await cli("watch", "session", "--existing", "--limit", "1")
     assert (first.status, first.out) == (DONE, ["erin\t\there"])
@@ -118,7 +118,7 @@ async def test_what_is_written_is_printed_as_it_comes(cli: Cli) -> None:
 
 
 @pytest.mark.long
-async def test_wrong_usage(cli: Cli) -> None:
+async def test_usage_errors(cli: Cli) -> None:
     for words in (
         ("get", "no-such-table", "key"),
         ("get", "cart", "key", "--r", "4"),
@@ -154,7 +154,7 @@ async def test_status_and_ring(cli: Cli) -> None:
         assert all(any(line.startswith(name) for line in people.out) for name in ("n1", "n3"))
 
 
-async def test_a_cluster_knows_the_delays_that_predictions_need(
+async def test_cluster_reports_latencies_for_predictions(
     cli: Cli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(measured, "LEAST", 1)
@@ -162,7 +162,7 @@ async def test_a_cluster_knows_the_delays_that_predictions_need(
     async with connect(cli.cluster.seeds) as database, asyncio.timeout(20):
         cart = database.table("cart")
         while store is None:
-            # Until every node is there and has heard every other one.
+            # Wait until every node has measured every other one.
             with suppress(CannotMeasure, Unavailable):
                 await asyncio.gather(*(cart.put(f"key {number}", "x") for number in range(100)))
                 store = await measured.observe_cluster(cli.cluster.seeds, 2, 0)
@@ -173,10 +173,11 @@ async def test_a_cluster_knows_the_delays_that_predictions_need(
     assert 0 < np.median(committed[0]) < np.median(committed[1]) < 10_000
 
 
-async def test_unknown_then_asked_for_and_not_applied(cli: Cli) -> None:
-    """Two nodes stand still: unknown. They go on: applied. They are killed: not applied.
+async def test_unknown_applied_and_not_applied_outcomes(cli: Cli) -> None:
+    """A write is unknown while two nodes are paused, and applied once they resume. After they are
+    killed, a write is not applied.
 
-    The last one that wants a whole cluster.
+    This must be the last test that needs the whole cluster.
     """
     cluster = cli.cluster
     blind = ("put", "cart", "dave", "value", "--blind")
@@ -210,7 +211,7 @@ async def test_unknown_then_asked_for_and_not_applied(cli: Cli) -> None:
     assert {node["state"] for node in seen["nodes"].values()} == {"serving", "unreachable"}
 
 
-async def test_nobody_answers() -> None:
+async def test_unreachable_cluster() -> None:
     done = await run(*CLIENT_COMMAND, "--seeds", "127.0.0.1:1", "get", "cart", "key")
     assert (done.status, done.out) == (NOT_APPLIED, [])
     assert "Start one with `make run`" in done.err[0]

@@ -156,7 +156,7 @@ async def test_more_lost_disks_than_w_allows_are_given_up_by_an_operator(tmp_pat
         words = ("--seeds", cluster.seeds, "member", "force", "n2", "n3")
         warned = Program(*CLIENT_COMMAND, *words)
         assert await warned.ended() == 1
-        assert "n3 loses its vote; what only its disk held is given up" in warned.told()
+        assert "n3 loses its vote; data that only it stored is lost" in warned.told()
         assert await Program(*CLIENT_COMMAND, *words, "--yes").ended() == 0
         await serves_all(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:

@@ -1,4 +1,4 @@
-"""Snapshots of real clusters, and new clusters of other sizes that go on from them."""
+"""Snapshots of real clusters, restored into clusters of other sizes."""
 
 import asyncio
 import json
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.slow
 LONG = "x" * 900
 
 
-def said() -> Progress:
+def progress() -> Progress:
     return Progress(lambda _: None, "items")
 
 
@@ -36,7 +36,7 @@ async def db(tmp_path: Path) -> AsyncIterator[Database]:
 
 
 async def fill(db: Database) -> None:
-    """Long keys, siblings, tombstones, and a table whose latest write wins."""
+    """Write long keys, siblings, tombstones and last-write-wins items."""
     cart, session = db.table("cart"), db.table("session")
     for number in range(120):
         await cart.put(f"k{number}", number, sort_key=LONG[: number * 7])
@@ -55,8 +55,8 @@ async def content(db: Database, table: str) -> dict[Any, list[str]]:
     }
 
 
-async def of_all(db: Database) -> dict[tuple[int, int], set[int]]:
-    """What the owners of each partition hold: one digest if they are equal."""
+async def collect_digests(db: Database) -> dict[tuple[int, int], set[int]]:
+    """Return the distinct digests of each partition's owners."""
     found: dict[tuple[int, int], set[int]] = {}
     for node in db.view().rings.members:
         for place, digest in (await digests(db, node)).items():
@@ -65,19 +65,19 @@ async def of_all(db: Database) -> dict[tuple[int, int], set[int]]:
 
 
 @pytest.mark.parametrize("nodes", [1, 5])
-async def test_a_cluster_of_another_size_holds_the_same(
-    db: Database, tmp_path: Path, nodes: int
-) -> None:
+async def test_restore_into_another_cluster_size(db: Database, tmp_path: Path, nodes: int) -> None:
     await fill(db)
-    made = await take(db, str(tmp_path / "backup"), said())
+    made = await take(db, str(tmp_path / "backup"), progress())
     assert (made.items, made.lacking) == (242, {})
     async with LocalCluster(nodes, tmp_path / "new") as new, connect(new.seeds) as other:
-        restored = await restore(other, str(tmp_path / "backup"), said())
+        restored = await restore(other, str(tmp_path / "backup"), progress())
         assert restored.differing == []
         for table in ("cart", "session"):
             assert await content(other, table) == await content(db, table)
-        old = {partition: digest for (partition, _), digest in (await of_all(db)).items()}
-        new_ = {partition: digest for (partition, _), digest in (await of_all(other)).items()}
+        old = {partition: digest for (partition, _), digest in (await collect_digests(db)).items()}
+        new_ = {
+            partition: digest for (partition, _), digest in (await collect_digests(other)).items()
+        }
         assert new_ == old
         assert all(len(digest) == 1 for digest in old.values())
         await other.table("document").counter("visits").add(1)
@@ -87,46 +87,46 @@ async def test_a_cluster_of_another_size_holds_the_same(
         assert await other.strong("ledger").put("total", 0, if_version=120) == 121
 
 
-async def test_what_is_damaged_or_not_for_here_is_not_restored(
+async def test_damaged_snapshot_or_unsuitable_cluster_is_rejected(
     db: Database, tmp_path: Path
 ) -> None:
     await fill(db)
     name = str(tmp_path / "backup")
-    await take(db, name, said())
+    await take(db, name, progress())
     with pytest.raises(InvalidRequest, match="exists already"):
-        await take(db, name, said())
+        await take(db, name, progress())
     with pytest.raises(InvalidRequest, match="records are here already"):
-        await restore(db, name, said())
-    with pytest.raises(InvalidRequest, match="is no snapshot"):
-        await restore(db, str(tmp_path / "old"), said())
+        await restore(db, name, progress())
+    with pytest.raises(InvalidRequest, match="is not a snapshot"):
+        await restore(db, str(tmp_path / "old"), progress())
     for file in (tmp_path / "backup").iterdir():
         whole = file.read_bytes()
         file.write_bytes(whole[:100] + bytes([whole[100] ^ 1]) + whole[101:])
         with pytest.raises(CorruptData, match=f"{file} is damaged"):
-            await restore(db, name, said())
+            await restore(db, name, progress())
         file.write_bytes(whole)
 
 
-async def test_with_one_node_away_all_is_there_and_with_two_it_may_not_be(tmp_path: Path) -> None:
-    """What the third kept for it as hints as well."""
+async def test_snapshot_tolerates_one_node_down_but_not_two(tmp_path: Path) -> None:
+    """The snapshot includes the hints stored for the stopped node."""
     async with LocalCluster(4, tmp_path / "old") as old, connect(old.seeds) as db:
         await old.stop("n2")
         await fill(db)
-        made = await take(db, str(tmp_path / "backup"), said())
+        made = await take(db, str(tmp_path / "backup"), progress())
         assert (made.items, list(made.lacking)) == (242, ["n2"])
         was = await content(db, "cart")
         await old.stop("n3")
-        with pytest.raises(Unavailable, match="may be only where it cannot be read"):
-            await take(db, str(tmp_path / "another"), said())
+        with pytest.raises(Unavailable, match="too many nodes are unreadable"):
+            await take(db, str(tmp_path / "another"), progress())
         assert not (tmp_path / "another.partial").exists()
     smaller_ring = replace(builtin(3), partitions=64)
     async with LocalCluster(config=smaller_ring) as new, connect(new.seeds) as db:
-        assert (await restore(db, str(tmp_path / "backup"), said())).differing == []
+        assert (await restore(db, str(tmp_path / "backup"), progress())).differing == []
         assert await content(db, "cart") == was
 
 
 async def write(db: Database, acknowledged: list[int], over: asyncio.Event) -> None:
-    """One item after the other."""
+    """Write items sequentially until `over` is set."""
     for number in count():
         if over.is_set():
             return
@@ -149,7 +149,7 @@ async def test_under_load_with_nodes_killed_on_either_side(tmp_path: Path) -> No
         while len(acknowledged) < 20:
             await asyncio.sleep(0)
         before = len(acknowledged)
-        taking = asyncio.create_task(take(db, backup, said()))
+        taking = asyncio.create_task(take(db, backup, progress()))
         while not (tmp_path / "backup.partial").exists():
             await asyncio.sleep(0)
         old.kill("n3")

@@ -1,4 +1,4 @@
-"""A row of an export gives back the very bytes that it was made of, whoever wrote them."""
+"""Every export format round-trips arbitrary bytes."""
 
 import io
 import json
@@ -35,7 +35,7 @@ ROWS = exported_rows()
 
 
 @given(ROWS)
-def test_a_line_is_its_row(row: Row) -> None:
+def test_json_line_round_trips(row: Row) -> None:
     line = format_line(row)
     assert line.endswith(b"\n")
     assert line.count(b"\n") == 1
@@ -43,13 +43,13 @@ def test_a_line_is_its_row(row: Row) -> None:
 
 
 @given(st.text(min_size=1), st.lists(st.text(), min_size=1, max_size=3))
-def test_what_json_can_say_is_readable(key: str, names: list[str]) -> None:
+def test_json_values_are_exported_as_json(key: str, names: list[str]) -> None:
     line = format_line(Row(key.encode(), b"", tuple(map(msgpack.packb, names))))
     assert json.loads(line) == {"key": key, "values": names}
 
 
 @given(st.lists(ROWS, max_size=5))
-def test_a_parquet_file_is_its_rows(rows: list[Row]) -> None:
+def test_parquet_round_trips(rows: list[Row]) -> None:
     file = io.BytesIO()
     with parquet_rows(file) as written:
         for row in rows:

@@ -277,5 +277,5 @@ class ConnectionPool:
 
 
 def client_hello() -> Hello:
-    """Return this client's Hello. It has no fingerprint: `ConnectionPool` checks the node's instead."""
+    """Return this client's Hello. It has no fingerprint: the pool checks the node's instead."""
     return Hello("client", f"python {os.getpid()}", b"")

@@ -10,7 +10,7 @@ from fake_cluster import FakeCluster, fake_cluster
 
 
 class ClusterThread:
-    """A running cluster; what is to be done with it runs in its loop."""
+    """A fake cluster running on a background event loop."""
 
     def __init__(self, nodes: int) -> None:
         self._nodes = nodes
@@ -18,12 +18,12 @@ class ClusterThread:
         self._thread = threading.Thread(target=lambda: asyncio.run(self._serve()))
 
     def start(self) -> None:
-        """Until all nodes listen."""
+        """Block until all nodes are listening."""
         self._thread.start()
         self._started.result()
 
     def stop(self) -> None:
-        """Until all is closed."""
+        """Block until the cluster has stopped."""
         self._loop.call_soon_threadsafe(self._stopping.set)
         self._thread.join()
 
@@ -39,7 +39,7 @@ class ClusterThread:
 
     @property
     def seeds(self) -> str:
-        """As `connect` takes them."""
+        """The seed addresses for `connect`."""
         return self._cluster.seeds
 
     async def _serve(self) -> None:
@@ -51,7 +51,6 @@ class ClusterThread:
 
 @contextmanager
 def cluster_thread(nodes: int = 3) -> Iterator[ClusterThread]:
-    """A running cluster."""
     cluster = ClusterThread(nodes)
     cluster.start()
     try:

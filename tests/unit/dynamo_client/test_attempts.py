@@ -1,4 +1,4 @@
-"""What each answer to an attempt means: the table at the head of `attempts`, row by row."""
+"""The retry policy's decision for each kind of response."""
 
 import pytest
 
@@ -11,7 +11,7 @@ N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
 def write(*asked: NodeId) -> Attempts:
-    """A write that went to these nodes."""
+    """Return a write that was sent to these nodes."""
     attempts = Attempts(is_write=True)
     for node in asked:
         attempts.sent(node)
@@ -34,19 +34,21 @@ def write(*asked: NodeId) -> Attempts:
         (Code.WRITE_TOO_OLD, [N2], RetryStep.END),
     ],
 )
-def test_a_refusal(code: Code, others: list[NodeId], step: RetryStep) -> None:
+def test_rejection_selects_the_retry_step(
+    code: Code, others: list[NodeId], step: RetryStep
+) -> None:
     attempts = write(N1)
     assert attempts.refused(N1, Failure(code), others) is step
     assert not attempts.is_open
 
 
-def test_a_quorum_that_another_could_reach_is_asked_of_the_other() -> None:
+def test_missed_quorum_fails_over_to_a_reachable_owner() -> None:
     failure = Failure(Code.QUORUM_NOT_REACHED, causes=(("n2", "unreachable"),))
     assert write(N1).refused(N1, failure, [N2]) is RetryStep.ELSEWHERE
     assert write(N1).refused(N1, failure, [N3]) is RetryStep.END
 
 
-def test_a_node_silent_since_an_earlier_round_is_lost_as_any_other() -> None:
+def test_losing_a_node_from_an_earlier_round_fails_over() -> None:
     attempts = write(N1, N2)
     attempts.refused(N2, Failure(Code.OVERLOADED), [])
     attempts.tried.clear()
@@ -55,7 +57,7 @@ def test_a_node_silent_since_an_earlier_round_is_lost_as_any_other() -> None:
     assert (attempts.pending, attempts.tried) == ([N2], [N2])
 
 
-def test_a_lost_link_goes_elsewhere_and_leaves_a_writes_fate_open() -> None:
+def test_lost_link_fails_over_with_an_unknown_outcome() -> None:
     attempts = write(N1)
     assert attempts.lost(N1, "killed") is RetryStep.ELSEWHERE
     assert attempts.lost(N2, "killed") is RetryStep.WAIT
@@ -65,7 +67,7 @@ def test_a_lost_link_goes_elsewhere_and_leaves_a_writes_fate_open() -> None:
     assert verdict.causes == ((N1, "killed"),)
 
 
-def test_an_unanswered_attempt_keeps_an_end_waiting_and_the_fate_open() -> None:
+def test_pending_attempt_delays_the_final_failure() -> None:
     attempts = write(N1, N2)
     assert attempts.refused(N2, Failure(Code.TOO_MANY_SIBLINGS), []) is RetryStep.WAIT
     assert attempts.is_open
@@ -73,13 +75,13 @@ def test_an_unanswered_attempt_keeps_an_end_waiting_and_the_fate_open() -> None:
     assert not attempts.verdict(None).unknown
 
 
-def test_a_node_asked_twice_cannot_close_the_fate() -> None:
+def test_rejection_of_a_repeated_attempt_leaves_the_outcome_unknown() -> None:
     attempts = write(N1, N1)
     attempts.refused(N1, Failure(Code.OVERLOADED), [])
     assert attempts.is_open
 
 
-def test_an_unknown_failure_opens_the_fate_for_good() -> None:
+def test_unknown_outcome_is_sticky() -> None:
     attempts = write(N1)
     attempts.refused(N1, Failure(Code.QUORUM_NOT_REACHED, unknown=True), [N2])
     attempts.sent(N2)
@@ -87,7 +89,7 @@ def test_an_unknown_failure_opens_the_fate_for_good() -> None:
     assert attempts.verdict(None).unknown
 
 
-def test_a_read_has_no_fate() -> None:
+def test_failed_read_is_never_unknown() -> None:
     attempts = Attempts(is_write=False)
     attempts.sent(N1)
     attempts.lost(N1, "killed")
@@ -95,7 +97,7 @@ def test_a_read_has_no_fate() -> None:
     assert not attempts.verdict(None).unknown
 
 
-def test_a_budget_saves_a_share_up_to_its_burst() -> None:
+def test_budget_accumulates_up_to_its_burst() -> None:
     budget = Budget(share=0.25, burst=2.0)
     assert [budget.spend() for _ in range(3)] == [True, True, False]
     for _ in range(4):

@@ -1,4 +1,4 @@
-"""How many calls there are at once, and that none outlives its caller."""
+"""In-flight limits, queuing and cancellation of calls."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -39,7 +39,7 @@ async def test_cancelling_a_write_leaves_nothing_behind(db: Database, cluster: F
     assert in_flight(db) == 0
 
 
-async def test_more_calls_than_slots_wait_their_turn(
+async def test_calls_beyond_the_limit_are_queued(
     db: Database, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(calls, "OPEN_MAX", 4)
@@ -50,7 +50,7 @@ async def test_more_calls_than_slots_wait_their_turn(
     assert in_flight(db) == 0
 
 
-async def test_who_waits_for_a_slot_fails_at_its_deadline(
+async def test_queued_call_fails_at_its_deadline(
     db: Database, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(calls, "OPEN_MAX", 1)
@@ -66,7 +66,7 @@ async def test_who_waits_for_a_slot_fails_at_its_deadline(
         await sent
 
 
-async def test_closing_ends_what_is_in_flight(cluster: FakeCluster) -> None:
+async def test_close_fails_in_flight_calls(cluster: FakeCluster) -> None:
     for node in cluster.nodes.values():
         node.rule(PUT, silent)
     async with connect(cluster.seeds) as db:
@@ -78,7 +78,7 @@ async def test_closing_ends_what_is_in_flight(cluster: FakeCluster) -> None:
     assert error.value.outcome == "unknown"
 
 
-async def test_who_gives_up_waiting_leaves_the_queue(
+async def test_cancelled_call_leaves_the_queue(
     db: Database, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(calls, "OPEN_MAX", 1)
@@ -95,7 +95,7 @@ async def test_who_gives_up_waiting_leaves_the_queue(
     assert len(cluster.requests(PUT)) == 1
 
 
-async def test_a_full_link_is_passed_over_and_then_waited_for(
+async def test_saturated_link_is_skipped_then_awaited(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in (peer, coordinated, reading, router):
@@ -109,7 +109,7 @@ async def test_a_full_link_is_passed_over_and_then_waited_for(
 
 
 def in_flight(db: Database) -> int:
-    """Calls that the client still remembers."""
+    """Return the number of open calls, asserting that no peer holds a slot."""
     assert db._router is not None
     assert all(peer.in_flight == 0 for peer in db._router.links.peers.values())
     return db._router.calls.in_flight

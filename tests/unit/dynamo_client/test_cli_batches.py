@@ -39,13 +39,13 @@ def test_lines_are_written_and_read(dynamo: Dynamo) -> None:
     assert (result.exit_code, result.stdout) == (0, "a: [1]\nb: two\n")
 
 
-def test_an_item_may_come_again(dynamo: Dynamo) -> None:
+def test_input_may_repeat_a_key(dynamo: Dynamo) -> None:
     written = lines({"key": "twice", "value": 1}, {"key": "twice", "value": 2})
     assert dynamo("batch-put", "cart", input=written).stdout == "2 applied\n"
     assert dynamo("batch-get", "cart", "twice").stdout == "twice: 2\n"
 
 
-def test_contexts_go_round(dynamo: Dynamo) -> None:
+def test_contexts_round_trip(dynamo: Dynamo) -> None:
     dynamo("batch-put", "cart", input=lines({"key": "round", "value": 1}))
     told = json.loads(dynamo("--json", "batch-get", "cart", "round").stdout)
     (item,) = told["results"]
@@ -55,7 +55,7 @@ def test_contexts_go_round(dynamo: Dynamo) -> None:
     assert dynamo("batch-get", "cart", "round").stdout == "round: 2\n"
 
 
-def test_what_is_missing_is_told(dynamo: Dynamo) -> None:
+def test_missing_keys_are_reported(dynamo: Dynamo) -> None:
     dynamo("batch-put", "cart", input=lines({"key": "here", "value": 1}))
     result = dynamo("batch-get", "cart", "here", "nowhere")
     assert (result.exit_code, result.stdout) == (3, "here: 1\n")
@@ -68,10 +68,10 @@ def test_what_is_missing_is_told(dynamo: Dynamo) -> None:
         ("nonsense\n", "line 2: expected a JSON object"),
         ('{"key": "x"}\n', "line 2: expected key and value"),
         ('{"key": [1], "value": 1}\n', "line 2: `key` must be text"),
-        ('{"key": "x", "value": 1, "context": 5}\n', "line 2: a context is the text"),
+        ('{"key": "x", "value": 1, "context": 5}\n', "line 2: context must be a string"),
     ],
 )
-def test_a_wrong_line_writes_nothing(dynamo: Dynamo, text: str, told: str) -> None:
+def test_invalid_line_writes_nothing(dynamo: Dynamo, text: str, told: str) -> None:
     result = dynamo("batch-put", "cart", input=lines({"key": "before", "value": 1}) + text)
     assert result.exit_code == 2
     assert told in result.stderr

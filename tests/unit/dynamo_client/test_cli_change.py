@@ -1,4 +1,4 @@
-"""A change of members as `dynamo` shows it: what it waits for, and for whom in vain."""
+"""Progress reports of membership changes."""
 
 import asyncio
 import socket
@@ -14,7 +14,7 @@ from dynamo_node import LocalCluster
 pytestmark = pytest.mark.slow
 
 
-async def test_a_newcomer_that_nobody_reaches_is_named(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_unreachable_joining_node_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
     absent = f"  n4 at 127.0.0.1:{port} cannot be reached: connection refused"
@@ -26,7 +26,7 @@ async def test_a_newcomer_that_nobody_reaches_is_named(capsys: pytest.CaptureFix
         assert absent in (await transfers(db, False)).lines
 
         waiting = asyncio.create_task(transfers(db, True))
-        await until(lambda: absent in capsys.readouterr().err, "it is said why one waits")
+        await until(lambda: absent in capsys.readouterr().err, "the unreachable node is reported")
         cancelled = await commit(db, "cancel", (), None, False)
         assert (cancelled.status, "transfers" in str(cancelled.notes)) == (DONE, False)
         assert (await waiting).lines == ["no change is under way"]

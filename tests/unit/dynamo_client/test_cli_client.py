@@ -43,8 +43,7 @@ def dynamo(cluster: ClusterThread) -> Dynamo:
     )
 
 
-def told(result: Any) -> Any:
-    """The JSON object on stdout."""
+def json_output(result: Any) -> Any:
     return json.loads(result.stdout)
 
 
@@ -63,16 +62,16 @@ def test_put_get_delete(dynamo: Dynamo) -> None:
 
 def test_count_add_remove(dynamo: Dynamo) -> None:
     assert dynamo("count", "document", "post").stdout == "applied: 1 now\n"
-    assert told(dynamo("--json", "count", "document", "post", "-4"))["value"] == -3
+    assert json_output(dynamo("--json", "count", "document", "post", "-4"))["value"] == -3
     assert dynamo("get", "document", "post").stdout == "-3\n"
     for elements in (["red"], ["blue", "grey", "-1"]):
         assert dynamo("add", "document", "page", *elements, "--field", "tags").exit_code == 0
     result = dynamo("count", "document", "page", "2", "--field", "seen", "--field", "today")
     assert result.stdout == "applied: 2 now\n"
     result = dynamo("--json", "remove", "document", "page", "red", "-1", "grey", "--field", "tags")
-    assert told(result)["outcome"] == "applied"
+    assert json_output(result)["outcome"] == "applied"
     shown = {"tags": ["blue"], "seen": {"today": 2}}
-    assert told(dynamo("--json", "get", "document", "page"))["values"] == [shown]
+    assert json_output(dynamo("--json", "get", "document", "page"))["values"] == [shown]
     assert dynamo("delete", "document", "page").exit_code == 0
     assert dynamo("count", "cart", "alice").exit_code == 2
 
@@ -92,7 +91,7 @@ def test_siblings_are_printed_with_the_context_that_merges_them(dynamo: Dynamo) 
     head, *values, context = result.stdout.splitlines()
     assert (result.exit_code, head) == (0, "2 siblings:")
     assert {line.split(": ")[1] for line in values} == {"apples", "pears"}
-    assert "a put with this --context" in result.stderr
+    assert "put with this --context" in result.stderr
     words = ["--sort-key", "s", "--context", context.removeprefix("context: ")]
     assert dynamo("put", "cart", "bob", "both", *words).exit_code == 0
     assert dynamo("get", "cart", "bob", "--sort-key", "s").stdout == "both\n"
@@ -105,20 +104,20 @@ def test_strong_tables_have_versions(dynamo: Dynamo) -> None:
     assert (result.exit_code, result.stdout, result.stderr) == (0, "100\n", "version 1\n")
     refused = dynamo("--json", "put", "ledger", "alice", "5", "--if-version", "0")
     assert refused.exit_code == 1
-    assert told(refused)["value"] == "100"
+    assert json_output(refused)["value"] == "100"
     assert dynamo("scan", "ledger").stdout == "alice\t\t100\n"
-    (item,) = told(dynamo("--json", "query", "ledger", "alice"))["items"]
+    (item,) = json_output(dynamo("--json", "query", "ledger", "alice"))["items"]
     assert item == {"key": "alice", "sort_key": "", "values": ["100"], "version": 1}
     assert dynamo("delete", "ledger", "alice", "--if-version", "2").exit_code == 1
     assert dynamo("delete", "ledger", "alice").exit_code == 0
     assert dynamo("put", "cart", "alice", "5", "--if-version", "0").exit_code == 2
 
 
-def test_a_conflict_is_told(dynamo: Dynamo) -> None:
+def test_conflict_is_reported(dynamo: Dynamo) -> None:
     assert "has version 0" in dynamo("put", "ledger", "seat", "bob", "--if-version", "7").stderr
 
 
-def test_numbers_that_no_message_can_carry_are_wrong_usage(dynamo: Dynamo) -> None:
+def test_oversized_numbers_are_usage_errors(dynamo: Dynamo) -> None:
     huge = str(1 << 70)
     assert dynamo("put", "ledger", "seat", "bob", "--if-version", huge).exit_code == 2
     assert dynamo("table", "create", "wide", f"n={huge}").exit_code == 2
@@ -128,7 +127,7 @@ def test_a_lock_on_the_command_line(dynamo: Dynamo) -> None:
     assert dynamo("put", "ledger", "lock", "me", "--if-version", "0", "--ttl", "30s").exit_code == 0
     assert dynamo("touch", "ledger", "lock", "--ttl", "1m").stdout == "touched\n"
     lost = dynamo("--json", "touch", "ledger", "lock", "--ttl", "1m", "--if-version", "7")
-    assert (lost.exit_code, told(lost)["value"]) == (1, "me")
+    assert (lost.exit_code, json_output(lost)["value"]) == (1, "me")
     assert dynamo("touch", "ledger", "nothing", "--ttl", "1m").exit_code == 3
     assert dynamo("touch", "cart", "alice", "--ttl", "1m", "--if-version", "1").exit_code == 2
 
@@ -137,7 +136,7 @@ def test_values_from_files_and_json(dynamo: Dynamo, tmp_path: Path) -> None:
     (tmp_path / "value").write_bytes(b"\x00\xff")
     dynamo("put", "cart", "raw", "--raw-file", str(tmp_path / "value"))
     assert dynamo("get", "cart", "raw").stdout == "base64:AP8=\n"
-    assert told(dynamo("--json", "get", "cart", "raw"))["values"] == [{"base64": "AP8="}]
+    assert json_output(dynamo("--json", "get", "cart", "raw"))["values"] == [{"base64": "AP8="}]
     dynamo("put", "cart", "raw", "--raw-file", "-", input=b"text")
     assert dynamo("get", "cart", "raw").stdout == "text\n"
     dynamo("put", "cart", "json", '{"a": [1, null, "ü"]}', "--json-value")
@@ -151,12 +150,12 @@ def test_a_value_may_come_from_standard_input(dynamo: Dynamo) -> None:
         (["--json-value", '"-"'], "", "-"),
     ):
         assert dynamo("put", "cart", "typed", *words, input=typed).exit_code == 0
-        assert told(dynamo("--json", "get", "cart", "typed"))["values"] == [value]
+        assert json_output(dynamo("--json", "get", "cart", "typed"))["values"] == [value]
     result = dynamo("put", "cart", "typed", "-", input=b"\xff")
     assert (result.exit_code, "--raw-file -" in result.stderr) == (2, True)
 
 
-def test_who_sits_before_standard_input_is_told_what_is_awaited(
+def test_stdin_prompts_on_a_terminal(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     ours, theirs = os.openpty()
@@ -164,14 +163,14 @@ def test_who_sits_before_standard_input_is_told_what_is_awaited(
         monkeypatch.setattr(sys, "stdin", terminal)
         keyboard.write(b"apples\n\x04")
         assert read_value("-", None, False) == "apples\n"
-    told = "reading the value from the terminal; Ctrl-D on a new line ends it\n"
-    assert capsys.readouterr().err == told
+    json_output = "reading the value from the terminal; Ctrl-D on a new line ends it\n"
+    assert capsys.readouterr().err == json_output
 
 
-def test_json_answers(dynamo: Dynamo) -> None:
-    written = told(dynamo("--json", "put", "session", "alice", "1"))
+def test_json_output(dynamo: Dynamo) -> None:
+    written = json_output(dynamo("--json", "put", "session", "alice", "1"))
     assert written["outcome"] == "applied"
-    read = told(dynamo("--json", "get", "session", "alice"))
+    read = json_output(dynamo("--json", "get", "session", "alice"))
     assert read == {
         "table": "session",
         "key": "alice",
@@ -181,9 +180,9 @@ def test_json_answers(dynamo: Dynamo) -> None:
         "context": read["context"],
     }
     missing = dynamo("--json", "get", "session", "nobody")
-    assert (missing.exit_code, told(missing)["found"]) == (3, False)
-    assert told(dynamo("--json", "status"))["nodes"]["n1"]["state"] == "serving"
-    assert len(told(dynamo("--json", "ring"))["preference_lists"]) == 256
+    assert (missing.exit_code, json_output(missing)["found"]) == (3, False)
+    assert json_output(dynamo("--json", "status"))["nodes"]["n1"]["state"] == "serving"
+    assert len(json_output(dynamo("--json", "ring"))["preference_lists"]) == 256
 
 
 def test_hot_keys_are_named() -> None:
@@ -192,7 +191,7 @@ def test_hot_keys_are_named() -> None:
     assert describe_hot_keys(nodes) == ["hot at n1: cart alice, 31% (5200/s)"]
 
 
-def test_status_and_ring_for_people(dynamo: Dynamo) -> None:
+def test_status_and_ring_as_text(dynamo: Dynamo) -> None:
     status = dynamo("status")
     assert "serving" in status.stdout
     assert "alive to n2, n3 for" in status.stdout
@@ -201,9 +200,7 @@ def test_status_and_ring_for_people(dynamo: Dynamo) -> None:
     assert "256 partitions" in dynamo("ring").stdout
 
 
-def test_not_applied_is_1_with_needed_got_and_causes(
-    dynamo: Dynamo, cluster: ClusterThread
-) -> None:
+def test_not_applied_exits_1_with_quorum_details(dynamo: Dynamo, cluster: ClusterThread) -> None:
     failure = Failure(Code.QUORUM_NOT_REACHED, "", 2, 1, 1, (("n9", "unreachable"),))
     cluster.do(lambda it: [node.rule(PUT, refuse(failure)) for node in it.nodes.values()])
     result = dynamo("put", "cart", "alice", "1")
@@ -218,10 +215,10 @@ def test_not_applied_is_1_with_needed_got_and_causes(
         "needed": 2,
         "got": 1,
         "causes": {"n9": "unreachable"},
-    }.items() <= told(answer).items()
+    }.items() <= json_output(answer).items()
 
 
-def test_unknown_is_4_and_can_be_asked_for(dynamo: Dynamo, cluster: ClusterThread) -> None:
+def test_unknown_outcome_exits_4_and_can_be_checked(dynamo: Dynamo, cluster: ClusterThread) -> None:
     cluster.do(lambda it: [node.rule(PUT, silent) for node in it.nodes.values()])
     result = dynamo("--timeout-ms", "60", "put", "cart", "carol", "1")
     assert result.exit_code == 4
@@ -229,12 +226,14 @@ def test_unknown_is_4_and_can_be_asked_for(dynamo: Dynamo, cluster: ClusterThrea
     id = result.stderr.split("ask later: dynamo outcome ")[1].strip()
     asked = dynamo("outcome", id)
     assert (asked.exit_code, asked.stdout) == (1, "not applied\n")
-    again = told(dynamo("--json", "--timeout-ms", "60", "put", "cart", "carol", "1"))
+    again = json_output(dynamo("--json", "--timeout-ms", "60", "put", "cart", "carol", "1"))
     assert (again["outcome"], again["error"]) == ("unknown", "outcome unknown")
-    assert told(dynamo("--json", "outcome", again["operation_id"]))["outcome"] == "not applied"
+    assert (
+        json_output(dynamo("--json", "outcome", again["operation_id"]))["outcome"] == "not applied"
+    )
 
 
-def test_numbers_below_0_are_keys_and_values(dynamo: Dynamo) -> None:
+def test_negative_numbers_as_keys_and_values(dynamo: Dynamo) -> None:
     assert dynamo("put", "cart", "-5", "-1.5", "--w", "3").exit_code == 0
     assert dynamo("get", "cart", "-5").stdout == "-1.5\n"
     assert dynamo("put", "cart", "-5", "--", "--dashes").exit_code == 0
@@ -267,24 +266,24 @@ def test_numbers_below_0_are_keys_and_values(dynamo: Dynamo) -> None:
         (["get", "cart"], "KEY"),
     ],
 )
-def test_wrong_usage_is_2_with_one_sentence(dynamo: Dynamo, words: list[str], said: str) -> None:
+def test_usage_error_exits_2_with_one_message(dynamo: Dynamo, words: list[str], said: str) -> None:
     result = dynamo(*words)
     assert result.exit_code == 2, result.output
     assert said in result.stderr
     assert "Traceback" not in result.output
 
 
-def test_a_wrong_cursor_is_not_recommended(dynamo: Dynamo) -> None:
+def test_invalid_cursor_is_not_suggested_for_resuming(dynamo: Dynamo) -> None:
     result = dynamo("watch", "cart", "--cursor", "abcd")
-    assert (result.exit_code, "go on with" in result.stderr) == (2, False)
+    assert (result.exit_code, "continue with" in result.stderr) == (2, False)
 
 
-def test_a_wrong_seed_is_2() -> None:
+def test_invalid_seed_exits_2() -> None:
     result = CliRunner().invoke(app, ["--seeds", "a:b:c", "status"])
     assert (result.exit_code, "seed" in result.stderr) == (2, True)
 
 
-def test_a_seed_that_is_no_node_is_named_and_no_start_is_advised() -> None:
+def test_other_service_at_a_seed_gets_no_start_hint() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
         def greet() -> None:
@@ -323,7 +322,7 @@ def test_a_get_imports_nothing_heavy(cluster: ClusterThread, dynamo: Dynamo) -> 
 
 
 @pytest.mark.slow
-def test_no_cluster_is_one_sentence_and_1() -> None:
+def test_unreachable_cluster_exits_1_with_one_message() -> None:
     command = [sys.executable, "-m", "dynamo_client.cli", "--seeds", "127.0.0.1:1", "get", "t", "k"]
     result = subprocess.run(command, capture_output=True, text=True, timeout=30)
     assert result.returncode == 1
@@ -347,18 +346,26 @@ def test_query_and_scan(dynamo: Dynamo) -> None:
     words = ("--reverse", "--after", cursor)
     assert dynamo("query", "catalog", "erin", *words).stdout.splitlines() == lines[:1]
     assert dynamo("scan", "catalog").stdout.splitlines() == [f"erin\t{line}" for line in lines]
-    (item,) = told(dynamo("--json", "query", "catalog", "erin", "--prefix", days[0]))["items"]
+    (item,) = json_output(dynamo("--json", "query", "catalog", "erin", "--prefix", days[0]))[
+        "items"
+    ]
     assert (item["key"], item["sort_key"], item["values"]) == ("erin", days[0], [f"of {days[0]}"])
     assert dynamo("query", "catalog", "nobody").exit_code == 0
     result = dynamo("scan", "catalog", "--after", "nonsense")
     assert (result.exit_code, "cursor" in result.stderr) == (2, True)
 
 
-def test_a_value_is_touched(dynamo: Dynamo) -> None:
+def test_touch(dynamo: Dynamo) -> None:
     assert dynamo("put", "cart", "tess", "apples", "--ttl", "30m").exit_code == 0
     result = dynamo("touch", "cart", "tess", "--ttl", "12h")
     assert (result.exit_code, result.stdout) == (0, "touched\n")
-    assert told(dynamo("--json", "touch", "cart", "tess", "--ttl", "never"))["found"] is True
+    assert json_output(dynamo("--json", "touch", "cart", "tess", "--ttl", "never"))["found"] is True
     assert dynamo("touch", "cart", "nobody", "--ttl", "12h").exit_code == 3
     assert dynamo("touch", "cart", "tess", "--ttl", "soon").exit_code == 2
     assert dynamo("touch", "cart", "tess").exit_code == 2, "the table has none"
+
+
+def test_help_puts_every_command_in_a_section(dynamo: Dynamo) -> None:
+    text = dynamo("--help").stdout
+    assert text.index("Items:") < text.index("  get ") < text.index("Maintenance:")
+    assert "Other commands" not in text

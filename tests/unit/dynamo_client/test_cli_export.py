@@ -1,4 +1,4 @@
-"""`dynamo export` and `import`: what is in a file, what is put in a table, and going on."""
+"""`dynamo export` and `import`: file contents, round trips and resuming."""
 
 import json
 import sys
@@ -37,7 +37,7 @@ def dynamo(cluster: ClusterThread) -> Dynamo:
 
 @pytest.fixture
 def filled(cluster: ClusterThread) -> None:
-    """Many items, one with siblings, and one that no text can say."""
+    """Write many items, including one with siblings and one binary item."""
     with sync.connect(cluster.seeds) as db:
         table = db.table("cart")
         for key, value in ITEMS.items():
@@ -51,7 +51,7 @@ def lines(file: Path) -> list[dict[str, Any]]:
     return [json.loads(line) for line in file.read_text().splitlines()]
 
 
-def everything(cluster: ClusterThread, table: str) -> dict[tuple[bytes, bytes], list[bytes]]:
+def read_table(cluster: ClusterThread, table: str) -> dict[tuple[bytes, bytes], list[bytes]]:
     with sync.connect(cluster.seeds) as db:
         entries = db.table(table, RAW).scan()
         return {(entry.key, entry.sort_key): sorted(entry.values) for entry in entries}
@@ -59,22 +59,22 @@ def everything(cluster: ClusterThread, table: str) -> dict[tuple[bytes, bytes], 
 
 @pytest.mark.usefixtures("filled")
 @pytest.mark.parametrize("name", ["cart.jsonl", "cart.parquet"])
-def test_a_table_goes_to_a_file_and_into_another_table(
+def test_export_and_import_round_trip(
     dynamo: Dynamo, cluster: ClusterThread, tmp_path: Path, name: str
 ) -> None:
     file = tmp_path / name
     done = dynamo("export", "cart", file)
     assert (done.exit_code, done.stdout) == (0, "302 items\n")
     assert [path.name for path in tmp_path.iterdir()] == [name]
-    for _ in range(2):  # done again it changes nothing
+    for _ in range(2):  # importing again changes nothing
         assert dynamo("import", "copy", file).stdout == "302 items\n"
-        assert everything(cluster, "copy") == everything(cluster, "cart")
+        assert read_table(cluster, "copy") == read_table(cluster, "cart")
     again = dynamo("export", "cart", file)
     assert (again.exit_code, "exists already" in again.stderr) == (2, True)
 
 
 @pytest.mark.usefixtures("filled")
-def test_lines_are_for_people(dynamo: Dynamo, tmp_path: Path) -> None:
+def test_exported_lines_are_readable(dynamo: Dynamo, tmp_path: Path) -> None:
     dynamo("export", "cart", tmp_path / "cart")
     told = lines(tmp_path / "cart")
     assert {"key": "k007", "values": [ITEMS["k007"]]} in told
@@ -88,7 +88,7 @@ def test_lines_are_for_people(dynamo: Dynamo, tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("filled")
 @pytest.mark.parametrize("left", [0, 1, 120])
-def test_an_export_that_was_killed_goes_on(dynamo: Dynamo, tmp_path: Path, left: int) -> None:
+def test_killed_export_resumes(dynamo: Dynamo, tmp_path: Path, left: int) -> None:
     dynamo("export", "cart", tmp_path / "whole")
     whole = (tmp_path / "whole").read_bytes().splitlines(keepends=True)
     (tmp_path / "cut.partial").write_bytes(b"".join(whole[:left]) + whole[left][:-5])
@@ -96,7 +96,7 @@ def test_an_export_that_was_killed_goes_on(dynamo: Dynamo, tmp_path: Path, left:
     assert (tmp_path / "cut").read_bytes() == b"".join(whole)
 
 
-def test_an_import_that_stops_says_where_to_go_on(
+def test_failed_import_prints_the_skip_count(
     dynamo: Dynamo, cluster: ClusterThread, tmp_path: Path
 ) -> None:
     file = tmp_path / "rows"
@@ -105,18 +105,18 @@ def test_an_import_that_stops_says_where_to_go_on(
     stopped = dynamo("import", "cart", file)
     assert stopped.exit_code == 2
     assert f"{file}, line 101: found 0 value fields" in stopped.stderr
-    assert "go on with --skip 64" in stopped.stderr
+    assert "continue with --skip 64" in stopped.stderr
     file.write_text(good)
     assert dynamo("import", "cart", file, "--skip", 64).stdout == "36 items\n"
-    assert len(everything(cluster, "cart")) == 100
+    assert len(read_table(cluster, "cart")) == 100
     failure = Failure(Code.QUORUM_NOT_REACHED, "", 2, 1, 1)
     cluster.do(lambda it: [node.rule(PUT, refuse(failure)) for node in it.nodes.values()])
     file.write_text('{"key": "new", "text": ["x"]}\n')
     refused = dynamo("import", "cart", file)
-    assert (refused.exit_code, "go on with --skip 0" in refused.stderr) == (1, True)
+    assert (refused.exit_code, "continue with --skip 0" in refused.stderr) == (1, True)
 
 
-def test_what_has_not_begun_cannot_be_gone_on_with(dynamo: Dynamo, tmp_path: Path) -> None:
+def test_early_failure_suggests_no_resume(dynamo: Dynamo, tmp_path: Path) -> None:
     (tmp_path / "there").touch()
     for words in (
         ("export", "cart", tmp_path / "there"),
@@ -127,7 +127,7 @@ def test_what_has_not_begun_cannot_be_gone_on_with(dynamo: Dynamo, tmp_path: Pat
         assert (done.exit_code, len(done.stderr.splitlines())) == (2, 1)
 
 
-def test_who_lacks_pyarrow_is_told_what_to_install(
+def test_missing_pyarrow_names_the_extra(
     dynamo: Dynamo, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "pyarrow", None)
@@ -136,7 +136,7 @@ def test_who_lacks_pyarrow_is_told_what_to_install(
     assert (done.exit_code, "pip install 'dynamo-kv[parquet]'" in done.stderr) == (2, True)
 
 
-def test_a_line_without_end_is_refused(
+def test_oversized_line_is_rejected(
     dynamo: Dynamo, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(source, "RECORD_CHARS_MAX", 1000)
@@ -145,7 +145,7 @@ def test_a_line_without_end_is_refused(
     assert (done.exit_code, "longer than 1,000" in done.stderr) == (2, True)
 
 
-def test_documents_are_told_as_they_are_read(
+def test_crdts_export_as_plain_values(
     dynamo: Dynamo, cluster: ClusterThread, tmp_path: Path
 ) -> None:
     dynamo("count", "document", "visits", "3")
@@ -158,23 +158,21 @@ def test_documents_are_told_as_they_are_read(
     refused = dynamo("import", "document", file)
     assert (refused.exit_code, "restore a snapshot" in refused.stderr) == (2, True)
     assert dynamo("import", "copy", file).exit_code == 0
-    assert everything(cluster, "copy")[b"visits", b""] == [b"\x03"]
+    assert read_table(cluster, "copy")[b"visits", b""] == [b"\x03"]
 
 
-def test_an_export_that_fails_says_how_to_go_on(
+def test_failed_export_suggests_resume(
     dynamo: Dynamo, cluster: ClusterThread, tmp_path: Path
 ) -> None:
     failure = Failure(Code.QUORUM_NOT_REACHED, "", 2, 1, 1)
     cluster.do(lambda it: [node.rule(QUERY, refuse(failure)) for node in it.nodes.values()])
     for name, helps in (("cart", True), ("cart.parquet", False)):
         done = dynamo("export", "cart", tmp_path / name)
-        assert (done.exit_code, "--resume goes on" in done.stderr) == (1, helps)
+        assert (done.exit_code, "continue with --resume" in done.stderr) == (1, helps)
         assert not (tmp_path / name).exists()
 
 
-def test_a_strong_table_goes_out_and_in(
-    cluster: ClusterThread, dynamo: Dynamo, tmp_path: Path
-) -> None:
+def test_strong_table_round_trips(cluster: ClusterThread, dynamo: Dynamo, tmp_path: Path) -> None:
     file = tmp_path / "ledger.jsonl"
     with sync.connect(cluster.seeds) as db:
         ledger = db.strong("ledger")
@@ -185,6 +183,6 @@ def test_a_strong_table_goes_out_and_in(
         ledger.put("k07", "other")
         assert dynamo("import", "ledger", file).exit_code == 0
         assert (ledger.get("k07").value, ledger.get("k07").version) == (7, 3)
-        assert ledger.get("k08").version == 1, "what is there already is left alone"
+        assert ledger.get("k08").version == 1, "unchanged items are not rewritten"
         file.write_text('{"key": "k07", "values": [1, 2]}')
         assert "has siblings" in dynamo("import", "ledger", file).stderr

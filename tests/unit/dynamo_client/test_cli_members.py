@@ -1,4 +1,4 @@
-"""`dynamo member plan`: plans as an operator sees them."""
+"""`dynamo member`: plan output and argument checks."""
 
 import json
 import re
@@ -25,7 +25,7 @@ def dynamo(cluster: ClusterThread) -> Dynamo:
     return lambda *words: CliRunner().invoke(app, ["--seeds", cluster.seeds, *words])
 
 
-def test_a_join_shows_who_takes_and_who_gives(dynamo: Dynamo) -> None:
+def test_join_plan_shows_gains_and_losses(dynamo: Dynamo) -> None:
     result = dynamo("member", "plan", "join", "n5", "--zone", "b")
     assert result.exit_code == 0
     head, *rows = result.stdout.splitlines()
@@ -55,7 +55,7 @@ def test_a_plan_in_json_lists_every_move(
     assert told["copies"] == len(gained) > 0
 
 
-def test_what_cannot_be_is_wrong_usage(dynamo: Dynamo) -> None:
+def test_invalid_change_is_a_usage_error(dynamo: Dynamo) -> None:
     for words, reason in (
         (("leave", "n7"), "no member is called n7"),
         (("join", "n1"), "n1 is a member already"),
@@ -67,37 +67,35 @@ def test_what_cannot_be_is_wrong_usage(dynamo: Dynamo) -> None:
 
 
 @pytest.mark.parametrize("words", [("n2",), ("n2", "--yes"), ("n1", "n2", "n3", "n4", "--yes")])
-def test_nobody_who_serves_is_forced_out_of_the_votes(
-    dynamo: Dynamo, words: tuple[str, ...]
-) -> None:
+def test_force_rejects_serving_members(dynamo: Dynamo, words: tuple[str, ...]) -> None:
     before = json.loads(dynamo("--json", "status").stdout)["ring_epoch"]
     result = dynamo("--json", "member", "force", *words)
     assert result.exit_code == 1
     assert json.loads(result.stdout)["not_lost"] == [word for word in words if word != "--yes"]
-    assert "not lost, but here and serving: " in dynamo("member", "force", *words).stderr
+    assert "still serving: " in dynamo("member", "force", *words).stderr
     assert json.loads(dynamo("--json", "status").stdout)["ring_epoch"] == before
 
 
-def test_who_is_no_member_is_not_offered_to_be_forced_out(dynamo: Dynamo) -> None:
+def test_force_rejects_unknown_members(dynamo: Dynamo) -> None:
     result = dynamo("member", "force", "n9", "n9")
     assert (result.exit_code, result.stdout) == (1, "")
-    assert result.stderr == "no member is called 'n9'; there are n1, n2, n3, n4\n"
+    assert result.stderr == "unknown member 'n9'; the members are n1, n2, n3, n4\n"
 
 
-def test_a_change_without_plan_or_commit_is_told_both(dynamo: Dynamo) -> None:
+def test_missing_plan_or_commit_suggests_both(dynamo: Dynamo) -> None:
     result = dynamo("member", "leave", "n4")
     assert result.exit_code == 2
     assert "member commit leave` does it" in result.stderr
 
 
-def test_it_says_which_version_it_is(dynamo: Dynamo) -> None:
+def test_version_option(dynamo: Dynamo) -> None:
     result = dynamo("--version")
     assert result.exit_code == 0
     assert re.fullmatch(r"dynamo \d+\.\d+\.\d+ \(protocol \d+, .* core, .*\)\n", result.stdout)
 
 
 @pytest.mark.parametrize("address", ["nonsense", "127.0.0.1", "", "a:1,b:2", "127.0.0.1:99999"])
-def test_a_newcomers_address_has_its_port(dynamo: Dynamo, address: str) -> None:
+def test_joining_address_requires_a_port(dynamo: Dynamo, address: str) -> None:
     result = dynamo("member", "commit", "join", "n5", "--address", address)
     assert result.exit_code == 2
-    assert "is no HOST:PORT, such as 10.0.0.4:7400" in re.sub(r"[│\s]+", " ", result.output)
+    assert "is not HOST:PORT, such as 10.0.0.4:7400" in re.sub(r"[│\s]+", " ", result.output)

@@ -1,4 +1,4 @@
-"""`dynamo repair`: asks all, waits until they agree, and says who does not."""
+"""`dynamo repair` waits for agreement and reports unreachable nodes."""
 
 import asyncio
 import json
@@ -27,11 +27,11 @@ async def db(cluster: LocalCluster) -> AsyncIterator[Database]:
         yield db
 
 
-async def test_it_waits_until_every_pair_of_owners_agrees(db: Database) -> None:
+async def test_repair_waits_until_all_owners_agree(db: Database) -> None:
     for number in range(50):
         await db.table("cart").put(f"k{number}", number)
-    said: list[str] = []
-    answer = await cli_repair.repair(db, 20_000, said.append)
+    progress: list[str] = []
+    answer = await cli_repair.repair(db, 20_000, progress.append)
     assert answer.status == DONE
     assert answer.json["in_sync"] is True
     assert answer.json["nodes"]["n1"]["in_sync"]["n3"] == {"trees": 256, "in_sync": 256}
@@ -39,22 +39,22 @@ async def test_it_waits_until_every_pair_of_owners_agrees(db: Database) -> None:
     assert head.split() == ["node", "state", "co-owner", "equal"]
     assert len(rows) == 6
     assert all(row.endswith("256 of 256") for row in rows)
-    assert said
-    assert all("1,536" in line for line in said)
+    assert progress
+    assert all("1,536" in line for line in progress)
     json.dumps(answer.json)
 
 
-async def test_who_is_away_is_named_at_once_and_not_waited_for(
+async def test_unreachable_node_is_reported_and_skipped(
     cluster: LocalCluster, db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cli_repair, "UNREACHABLE_GRACE_S", 0.0)
     await cluster.stop("n2")
-    said: list[str] = []
+    progress: list[str] = []
     async with asyncio.timeout(30):
-        answer = await cli_repair.repair(db, 600_000, said.append)
-    assert said[0].startswith("n2 does not answer (")
-    assert all("512" in line for line in said[1:]), "n1 and n3 have 256 trees each in common"
+        answer = await cli_repair.repair(db, 600_000, progress.append)
+    assert progress[0].startswith("n2 is unreachable (")
+    assert all("512" in line for line in progress[1:]), "n1 and n3 have 256 trees each in common"
     assert answer.status == NOT_APPLIED
     assert answer.json["in_sync"] is False
     assert answer.json["nodes"]["n2"]["state"] == "unreachable"
-    assert answer.notes == ("not compared, for no answer came: n2",)
+    assert answer.notes == ("not compared, unreachable: n2",)

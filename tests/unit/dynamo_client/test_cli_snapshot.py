@@ -1,4 +1,4 @@
-"""`dynamo snapshot` and `dynamo restore`: what they say, and what they refuse."""
+"""`dynamo snapshot` and `dynamo restore`: output, resuming and errors."""
 
 import json
 import os
@@ -37,7 +37,7 @@ def dynamo(cluster: ClusterThread, *words: object) -> Any:
     return CliRunner().invoke(app, ["--seeds", cluster.seeds, *map(str, words)])
 
 
-def test_from_one_cluster_into_another(
+def test_snapshot_restores_into_another_cluster(
     old: ClusterThread, new: ClusterThread, tmp_path: Path
 ) -> None:
     backup = tmp_path / "backup"
@@ -52,13 +52,13 @@ def test_from_one_cluster_into_another(
     assert (restored.exit_code, restored.stdout[:15]) == (0, "30 items, as of")
     assert dynamo(new, "get", "cart", "k7").stdout == "7\n"
     refused = dynamo(new, "restore", backup)
-    assert (refused.exit_code, "records are here already" in refused.stderr) == (2, True)
+    assert (refused.exit_code, "already fully restored" in refused.stderr) == (2, True)
 
 
-def test_a_restore_that_was_cut_off_at_its_very_end_is_ended(
+def test_restore_interrupted_in_its_last_step_resumes(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Some nodes have heard that it is over. The others would keep their tombstones for ever."""
+    """Nodes that missed the end of the restore would otherwise never resume tombstone GC."""
     dynamo(old, "put", "cart", "k", "v")
     dynamo(old, "snapshot", tmp_path / "backup")
     ask = Database.ask
@@ -77,10 +77,10 @@ def test_a_restore_that_was_cut_off_at_its_very_end_is_ended(
     assert restoring(new) == set()
 
 
-def test_a_node_that_is_away_when_all_is_compared_is_waited_for(
+def test_digest_comparison_waits_for_an_unreachable_node(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As when it is sent records: else all of these are sent again."""
+    """Failing here would force the whole snapshot to be sent again."""
     dynamo(old, "put", "cart", "k", "v")
     dynamo(old, "snapshot", tmp_path / "backup")
     ask, away = Database.ask, ["n2", "n3"]
@@ -102,10 +102,8 @@ def restoring(cluster: ClusterThread) -> set[str]:
         return {name for name, told in db.status()["nodes"].items() if told["restoring"]}
 
 
-def test_a_power_loss_takes_no_snapshot_that_was_told_to_be_there(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Not its name either: under the other one the next attempt would remove it."""
+def test_completed_snapshot_is_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The rename must be durable too, because the next run deletes a partial directory."""
     manifest = snapshot_files.Manifest("now", "", 16, [], {}, {})
     synced: list[tuple[str, list[str]]] = []
     fsync = os.fsync
@@ -122,7 +120,7 @@ def test_a_power_loss_takes_no_snapshot_that_was_told_to_be_there(
     assert synced[-1] == (tmp_path.name, ["backup"])
 
 
-def test_a_cluster_without_the_tables_is_told_which(
+def test_restore_names_missing_tables(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     dynamo(old, "snapshot", tmp_path / "backup")
@@ -134,7 +132,7 @@ def test_a_cluster_without_the_tables_is_told_which(
     assert (refused.exit_code, needed in refused.stderr) == (2, True)
 
 
-def test_who_writes_while_it_is_restored_is_noticed(
+def test_restore_detects_concurrent_writes(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     dynamo(old, "put", "cart", "k", "old")

@@ -1,4 +1,4 @@
-"""Writes that meet lost, silent, busy and wrong nodes: one operation, and the truth about it."""
+"""Write retries keep one operation id and report the outcome accurately."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -43,14 +43,13 @@ NO_QUORUM = Failure(Code.QUORUM_NOT_REACHED, "", 2, 1, 1, (("nx", "unreachable")
 
 
 @pytest.fixture(autouse=True)
-def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A busy machine is not taken for a silent node."""
+def slow_failover(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a loaded machine from triggering failover."""
     monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 5000.0)
 
 
 @pytest.fixture
-def impatient(patient: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    """For tests of silence."""
+def fast_failover(slow_failover: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 10.0)
 
 
@@ -67,17 +66,15 @@ async def db(cluster: FakeCluster) -> AsyncIterator[Database]:
 
 
 def bodies(cluster: FakeCluster) -> set[tuple[object, ...]]:
-    """The puts that were sent, less request id, remaining time, epoch, and whether they say that an
-    earlier attempt may have been applied."""
+    """Return the distinct puts, ignoring request id, timeout, epoch and retry flag."""
     return {message[4:-2] for message in cluster.requests(PUT)}
 
 
-def marks(cluster: FakeCluster) -> list[object]:
-    """What each attempt says of those before it, in their order."""
+def retry_flags(cluster: FakeCluster) -> list[object]:
     return [message[-2] for message in cluster.requests(PUT)]
 
 
-async def test_a_lost_answer_is_asked_for_again_under_the_same_operation(
+async def test_lost_response_is_retried_with_the_same_operation_id(
     db: Database, cluster: FakeCluster
 ) -> None:
     first, second, _ = owners_of(cluster, CART, b"alice")
@@ -85,35 +82,33 @@ async def test_a_lost_answer_is_asked_for_again_under_the_same_operation(
     await db.table("cart").put("alice", 1)
     assert len(first.requests(PUT)) == len(second.requests(PUT)) == 1
     assert len(bodies(cluster)) == 1
-    assert marks(cluster) == [False, True]
+    assert retry_flags(cluster) == [False, True]
     assert (await db.table("cart").get("alice")).values == [1]
 
 
-@pytest.mark.usefixtures("impatient")
-async def test_a_silent_coordinator_is_passed_over(db: Database, cluster: FakeCluster) -> None:
+@pytest.mark.usefixtures("fast_failover")
+async def test_silent_coordinator_fails_over(db: Database, cluster: FakeCluster) -> None:
     first, second, _ = owners_of(cluster, CART, b"alice")
     first.rule(PUT, silent)
-    await linked(db)  # whoever is not cannot be the first to be asked
+    await linked(db)  # the first owner is tried only if it is connected
     await db.table("cart").put("alice", 1)
     assert len(second.requests(PUT)) >= 1
-    assert all(message[-2] for message in second.requests(PUT)), "it is told of the first attempt"
+    assert all(message[-2] for message in second.requests(PUT)), "marked as a retry"
     assert len(bodies(cluster)) == 1
-    assert marks(cluster).count(False) <= 1
+    assert retry_flags(cluster).count(False) <= 1
 
 
 @pytest.mark.parametrize("code", [Code.OVERLOADED, Code.NOT_SERVING, Code.CORRUPT_DATA])
-async def test_a_node_that_cannot_is_passed_over(
-    db: Database, cluster: FakeCluster, code: Code
-) -> None:
+async def test_rejected_write_fails_over(db: Database, cluster: FakeCluster, code: Code) -> None:
     first, second, _ = owners_of(cluster, CART, b"alice")
     first.rule(PUT, refuse(Failure(code)))
     await db.table("cart").put("alice", 1)
     assert len(second.requests(PUT)) == 1
     assert len(bodies(cluster)) == 1
-    assert marks(cluster) == [False, False], "the first has surely not applied it"
+    assert retry_flags(cluster) == [False, False], "the first has surely not applied it"
 
 
-async def test_another_ring_is_learned_once_for_all(db: Database, cluster: FakeCluster) -> None:
+async def test_ring_refresh_is_shared(db: Database, cluster: FakeCluster) -> None:
     asked = len(cluster.requests(CLUSTER_REQUEST))
     for node in cluster.nodes.values():
         node.rule(PUT, refuse(Failure(Code.WRONG_RING)), times=2)
@@ -122,7 +117,7 @@ async def test_another_ring_is_learned_once_for_all(db: Database, cluster: FakeC
     assert asked < len(cluster.requests(CLUSTER_REQUEST)) <= asked + 3
 
 
-async def test_busy_everywhere_is_tried_again_after_a_pause(
+async def test_cluster_overload_is_retried_after_a_backoff(
     db: Database, cluster: FakeCluster
 ) -> None:
     for node in cluster.nodes.values():
@@ -133,7 +128,7 @@ async def test_busy_everywhere_is_tried_again_after_a_pause(
 
 
 @pytest.mark.parametrize("retry_after_ms", [1, 60_000], ids=["budget", "time"])
-async def test_busy_until_the_end_is_not_applied(
+async def test_overload_until_the_deadline_is_not_applied(
     db: Database, cluster: FakeCluster, retry_after_ms: int
 ) -> None:
     """The write fails once the next pause would pass the deadline."""
@@ -148,7 +143,7 @@ async def test_busy_until_the_end_is_not_applied(
 async def test_the_retry_budget_ends_retries_under_overload(
     db: Database, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 5000.0)  # silence has a budget of its own
+    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 5000.0)  # timeouts would spend budget too
     for node in cluster.nodes.values():
         node.rule(PUT, refuse(BUSY))
     cart = db.table("cart")
@@ -162,13 +157,12 @@ async def test_the_retry_budget_ends_retries_under_overload(
 async def test_no_put_fails_while_one_node_is_full_and_the_budget_is_gone(
     db: Database, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Found by `dynamo-bench chaos --faults full`: a third of all puts came to the full node first,
-    each cost a retry of a budget of a tenth, and once that was spent puts failed as overloaded."""
-    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 1000.0)  # nobody is suspect on a busy machine
+    """A third of all puts reach the full node first, which exceeds the 10 % retry budget."""
+    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 1000.0)  # no failover on a loaded machine
     cluster["n1"].rule(PUT, refuse(FULL))
     router = db._opened_router()
     while router.calls.retries.spend():
-        """Nothing is left of it."""
+        """Exhaust the retry budget."""
     cart = db.table("cart")
     await asyncio.gather(*(cart.put(f"k{number}", 1) for number in range(150)))
     refused = len(cluster["n1"].requests(PUT))
@@ -177,9 +171,7 @@ async def test_no_put_fails_while_one_node_is_full_and_the_budget_is_gone(
     assert len(cluster["n1"].requests(PUT)) == refused
 
 
-async def test_no_quorum_is_told_at_once_with_its_counts(
-    db: Database, cluster: FakeCluster
-) -> None:
+async def test_missed_quorum_fails_fast_with_counts(db: Database, cluster: FakeCluster) -> None:
     for node in cluster.nodes.values():
         node.rule(PUT, refuse(NO_QUORUM))
     with pytest.raises(QuorumNotReached) as error:
@@ -189,9 +181,7 @@ async def test_no_quorum_is_told_at_once_with_its_counts(
     assert len(cluster.requests(PUT)) == 1
 
 
-async def test_a_coordinator_cut_off_from_nodes_that_we_reach_is_passed_over(
-    db: Database, cluster: FakeCluster
-) -> None:
+async def test_partitioned_coordinator_fails_over(db: Database, cluster: FakeCluster) -> None:
     first, second, third = owners_of(cluster, CART, b"alice")
     causes = ((second.name, "unreachable"), (third.name, "unreachable"))
     first.rule(PUT, refuse(NO_QUORUM._replace(causes=causes)))
@@ -199,7 +189,7 @@ async def test_a_coordinator_cut_off_from_nodes_that_we_reach_is_passed_over(
     assert len(cluster.requests(PUT)) == 2
 
 
-async def test_an_unknown_fate_names_the_operation_and_can_be_asked_for(
+async def test_unknown_outcome_has_a_checkable_operation_id(
     db: Database, cluster: FakeCluster
 ) -> None:
     first, *others = owners_of(cluster, CART, b"alice")
@@ -213,7 +203,7 @@ async def test_an_unknown_fate_names_the_operation_and_can_be_asked_for(
     assert await db.outcome(error.value.operation_id) == "applied"
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("fast_failover")
 async def test_a_write_that_never_arrived_is_fenced_off(db: Database, cluster: FakeCluster) -> None:
     for node in cluster.nodes.values():
         node.rule(PUT, silent)
@@ -225,7 +215,7 @@ async def test_a_write_that_never_arrived_is_fenced_off(db: Database, cluster: F
     assert not (await db.table("cart").get("alice")).found
 
 
-async def test_a_callers_error_after_a_lost_attempt_leaves_the_fate_unknown(
+async def test_invalid_request_after_a_lost_attempt_is_unknown(
     db: Database, cluster: FakeCluster
 ) -> None:
     first, second, _ = owners_of(cluster, CART, b"alice")
@@ -240,7 +230,7 @@ async def test_a_callers_error_after_a_lost_attempt_leaves_the_fate_unknown(
         await db.table("cart").put("alice", 1)
 
 
-async def test_a_stamp_below_the_floor_is_lifted_in_a_new_operation(
+async def test_write_too_old_is_retried_with_a_later_timestamp(
     db: Database, cluster: FakeCluster
 ) -> None:
     first, *_ = owners_of(cluster, CART, b"alice")
@@ -308,23 +298,21 @@ async def test_a_node_that_returns_is_used_again(db: Database, cluster: FakeClus
     assert (await db.table("cart").get("alice")).values == [2]
 
 
-async def test_a_wrong_operation_id_is_refused(db: Database) -> None:
+async def test_malformed_operation_id_is_rejected(db: Database) -> None:
     with pytest.raises(InvalidRequest, match="operation id"):
         await db.outcome("nonsense")
 
 
-async def test_a_node_that_talks_nonsense_is_cut_off(db: Database, cluster: FakeCluster) -> None:
+async def test_protocol_violation_closes_the_link(db: Database, cluster: FakeCluster) -> None:
     first, second, _ = owners_of(cluster, CART, b"alice")
     first.rule(PUT, reply(30, "no context"))
     await db.table("cart").put("alice", 1)
     assert len(second.requests(PUT)) == 1
 
 
-@pytest.mark.usefixtures("impatient")
-async def test_a_node_that_answers_the_same_request_twice_gives_back_one_slot(
-    db: Database, cluster: FakeCluster
-) -> None:
-    """Silent in the first round, asked again in the second: two answers, one slot taken."""
+@pytest.mark.usefixtures("fast_failover")
+async def test_duplicate_response_frees_one_slot(db: Database, cluster: FakeCluster) -> None:
+    """The node is silent in the first round and is tried again in the second."""
     first, second, third = owners_of(cluster, CART, b"alice")
     late: list[tuple[Link, int]] = []
 
@@ -342,10 +330,8 @@ async def test_a_node_that_answers_the_same_request_twice_gives_back_one_slot(
     assert [peer.in_flight for peer in db._opened_router().links.peers.values()] == [0, 0, 0]
 
 
-async def test_at_the_deadline_the_last_answer_is_told_beside_the_silence(
-    db: Database, cluster: FakeCluster
-) -> None:
-    """A refusal again and again, and at the end an attempt that nobody has answered yet."""
+async def test_timeout_includes_the_last_failure(db: Database, cluster: FakeCluster) -> None:
+    """Repeated rejections are followed by an attempt that is still pending."""
     answered: set[str] = set()
 
     def once(node: FakeNode, link: Link, message: Raw) -> None:
@@ -362,7 +348,7 @@ async def test_at_the_deadline_the_last_answer_is_told_beside_the_silence(
 
 @pytest.mark.parametrize("refusing", [0, 1])
 @pytest.mark.parametrize("failure", [Failure(Code.NOT_SERVING), BUSY, NO_QUORUM])
-async def test_without_owners_one_member_after_the_other_is_asked(
+async def test_non_owners_are_tried_when_no_owner_is_connected(
     failure: Failure, refusing: int
 ) -> None:
     async with fake_cluster(5) as cluster, connect(cluster.seeds) as db:
@@ -379,7 +365,7 @@ async def test_without_owners_one_member_after_the_other_is_asked(
 
 
 @pytest.mark.parametrize("failure", [Failure(Code.NOT_SERVING), NO_QUORUM])
-async def test_an_open_write_that_others_refuse_waits_for_its_owners(failure: Failure) -> None:
+async def test_uncertain_write_rejected_by_non_owners_waits_for_owners(failure: Failure) -> None:
     async with fake_cluster(5) as cluster, connect(cluster.seeds) as db:
         await linked(db)
         first, *rest = owners_of(cluster, CART, b"alice")
@@ -402,11 +388,11 @@ async def test_an_open_write_that_others_refuse_waits_for_its_owners(failure: Fa
         first.rule(PUT, reply(PUT_RESPONSE, b"", 1))
         await first.start(port)
         await writing
-        assert marks(cluster) == [False, True, True, True]
+        assert retry_flags(cluster) == [False, True, True, True]
 
 
 @pytest.mark.parametrize("in_batch", [False, True])
-async def test_who_is_ahead_of_all_nodes_learns_the_clock_anew(
+async def test_timestamp_rejection_resamples_the_clocks(
     db: Database, cluster: FakeCluster, in_batch: bool
 ) -> None:
     await linked(db)

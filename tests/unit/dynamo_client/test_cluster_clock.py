@@ -1,4 +1,4 @@
-"""What a client remembers of stamps ahead of its clock is bounded, and given up in time."""
+"""The client's estimate of cluster time, and its tracking of timestamps ahead of it."""
 
 from dynamo.model.types import NodeId
 from dynamo_client._cluster.clock import AHEAD_MS_MAX, ITEMS_AHEAD_MAX, ClusterClock, ItemId
@@ -18,7 +18,7 @@ def ahead(ms: int) -> int:
     return int(NOW_MS) + ms << 16
 
 
-def test_an_item_written_ahead_is_written_further_ahead_next_and_others_are_not() -> None:
+def test_far_ahead_timestamp_affects_only_its_item() -> None:
     clock = ClusterClock()
     clock.wrote(item(1), ahead(400), NOW_MS)
     assert stamp(clock.operation(NOW_MS, 0, item(1))) == ahead(400) + 1
@@ -26,21 +26,21 @@ def test_an_item_written_ahead_is_written_further_ahead_next_and_others_are_not(
     assert stamp(clock.operation(NOW_MS)) < ahead(1)
 
 
-def test_a_stamp_within_the_bound_is_carried_to_all_and_kept_for_none() -> None:
+def test_slightly_ahead_timestamp_advances_the_whole_clock() -> None:
     clock = ClusterClock()
     clock.wrote(item(1), ahead(AHEAD_MS_MAX), NOW_MS)
     assert not clock._ahead
     assert stamp(clock.operation(NOW_MS, 0, item(2))) == ahead(AHEAD_MS_MAX) + 1
 
 
-def test_when_time_has_caught_up_it_is_forgotten() -> None:
+def test_item_is_forgotten_once_time_catches_up() -> None:
     clock = ClusterClock()
     clock.wrote(item(1), ahead(400), NOW_MS)
     clock.wrote(item(1), ahead(1000), NOW_MS + 1000)
     assert not clock._ahead
 
 
-def test_only_so_many_items_are_remembered() -> None:
+def test_tracked_items_are_bounded() -> None:
     clock = ClusterClock()
     for number in range(ITEMS_AHEAD_MAX + 5):
         clock.wrote(item(number), ahead(400), NOW_MS)

@@ -1,4 +1,4 @@
-"""How a client finds its cluster, and what it says when it does not."""
+"""Cluster discovery and connection errors."""
 
 import asyncio
 import socket
@@ -14,7 +14,6 @@ from dynamo_client._cluster.seeds import Seed, parse_seeds
 
 
 def closed_port() -> int:
-    """A port on which nobody listens."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port: int = listener.getsockname()[1]
     return port
@@ -28,7 +27,7 @@ async def test_one_answering_seed_is_enough() -> None:
             assert {member.node for member in db.ring().members} == set(cluster.nodes)
 
 
-async def test_nobody_there_is_told_for_each_seed() -> None:
+async def test_error_lists_each_unreachable_seed() -> None:
     one, other = closed_port(), closed_port()
     with pytest.raises(NoNodeAnswered) as error:
         async with connect(f"127.0.0.1:{one},127.0.0.1:{other}"):
@@ -37,13 +36,13 @@ async def test_nobody_there_is_told_for_each_seed() -> None:
     assert f"127.0.0.1:{other}: connection refused" in str(error.value)
 
 
-async def test_a_name_that_nobody_knows_is_told() -> None:
+async def test_unresolvable_name_is_reported() -> None:
     with pytest.raises(NoNodeAnswered, match="name is not known"):
         async with connect("no-such-host.invalid"):
             pass
 
 
-async def test_a_node_that_never_answers_is_told_in_time() -> None:
+async def test_silent_node_times_out() -> None:
     async with fake_cluster(1) as cluster:
         cluster["n1"].rule(CLUSTER_REQUEST, silent)
         with pytest.raises(NoNodeAnswered, match="in time"):
@@ -51,7 +50,7 @@ async def test_a_node_that_never_answers_is_told_in_time() -> None:
                 pass
 
 
-async def test_a_listener_that_says_nothing_is_told_from_nobody() -> None:
+async def test_silent_listener_differs_from_a_closed_port() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         with pytest.raises(NoNodeAnswered, match="who listens there says nothing for 50 ms"):
@@ -59,7 +58,7 @@ async def test_a_listener_that_says_nothing_is_told_from_nobody() -> None:
                 pass
 
 
-async def test_a_listener_that_is_no_node_is_told() -> None:
+async def test_other_service_is_reported() -> None:
     async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
         writer.close()
@@ -71,7 +70,7 @@ async def test_a_listener_that_is_no_node_is_told() -> None:
                 pass
 
 
-async def test_a_node_that_refuses_is_told_in_its_words() -> None:
+async def test_handshake_rejection_includes_the_reason() -> None:
     lost: list[str | None] = []
     callbacks = Callbacks(
         lambda theirs: Hello("node", "n1", b"c", durability="fsync"),
@@ -96,15 +95,15 @@ async def test_another_cluster_is_refused() -> None:
                 pass
 
 
-async def test_a_cluster_described_in_a_wrong_way_is_told() -> None:
+async def test_invalid_cluster_view_is_reported() -> None:
     async with fake_cluster(1) as cluster:
         cluster["n1"].rule(CLUSTER_REQUEST, reply(CLUSTER_RESPONSE, (1, 2), (), (), {}, 0, ()))
-        with pytest.raises((NoNodeAnswered, ProtocolViolation), match="wrong way"):
+        with pytest.raises((NoNodeAnswered, ProtocolViolation), match="invalid cluster view"):
             async with connect(cluster.seeds):
                 pass
 
 
-async def test_keys_that_no_linked_node_owns_are_passed_on() -> None:
+async def test_requests_for_unreachable_owners_are_forwarded() -> None:
     async with fake_cluster(5) as cluster:
         async with connect(cluster.seeds) as db:
             cart = db.table("cart")
@@ -114,7 +113,7 @@ async def test_keys_that_no_linked_node_owns_are_passed_on() -> None:
         assert all(node.requests(PUT) and node.requests(REPLICA_GET) for node in _nodes(cluster))
 
 
-async def test_a_large_ring_is_linked_when_needed() -> None:
+async def test_large_ring_connects_on_demand() -> None:
     async with fake_cluster(17) as cluster, connect(f"127.0.0.1:{cluster['n1'].port}") as db:
         await db.table("cart").put("alice", 1)
         assert (await db.table("cart").get("alice")).value == 1
@@ -132,18 +131,18 @@ async def test_a_large_ring_is_linked_when_needed() -> None:
         ("[::1]", [("::1", 7400)]),
     ],
 )
-def test_seeds_as_people_write_them(text: str, seeds: list[tuple[str, int]]) -> None:
+def test_seed_formats(text: str, seeds: list[tuple[str, int]]) -> None:
     assert parse_seeds(text) == tuple(Seed(*seed) for seed in seeds)
     assert parse_seeds(*map(str, parse_seeds(text))) == parse_seeds(text)
 
 
 @pytest.mark.parametrize("text", ["", ",", ":7400", "a:b", "a:0", "a:65536", "::1", "a:²", "7400"])
-def test_wrong_seeds_are_refused(text: str) -> None:
+def test_invalid_seeds_are_rejected(text: str) -> None:
     with pytest.raises(InvalidRequest, match="seed"):
         parse_seeds(text)
 
 
-def test_wrong_options_are_refused() -> None:
+def test_invalid_options_are_rejected() -> None:
     with pytest.raises(InvalidRequest, match="reads"):
         connect("a:1", reads="both")  # type: ignore[arg-type]
     with pytest.raises(InvalidRequest, match="fingerprint"):

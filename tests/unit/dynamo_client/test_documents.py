@@ -1,4 +1,4 @@
-"""Counters, sets, maps as an application uses them, and what is counted when answers are lost."""
+"""The CRDT API, including lost responses."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
@@ -31,7 +31,7 @@ async def db(cluster: FakeCluster, request: pytest.FixtureRequest) -> AsyncItera
         yield db
 
 
-async def test_a_counter_adds_up_all_that_was_added_at_once(db: Database) -> None:
+async def test_counter_sums_concurrent_increments(db: Database) -> None:
     likes = db.table("document").counter("post")
     assert await likes.get() == 0
     await asyncio.gather(*(likes.add(amount) for amount in range(-5, 20)))
@@ -48,7 +48,7 @@ async def test_a_set_holds_what_was_added_and_not_removed(db: Database) -> None:
     assert await tags.get() == set()
 
 
-async def test_a_map_holds_everything_by_name(db: Database) -> None:
+async def test_map_holds_every_field_type(db: Database) -> None:
     page = db.table("document").map("front")
     await page.counter("visits").add(3)
     await page.set("tags").add("news")
@@ -100,10 +100,10 @@ async def test_an_item_is_read_and_deleted_like_any_other(db: Database) -> None:
 
 
 @pytest.mark.parametrize("fault", [lost_answer, hang_up, silent])
-async def test_a_count_whose_answer_is_lost_is_counted_once(
+async def test_increment_with_a_lost_response_counts_once(
     cluster: FakeCluster, db: Database, fault: Rule
 ) -> None:
-    """Whether it was done or not; the client asks, and counts anew only if it was not."""
+    """The client checks the outcome and resends only if the increment was not applied."""
     likes = db.table("document").counter("post", timeout_ms=2000 if fault is silent else 20_000)
     for node in cluster.nodes.values():
         node.rule(PUT, fault, 1)
@@ -112,7 +112,7 @@ async def test_a_count_whose_answer_is_lost_is_counted_once(
     assert await likes.get() == 2
 
 
-async def test_a_count_that_nobody_can_tell_of_is_unknown_and_not_repeated(
+async def test_increment_with_an_unknown_outcome_is_not_resent(
     cluster: FakeCluster, db: Database
 ) -> None:
     for node in cluster.nodes.values():
@@ -126,14 +126,14 @@ async def test_a_count_that_nobody_can_tell_of_is_unknown_and_not_repeated(
     assert await db.outcome(unknown.value.operation_id) == "not applied"
 
 
-async def test_wrong_use_is_told_before_anything_is_sent(db: Database) -> None:
+async def test_invalid_use_fails_before_sending(db: Database) -> None:
     documents, cart = db.table("document"), db.table("cart")
     with pytest.raises(InvalidRequest, match="plain values"):
         cart.counter("post")
     with pytest.raises(CannotEncode, match="documents"):
         await documents.put("post", 5)
     await documents.counter("post").add(1)
-    with pytest.raises(InvalidRequest, match="merge by themselves"):
+    with pytest.raises(InvalidRequest, match="is a CRDT table"):
         await documents.update("post", sum)
     with pytest.raises(InvalidRequest, match="there is a counter in this item"):
         await documents.set("post").add("red")
@@ -151,7 +151,7 @@ async def test_a_session_reads_its_own_counts_at_r_1(db: Database) -> None:
         assert await likes.get() == number
 
 
-async def test_a_block_is_one_change(cluster: FakeCluster, db: Database) -> None:
+async def test_atomic_block_is_one_change(cluster: FakeCluster, db: Database) -> None:
     cart = db.table("document").map("bob")
     await cart.counter("apples").add(3)
     await cart.register("coupon").put("old")
@@ -167,8 +167,8 @@ async def test_a_block_is_one_change(cluster: FakeCluster, db: Database) -> None
     assert await cart.get() == {"pears": 3, "coupon": "new"}
 
 
-async def test_what_others_bring_while_a_block_lasts_stays(db: Database) -> None:
-    """All that was seen goes into an order, and nothing else."""
+async def test_concurrent_additions_survive_an_atomic_block(db: Database) -> None:
+    """Checkout moves exactly the observed entries into the order."""
     cart = db.table("document").map("bob")
     await cart.set("lines").add("apples")
     async with cart.atomic() as change:
@@ -179,8 +179,10 @@ async def test_what_others_bring_while_a_block_lasts_stays(db: Database) -> None
     assert await cart.get() == {"lines": {"pears"}, "ordered": ["apples"]}
 
 
-async def added(tags: Set, elements: Iterable[Any], error: Exception | None = None) -> None:
-    """A block that puts these into a set, and then fails."""
+async def add_atomically(
+    tags: Set, elements: Iterable[Any], error: Exception | None = None
+) -> None:
+    """Add elements in one block, then raise `error` if given."""
     async with tags.atomic() as change:
         for element in elements:
             await change.add(element)
@@ -191,14 +193,14 @@ async def added(tags: Set, elements: Iterable[Any], error: Exception | None = No
 async def test_after_an_error_in_a_block_nothing_is_changed(db: Database) -> None:
     tags = db.table("document").set("post")
     with pytest.raises(ZeroDivisionError):
-        await added(tags, ["red"], ZeroDivisionError())
+        await add_atomically(tags, ["red"], ZeroDivisionError())
     assert await tags.get() == set()
     async with tags.atomic() as change:
-        await added(change, ["red", "blue"])
+        await add_atomically(change, ["red", "blue"])
         await change.remove("red")
         with pytest.raises(ZeroDivisionError):
-            await added(change, ["grey"], ZeroDivisionError())
-        await added(change, ["green"])
+            await add_atomically(change, ["grey"], ZeroDivisionError())
+        await add_atomically(change, ["green"])
         assert await tags.get() == set()
     assert await tags.get() == {"blue", "green"}
 
@@ -207,14 +209,14 @@ async def test_a_block_may_be_empty_and_has_a_bound(db: Database) -> None:
     tags = db.table("document").set("post")
     async with tags.atomic() as change:
         await change.clear()
-    await added(tags, range(CHANGES_MAX))
+    await add_atomically(tags, range(CHANGES_MAX))
     with pytest.raises(InvalidRequest, match="1 to 64"):
-        await added(tags, range(-1, CHANGES_MAX))
+        await add_atomically(tags, range(-1, CHANGES_MAX))
     assert await tags.get() == set(range(CHANGES_MAX))
 
 
 @pytest.mark.parametrize("fault", [lost_answer, hang_up])
-async def test_a_block_whose_answer_is_lost_is_done_once(
+async def test_atomic_block_with_a_lost_response_applies_once(
     cluster: FakeCluster, db: Database, fault: Rule
 ) -> None:
     page = db.table("document").map("page", timeout_ms=20_000)
@@ -226,7 +228,7 @@ async def test_a_block_whose_answer_is_lost_is_done_once(
     assert await page.get() == {"visits": 1, "readers": {"alice"}}
 
 
-async def test_a_document_says_how_long_it_lives(cluster: FakeCluster, db: Database) -> None:
+async def test_document_ttl(cluster: FakeCluster, db: Database) -> None:
     documents = db.table("document")
     assert not await documents.touch("bob", ttl="12h")
     await documents.map("bob", ttl="30m").counter("apples").add()

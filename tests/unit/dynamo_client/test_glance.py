@@ -1,4 +1,4 @@
-"""The short way through a record says what the long way says."""
+"""Partial decoding agrees with the full record decoder."""
 
 import msgpack
 from hypothesis import example, given
@@ -16,7 +16,6 @@ stamps = st.integers(0, (1 << 63) - 1)
 
 
 def record(written: list[tuple[bytes | None, int]]) -> Record:
-    """A record with these values."""
     actor = Actor("n1/1")
     values = tuple(
         Value(actor, number, Stamp(stamp), operation_id(stamp, 7, number), payload)
@@ -26,7 +25,7 @@ def record(written: list[tuple[bytes | None, int]]) -> Record:
 
 
 @given(st.lists(st.tuples(payloads, stamps), max_size=3))
-def test_a_glance_agrees_with_decoding(written: list[tuple[bytes | None, int]]) -> None:
+def test_partial_decode_matches_full_decode(written: list[tuple[bytes | None, int]]) -> None:
     data = encode_record(record(written))
     decoded = decode_record(data)
     seen = decode_sole_value(data)
@@ -44,12 +43,12 @@ def test_a_glance_agrees_with_decoding(written: list[tuple[bytes | None, int]]) 
 @given(st.binary(max_size=60))
 @example(bytes(DIGEST_BYTES) + b"\x80")  # a map
 @example(bytes(DIGEST_BYTES) + msgpack.packb((RECORD_FORMAT, 0, 0, 0, 0, 0, {1: 1})))
-def test_a_glance_at_anything_else_says_nothing(data: bytes) -> None:
+def test_other_bytes_return_none(data: bytes) -> None:
     sound = encode_record(record([(b"value", 7)]))
     assert decode_sole_value(data) is None
     assert decode_sole_value(sound + data[:1]) == (None if data else (b"value", 7, NEVER))
 
 
-def test_a_large_value_is_seen_whole() -> None:
+def test_large_value_is_decoded_whole() -> None:
     large = bytes(1 << 20)
     assert decode_sole_value(encode_record(record([(large, 7)]))) == (large, 7, NEVER)

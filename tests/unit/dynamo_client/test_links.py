@@ -1,4 +1,4 @@
-"""What a client believes of a node between two links."""
+"""A peer's state between connections."""
 
 import pytest
 from cluster_process import until
@@ -10,9 +10,9 @@ from dynamo_node import LocalCluster
 
 
 @pytest.mark.slow
-async def test_a_dial_given_up_while_connecting_is_no_verdict() -> None:
-    """`connect` cancels greetings once one seed has answered, perhaps in the moment in which
-    another link opens. That node is dialed at once: whoever asks for it meanwhile must wait."""
+async def test_cancelled_dial_does_not_mark_a_node_unreachable() -> None:
+    """`connect` cancels the other seeds' dials once one responds, possibly just as a link opens.
+    That node is redialed at once, so requests for it must wait rather than fail."""
     async with LocalCluster(nodes=1) as cluster:
         (seed,) = parse_seeds(cluster.seeds)
         async with ConnectionPool(Calls(), b"", 3000) as links:

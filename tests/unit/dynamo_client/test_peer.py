@@ -1,4 +1,4 @@
-"""What a client knows of a node that takes no writes."""
+"""The client avoids nodes that reject writes."""
 
 from dynamo.model.types import NodeId
 from dynamo_client._cluster.peer import REJECTION_PENALTY_MS, Peer
@@ -6,7 +6,7 @@ from dynamo_client._cluster.peer import REJECTION_PENALTY_MS, Peer
 LONG_MS = 3 * REJECTION_PENALTY_MS
 
 
-def test_a_refusal_holds_as_long_as_the_node_said_and_a_while_at_least() -> None:
+def test_rejection_lasts_for_the_retry_after_or_the_minimum() -> None:
     peer = Peer(NodeId("n1"))
     assert not peer.rejects_writes(1000)
     for said_ms, holds_ms in (
@@ -23,7 +23,7 @@ def test_a_refusal_holds_as_long_as_the_node_said_and_a_while_at_least() -> None
         ]
 
 
-def test_after_a_refusal_one_write_finds_out_and_the_others_go_elsewhere() -> None:
+def test_one_write_probes_after_a_rejection() -> None:
     peer = Peer(NodeId("n1"))
     peer.record_write_rejection(1000, LONG_MS)
     over_ms = 1000 + LONG_MS

@@ -1,4 +1,4 @@
-"""Client-driven reads that meet slow, refusing and lost replicas."""
+"""Client-driven reads with slow, rejecting and disconnected replicas."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -66,10 +66,8 @@ async def test_hedges_stop_when_their_budget_is_spent(
     assert len(cluster.requests(REPLICA_GET)) == 2
 
 
-async def test_no_hedge_is_spent_on_one_that_owes_a_word(
-    db: Database, cluster: FakeCluster
-) -> None:
-    """Two owners are slow, the third has said nothing for a second: asking it helps nobody."""
+async def test_suspect_replica_gets_no_hedge(db: Database, cluster: FakeCluster) -> None:
+    """Two owners are slow, and the third has been silent for a second."""
     for node in cluster.nodes.values():
         node.rule(REPLICA_GET, silent)
     assert db._router is not None
@@ -94,7 +92,7 @@ async def test_a_replica_that_is_lost_is_replaced(db: Database, cluster: FakeClu
         assert (await db.table("cart").get("alice")).value == 1
 
 
-async def test_one_replica_says_its_record_and_the_others_their_digests(
+async def test_one_replica_returns_a_record_and_the_others_digests(
     db: Database, cluster: FakeCluster
 ) -> None:
     await db.table("cart").put("alice", 1, w=3)
@@ -103,7 +101,7 @@ async def test_one_replica_says_its_record_and_the_others_their_digests(
     assert (known.count(None), known.count(DIGEST_ONLY)) == (1, 2)
 
 
-async def with_an_old_record(db: Database, cluster: FakeCluster) -> None:
+async def make_replica_stale(db: Database, cluster: FakeCluster) -> None:
     """n2 alone has missed the last put of alice."""
     cart = db.table("cart")
     context = await cart.put("alice", "old", w=3)
@@ -112,10 +110,8 @@ async def with_an_old_record(db: Database, cluster: FakeCluster) -> None:
     cluster["n2"].engine.put(key, old, None)
 
 
-async def test_a_replica_of_another_digest_is_asked_for_its_record(
-    db: Database, cluster: FakeCluster
-) -> None:
-    await with_an_old_record(db, cluster)
+async def test_digest_mismatch_fetches_the_record(db: Database, cluster: FakeCluster) -> None:
+    await make_replica_stale(db, cluster)
     item = await db.table("cart").get("alice", r=3)
     assert item.value == "new"
     asked = len(cluster.requests(REPLICA_GET))
@@ -125,10 +121,10 @@ async def test_a_replica_of_another_digest_is_asked_for_its_record(
         await asyncio.sleep(0)
 
 
-async def test_a_replica_that_is_lost_when_it_is_asked_again_is_replaced(
+async def test_replica_lost_after_a_digest_mismatch_is_replaced(
     db: Database, cluster: FakeCluster
 ) -> None:
-    await with_an_old_record(db, cluster)
+    await make_replica_stale(db, cluster)
 
     def only_digests(node: FakeNode, link: Link, message: Raw) -> None:
         if message[3] is None:
@@ -142,9 +138,7 @@ async def test_a_replica_that_is_lost_when_it_is_asked_again_is_replaced(
     assert in_flight(db) == 0
 
 
-async def test_a_digest_in_place_of_a_record_ends_the_link_and_the_node_is_replaced(
-    db: Database, cluster: FakeCluster
-) -> None:
+async def test_unrequested_digest_closes_the_link(db: Database, cluster: FakeCluster) -> None:
     await db.table("cart").put("alice", 1, w=3)
     cluster["n1"].rule(REPLICA_GET, reply(REPLICA_DIGEST, b"12345678"))
     for _ in range(4):
@@ -152,7 +146,7 @@ async def test_a_digest_in_place_of_a_record_ends_the_link_and_the_node_is_repla
     assert in_flight(db) == 0
 
 
-async def test_when_all_refuse_a_coordinator_is_asked(db: Database, cluster: FakeCluster) -> None:
+async def test_read_falls_back_to_a_coordinator(db: Database, cluster: FakeCluster) -> None:
     await db.table("cart").put("alice", 1, w=3)
     for node in cluster.nodes.values():
         node.rule(REPLICA_GET, reply(REPLICA_REFUSED, "rebuilding"))
@@ -171,7 +165,7 @@ async def test_too_few_replicas_fail_at_once_with_counts(
     assert (error.value.failure.needed, error.value.failure.got) == (2, 1)
 
 
-async def test_a_node_that_says_nonsense_is_cut_off_and_replaced(
+async def test_replica_that_violates_the_protocol_is_replaced(
     db: Database, cluster: FakeCluster
 ) -> None:
     await db.table("cart").put("alice", 1, w=3)
@@ -199,7 +193,7 @@ async def test_cancelling_a_read_leaves_nothing_behind(db: Database, cluster: Fa
     assert in_flight(db) == 0
 
 
-def test_the_hedge_delay_follows_the_answers() -> None:
+def test_hedge_delay_tracks_latency() -> None:
     hedging = Hedging()
     for _ in range(2000):
         hedging.record_response(30.0)
@@ -209,7 +203,7 @@ def test_the_hedge_delay_follows_the_answers() -> None:
     assert hedging.delay_ms == pytest.approx(2.0)
 
 
-def test_a_busy_or_slow_node_is_asked_later_and_forgiven() -> None:
+def test_score_rises_with_load_and_latency_then_decays() -> None:
     one, other = Peer(NODE), Peer(NODE)
     one.record_request(0.0)
     assert one.score > other.score
@@ -221,7 +215,7 @@ def test_a_busy_or_slow_node_is_asked_later_and_forgiven() -> None:
     assert one.latency_ms == pytest.approx(slow * LATENCY_DECAY)
 
 
-def test_a_node_that_owes_a_word_is_suspect() -> None:
+def test_silent_node_becomes_suspect() -> None:
     peer = Peer(NODE)
     peer.record_request(1000.0)
     assert not peer.is_suspect(1100.0)
@@ -229,13 +223,13 @@ def test_a_node_that_owes_a_word_is_suspect() -> None:
 
 
 def in_flight(db: Database) -> int:
-    """Calls that the client still remembers."""
+    """Return the number of open calls, asserting that no peer holds a slot."""
     assert db._router is not None
     assert all(peer.in_flight == 0 for peer in db._router.links.peers.values())
     return db._router.calls.in_flight
 
 
-async def test_who_tries_again_at_once_does_not_keep_the_links_from_coming_back(
+async def test_tight_retry_loop_does_not_starve_reconnection(
     db: Database, cluster: FakeCluster
 ) -> None:
     await db.table("cart").put("alice", 1, w=3)

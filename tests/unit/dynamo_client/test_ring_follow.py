@@ -1,4 +1,4 @@
-"""A client follows the ring: it says its epoch on every link, and never mixes answers by two."""
+"""The client announces its ring epoch and never mixes responses from two rings."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -31,15 +31,13 @@ async def db(cluster: FakeCluster) -> AsyncIterator[Database]:
 
 
 def adopt(db: Database, ring: Ring, target: Ring | None = None) -> None:
-    """The client learns another ring."""
+    """Install another ring in the client."""
     assert db._router is not None, "the database is open"
     view = db._router.view._replace(ring=ring, rings=Rings(ring, target))
     db._router._install_view(view)
 
 
-async def test_every_link_is_told_the_epoch_and_told_again_when_it_changes(
-    db: Database, cluster: FakeCluster
-) -> None:
+async def test_epoch_is_announced_on_every_link(db: Database, cluster: FakeCluster) -> None:
     await db.table("cart").put("alice", 1)
     for node in cluster.nodes.values():
         assert node.requests(CLIENT_EPOCH) == [(CLIENT_EPOCH, 1)]
@@ -49,10 +47,8 @@ async def test_every_link_is_told_the_epoch_and_told_again_when_it_changes(
     assert told == [[(CLIENT_EPOCH, 1), (CLIENT_EPOCH, 2)]] * 3
 
 
-async def test_a_read_that_a_ring_change_meets_begins_anew(
-    db: Database, cluster: FakeCluster
-) -> None:
-    """One answer by the old ring and one by the new are a quorum of neither."""
+async def test_ring_change_restarts_a_read(db: Database, cluster: FakeCluster) -> None:
+    """One response under each ring is a quorum of neither."""
     await db.table("cart").put("alice", 1, w=3)
     for node in cluster.nodes.values():
         node.rule(REPLICA_GET, silent, times=1)
@@ -70,12 +66,12 @@ async def test_a_read_that_a_ring_change_meets_begins_anew(
     assert ids.count(ids[-1]) == 3
 
 
-async def test_while_a_partition_moves_its_owners_before_and_after_are_asked(
+async def test_moving_partition_reads_old_and_new_owners(
     db: Database, cluster: FakeCluster
 ) -> None:
     assert db._router is not None
     while db._router.calls.hedging.budget.spend():
-        pass  # nobody is asked because another is slow
+        pass  # disable hedging
     weighted = [
         member._replace(weight=3.0 if member.node == "n4" else 1.0)
         for member in cluster.ring.members
@@ -93,9 +89,7 @@ async def test_while_a_partition_moves_its_owners_before_and_after_are_asked(
     assert {*asked} <= {*rings.owners(place.partition, 3)}
 
 
-async def test_a_node_that_is_behind_is_asked_again_until_the_deadline(
-    db: Database, cluster: FakeCluster
-) -> None:
+async def test_stale_node_is_retried_until_the_deadline(db: Database, cluster: FakeCluster) -> None:
     behind = Failure(Code.WRONG_RING, "the ring has epoch 1", unknown=True)
     for node in cluster.nodes.values():
         node.rule(PUT, refuse(behind), times=5)
@@ -105,11 +99,10 @@ async def test_a_node_that_is_behind_is_asked_again_until_the_deadline(
     assert len({message[4:-2] for message in puts}) == 1, "the same write each time"
 
 
-async def test_who_waits_for_the_ring_is_not_in_the_way_of_the_question_for_it(
+async def test_ring_refresh_bypasses_parked_calls(
     db: Database, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Real processes showed it: at every change of members clients that had nothing else under way
-    stood still for a second or two, and asked nobody anything."""
+    """A refresh queued behind the calls that wait for it would stall them until it timed out."""
     monkeypatch.setattr(router, "REFRESH_TIMEOUT_MS", 60_000.0)
     changed = Failure(Code.WRONG_RING, "the ring has epoch 2", unknown=True)
 
@@ -124,9 +117,7 @@ async def test_who_waits_for_the_ring_is_not_in_the_way_of_the_question_for_it(
     await db.table("cart").put("alice", 1, timeout_ms=2000)
 
 
-async def test_at_the_deadline_the_fate_of_a_write_is_unknown(
-    db: Database, cluster: FakeCluster
-) -> None:
+async def test_write_outcome_is_unknown_at_the_deadline(db: Database, cluster: FakeCluster) -> None:
     behind = Failure(Code.WRONG_RING, "the ring has epoch 1", unknown=True)
     for node in cluster.nodes.values():
         node.rule(PUT, refuse(behind))

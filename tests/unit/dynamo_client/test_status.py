@@ -1,17 +1,17 @@
-"""What `status` says of nodes that a client has only begun to reach, and of what they think."""
+"""`status` with pending connections, and its summary of peer views."""
 
 import pytest
 
 from dynamo_client import connect
-from dynamo_client._cluster import discovery as welcome
+from dynamo_client._cluster import discovery
 from dynamo_client.cli.commands.status import describe_peer_views
 from dynamo_node import LocalCluster
 
 
 @pytest.mark.slow
-async def test_a_node_that_is_being_dialed_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a busy machine the first links come later than `connect` waits for them."""
-    monkeypatch.setattr(welcome, "SETTLE_S", 0.0)
+async def test_status_waits_for_a_pending_dial(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a loaded machine, `connect` may return before all links are open."""
+    monkeypatch.setattr(discovery, "SETTLE_S", 0.0)
     async with LocalCluster(nodes=3) as cluster, connect(cluster.seeds.split(",")[0]) as db:
         nodes = (await db.status())["nodes"]
     assert {name: node["state"] for name, node in nodes.items()} == dict.fromkeys(
@@ -19,7 +19,7 @@ async def test_a_node_that_is_being_dialed_is_waited_for(monkeypatch: pytest.Mon
     )
 
 
-def test_what_the_others_think_of_a_node_stands_beside_it_the_worst_first() -> None:
+def test_peer_views_are_listed_worst_first() -> None:
     def view(state: str, for_s: float, answers: bool = True) -> dict[str, object]:
         return {"state": state, "for_s": for_s, "answers": answers}
 
@@ -38,5 +38,5 @@ def test_what_the_others_think_of_a_node_stands_beside_it_the_worst_first() -> N
     assert describe_peer_views("n4", nodes) == ""
     nodes["n3"] = {"members": {"n4": view("left", 5, False)}}
     assert describe_peer_views("n4", nodes) == "stopped to n3 for 5 s", (
-        "it is a member all the same"
+        "a stopped node is still a member"
     )

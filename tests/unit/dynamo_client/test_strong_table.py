@@ -1,4 +1,4 @@
-"""Strong tables as an application meets them."""
+"""The strong table API."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -36,8 +36,8 @@ LEDGER = 8
 
 
 @pytest.fixture(autouse=True)
-def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody is taken for silent because the machine is busy."""
+def slow_failover(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a loaded machine from triggering failover."""
     monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 5000.0)
 
 
@@ -58,7 +58,7 @@ def ledger(db: Database) -> StrongTable:
     return db.strong("ledger")
 
 
-async def test_what_was_put_is_there_with_its_version(ledger: StrongTable) -> None:
+async def test_get_returns_the_value_and_version(ledger: StrongTable) -> None:
     assert not (await ledger.get("alice")).found
     assert await ledger.put("alice", 100) == 1
     item = await ledger.get("alice")
@@ -70,7 +70,7 @@ async def test_what_was_put_is_there_with_its_version(ledger: StrongTable) -> No
         gone.value  # noqa: B018  # the property raises
 
 
-async def test_a_conflict_tells_what_is_there(ledger: StrongTable) -> None:
+async def test_conflict_has_the_current_item(ledger: StrongTable) -> None:
     await ledger.put("alice", 100, if_absent=True)
     for change in (
         ledger.put("alice", 5, if_absent=True),
@@ -85,7 +85,7 @@ async def test_a_conflict_tells_what_is_there(ledger: StrongTable) -> None:
     assert await ledger.compare_and_set("alice", 100, 5) == 2
 
 
-async def test_updates_at_one_time_are_all_counted(ledger: StrongTable) -> None:
+async def test_concurrent_updates_all_apply(ledger: StrongTable) -> None:
     async def work() -> None:
         for _ in range(5):
             await ledger.update("visits", lambda seen: (seen or 0) + 1)
@@ -95,9 +95,7 @@ async def test_updates_at_one_time_are_all_counted(ledger: StrongTable) -> None:
     assert (item.value, item.version) == (40, 40)
 
 
-async def test_an_update_that_another_client_overtakes_begins_anew(
-    cluster: FakeCluster, ledger: StrongTable
-) -> None:
+async def test_update_restarts_after_a_conflict(cluster: FakeCluster, ledger: StrongTable) -> None:
     seen: list[object] = []
     async with connect(cluster.seeds) as elsewhere:
         other = elsewhere.strong("ledger")
@@ -113,7 +111,7 @@ async def test_an_update_that_another_client_overtakes_begins_anew(
     assert (written.value, written.version) == (["theirs", "mine"], 2)
 
 
-async def test_who_waits_too_long_for_a_turn_has_changed_nothing(ledger: StrongTable) -> None:
+async def test_update_that_times_out_in_the_queue_changes_nothing(ledger: StrongTable) -> None:
     begun, may_end = asyncio.Event(), asyncio.Event()
 
     async def slow(value: object) -> int:
@@ -130,7 +128,7 @@ async def test_who_waits_too_long_for_a_turn_has_changed_nothing(ledger: StrongT
     assert (await ledger.get("alice")).value == 1
 
 
-async def test_a_lost_answer_is_asked_for_elsewhere_and_nothing_happens_twice(
+async def test_write_with_a_lost_response_applies_once(
     cluster: FakeCluster, db: Database, ledger: StrongTable
 ) -> None:
     await ledger.put("alice", 1)
@@ -140,7 +138,7 @@ async def test_a_lost_answer_is_asked_for_elsewhere_and_nothing_happens_twice(
 
 
 def conflict_late(node: FakeNode, link: Link, message: Raw) -> None:
-    """A first attempt meets a conflict, and its client hears of that when it asks elsewhere."""
+    """Delay the first attempt's conflict until the client has failed over."""
     if StrongPut(*message).retried:
         node.feed_later(Received(node.number(link), (message,)))
         return
@@ -148,10 +146,10 @@ def conflict_late(node: FakeNode, link: Link, message: Raw) -> None:
     asyncio.get_running_loop().call_later(0.1, link.send, answer)
 
 
-async def test_a_conflict_beside_an_open_attempt_is_not_the_last_word(
+async def test_conflict_is_not_final_while_another_attempt_is_pending(
     cluster: FakeCluster, ledger: StrongTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The other coordinator may apply it yet: so it is asked again, marked, until that is sure."""
+    """The other coordinator may still apply the write, so the client resends it as a retry."""
     monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 10.0)
     first, *others = owners_of(cluster, LEDGER, b"alice")
     first.rule(STRONG_PUT, conflict_late)
@@ -160,7 +158,7 @@ async def test_a_conflict_beside_an_open_attempt_is_not_the_last_word(
     assert await ledger.put("alice", 5, if_absent=True) == 1
 
 
-async def test_each_kind_of_table_has_its_own_door(db: Database, ledger: StrongTable) -> None:
+async def test_table_must_be_opened_as_its_own_kind(db: Database, ledger: StrongTable) -> None:
     with pytest.raises(InvalidRequest):
         db.table("ledger")
     with pytest.raises(InvalidRequest):
@@ -183,7 +181,7 @@ def test_without_asyncio() -> None:
         assert ledger.touch("bob", ttl="1m")
 
 
-async def test_a_lock_is_renewed_only_by_who_holds_it(ledger: StrongTable) -> None:
+async def test_only_the_holder_renews_a_lock(ledger: StrongTable) -> None:
     mine = await ledger.put("lock", "alice", if_absent=True, ttl="30s")
     assert await ledger.touch("lock", ttl="1m", if_version=mine)
     with pytest.raises(Conflict) as lost:
@@ -194,9 +192,7 @@ async def test_a_lock_is_renewed_only_by_who_holds_it(ledger: StrongTable) -> No
         await ledger.touch("lock")
 
 
-async def test_items_are_read_in_order_and_each_as_a_get_would(
-    cluster: FakeCluster, ledger: StrongTable
-) -> None:
+async def test_query_and_scan_match_get(cluster: FakeCluster, ledger: StrongTable) -> None:
     names = [b"%03d" % number for number in range(40)]
     for name in names:
         await ledger.put("erin", name, sort_key=name)
@@ -214,7 +210,7 @@ async def test_items_are_read_in_order_and_each_as_a_get_would(
     assert len([entry async for entry in ledger.scan()]) == len(left) + 1
 
 
-def test_they_are_read_without_await_too() -> None:
+def test_sync_query_and_scan() -> None:
     with cluster_thread() as cluster, sync.connect(cluster.seeds) as db:
         ledger = db.strong("ledger")
         ledger.put("a", 1, sort_key="x")
@@ -223,7 +219,7 @@ def test_they_are_read_without_await_too() -> None:
         assert [each.value for each in ledger.scan()] == [1]
 
 
-async def test_every_version_is_told_in_order(ledger: StrongTable) -> None:
+async def test_watch_delivers_every_version_in_order(ledger: StrongTable) -> None:
     await ledger.put("old", 0)
     assert (await anext(ledger.watch(existing=True))).key == b"old"
     following = ledger.watch()
@@ -241,10 +237,10 @@ async def test_every_version_is_told_in_order(ledger: StrongTable) -> None:
         assert (again.value, again.number, again.version) == ("again", 7, 7)
 
 
-async def test_what_existed_is_told_in_all_its_versions_from_then_on(
+async def test_watch_delivers_every_later_version_of_existing_items(
     ledger: StrongTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also after so many others that it is no longer remembered as shown."""
+    """This holds even after the item is evicted from the deduplication cache."""
     monkeypatch.setattr(changes, "SHOWN_MAX", 1)
     await ledger.put("old", "first")
     following = ledger.watch(existing=True)

@@ -1,4 +1,4 @@
-"""The client without await, from one thread and from several."""
+"""The blocking client, from one thread and from several."""
 
 import os
 import threading
@@ -74,7 +74,7 @@ def test_documents(db: Database) -> None:
     assert not documents.get("page").found
 
 
-def test_several_threads_share_it(db: Database) -> None:
+def test_threads_share_a_connection(db: Database) -> None:
     def work(first: int) -> None:
         for number in range(first, first + 10):
             db.table("cart").put(str(number), number)
@@ -105,7 +105,7 @@ def test_update_runs_its_function_in_the_callers_thread(
     assert set(seen) == {threading.current_thread()}
 
 
-def test_an_error_in_an_update_is_the_callers(db: Database) -> None:
+def test_update_propagates_errors_from_fn(db: Database) -> None:
     def fail(values: list[Any]) -> None:
         raise StopIteration
 
@@ -114,7 +114,7 @@ def test_an_error_in_an_update_is_the_callers(db: Database) -> None:
     assert not db.table("cart").get("alice").found
 
 
-def test_an_unknown_outcome_is_asked_for(db: Database, cluster: ClusterThread) -> None:
+def test_unknown_outcome_can_be_checked(db: Database, cluster: ClusterThread) -> None:
     cluster.do(lambda it: [node.rule(PUT, silent) for node in it.nodes.values()])
     with pytest.raises(OutcomeUnknown) as error:
         db.table("cart").put("alice", 1, timeout_ms=50)
@@ -126,7 +126,7 @@ def test_opening_fails_with_the_reason() -> None:
         pass
 
 
-def test_use_outside_its_life_says_so(cluster: ClusterThread) -> None:
+def test_use_before_open_or_after_close_raises_closed(cluster: ClusterThread) -> None:
     db = connect(cluster.seeds)
     with pytest.raises(Closed, match="not open"):
         db.table("cart")
@@ -139,7 +139,7 @@ def test_use_outside_its_life_says_so(cluster: ClusterThread) -> None:
             use()
 
 
-def test_use_in_the_loops_thread_says_so(db: Database) -> None:
+def test_use_on_the_loop_thread_raises_closed(db: Database) -> None:
     async def inside() -> None:
         db.table("cart").get("alice")
 
@@ -171,8 +171,8 @@ def test_a_nested_update_does_not_wait_for_the_enclosing_one(db: Database) -> No
     assert db.strong("ledger").update("k", add_one).value == 11
 
 
-def test_whoever_is_late_for_the_end_is_told(cluster: ClusterThread) -> None:
-    """The database is closed by another thread while this one is about to ask."""
+def test_request_racing_with_close_raises_closed(cluster: ClusterThread) -> None:
+    """Another thread closes the database just before this one submits a request."""
     db = connect(cluster.seeds)
     db.__enter__()
     cart = db.table("cart")._table
@@ -188,7 +188,7 @@ def test_whoever_is_late_for_the_end_is_told(cluster: ClusterThread) -> None:
         db.wait(late)
 
 
-def test_it_has_the_same_names_as_the_client_with_await() -> None:
+def test_exports_match_the_asyncio_client() -> None:
     assert set(sync.__all__) == set(dynamo_client.__all__)
     for name in sync.__all__:
         own = ("Changes", "Database", "Entries", "Group", "Session", "StrongTable", "Table")

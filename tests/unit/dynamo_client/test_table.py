@@ -1,4 +1,4 @@
-"""What an application does with a table, and what it is told when it asks for the impossible."""
+"""The table API and its argument checks."""
 
 from collections.abc import AsyncIterator
 from datetime import timedelta
@@ -39,7 +39,7 @@ async def db(cluster: FakeCluster) -> AsyncIterator[Database]:
         yield db
 
 
-async def test_what_was_put_is_got(db: Database) -> None:
+async def test_put_then_get(db: Database) -> None:
     cart = db.table("cart")
     await cart.put("alice", {"apples": 2, "pears": [1, None]})
     item = await cart.get("alice")
@@ -47,7 +47,7 @@ async def test_what_was_put_is_got(db: Database) -> None:
     assert item.value == {"apples": 2, "pears": [1, None]}
 
 
-async def test_nothing_there_is_not_found(db: Database) -> None:
+async def test_missing_item_is_not_found(db: Database) -> None:
     item = await db.table("cart").get("nobody")
     assert not item.found
     assert item.values == []
@@ -76,7 +76,7 @@ async def test_writes_without_context_are_siblings_until_one_merges_them(db: Dat
     assert (await cart.get("alice")).value == "both"
 
 
-async def test_the_returned_context_replaces_the_own_write(db: Database) -> None:
+async def test_returned_context_covers_the_write(db: Database) -> None:
     cart = db.table("cart")
     context = await cart.put("alice", 1)
     await cart.put("alice", 2, context)
@@ -136,14 +136,12 @@ async def test_client_driven_reads_ask_exactly_r_replicas(
     assert cluster.requests(GET) == []
 
 
-async def test_replicas_that_differ_are_named_to_an_owner(
-    db: Database, cluster: FakeCluster
-) -> None:
+async def test_divergent_replicas_trigger_read_repair(db: Database, cluster: FakeCluster) -> None:
     cart = db.table("cart")
     await cluster["n3"].stop()
     await cart.put("alice", 1)
     await cluster["n3"].start()
-    await _linked(db, 3)
+    await _wait_until_serving(db, 3)
     item = await cart.get("alice", r=3)
     assert item.values == [1]
     await cart.get("alice", r=3)
@@ -164,9 +162,7 @@ async def test_codecs(db: Database) -> None:
         await db.table("cart").put("object", object())
 
 
-async def test_wrong_requests_are_refused_before_they_are_sent(
-    db: Database, cluster: FakeCluster
-) -> None:
+async def test_invalid_requests_fail_before_sending(db: Database, cluster: FakeCluster) -> None:
     cart = db.table("cart")
     with pytest.raises(UnknownTable, match="cart, catalog, copy, document, ledger, session"):
         db.table("carts")
@@ -197,7 +193,7 @@ async def test_a_context_of_another_table_is_refused_by_the_node(db: Database) -
         await db.table("cart").put("alice", 1, context)
 
 
-async def test_a_closed_database_says_so(cluster: FakeCluster) -> None:
+async def test_closed_database_raises_closed(cluster: FakeCluster) -> None:
     db = connect(cluster.seeds)
     with pytest.raises(Closed, match="not open"):
         db.table("cart")
@@ -221,8 +217,7 @@ async def test_ring_and_status(db: Database, cluster: FakeCluster) -> None:
     assert status["cluster"] == cluster.config.fingerprint().hex()
 
 
-async def _linked(db: Database, count: int) -> None:
-    """Until so many nodes say that they serve."""
+async def _wait_until_serving(db: Database, count: int) -> None:
     for _ in range(1000):
         status = await db.status()
         if sum(node["state"] == "serving" for node in status["nodes"].values()) == count:
@@ -231,35 +226,33 @@ async def _linked(db: Database, count: int) -> None:
 
 
 @pytest.mark.parametrize("timeout_ms", [0, -1, float("inf"), float("nan"), 1e12, "1", [], True])
-async def test_a_wrong_timeout_is_refused_and_leaves_nothing_behind(
-    db: Database, timeout_ms: object
-) -> None:
+async def test_invalid_timeout_leaks_no_call(db: Database, timeout_ms: object) -> None:
     cart = db.table("cart")
-    with pytest.raises(InvalidRequest, match="a timeout is ms above zero"):
+    with pytest.raises(InvalidRequest, match="timeout_ms must be above 0"):
         await cart.get("alice", timeout_ms=timeout_ms)  # type: ignore[arg-type]
-    with pytest.raises(InvalidRequest, match="a timeout is ms above zero"):
+    with pytest.raises(InvalidRequest, match="timeout_ms must be above 0"):
         await cart.put("alice", 1, timeout_ms=timeout_ms)  # type: ignore[arg-type]
-    with pytest.raises(InvalidRequest, match="a timeout is ms above zero"):
+    with pytest.raises(InvalidRequest, match="timeout_ms must be above 0"):
         await cart.update("alice", list, timeout_ms=timeout_ms)  # type: ignore[arg-type]
     assert db._router is not None
     assert db._router.calls.in_flight == 0
 
 
-async def test_what_is_no_key_codec_or_operation_id_is_refused(db: Database) -> None:
-    with pytest.raises(InvalidRequest, match="the key is no text"):
+async def test_invalid_key_codec_or_operation_id_is_rejected(db: Database) -> None:
+    with pytest.raises(InvalidRequest, match="not valid Unicode"):
         await db.table("cart").get("\ud800")
-    with pytest.raises(InvalidRequest, match="a codec is one of"):
+    with pytest.raises(InvalidRequest, match="codec must be"):
         db.table("cart", "json")  # type: ignore[arg-type]
-    with pytest.raises(InvalidRequest, match="a codec is one of"):
+    with pytest.raises(InvalidRequest, match="codec must be"):
         db.table("cart", strict="yes")  # type: ignore[arg-type]
-    with pytest.raises(InvalidRequest, match="an operation id is text"):
+    with pytest.raises(InvalidRequest, match="operation_id must be str"):
         await db.outcome(5)  # type: ignore[arg-type]
 
 
-async def test_blocking_repair_writes_what_it_shows_to_w_owners(
+async def test_blocking_repair_stores_the_result_on_w_owners(
     db: Database, cluster: FakeCluster
 ) -> None:
-    """Also a session's."""
+    """This also holds within a session."""
     for table in (db.table("cart"), db.session().table("cart")):
         await table.put("alice", 1)
         ((key, record),) = cluster["n1"].engine.scan(ItemKey(b"\x00"), ItemKey(b"\xff" * 9), 2)
@@ -268,18 +261,16 @@ async def test_blocking_repair_writes_what_it_shows_to_w_owners(
         assert (await table.get("alice", r=3, blocking_repair=True)).found
         holders = [node.engine.get(key) == record for node in cluster.nodes.values()]
         assert sum(holders) >= 2
-    with pytest.raises(InvalidRequest, match="blocking_repair is True or False, not 'yes'"):
+    with pytest.raises(InvalidRequest, match="blocking_repair must be True or False, not 'yes'"):
         await db.table("cart").get("alice", blocking_repair="yes")  # type: ignore[arg-type]
 
 
-async def test_a_forgotten_await_of_a_write_is_told(db: Database) -> None:
+async def test_unawaited_put_warns(db: Database) -> None:
     with pytest.warns(RuntimeWarning, match="was never awaited"):
         db.table("cart").put("alice", 1)  # type: ignore[unused-coroutine]
 
 
-async def test_a_value_lives_as_long_as_was_said_and_for_longer_once_touched(
-    db: Database, cluster: FakeCluster
-) -> None:
+async def test_put_sets_a_ttl_and_touch_extends_it(db: Database, cluster: FakeCluster) -> None:
     cart = db.table("cart")
     await cart.put("alice", 1, ttl="30m")
     assert await cart.touch("alice", ttl=timedelta(hours=2))
@@ -292,21 +283,21 @@ async def test_a_value_lives_as_long_as_was_said_and_for_longer_once_touched(
 
 
 @pytest.mark.parametrize("ttl", ["0s", "soon", "1w", 60, -1, b"30d", "999999999d"])
-async def test_what_is_no_time_to_live_is_refused(db: Database, ttl: object) -> None:
-    with pytest.raises(InvalidRequest, match="a ttl is"):
+async def test_invalid_ttl_is_rejected(db: Database, ttl: object) -> None:
+    with pytest.raises(InvalidRequest, match="ttl must be"):
         await db.table("cart").put("alice", 1, ttl=ttl)  # type: ignore[arg-type]
-    with pytest.raises(InvalidRequest, match="a ttl is"):
+    with pytest.raises(InvalidRequest, match="ttl must be"):
         await db.table("cart").touch("alice", ttl=ttl)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("ttl", [timedelta(0), timedelta(milliseconds=999), timedelta(-5)])
-async def test_clocks_would_decide_over_so_short_a_life(db: Database, ttl: timedelta) -> None:
+async def test_ttl_below_the_minimum_is_rejected(db: Database, ttl: timedelta) -> None:
     with pytest.raises(InvalidRequest, match="is not within"):
         await db.table("cart").put("alice", 1, ttl=ttl)
 
 
-async def test_who_reads_of_the_replicas_is_not_shown_what_has_ended(db: Database) -> None:
-    """The client is the coordinator of its reads, so it judges by the cluster's clock."""
+async def test_client_driven_read_hides_expired_values(db: Database) -> None:
+    """The client coordinates these reads, so it checks expiry against the cluster's clock."""
     cart = db.table("cart")
     await cart.put("alice", 1, ttl="30m")
     await cart.put("bob", 1)

@@ -1,4 +1,4 @@
-"""Many items at once, through whatever happens to nodes; an error belongs to its own item."""
+"""Batches under node failures. Each item has its own result or error."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -41,6 +41,7 @@ from dynamo_client import (
     Write,
     connect,
 )
+from dynamo_client._cluster import calls, discovery
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._requests.batch import items as batch_items
 from dynamo_client._requests.batch.sub_batch import InFlightLimit, SubBatchSender
@@ -56,7 +57,11 @@ async def cluster() -> AsyncIterator[FakeCluster]:
 
 
 @pytest.fixture
-async def db(cluster: FakeCluster) -> AsyncIterator[Database]:
+async def db(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Database]:
+    """Message counts require that a slow machine neither delays links nor triggers failover."""
+    monkeypatch.setattr(discovery, "SETTLE_S", 60.0)
+    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 60_000.0)
+    monkeypatch.setattr(calls, "FAILOVER_MS_MAX", 60_000.0)
     async with connect(cluster.seeds) as db:
         yield db
 
@@ -78,24 +83,24 @@ def in_flight(db: Database) -> int:
 
 
 async def first_owner(db: Database, cluster: FakeCluster) -> FakeNode:
-    """Of the first key: an idle client asks it for the whole batch."""
+    """Return the first key's first owner, which an idle client uses for the whole batch."""
     await db.table("cart").batch_get(KEYS[:1], r=1)
     (node,) = [node for node in cluster.nodes.values() if node.requests(REPLICA_GETS)]
     return node
 
 
 @pytest.mark.parametrize(("count", "items"), [(3, 10), (1, 3 * ITEMS_AT_ONCE_MAX)])
-async def test_owners_share_the_writing(
+async def test_writes_are_spread_over_owners(
     db: Database, cluster: FakeCluster, count: int, items: int
 ) -> None:
-    """Though all items have the same first one."""
+    """This holds even if all items have the same first owner."""
     each = [[Write("a", 1, sort_key=f"{n} {i}") for i in range(items)] for n in range(count)]
-    told = await asyncio.gather(*[db.table("cart").batch_put(writes) for writes in each])
-    assert all(map(all_written, told))
+    results = await asyncio.gather(*[db.table("cart").batch_put(writes) for writes in each])
+    assert all(map(all_written, results))
     assert [len(node.requests(BATCH_PUT)) for node in cluster.nodes.values()] == [1, 1, 1]
 
 
-async def test_few_nodes_are_asked_each_once(db: Database, cluster: FakeCluster) -> None:
+async def test_batch_sends_one_message_per_node(db: Database, cluster: FakeCluster) -> None:
     cart = db.table("cart")
     assert all_written(await cart.batch_put([(key, key) for key in KEYS]))
     assert len(cluster.requests(BATCH_PUT)) == 1
@@ -105,7 +110,7 @@ async def test_few_nodes_are_asked_each_once(db: Database, cluster: FakeCluster)
     assert in_flight(db) == 0
 
 
-async def test_contexts_go_with_their_items(db: Database) -> None:
+async def test_contexts_match_their_items(db: Database) -> None:
     cart = db.table("cart")
     first = await cart.batch_put([(key, 1) for key in KEYS[:5]])
     second = [Write(key, 2, context) for key, context in zip(KEYS, first, strict=False)]
@@ -117,19 +122,17 @@ async def test_contexts_go_with_their_items(db: Database) -> None:
     assert sorted(siblings.values) == [2, 3]
 
 
-async def test_what_is_wrong_is_told_before_anything_is_written(
-    db: Database, cluster: FakeCluster
-) -> None:
+async def test_invalid_batch_writes_nothing(db: Database, cluster: FakeCluster) -> None:
     cart = db.table("cart")
-    for wrong, told in (
+    for wrong, results in (
         ([("a", 1), ("b", 1), ("a", 2)], "twice"),
         ([("a", 1), ("", 1)], "0 bytes"),
-        ([("a", 1), ("b",)], "a write of a batch"),
-        ([("a", 1), Write("b", 1, ttl="soon")], "a ttl is"),
+        ([("a", 1), ("b",)], "each write must be"),
+        ([("a", 1), Write("b", 1, ttl="soon")], "ttl must be"),
         ([(str(number), 1) for number in range(1001)], "1001 items, at most 1000"),
-        ([(str(number), bytes(1 << 20)[:-10]) for number in range(17)], "a batch at most"),
+        ([(str(number), bytes(1 << 20)[:-10]) for number in range(17)], "bytes, at most 16777216"),
     ):
-        with pytest.raises(InvalidRequest, match=told):
+        with pytest.raises(InvalidRequest, match=results):
             await cart.batch_put(wrong)  # type: ignore[arg-type]
     with pytest.raises(InvalidRequest, match="1001 items"):
         await cart.batch_get(["a"] * 1001)
@@ -137,7 +140,7 @@ async def test_what_is_wrong_is_told_before_anything_is_written(
     assert await cart.batch_put([]) == await cart.batch_get([]) == []
 
 
-async def test_an_error_stands_in_the_place_of_its_item(db: Database) -> None:
+async def test_item_errors_are_returned_in_place(db: Database) -> None:
     await db.table("cart", RAW).batch_put([("a", b"1"), ("b", b"\xff")])
     good, bad, missing = await db.table("cart", JSON).batch_get(["a", "b", "c"])
     assert isinstance(good, Item)
@@ -148,10 +151,12 @@ async def test_an_error_stands_in_the_place_of_its_item(db: Database) -> None:
 
 
 @pytest.mark.parametrize("rule", [hang_up, lost_answer, silent])
-async def test_a_coordinator_that_fails_costs_no_item(
-    db: Database, cluster: FakeCluster, rule: object
+async def test_coordinator_failure_loses_no_item(
+    db: Database, cluster: FakeCluster, rule: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its items are written by another, under the same operations."""
+    """Another coordinator writes the items, with the same operation ids."""
+    if rule is silent:
+        monkeypatch.setattr(calls, "FAILOVER_MS_MAX", 1000.0)
     cart = db.table("cart")
     (await first_owner(db, cluster)).rule(BATCH_PUT, rule, 1)  # type: ignore[arg-type]
     assert all_written(await cart.batch_put([(key, key) for key in KEYS], timeout_ms=3000))
@@ -163,7 +168,7 @@ async def test_a_coordinator_that_fails_costs_no_item(
 
 
 @pytest.mark.parametrize("rule", [hang_up, silent])
-async def test_a_replica_that_fails_costs_no_item(
+async def test_replica_failure_loses_no_item(
     db: Database, cluster: FakeCluster, rule: object
 ) -> None:
     cart = db.table("cart")
@@ -174,9 +179,7 @@ async def test_a_replica_that_fails_costs_no_item(
     assert in_flight(db) == 0
 
 
-async def test_what_too_few_replicas_tell_is_not_called_missing(
-    db: Database, cluster: FakeCluster
-) -> None:
+async def test_missed_quorum_is_not_reported_as_missing(db: Database, cluster: FakeCluster) -> None:
     cart = db.table("cart")
     await cart.batch_put([(key, key) for key in KEYS[:5]], w=3)
     for name in ("n1", "n2"):
@@ -199,19 +202,19 @@ async def test_replicas_that_differ_are_merged(db: Database, cluster: FakeCluste
     ]
 
 
-async def test_an_open_fate_is_told_with_its_operation(db: Database, cluster: FakeCluster) -> None:
+async def test_unknown_outcome_has_an_operation_id(db: Database, cluster: FakeCluster) -> None:
     for node in cluster.nodes.values():
         node.rule(BATCH_PUT, silent)
         node.rule(PUT, silent)
-    told = await db.table("cart").batch_put([("a", 1), ("b", 2)], timeout_ms=60)
-    assert all(isinstance(error, OutcomeUnknown) for error in told)
+    results = await db.table("cart").batch_put([("a", 1), ("b", 2)], timeout_ms=60)
+    assert all(isinstance(error, OutcomeUnknown) for error in results)
     for node in cluster.nodes.values():
         node.clear()
-    assert isinstance(told[0], OutcomeUnknown)
-    assert await db.outcome(told[0].operation_id) == "not applied"
+    assert isinstance(results[0], OutcomeUnknown)
+    assert await db.outcome(results[0].operation_id) == "not applied"
 
 
-async def test_nothing_is_shown_that_has_ended(db: Database) -> None:
+async def test_expired_values_are_hidden(db: Database) -> None:
     cart = db.table("cart")
     assert all_written(await cart.batch_put([Write("ends", 1, ttl="30m"), ("stays", 2)]))
     assert values(await cart.batch_get(["ends", "stays"])) == [1, 2]
@@ -220,7 +223,7 @@ async def test_nothing_is_shown_that_has_ended(db: Database) -> None:
     assert [item.values for item in found if isinstance(item, Item)] == [[], [2]]
 
 
-async def test_who_goes_on_alone_lives_as_long(db: Database, cluster: FakeCluster) -> None:
+async def test_single_put_fallback_keeps_the_ttl(db: Database, cluster: FakeCluster) -> None:
     few = refuse(Failure(Code.QUORUM_NOT_REACHED, "1 of 2"))
     for node in cluster.nodes.values():
         node.rule(BATCH_PUT, few)
@@ -229,7 +232,7 @@ async def test_who_goes_on_alone_lives_as_long(db: Database, cluster: FakeCluste
     assert sorted(message[-1] for message in cluster.requests(PUT)) == [0, 30 * 60_000]
 
 
-async def test_a_replica_that_rebuilds_is_passed_over(db: Database, cluster: FakeCluster) -> None:
+async def test_rebuilding_replica_is_skipped(db: Database, cluster: FakeCluster) -> None:
     await db.table("cart").batch_put([(key, key) for key in KEYS], w=3)
     nothing = reply(REPLICA_RECORDS, (None,) * len(KEYS), tuple(range(len(KEYS))))
     (await first_owner(db, cluster)).rule(REPLICA_GETS, nothing)
@@ -237,7 +240,7 @@ async def test_a_replica_that_rebuilds_is_passed_over(db: Database, cluster: Fak
     assert cluster.requests(REPLICA_GET) == []
 
 
-async def test_a_full_node_is_passed_over(db: Database, cluster: FakeCluster) -> None:
+async def test_full_node_is_skipped(db: Database, cluster: FakeCluster) -> None:
     cluster["n1"].rule(BATCH_PUT, refuse(Failure(Code.OVERLOADED, "full", retry_after_ms=60_000)))
     for _ in range(2):
         assert all_written(await db.table("cart").batch_put([(str(n), n) for n in range(384)]))
@@ -245,21 +248,21 @@ async def test_a_full_node_is_passed_over(db: Database, cluster: FakeCluster) ->
     assert cluster.requests(PUT) == []
 
 
-async def test_where_quorums_need_not_meet_first_owners_write(
+async def test_first_owners_write_when_quorums_do_not_overlap(
     db: Database, cluster: FakeCluster
 ) -> None:
     assert all_written(await db.table("cart").batch_put([(key, key) for key in KEYS], w=1))
     assert len(cluster.requests(BATCH_PUT)) == 3
 
 
-async def test_an_overload_is_not_fed(db: Database, cluster: FakeCluster) -> None:
+async def test_retries_do_not_amplify_an_overload(db: Database, cluster: FakeCluster) -> None:
     full = refuse(Failure(Code.OVERLOADED, "full", retry_after_ms=500))
     for node in cluster.nodes.values():
         node.rule(BATCH_PUT, full)
         node.rule(PUT, full)
     writes = [(number, number) for number in map(str, range(400))]
-    told = await db.table("cart").batch_put(writes, timeout_ms=3000)
-    assert all(isinstance(error, Overloaded) for error in told)
+    results = await db.table("cart").batch_put(writes, timeout_ms=3000)
+    assert all(isinstance(error, Overloaded) for error in results)
     assert len(cluster.requests(PUT)) < 300
 
 
@@ -273,7 +276,7 @@ async def test_coordinated_reads(cluster: FakeCluster, reads: str) -> None:
     assert cluster.requests(GET) == cluster.requests(REPLICA_GETS) == []
 
 
-async def test_large_values_come_in_several_answers(db: Database, cluster: FakeCluster) -> None:
+async def test_large_values_span_several_responses(db: Database, cluster: FakeCluster) -> None:
     table = db.table("cart", RAW)
     large = [(key, bytes([number]) * 400_000) for number, key in enumerate(KEYS[:12])]
     assert all_written(await table.batch_put(large, timeout_ms=5000))
@@ -281,7 +284,7 @@ async def test_large_values_come_in_several_answers(db: Database, cluster: FakeC
     assert len(cluster.requests(REPLICA_GETS)) > 3
 
 
-async def test_what_a_batch_cannot_hold_is_to_be_read_alone(
+async def test_items_beyond_the_byte_limit_fail_individually(
     db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     table = db.table("cart", RAW)
@@ -291,7 +294,7 @@ async def test_what_a_batch_cannot_hold_is_to_be_read_alone(
     assert [type(item) for item in found] == [Item, Item, ValueTooLarge, ValueTooLarge]
 
 
-async def test_what_a_coordinators_answer_cannot_hold_is_not_read_after_all(
+async def test_items_beyond_the_coordinator_limit_are_not_retried(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(coordinating, "ANSWERS_BYTES_MAX", 2500)
@@ -305,7 +308,7 @@ async def test_what_a_coordinators_answer_cannot_hold_is_not_read_after_all(
 
 
 async def test_a_session_reads_its_own_batches(db: Database, cluster: FakeCluster) -> None:
-    """Though the replica that is asked first has missed them."""
+    """The preferred replica has missed the writes."""
     await cluster["n1"].stop()
     cart = db.session().table("cart")
     assert all_written(await cart.batch_put([(key, key) for key in KEYS], timeout_ms=3000))
@@ -316,7 +319,7 @@ async def test_a_session_reads_its_own_batches(db: Database, cluster: FakeCluste
     assert values(await cart.batch_get(KEYS, r=1, timeout_ms=3000)) == KEYS
 
 
-async def test_who_finds_no_room_waits_in_order() -> None:
+async def test_in_flight_limit_is_fifo() -> None:
     room = InFlightLimit(3)
     await room.enter(2, 1.0)
     with pytest.raises(TimeoutError):
@@ -326,11 +329,11 @@ async def test_who_finds_no_room_waits_in_order() -> None:
     await room.enter(3, 1.0)
 
 
-async def test_batches_whose_answers_came_together_are_unpacked_one_in_a_pass_of_the_loop() -> None:
-    asker, passes, resumed = SubBatchSender(Calls()), 0, list[int]()
+async def test_one_batch_resumes_per_loop_iteration() -> None:
+    sender, passes, resumed = SubBatchSender(Calls()), 0, list[int]()
 
     async def ask() -> None:
-        await asker.send_all([])  # all that it asked for is there
+        await sender.send_all([])  # completes immediately
         resumed.append(passes)
 
     batches = [asyncio.create_task(ask()) for _ in range(4)]
@@ -341,14 +344,14 @@ async def test_batches_whose_answers_came_together_are_unpacked_one_in_a_pass_of
         await asyncio.sleep(0)
     assert len(set(resumed)) == 3, "two of them in one pass"
     assert passes < 10
-    await asker.send_all([])  # whoever comes later waits for nobody
+    await sender.send_all([])  # a later batch does not wait
 
 
-async def test_a_batch_that_finds_no_room_writes_nothing(
+async def test_batch_that_times_out_in_the_queue_writes_nothing(
     db: Database, cluster: FakeCluster
 ) -> None:
     assert db._operations is not None
     await db._operations._room.enter(1024, 1.0)
-    with pytest.raises(DeadlineExceeded, match="on their way"):
+    with pytest.raises(DeadlineExceeded, match="other batches"):
         await db.table("cart").batch_put([("a", 1)], timeout_ms=20)
     assert cluster.requests(BATCH_PUT) == []

@@ -1,4 +1,4 @@
-"""Orders about tables are seen through, and a client keeps up with what others have ordered."""
+"""Retries of table commands, and tables that other clients change."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -26,8 +26,8 @@ async def db(cluster: FakeCluster) -> AsyncIterator[Database]:
         yield db
 
 
-def answer_orders(cluster: FakeCluster, first: Rule, then: Rule) -> None:
-    """Every node treats its first order in one way and all others in another."""
+def set_admin_rules(cluster: FakeCluster, first: Rule, then: Rule) -> None:
+    """Make each node handle its first command with one rule and later ones with another."""
     for node in cluster.nodes.values():
         node.rule(ADMIN_REQUEST, first, times=1)
         node.rule(ADMIN_REQUEST, then)
@@ -41,21 +41,21 @@ def answer_orders(cluster: FakeCluster, first: Rule, then: Rule) -> None:
         reply(ADMIN_RESPONSE, "busy", 1, "busy"),
     ],
 )
-async def test_an_order_is_given_again_until_it_is_carried_out(
+async def test_command_is_retried_until_applied(
     db: Database, cluster: FakeCluster, first: Rule
 ) -> None:
-    answer_orders(cluster, first, WON)
+    set_admin_rules(cluster, first, WON)
     await db.create_table("orders", n=3)
     asked = cluster.requests(ADMIN_REQUEST)
     assert len(asked) > 1
     assert all(message[2:4] == ("create table", 0) for message in asked)
 
 
-async def test_an_order_whose_answer_was_lost_may_have_been_carried_out(
+async def test_command_with_a_lost_response_may_have_applied(
     db: Database, cluster: FakeCluster
 ) -> None:
     refusal = reply(ADMIN_RESPONSE, "refused", 1, "there is a table cart already")
-    answer_orders(cluster, hang_up, refusal)
+    set_admin_rules(cluster, hang_up, refusal)
     await db.create_table("cart", n=3, conflict_rule="siblings")
     for node in cluster.nodes.values():
         node.clear()
@@ -64,28 +64,24 @@ async def test_an_order_whose_answer_was_lost_may_have_been_carried_out(
         await db.create_table("cart", n=3)
 
 
-async def test_a_drop_names_the_table_that_was_meant_each_time(
-    db: Database, cluster: FakeCluster
-) -> None:
-    """Its name may be another's by the time when it is asked again."""
+async def test_drop_retries_send_the_same_table_id(db: Database, cluster: FakeCluster) -> None:
+    """By the time of a retry, the name may belong to a new table."""
     id = (await db.tables())["cart"]["id"]
-    answer_orders(cluster, hang_up, WON)
+    set_admin_rules(cluster, hang_up, WON)
     await db.drop_table("cart")
     asked = cluster.requests(ADMIN_REQUEST)
     assert len(asked) > 1
     assert all(message[2:] == ("drop table", 0, ("cart", id)) for message in asked)
 
 
-async def test_an_order_that_nobody_decides_may_yet_be_carried_out(
-    db: Database, cluster: FakeCluster
-) -> None:
-    answer_orders(cluster, reply(ADMIN_RESPONSE, "open", 1, "not decided in time"), WON)
+async def test_undecided_command_has_an_unknown_outcome(db: Database, cluster: FakeCluster) -> None:
+    set_admin_rules(cluster, reply(ADMIN_RESPONSE, "open", 1, "not decided in time"), WON)
     with pytest.raises(Unavailable, match="not decided in time") as told:
         await db.drop_table("cart")
     assert told.value.outcome == "unknown"
 
 
-async def test_a_table_that_was_dropped_is_unknown_to_who_has_it_at_hand(db: Database) -> None:
+async def test_dropped_table_raises_unknown_table(db: Database) -> None:
     cart = db.table("cart")
     await cart.put("alice", 1)
     router = db._router
@@ -96,7 +92,7 @@ async def test_a_table_that_was_dropped_is_unknown_to_who_has_it_at_hand(db: Dat
         await cart.get("alice")
 
 
-async def test_who_scans_or_follows_a_table_when_it_is_dropped_is_told_so(db: Database) -> None:
+async def test_scan_and_watch_fail_when_the_table_is_dropped(db: Database) -> None:
     cart, ledger = db.table("cart"), db.strong("ledger")
     await ledger.put("alice", 1)
     changes = cart.watch()
@@ -111,9 +107,7 @@ async def test_who_scans_or_follows_a_table_when_it_is_dropped_is_told_so(db: Da
         await anext(ledger.scan())
 
 
-async def test_a_node_that_tells_of_another_epoch_is_asked_about_it(
-    db: Database, cluster: FakeCluster
-) -> None:
+async def test_announced_epoch_triggers_a_refresh(db: Database, cluster: FakeCluster) -> None:
     before = len(cluster.requests(CLUSTER_REQUEST))
     node = next(iter(cluster.nodes.values()))
     for link in node._links.values():
@@ -123,11 +117,11 @@ async def test_a_node_that_tells_of_another_epoch_is_asked_about_it(
             await asyncio.sleep(0)
 
 
-async def test_an_order_that_is_put_off_to_the_end_is_not_applied_and_says_why(
+async def test_command_deferred_until_the_deadline_is_not_applied(
     db: Database, cluster: FakeCluster
 ) -> None:
-    """A last attempt without any time made its outcome unknown."""
-    answer_orders(cluster, reply(ADMIN_RESPONSE, "busy", 1, "a change is under way"), silent)
+    """A last attempt with no time left would make the outcome unknown."""
+    set_admin_rules(cluster, reply(ADMIN_RESPONSE, "busy", 1, "a change is under way"), silent)
     with pytest.raises(Unavailable, match="under way") as told:
         await db.create_table("orders", timeout_ms=100)
     assert told.value.outcome == "not applied"

@@ -1,4 +1,4 @@
-"""`update`: read, merge, write; the function never runs while a write's fate is open."""
+"""`update` never reruns its function while a write's outcome is unknown."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -16,14 +16,13 @@ CART = 1
 
 
 @pytest.fixture(autouse=True)
-def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody is taken for silent because the machine is busy."""
+def slow_failover(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a loaded machine from triggering failover."""
     monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 5000.0)
 
 
 @pytest.fixture
-def impatient(patient: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Silence is noticed soon."""
+def fast_failover(slow_failover: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 10.0)
 
 
@@ -51,7 +50,7 @@ class Append:
         return sorted({line for value in values for line in value} | {self.line})
 
 
-async def test_it_starts_from_nothing_and_goes_on(db: Database) -> None:
+async def test_update_creates_then_modifies(db: Database) -> None:
     first, second = Append(1), Append(2)
     item = await db.table("cart").update("alice", first)
     assert (item.value, first.given) == ([1], [[]])
@@ -61,7 +60,7 @@ async def test_it_starts_from_nothing_and_goes_on(db: Database) -> None:
     assert (await db.table("cart").get("alice")).values == [[3]]
 
 
-async def test_it_gets_all_siblings_and_leaves_one_value(db: Database) -> None:
+async def test_update_merges_siblings(db: Database) -> None:
     cart = db.table("cart")
     await cart.put("alice", [1])
     await cart.put("alice", [2])
@@ -77,7 +76,7 @@ async def test_the_function_may_be_async(db: Database) -> None:
     assert (await db.table("cart").update("alice", answer)).value == 0
 
 
-async def test_an_error_in_the_function_is_the_callers(db: Database, cluster: FakeCluster) -> None:
+async def test_update_propagates_errors_from_fn(db: Database, cluster: FakeCluster) -> None:
     def fail(values: list[Any]) -> None:
         raise ZeroDivisionError
 
@@ -93,9 +92,7 @@ async def test_concurrent_updates_lose_nothing(db: Database) -> None:
     assert item.value == [*range(30), 99]
 
 
-async def test_a_write_that_was_not_applied_is_made_anew(
-    db: Database, cluster: FakeCluster
-) -> None:
+async def test_unapplied_write_reruns_fn(db: Database, cluster: FakeCluster) -> None:
     no_quorum = Failure(Code.QUORUM_NOT_REACHED, "", 2, 0, 1)
     owners_of(cluster, CART, b"alice")[0].rule(PUT, refuse(no_quorum), times=2)
     append = Append(1)
@@ -104,8 +101,8 @@ async def test_a_write_that_was_not_applied_is_made_anew(
     assert len(append.given) == 3
 
 
-@pytest.mark.usefixtures("impatient")
-async def test_a_write_of_open_fate_is_repeated_not_made_anew(
+@pytest.mark.usefixtures("fast_failover")
+async def test_uncertain_write_is_resent_without_rerunning_fn(
     db: Database, cluster: FakeCluster
 ) -> None:
     first, *_ = owners_of(cluster, CART, b"alice")
@@ -117,7 +114,9 @@ async def test_a_write_of_open_fate_is_repeated_not_made_anew(
     assert (await db.table("cart").get("alice")).values == [[1]]
 
 
-async def test_at_the_deadline_an_open_fate_is_told(db: Database, cluster: FakeCluster) -> None:
+async def test_unknown_outcome_is_raised_at_the_deadline(
+    db: Database, cluster: FakeCluster
+) -> None:
     for node in cluster.nodes.values():
         node.rule(PUT, silent)
     append = Append(1)
@@ -127,7 +126,7 @@ async def test_at_the_deadline_an_open_fate_is_told(db: Database, cluster: FakeC
     assert await db.outcome(error.value.operation_id) == "not applied"
 
 
-async def test_at_the_deadline_a_busy_cluster_is_told(db: Database, cluster: FakeCluster) -> None:
+async def test_overload_is_raised_at_the_deadline(db: Database, cluster: FakeCluster) -> None:
     for node in cluster.nodes.values():
         node.rule(PUT, refuse(Failure(Code.OVERLOADED, "busy")))
     with pytest.raises((Overloaded, DeadlineExceeded), match="busy"):
@@ -135,7 +134,7 @@ async def test_at_the_deadline_a_busy_cluster_is_told(db: Database, cluster: Fak
 
 
 @pytest.mark.slow
-async def test_a_read_that_runs_out_of_time_tells_why_the_write_before_it_failed(
+async def test_read_timeout_includes_the_earlier_write_failure(
     db: Database, cluster: FakeCluster
 ) -> None:
     for node in cluster.nodes.values():
@@ -146,5 +145,5 @@ async def test_a_read_that_runs_out_of_time_tells_why_the_write_before_it_failed
             node.rule(REPLICA_GET, silent)
         return 1
 
-    with pytest.raises(DeadlineExceeded, match=r"the time ran out; before that: .*busy"):
+    with pytest.raises(DeadlineExceeded, match=r"the request timed out; before that: .*busy"):
         await db.table("cart").update("alice", then_nobody_answers, timeout_ms=2000)

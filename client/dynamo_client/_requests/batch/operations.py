@@ -160,7 +160,7 @@ class BatchOperations(Operations):
     # reading
 
     async def _read_replicas(self, batch: BatchRead, pending: list[int]) -> list[int]:
-        """Run one round of replica reads; return the items that failed or did not fit a response."""
+        """Read the replicas once; return the items that failed or did not fit a response."""
         sub_batches = self._plan_replica_reads(batch, pending)
         answers = await self._sender.send_all(sub_batches)
         return self._apply_replica_responses(
