@@ -13,7 +13,6 @@ from dynamo.config import builtin
 from dynamo.coordination.reads import read_repair as repairs
 from dynamo.coordination.writes import put as puts
 from dynamo.errors import Code
-from dynamo.messages.events import PeerUp
 from dynamo.messages.kv import (
     REPAIR_REQUEST,
     REPLICA_GET,
@@ -155,7 +154,7 @@ def test_repairs_that_run(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_scans_of_a_rebuild() -> None:
     world = KernelWorld(rebuilding=True, memory_bytes_max=100_000)
-    scans = [scan for peer in world.peers for scan in sent(world.feed(PeerUp(peer)), ReplicaScan)]
+    scans = [scan for peer in world.peers for scan in sent(world.link(peer), ReplicaScan)]
     assert len(scans) == SCANS_MAX
     world.store.put(ItemKey(b"12345678"), bytes(100_000), None)
     page = ReplicaPage(REPLICA_PAGE, scans[0].id, (), True, True)

@@ -188,8 +188,8 @@ def test_who_rebuilds_the_partition_does_not_count(shelf: Shelf) -> None:
     names = shelf.fill("n1", 5)
     cluster = shelf.cluster
     cluster.lose_disk("n1")
-    cluster.crash("n3")
     cluster.start("n1")
+    cluster.crash("n3")
     assert cluster.kernel("n1").missing_partitions(), "one co-owner is too few to copy from"
     answer = shelf.answer("n2", shelf.walk())
     assert code_of(answer) is Code.QUORUM_NOT_REACHED
