@@ -31,7 +31,7 @@ def generate() -> dict[Path, str]:
     return {PAGE: "\n\n".join(blocks) + "\n"}
 
 
-# Any: depending on its version, Typer uses Click's types or its own private copy.
+# Typer's command classes are private, so this follows the version in requirements.lock.
 def _render_command(path: str, command: Any) -> Iterator[str]:
     parameters = [parameter for parameter in command.params if not parameter.hidden]
     arguments = [_syntax(parameter) for parameter in parameters if _is_argument(parameter)]
@@ -55,7 +55,7 @@ def _render_parameter(parameter: Any) -> str:
 
 
 def _syntax(parameter: Any) -> str:
-    choices = "|".join(map(str, getattr(parameter.type, "choices", ())))
+    choices = "|".join(map(str, parameter.type_descriptor.choices or ()))
     value: str = parameter.metavar or choices or parameter.name.upper()
     if _is_argument(parameter):
         value += "..." if parameter.nargs == -1 else ""

@@ -11,7 +11,8 @@ from pathlib import Path
 from textwrap import indent
 from typing import NamedTuple
 
-PACKAGE = Path(__file__).resolve().parents[1] / "client" / "dynamo_client"
+ROOT = Path(__file__).resolve().parents[1]
+PACKAGE = ROOT / "client" / "dynamo_client"
 MARKER = "# Generated below this line by tools/generate_sync.py; do not edit."
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -73,8 +74,8 @@ def _generate_file(target: Target) -> str:
         text = _replace_wrappers(text, scope.body, _find_class(source, name).body, target)
     if not target.classes:
         text = _replace_wrappers(text, ast.parse(text).body, source.body, target)
-    command = [sys.executable, "-m", "ruff", "format", "--stdin-filename", target.file]
-    return subprocess.check_output(command, input=text, encoding="utf-8", cwd=PACKAGE)
+    command = [sys.executable, "-m", "ruff", "format", "--config", "pyproject.toml", "-"]
+    return subprocess.check_output(command, input=text, encoding="utf-8", cwd=ROOT)
 
 
 def _find_class(module: ast.Module, name: str) -> ast.ClassDef:

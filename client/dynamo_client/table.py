@@ -145,7 +145,7 @@ class Table:
         timeout_ms: float | None = None,
         session: SessionArgument | None = None,
     ) -> bytes:
-        """Delete the siblings that `context` covers (default: read first); return the new context.
+        """Delete what `context` covers (default: read first); return the new context.
 
         Deleting a missing item writes nothing. Raises like `put`.
         """

@@ -271,7 +271,7 @@ class CoordinatedCall:
         return refused and not all(peer.rejects_writes(now_ms) for peer in self._untried())
 
     def _await_ring(self, now_ms: float) -> None:
-        """Refresh the ring and retry. Repeats pause first, because the node may be the stale one."""
+        """Refresh the ring and retry. Repeats pause first, because the node may be stale."""
         self._attempts.tried.clear()
         self._router.refresh()
         if not self._has_refreshed_ring:

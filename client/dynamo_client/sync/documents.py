@@ -8,7 +8,7 @@ from dynamo_client import documents
 from dynamo_client._requests.document import ChangeBuffer
 from dynamo_client._runtime.connector import Connector, PerConnection
 
-PartT = TypeVar("PartOf", bound=documents.Part)
+PartT = TypeVar("PartT", bound=documents.Part)
 
 
 class Part(Generic[PartT]):

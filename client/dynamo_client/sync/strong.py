@@ -112,11 +112,7 @@ class StrongTable:
         """Extend an item's expiry to at least `ttl` from now; return whether it exists."""
         return self._connector.wait(
             lambda: self._table.touch(
-                key,
-                ttl=ttl,
-                if_version=if_version,
-                sort_key=sort_key,
-                timeout_ms=timeout_ms,
+                key, ttl=ttl, if_version=if_version, sort_key=sort_key, timeout_ms=timeout_ms
             )
         )
 
@@ -146,10 +142,7 @@ class StrongTable:
         )
 
     def batch_put(
-        self,
-        writes: Iterable[StrongWrite | tuple[Any, ...]],
-        *,
-        timeout_ms: float | None = None,
+        self, writes: Iterable[StrongWrite | tuple[Any, ...]], *, timeout_ms: float | None = None
     ) -> list[int | DynamoError]:
         """Write many items independently; return a version or an error for each."""
         return self._connector.wait(
@@ -208,10 +201,7 @@ class StrongTable:
         return StrongChanges(
             self._connector.connection(),
             self._table.watch(
-                cursor,
-                existing=existing,
-                timeout_ms=timeout_ms,
-                patience_ms=patience_ms,
+                cursor, existing=existing, timeout_ms=timeout_ms, patience_ms=patience_ms
             ),
         )
 
@@ -220,6 +210,5 @@ class StrongTable:
     ) -> Group[StrongChange]:
         """Return a member of a consumer group, like `Table.group`."""
         return Group(
-            self._connector.connection(),
-            self._table.group(name, leases._table, **options),
+            self._connector.connection(), self._table.group(name, leases._table, **options)
         )

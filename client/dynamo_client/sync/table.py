@@ -43,9 +43,7 @@ class Session:
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> "Table":
         """Open a table in this session, like `Database.table`."""
         table = bind_table(
-            self._connector,
-            name,
-            lambda _: self._session.table(name, codec, strict=strict),
+            self._connector, name, lambda _: self._session.table(name, codec, strict=strict)
         )
         return Table(self._connector, table, name, codec or self._codec)
 
@@ -92,13 +90,7 @@ class Table:
             self._connector,
             fn,
             lambda callback: table.update(
-                key,
-                callback,
-                sort_key=sort_key,
-                r=r,
-                w=w,
-                timeout_ms=timeout_ms,
-                ttl=ttl,
+                key, callback, sort_key=sort_key, r=r, w=w, timeout_ms=timeout_ms, ttl=ttl
             ),
         )
 
@@ -176,7 +168,7 @@ class Table:
         timeout_ms: float | None = None,
         session: Session | None = None,
     ) -> bytes:
-        """Delete the siblings that `context` covers (default: read first); return the new context."""
+        """Delete what `context` covers (default: read first); return the new context."""
         return self._connector.wait(
             lambda: self._table.delete(
                 key,
@@ -243,20 +235,16 @@ class Table:
         return Changes(
             self._connector.connection(),
             self._table.watch(
-                cursor,
-                existing=existing,
-                timeout_ms=timeout_ms,
-                patience_ms=patience_ms,
+                cursor, existing=existing, timeout_ms=timeout_ms, patience_ms=patience_ms
             ),
         )
 
     def group(
         self, name: str, leases: "StrongTable", **options: Unpack[GroupOptions]
     ) -> Group[Change]:
-        """Return a member of a consumer group: a context manager that iterates over its changes."""
+        """Return a consumer group member, which is a context manager and an iterator."""
         return Group(
-            self._connector.connection(),
-            self._table.group(name, leases._table, **options),
+            self._connector.connection(), self._table.group(name, leases._table, **options)
         )
 
     def counter(self, key: Key, **options: Unpack[Options]) -> Counter:

@@ -146,7 +146,7 @@ def test_restore_detects_concurrent_writes(
 
     monkeypatch.setattr("dynamo_client.backups.restorer.read_records", meanwhile)
     restored = dynamo(new, "restore", tmp_path / "backup")
-    assert "1 partitions hold" in restored.stderr, restored.stderr
+    assert "1 partitions differ" in restored.stderr, restored.stderr
     assert restored.exit_code == 1
     with sync.connect(new.seeds) as db:
         assert sorted(db.table("cart").get("k").values) == ["new", "old"]

@@ -126,7 +126,7 @@ async def test_server_driven_reads_ask_one_coordinator(cluster: FakeCluster) -> 
 async def test_client_driven_reads_ask_exactly_r_replicas(
     db: Database, cluster: FakeCluster
 ) -> None:
-    budget = db._opened_router().calls.hedging.budget
+    budget = db._require_router().calls.hedging.budget
     while budget.spend():
         pass  # a busy machine would hedge
     await db.table("cart").get("alice")
@@ -243,7 +243,7 @@ async def test_invalid_key_codec_or_operation_id_is_rejected(db: Database) -> No
         await db.table("cart").get("\ud800")
     with pytest.raises(InvalidRequest, match="codec must be"):
         db.table("cart", "json")  # type: ignore[arg-type]
-    with pytest.raises(InvalidRequest, match="codec must be"):
+    with pytest.raises(InvalidRequest, match="strict must be"):
         db.table("cart", strict="yes")  # type: ignore[arg-type]
     with pytest.raises(InvalidRequest, match="operation_id must be str"):
         await db.outcome(5)  # type: ignore[arg-type]

@@ -351,7 +351,7 @@ async def test_batch_that_times_out_in_the_queue_writes_nothing(
     db: Database, cluster: FakeCluster
 ) -> None:
     assert db._operations is not None
-    await db._operations._room.enter(1024, 1.0)
+    await db._operations._in_flight.enter(1024, 1.0)
     with pytest.raises(DeadlineExceeded, match="other batches"):
         await db.table("cart").batch_put([("a", 1)], timeout_ms=20)
     assert cluster.requests(BATCH_PUT) == []

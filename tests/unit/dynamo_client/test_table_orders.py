@@ -87,7 +87,7 @@ async def test_dropped_table_raises_unknown_table(db: Database) -> None:
     router = db._router
     assert router is not None, "the database is open"
     left = {id: table for id, table in router.view.tables.items() if table.name != "cart"}
-    router._follow(router.view._replace(tables=left))
+    router._install_view(router.view._replace(tables=left))
     with pytest.raises(UnknownTable, match="was dropped"):
         await cart.get("alice")
 
@@ -100,7 +100,7 @@ async def test_scan_and_watch_fail_when_the_table_is_dropped(db: Database) -> No
     await cart.put("alice", 1)
     router = db._router
     assert router is not None, "the database is open"
-    router._follow(router.view._replace(tables={}))
+    router._install_view(router.view._replace(tables={}))
     with pytest.raises(UnknownTable, match="was dropped"):
         await anext(changes)
     with pytest.raises(UnknownTable, match="was dropped"):

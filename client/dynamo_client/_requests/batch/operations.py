@@ -427,7 +427,7 @@ class BatchOperations(Operations):
         return places
 
     async def _coordinate(self, request: _BatchRequest, pending: list[int]) -> list[Any]:
-        """Send the pending items; return raw responses or failures, indexed like the whole batch."""
+        """Send the pending items; return raw responses or failures, by index in the batch."""
         sub_batches = self._split_by_coordinator(request, pending)
         answers = await self._sender.send_all(sub_batches)
         return _scatter_responses(

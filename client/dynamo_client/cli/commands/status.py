@@ -107,7 +107,8 @@ def describe_peer_views(name: str, nodes: dict[str, Any]) -> str:
             )
             views[label][other] = view["for_s"]
     return "; ".join(
-        f"{state} to {', '.join(observers) if len(observers) < 4 else len(observers)} for {max(observers.values()):.0f} s"
+        f"{state} to {', '.join(observers) if len(observers) < 4 else len(observers)} "
+        f"for {max(observers.values()):.0f} s"
         for state, observers in views.items()
         if observers
     )
