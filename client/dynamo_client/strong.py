@@ -26,10 +26,9 @@ from dynamo_client._requests.operations import Handle, Operations, Place, Wanted
 from dynamo_client._requests.ttl import Ttl, parse_ttl_ms
 from dynamo_client.codecs import Codec, all_decoded, decode_value, encode_value
 from dynamo_client.errors import NotFound
-from dynamo_client.streams.changes import Asking, Changes
 from dynamo_client.streams.group import Group, Leases
 from dynamo_client.streams.group import Options as GroupOptions
-from dynamo_client.streams.strong_changes import StrongChange, StrongChanges, Versions
+from dynamo_client.streams.strong_changes import StrongChange, StrongChanges, open_strong_stream
 from dynamo_client.streams.strong_entries import StrongEntries
 from dynamo_client.table import Key, as_key_pairs, check_watch_cursor
 
@@ -325,11 +324,18 @@ class StrongTable:
         """Like `Table.watch`, but delivers every version and deletion of an item, in order."""
         check_watch_cursor(cursor, existing)
         operations, handle = self._operations, Handle(self._id, self.codec)
-        versions = Versions(operations, handle, timeout_ms or self._timeout_ms, self._found)
-        asking = Asking(versions.changed, versions.written, versions.page)
         walk = operations.walk(handle, Wanted()) if existing else None
         decode = partial(all_decoded, self.codec)
-        return StrongChanges(Changes(asking, decode, cursor, walk, patience_ms))
+        stream = open_strong_stream(
+            operations,
+            handle,
+            self._read_by_item_key,
+            timeout_ms=timeout_ms or self._timeout_ms,
+            cursor=cursor,
+            existing=walk,
+            retry_ms=patience_ms,
+        )
+        return StrongChanges(stream, decode)
 
     def group(
         self, name: str, leases: Leases, **options: Unpack[GroupOptions]
@@ -350,12 +356,14 @@ class StrongTable:
         async def read(span: KeyRange, most: int) -> QueryResponse:
             deadline_ms = operations.deadline_ms(timeout_ms)
             page = await operations.keys(self._id, span, most, deadline_ms)
-            return await resolve_page(page, most, lambda key: self._found(key, deadline_ms))
+            return await resolve_page(
+                page, most, lambda key: self._read_by_item_key(key, deadline_ms)
+            )
 
         walk = operations.walk(Handle(self._id, self.codec), selection)
         return StrongEntries(read, partial(all_decoded, self.codec), walk, limit)
 
-    async def _found(self, key: ItemKey, deadline_ms: float) -> tuple[bytes | None, int]:
+    async def _read_by_item_key(self, key: ItemKey, deadline_ms: float) -> tuple[bytes | None, int]:
         *_, partition_key, sort_key = parse_item_key(key)
         place = self._operations.place(self._id, partition_key, sort_key)
         return await self._read(place, deadline_ms)

@@ -30,7 +30,7 @@ from dynamo_client.documents import (
 )
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.item import Item
-from dynamo_client.streams.changes import Asking, Change, Changes, newest
+from dynamo_client.streams.changes import Change, Changes, open_stream
 from dynamo_client.streams.entries import Entries
 from dynamo_client.streams.group import Group, Leases
 from dynamo_client.streams.group import Options as GroupOptions
@@ -251,19 +251,12 @@ class Table:
 
         The iterator raises CursorTooOld, Unavailable or CannotDecode.
         """
-        operations, handle, time_limit = (
-            self._operations,
-            self._handle,
-            self._time_limit(timeout_ms),
-        )
         check_watch_cursor(cursor, existing)
-        asking = Asking(
-            lambda *asked: operations.changed(handle, *asked),
-            newest(lambda key: operations.current(handle, key, time_limit)),
-            lambda span, most: operations.page(handle, span, most, None, time_limit),
-        )
+        operations, handle = self._operations, self._handle
+        time_limit = self._time_limit(timeout_ms)
         walk = operations.walk(handle, Wanted()) if existing else None
-        return Changes(asking, self._decode, cursor, walk, patience_ms)
+        stream = open_stream(operations, handle, time_limit, cursor, walk, patience_ms)
+        return Changes(stream, self._decode)
 
     def group(self, name: str, leases: Leases, **options: Unpack[GroupOptions]) -> Group[Change]:
         """Return a consumer group member, which is a context manager and an iterator.
@@ -276,11 +269,8 @@ class Table:
     def _entries(
         self, selection: Wanted, limit: int | None, r: int | None, timeout_ms: float | None
     ) -> Entries:
-        operations, handle, time_limit = (
-            self._operations,
-            self._handle,
-            self._time_limit(timeout_ms),
-        )
+        operations, handle = self._operations, self._handle
+        time_limit = self._time_limit(timeout_ms)
 
         def read(span: KeyRange, page_size: int) -> Coroutine[Any, Any, QueryResponse]:
             return operations.page(handle, span, page_size, r, time_limit)

@@ -30,7 +30,6 @@ from dynamo_client import (
     sync,
 )
 from dynamo_client._cluster import calls
-from dynamo_client.streams import changes
 
 LEDGER = 8
 
@@ -241,7 +240,7 @@ async def test_watch_delivers_every_later_version_of_existing_items(
     ledger: StrongTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This holds even after the item is evicted from the deduplication cache."""
-    monkeypatch.setattr(changes, "SHOWN_MAX", 1)
+    monkeypatch.setattr("dynamo.operations.changes.POSITIONS_MAX", 1)
     await ledger.put("old", "first")
     following = ledger.watch(existing=True)
     assert (await anext(following)).value == "first"
