@@ -67,8 +67,8 @@ async def test_put_get_delete(cli: Cli) -> None:
 async def test_json_shapes_of_one_item(cli: Cli, tmp_path: Path) -> None:
     place = {"table": "cart", "key": "bob", "sort_key": "s"}
     at = ("cart", "bob")
-    told = await cli.json(DONE, "put", *at, '{"n": [1, null]}', "--json-value", "--sort-key", "s")
-    assert told == {**place, "outcome": "applied", "context": told["context"]}
+    report = await cli.json(DONE, "put", *at, '{"n": [1, null]}', "--json-value", "--sort-key", "s")
+    assert report == {**place, "outcome": "applied", "context": report["context"]}
     seen = await cli.json(DONE, "get", *at, "--sort-key", "s", "--r", "3")
     assert seen == {
         **place,
@@ -109,10 +109,10 @@ async def test_watch_prints_changes(cli: Cli) -> None:
     watching = asyncio.create_task(cli("--json", "watch", "session", "--limit", "1"))
     while not watching.done():
         await cli("put", "session", "erin", "there")
-    (told,) = map(json.loads, (await watching).out)
-    assert (told["key"], told["values"]) == ("erin", ["there"])
+    (report,) = map(json.loads, (await watching).out)
+    assert (report["key"], report["values"]) == ("erin", ["there"])
     await cli("delete", "session", "erin")
-    gone = await cli("watch", "session", "--cursor", told["cursor"], "--limit", "1")
+    gone = await cli("watch", "session", "--cursor", report["cursor"], "--limit", "1")
     assert gone.out == ["erin\t\t(deleted)"]
     assert (await cli("watch", "session", "--cursor", "AAAA")).status == WRONG_USAGE
 
@@ -134,8 +134,8 @@ async def test_usage_errors(cli: Cli) -> None:
         assert done.status == WRONG_USAGE, f"{words}: {done.told()}"
         assert done.out == []
         assert done.err, words
-    told = await cli.json(WRONG_USAGE, "get", "no-such-table", "key")
-    assert (set(told), told["error"]) == ({"error", "message"}, "unknown table")
+    report = await cli.json(WRONG_USAGE, "get", "no-such-table", "key")
+    assert (set(report), report["error"]) == ({"error", "message"}, "unknown table")
 
 
 async def test_status_and_ring(cli: Cli) -> None:
@@ -182,16 +182,16 @@ async def test_unknown_applied_and_not_applied_outcomes(cli: Cli) -> None:
     cluster = cli.cluster
     blind = ("put", "cart", "dave", "value", "--blind")
     await cluster.freeze("n2", "n3")
-    told = await cli.json(UNKNOWN, *blind)
-    assert set(told) == {"error", "message", "outcome", "operation_id", *COUNTS}
-    assert (told["outcome"], told["error"]) == ("unknown", "outcome unknown")
+    report = await cli.json(UNKNOWN, *blind)
+    assert set(report) == {"error", "message", "outcome", "operation_id", *COUNTS}
+    assert (report["outcome"], report["error"]) == ("unknown", "outcome unknown")
     people = await cli(*blind)
     assert (people.status, people.out) == (UNKNOWN, [])
     id = people.err[1].removeprefix("operation id: ")
     assert people.err[2] == f"ask later: dynamo outcome {id}"
     cluster.thaw("n2", "n3")
     await serves_all(cluster.seeds, 3)
-    for known in (id, told["operation_id"]):
+    for known in (id, report["operation_id"]):
         asked = await cli.json(DONE, "outcome", known)
         assert asked == {"operation_id": known, "outcome": "applied"}
 

@@ -47,8 +47,8 @@ def test_input_may_repeat_a_key(dynamo: Dynamo) -> None:
 
 def test_contexts_round_trip(dynamo: Dynamo) -> None:
     dynamo("batch-put", "cart", input=lines({"key": "round", "value": 1}))
-    told = json.loads(dynamo("--json", "batch-get", "cart", "round").stdout)
-    (item,) = told["results"]
+    report = json.loads(dynamo("--json", "batch-get", "cart", "round").stdout)
+    (item,) = report["results"]
     again = {"key": item["key"], "value": item["values"][0] + 1, "context": item["context"]}
     result = dynamo("--json", "batch-put", "cart", input=lines(again))
     assert json.loads(result.stdout)["results"][0]["outcome"] == "applied"
@@ -63,7 +63,7 @@ def test_missing_keys_are_reported(dynamo: Dynamo) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
         ("nonsense\n", "line 2: expected a JSON object"),
         ('{"key": "x"}\n', "line 2: expected key and value"),
@@ -71,10 +71,10 @@ def test_missing_keys_are_reported(dynamo: Dynamo) -> None:
         ('{"key": "x", "value": 1, "context": 5}\n', "line 2: context must be a string"),
     ],
 )
-def test_invalid_line_writes_nothing(dynamo: Dynamo, text: str, told: str) -> None:
+def test_invalid_line_writes_nothing(dynamo: Dynamo, text: str, message: str) -> None:
     result = dynamo("batch-put", "cart", input=lines({"key": "before", "value": 1}) + text)
     assert result.exit_code == 2
-    assert told in result.stderr
+    assert message in result.stderr
     assert dynamo("batch-get", "cart", "before").exit_code == 3
 
 

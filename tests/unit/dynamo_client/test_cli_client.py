@@ -242,7 +242,7 @@ def test_negative_numbers_as_keys_and_values(dynamo: Dynamo) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "message"),
     [
         (["put", "cart", "-5", "--blnid"], "No such option: --blnid"),
         (["put", "cart", "k", "-x"], "a KEY or VALUE that begins with - goes after --"),
@@ -266,10 +266,12 @@ def test_negative_numbers_as_keys_and_values(dynamo: Dynamo) -> None:
         (["get", "cart"], "KEY"),
     ],
 )
-def test_usage_error_exits_2_with_one_message(dynamo: Dynamo, words: list[str], said: str) -> None:
+def test_usage_error_exits_2_with_one_message(
+    dynamo: Dynamo, words: list[str], message: str
+) -> None:
     result = dynamo(*words)
     assert result.exit_code == 2, result.output
-    assert said in result.stderr
+    assert message in result.stderr
     assert "Traceback" not in result.output
 
 

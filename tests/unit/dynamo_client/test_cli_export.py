@@ -76,10 +76,10 @@ def test_export_and_import_round_trip(
 @pytest.mark.usefixtures("filled")
 def test_exported_lines_are_readable(dynamo: Dynamo, tmp_path: Path) -> None:
     dynamo("export", "cart", tmp_path / "cart")
-    told = lines(tmp_path / "cart")
-    assert {"key": "k007", "values": [ITEMS["k007"]]} in told
-    assert {"key_base64": "/w==", "base64": ["wQA="]} in told
-    (both,) = [line for line in told if line.get("key") == "both"]
+    records = lines(tmp_path / "cart")
+    assert {"key": "k007", "values": [ITEMS["k007"]]} in records
+    assert {"key_base64": "/w==", "base64": ["wQA="]} in records
+    (both,) = [line for line in records if line.get("key") == "both"]
     assert (both["sort_key"], sorted(both["values"])) == ("s", ["apples", "pears"])
     assert sorted(dynamo("export", "cart", "-").stdout.splitlines()) == sorted(
         (tmp_path / "cart").read_text().splitlines()
@@ -153,8 +153,8 @@ def test_crdts_export_as_plain_values(
     dynamo("add", "document", "tags", "a")
     file = tmp_path / "documents"
     assert dynamo("export", "document", file).stdout == "2 items\n"
-    told = {line["key"]: line["values"] for line in lines(file)}
-    assert told == {"visits": [3], "tags": [["a", "b"]]}
+    records = {line["key"]: line["values"] for line in lines(file)}
+    assert records == {"visits": [3], "tags": [["a", "b"]]}
     refused = dynamo("import", "document", file)
     assert (refused.exit_code, "restore a snapshot" in refused.stderr) == (2, True)
     assert dynamo("import", "copy", file).exit_code == 0

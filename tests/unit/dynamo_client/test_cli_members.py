@@ -47,12 +47,12 @@ def test_a_plan_in_json_lists_every_move(
 ) -> None:
     result = dynamo("--json", "member", "plan", *words)
     assert result.exit_code == 0
-    told = json.loads(result.stdout)
-    assert told["change"] == change
+    report = json.loads(result.stdout)
+    assert report["change"] == change
     gained = [
-        node for move in told["moves"] for node in move["after"] if node not in move["before"]
+        node for move in report["moves"] for node in move["after"] if node not in move["before"]
     ]
-    assert told["copies"] == len(gained) > 0
+    assert report["copies"] == len(gained) > 0
 
 
 def test_invalid_change_is_a_usage_error(dynamo: Dynamo) -> None:

@@ -43,9 +43,9 @@ def test_snapshot_restores_into_another_cluster(
     backup = tmp_path / "backup"
     for number in range(30):
         dynamo(old, "put", "cart", f"k{number}", number)
-    made = json.loads(dynamo(old, "--json", "snapshot", backup).stdout)
+    report = json.loads(dynamo(old, "--json", "snapshot", backup).stdout)
     size = (backup / "records").stat().st_size
-    assert made == {"directory": str(backup), "items": 30, "bytes": size, "lacking": {}}
+    assert report == {"directory": str(backup), "items": 30, "bytes": size, "lacking": {}}
     again = dynamo(old, "snapshot", backup)
     assert (again.exit_code, "exists already" in again.stderr) == (2, True)
     restored = dynamo(new, "restore", backup)
@@ -99,7 +99,7 @@ def test_digest_comparison_waits_for_an_unreachable_node(
 def restoring(cluster: ClusterThread) -> set[str]:
     """The nodes that still expect records."""
     with sync.connect(cluster.seeds) as db:
-        return {name for name, told in db.status()["nodes"].items() if told["restoring"]}
+        return {name for name, node in db.status()["nodes"].items() if node["restoring"]}
 
 
 def test_completed_snapshot_is_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

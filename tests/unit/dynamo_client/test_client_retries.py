@@ -399,8 +399,8 @@ async def test_timestamp_rejection_resamples_the_clocks(
     pass_minutes(db, 60)
     cart, before = db.table("cart"), len(cluster.requests(CLUSTER_REQUEST))
     if in_batch:
-        (told,) = await cart.batch_put([("k", 1)], timeout_ms=150)
-        assert isinstance(told, Unavailable)
+        (result,) = await cart.batch_put([("k", 1)], timeout_ms=150)
+        assert isinstance(result, Unavailable)
     else:
         with pytest.raises(Unavailable, match="ahead of this node's clock"):
             await cart.put("k", 1, timeout_ms=150)

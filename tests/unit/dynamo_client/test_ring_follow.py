@@ -43,8 +43,8 @@ async def test_epoch_is_announced_on_every_link(db: Database, cluster: FakeClust
         assert node.requests(CLIENT_EPOCH) == [(CLIENT_EPOCH, 1)]
     adopt(db, cluster.ring.at(2))
     await db.table("cart").get("alice", r=3)
-    told = [node.requests(CLIENT_EPOCH) for node in owners_of(cluster, 1, b"alice")]
-    assert told == [[(CLIENT_EPOCH, 1), (CLIENT_EPOCH, 2)]] * 3
+    announced = [node.requests(CLIENT_EPOCH) for node in owners_of(cluster, 1, b"alice")]
+    assert announced == [[(CLIENT_EPOCH, 1), (CLIENT_EPOCH, 2)]] * 3
 
 
 async def test_ring_change_restarts_a_read(db: Database, cluster: FakeCluster) -> None:

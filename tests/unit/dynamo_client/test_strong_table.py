@@ -224,9 +224,9 @@ async def test_watch_delivers_every_version_in_order(ledger: StrongTable) -> Non
     following = ledger.watch()
     await following.begin()
     await asyncio.gather(*(ledger.put("visits", number) for number in range(5)))
-    told = [await anext(following) for _ in range(5)]
-    assert [change.version for change in told] == [1, 2, 3, 4, 5]
-    assert {change.value for change in told} == set(range(5))
+    received = [await anext(following) for _ in range(5)]
+    assert [change.version for change in received] == [1, 2, 3, 4, 5]
+    assert {change.value for change in received} == set(range(5))
     cursor = following.cursor
     await ledger.delete("visits")
     await ledger.put("visits", "again")
@@ -250,7 +250,7 @@ async def test_watch_delivers_every_later_version_of_existing_items(
         assert {(await anext(following)).key for _ in range(2)} == {b"other", b"another"}
     await ledger.put("old", "second")
     await ledger.put("old", "third")
-    told = [await anext(following)]
-    while told[-1].value != "third":
-        told.append(await anext(following))
-    assert "second" in {change.value for change in told}
+    received = [await anext(following)]
+    while received[-1].value != "third":
+        received.append(await anext(following))
+    assert "second" in {change.value for change in received}

@@ -76,9 +76,9 @@ async def test_drop_retries_send_the_same_table_id(db: Database, cluster: FakeCl
 
 async def test_undecided_command_has_an_unknown_outcome(db: Database, cluster: FakeCluster) -> None:
     set_admin_rules(cluster, reply(ADMIN_RESPONSE, "open", 1, "not decided in time"), WON)
-    with pytest.raises(Unavailable, match="not decided in time") as told:
+    with pytest.raises(Unavailable, match="not decided in time") as raised:
         await db.drop_table("cart")
-    assert told.value.outcome == "unknown"
+    assert raised.value.outcome == "unknown"
 
 
 async def test_dropped_table_raises_unknown_table(db: Database) -> None:
@@ -122,6 +122,6 @@ async def test_command_deferred_until_the_deadline_is_not_applied(
 ) -> None:
     """A last attempt with no time left would make the outcome unknown."""
     set_admin_rules(cluster, reply(ADMIN_RESPONSE, "busy", 1, "a change is under way"), silent)
-    with pytest.raises(Unavailable, match="under way") as told:
+    with pytest.raises(Unavailable, match="under way") as raised:
         await db.create_table("orders", timeout_ms=100)
-    assert told.value.outcome == "not applied"
+    assert raised.value.outcome == "not applied"
