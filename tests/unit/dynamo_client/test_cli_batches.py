@@ -8,7 +8,7 @@ import pytest
 from cluster_thread import ClusterThread, cluster_thread
 from typer.testing import CliRunner
 
-from dynamo_client.cli.application import app
+from dynamo_client.cli import app
 
 Dynamo = Callable[..., Any]
 
@@ -39,23 +39,23 @@ def test_lines_are_written_and_read(dynamo: Dynamo) -> None:
     assert (result.exit_code, result.stdout) == (0, "a: [1]\nb: two\n")
 
 
-def test_an_item_may_come_again(dynamo: Dynamo) -> None:
+def test_input_may_repeat_a_key(dynamo: Dynamo) -> None:
     written = lines({"key": "twice", "value": 1}, {"key": "twice", "value": 2})
     assert dynamo("batch-put", "cart", input=written).stdout == "2 applied\n"
     assert dynamo("batch-get", "cart", "twice").stdout == "twice: 2\n"
 
 
-def test_contexts_go_round(dynamo: Dynamo) -> None:
+def test_contexts_round_trip(dynamo: Dynamo) -> None:
     dynamo("batch-put", "cart", input=lines({"key": "round", "value": 1}))
-    told = json.loads(dynamo("--json", "batch-get", "cart", "round").stdout)
-    (item,) = told["results"]
+    report = json.loads(dynamo("--json", "batch-get", "cart", "round").stdout)
+    (item,) = report["results"]
     again = {"key": item["key"], "value": item["values"][0] + 1, "context": item["context"]}
     result = dynamo("--json", "batch-put", "cart", input=lines(again))
     assert json.loads(result.stdout)["results"][0]["outcome"] == "applied"
     assert dynamo("batch-get", "cart", "round").stdout == "round: 2\n"
 
 
-def test_what_is_missing_is_told(dynamo: Dynamo) -> None:
+def test_missing_keys_are_reported(dynamo: Dynamo) -> None:
     dynamo("batch-put", "cart", input=lines({"key": "here", "value": 1}))
     result = dynamo("batch-get", "cart", "here", "nowhere")
     assert (result.exit_code, result.stdout) == (3, "here: 1\n")
@@ -63,18 +63,18 @@ def test_what_is_missing_is_told(dynamo: Dynamo) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
         ("nonsense\n", "line 2: expected a JSON object"),
         ('{"key": "x"}\n', "line 2: expected key and value"),
         ('{"key": [1], "value": 1}\n', "line 2: `key` must be text"),
-        ('{"key": "x", "value": 1, "context": 5}\n', "line 2: a context is the text"),
+        ('{"key": "x", "value": 1, "context": 5}\n', "line 2: context must be a string"),
     ],
 )
-def test_a_wrong_line_writes_nothing(dynamo: Dynamo, text: str, told: str) -> None:
+def test_invalid_line_writes_nothing(dynamo: Dynamo, text: str, message: str) -> None:
     result = dynamo("batch-put", "cart", input=lines({"key": "before", "value": 1}) + text)
     assert result.exit_code == 2
-    assert told in result.stderr
+    assert message in result.stderr
     assert dynamo("batch-get", "cart", "before").exit_code == 3
 
 
