@@ -1,1 +1,1 @@
-"""Who is there: failure detection and gossip. It decides where requests go, never what moves."""
+"""Cluster membership: failure detection, ring and table changes, and rolling upgrades."""

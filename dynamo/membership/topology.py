@@ -1,14 +1,12 @@
-"""What one epoch decides: one ring, or two while a change is under way; the tables; and who votes
-on the next.
+"""The value of an epoch: the ring (two during a change), the tables, and the next epoch's voters.
 
-    epoch 4   ring {n1 n2 n3}                            voters n1 n2 n3
-    epoch 5   ring {n1 n2 n3}, target {n1 n2 n3 n4}      voters n1 n2 n3      joint: both count
-    epoch 6   ring {n1 n2 n3 n4}                         voters n1 n2 n3 n4   final
-    epoch 7   ring {n1 n2 n3 n4}                         voters n1 n2'n3 n4   n2 lost its disk
-    epoch 8   ring {n1 n2 n3 n4}, one more table         voters n1 n2'n3 n4
+    epoch 4   ring {n1 n2 n3}                         voters n1 n2 n3
+    epoch 5   ring {n1 n2 n3}, target {n1 n2 n3 n4}   voters n1 n2 n3       joint
+    epoch 6   ring {n1 n2 n3 n4}                      voters n1 n2 n3 n4    final
+    epoch 7   ring {n1 n2 n3 n4}                      voters n1 n2' n3 n4   n2 lost its disk
 
-Invariant: `ring` and `target` bear the epoch's number. While joint the old members vote, so that a
-change whose newcomer dies can be cancelled without it.
+Invariant: `ring` and `target` carry the epoch's number. The old members vote during a joint epoch,
+so a change can be cancelled if the joining node dies.
 """
 
 from functools import lru_cache
@@ -24,44 +22,42 @@ from dynamo.ring.ring import Ring
 
 FORMAT_VERSION = 5
 FOUNDED = "founded"
-_LATER: dict[object, list[type]] = {
+_EXTENSION_TYPES: dict[object, list[type]] = {
     1: [],
     2: [bool],
     3: [bool, list],
     4: [bool, list, list],
     FORMAT_VERSION: [bool, list, list, list],
 }
-"""What each format has behind the addresses; the formats of former versions are still read."""
+"""Types of the fields after `addresses`, by format version. Older formats remain readable."""
 FORCED_STEP = 1000
-"""Epochs that a forced one skips, so that none that a majority may yet decide has its number."""
+"""Epochs that a forced change skips, to avoid numbers that a majority may still decide."""
 
 
 class Topology(NamedTuple):
-    """Who holds what at one epoch."""
+    """The cluster configuration of one epoch."""
 
     ring: Ring
-    """In force; while a change is under way, of the old owners."""
+    """The current ring; during a change, the old one."""
     target: Ring | None
-    """Of the new owners, while a change is under way."""
+    """The new ring during a change."""
     voters: tuple[Voter, ...]
-    """Whose majority decides the next epoch."""
+    """A majority of these decides the next epoch."""
     change: str
-    """What this epoch came about by, in a few words."""
+    """A summary of the change that created this epoch."""
     addresses: tuple[tuple[NodeId, str, int], ...] = ()
-    """Where members listen that cluster.yml need not know: name, address, port."""
+    """(name, host, port) of members, which cluster.yml may not list."""
     moved: bool = False
-    """Whether owners were ever others: then those may still hold what they once owned."""
+    """Whether ownership has ever changed, so that former owners may still have data."""
     given_up: tuple[NodeId, ...] = ()
-    """Members whose disks were lost more at a time than W allows, as an operator has said: who
-    rebuilds takes from them what they have, and waits no longer for what they once had."""
+    """Members whose data an operator declared lost, after more disk losses than W tolerates. A
+    rebuild accepts them as sources even if they are incomplete."""
     entered: tuple[tuple[NodeId, int], ...] = ()
-    """Since which epoch the members that are no founders are members without a break."""
+    """The epoch in which each non-founder last joined."""
     schema: Schema = NO_SCHEMA
-    """The tables."""
 
     @property
     def epoch(self) -> int:
-        """The number that no other topology has."""
         return self.ring.epoch
 
     @property
@@ -71,52 +67,56 @@ class Topology(NamedTuple):
 
     @property
     def members(self) -> tuple[NodeId, ...]:
-        """All that take part, the coming and the going included."""
+        """All members, including joining and leaving ones."""
         old = [member.node for member in self.ring.members]
         new = [member.node for member in self.target.members] if self.target else []
         return (*old, *(node for node in new if node not in old))
 
     def since(self, node: NodeId) -> int:
-        """The epoch with which its present membership began; 0 for a founder."""
+        """Return the epoch in which a node last joined; 0 for a founder."""
         return dict(self.entered).get(node, 0)
 
     def owners(self, partition: int, n: int) -> tuple[tuple[NodeId, ...], tuple[NodeId, ...]]:
-        """The first n owners of a partition, old and new; equal where nothing changes."""
+        """Return the first n owners of a partition in the old and in the new ring."""
         old = self.ring.owners[partition][: min(n, self.ring.holders)]
         if self.target is None:
             return old, old
         return old, self.target.owners[partition][: min(n, self.target.holders)]
 
     def encoded(self) -> bytes:
-        """The value that is voted on and kept; equal topologies have equal bytes."""
-        return _encoded(self)
+        """Encode for Paxos and the store. Equal topologies have equal bytes."""
+        return _encode(self)
 
     @staticmethod
-    @lru_cache(maxsize=4)  # every member tells of the same few
+    @lru_cache(maxsize=4)  # all peers send the same few topologies
     def decoded(data: bytes) -> "Topology":
-        """The inverse. Raises InvalidRequest with the reason for what anybody may have sent."""
+        """Decode untrusted bytes. Raises InvalidRequest."""
         try:
-            version, ring, target, voters, change, addresses, *later = msgpack.unpackb(data)
-            if [*map(type, later)] != _LATER.get(version) or not isinstance(change, str):
+            version, ring, target, voters, change, addresses, *extensions = msgpack.unpackb(data)
+            if [*map(type, extensions)] != _EXTENSION_TYPES.get(version) or not isinstance(
+                change, str
+            ):
                 raise InvalidRequest(f"topology format {version!r} is unknown")
-            made = Topology(
+            topology = Topology(
                 Ring.from_value(ring),
                 None if target is None else Ring.from_value(target),
-                tuple(_voter(*voter) for voter in voters),
+                tuple(_decode_voter(*voter) for voter in voters),
                 change,
                 tuple((NodeId(node), str(host), int(port)) for node, host, port in addresses),
-                later[0] if later else change != FOUNDED,
-                tuple(NodeId(str(node)) for nodes in later[1:2] for node in nodes),
-                tuple((NodeId(str(node)), int(at)) for each in later[2:3] for node, at in each),
-                Schema.from_value(later[3]) if len(later) > 3 else NO_SCHEMA,
+                extensions[0] if extensions else change != FOUNDED,
+                tuple(NodeId(str(node)) for nodes in extensions[1:2] for node in nodes),
+                tuple(
+                    (NodeId(str(node)), int(at)) for each in extensions[2:3] for node, at in each
+                ),
+                Schema.from_value(extensions[3]) if len(extensions) > 3 else NO_SCHEMA,
             )
         except (ValueError, TypeError, msgpack.UnpackException) as error:
-            raise InvalidRequest(f"no topology: {error}") from error
-        made.validate()
-        return made
+            raise InvalidRequest(f"malformed topology: {error}") from error
+        topology.validate()
+        return topology
 
     def validate(self) -> None:
-        """Raise InvalidRequest unless both rings fit together and somebody votes."""
+        """Raise InvalidRequest if the voters are invalid or the two rings are incompatible."""
         if not self.voters or len(set(self.voters)) != len(self.voters):
             raise InvalidRequest("a topology needs voters, each once")
         if self.target is None:
@@ -126,17 +126,23 @@ class Topology(NamedTuple):
                 raise InvalidRequest(f"the two rings of a joint epoch differ in {name}")
 
 
-@lru_cache(maxsize=16)  # whoever asks, reports or keeps something says it again
-def _encoded(it: Topology) -> bytes:
-    target = None if it.target is None else it.target.as_value()
-    fields = (it.ring.as_value(), target, it.voters, it.change, it.addresses)
-    later = (it.moved, it.given_up, it.entered, it.schema.as_value())
-    packed: bytes = msgpack.packb((FORMAT_VERSION, *fields, *later))
+@lru_cache(maxsize=16)  # encoded again for every vote and catch-up message
+def _encode(topology: Topology) -> bytes:
+    target = None if topology.target is None else topology.target.as_value()
+    fields = (
+        topology.ring.as_value(),
+        target,
+        topology.voters,
+        topology.change,
+        topology.addresses,
+    )
+    extensions = (topology.moved, topology.given_up, topology.entered, topology.schema.as_value())
+    packed: bytes = msgpack.packb((FORMAT_VERSION, *fields, *extensions))
     return packed
 
 
 def founding(ring: Ring) -> Topology:
-    """The first epoch, which cluster.yml alone makes: its members' first lives vote."""
+    """Return epoch 1, in which the first incarnations of the founders vote."""
     voters = tuple(Voter(member.node, "") for member in ring.members)
     return Topology(ring, None, voters, FOUNDED)
 
@@ -144,21 +150,23 @@ def founding(ring: Ring) -> Topology:
 def joint(
     before: Topology, target: Ring, change: str, addresses: tuple[tuple[NodeId, str, int], ...] = ()
 ) -> Topology:
-    """The epoch in which old and new owners both count."""
+    """Return the joint epoch, in which quorums span the old and the new owners."""
     epoch = before.epoch + 1
     known = {entry[0]: entry for entry in (*before.addresses, *addresses)}
     rings = before.ring.at(epoch), target.at(epoch)
     listed = tuple(known[node] for node in sorted(known))
-    made = Topology(*rings, before.voters, change, listed, True, before.given_up)
-    new = {node: epoch for node in made.members if node not in before.members}
-    entered = {node: at for node, at in before.entered if node in made.members} | new
-    return made._replace(entered=tuple(sorted(entered.items())), schema=before.schema)
+    topology = Topology(*rings, before.voters, change, listed, True, before.given_up)
+    new = {node: epoch for node in topology.members if node not in before.members}
+    entered = {node: at for node, at in before.entered if node in topology.members} | new
+    return topology._replace(entered=tuple(sorted(entered.items())), schema=before.schema)
 
 
 def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
-    """The same members with other tables. The ring has as many places as the largest N; where a
-    table has fewer owners than before, others hold what they do not own any more."""
-    assert before.target is None, "tables wait while owners change"
+    """Return the next epoch with a new schema.
+
+    The ring's n_max follows the largest N. Lowering an N creates former owners.
+    """
+    assert before.target is None, "schema change during a ring change"
     epoch = before.epoch + 1
     schema = schema._replace(version=epoch)
     copies = {table.id: table.n for table in schema.in_force()}
@@ -171,32 +179,38 @@ def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
     )
 
 
-def final(before: Topology, lives: dict[NodeId, str]) -> Topology:
-    """The epoch in which the new owners alone count. `lives`: the members' incarnations as their
-    links show them; a member that is not linked keeps its vote if it had one."""
+def final(before: Topology, incarnations: dict[NodeId, str]) -> Topology:
+    """Return the epoch that switches to the target ring.
+
+    The reported `incarnations` become voters; other members keep any vote they had.
+    """
     assert before.target is not None, "only a joint epoch has a final one"
-    return _settled(before, before.target, lives, before.change)
+    return _end_change(before, before.target, incarnations, before.change)
 
 
-def cancelled(before: Topology, lives: dict[NodeId, str]) -> Topology:
-    """The epoch in which the old owners alone count again."""
+def cancelled(before: Topology, incarnations: dict[NodeId, str]) -> Topology:
+    """Return the epoch that reverts to the old ring."""
     assert before.target is not None, "only a joint epoch can be cancelled"
-    return _settled(before, before.ring, lives, f"cancelled: {before.change}")
+    return _end_change(before, before.ring, incarnations, f"cancelled: {before.change}")
 
 
 def retargeted(
     before: Topology, target: Ring, change: str, addresses: tuple[tuple[NodeId, str, int], ...] = ()
 ) -> Topology:
-    """Another joint epoch from the same old owners, for a target of which somebody died."""
+    """Return a joint epoch with the same old ring and a new target, to replace a dead node."""
     assert before.target is not None, "only a joint epoch has a target to be replaced"
-    made = joint(before, target, change, addresses)
-    return made._replace(addresses=tuple(at for at in made.addresses if at[0] in made.members))
+    topology = joint(before, target, change, addresses)
+    return topology._replace(
+        addresses=tuple(at for at in topology.addresses if at[0] in topology.members)
+    )
 
 
 def follows(before: Topology, after: Topology) -> bool:
-    """Whether an epoch may come after another: its ring is the same, but at the end of a change,
-    where it may be the target; and so are its tables, unless it is about them. Who does not know
-    what is in force cannot put its own in its place, be its cluster.yml what it may."""
+    """Return whether `after` may be the next epoch.
+
+    The ring may change only to the target of a joint epoch, and the schema only in an epoch of its
+    own. This stops a node with a stale cluster.yml from overwriting the topology.
+    """
     rings, n_max = [before.ring] if after.is_joint else [before.ring, before.target], None
     if after.schema != before.schema:
         if after.schema.version != after.epoch or before.is_joint or after.is_joint:
@@ -206,11 +220,10 @@ def follows(before: Topology, after: Topology) -> bool:
 
 
 def sworn_in(before: Topology, voter: Voter) -> Topology:
-    """The same rings, with the vote of a member given to its present life. Without that every lost
-    disk would take a vote along, until no majority is left to decide anything."""
+    """Transfer a member's vote to its new incarnation, so that disk losses do not use up votes."""
     known = {each.node: each for each in before.voters}
     given_up = before.given_up
-    if voter.node in known:  # it has lost another disk since, which nobody has given up
+    if voter.node in known:  # a further disk loss, which no operator has accepted
         given_up = tuple(node for node in given_up if node != voter.node)
     known[voter.node] = voter
     ring, target, epoch = before.ring, before.target, before.epoch + 1
@@ -222,11 +235,12 @@ def sworn_in(before: Topology, voter: Voter) -> Topology:
     )
 
 
-def forced(before: Topology, lost: frozenset[NodeId], asked: Voter) -> Topology:
-    """An epoch that skips FORCED_STEP others and is adopted without a vote, in which the `lost`
-    have none, and what only they held is given up. `asked`: the member that makes it; it votes if
-    nobody else is left to."""
-    voters = tuple(voter for voter in before.voters if voter.node not in lost) or (asked,)
+def forced(before: Topology, lost: frozenset[NodeId], proposer: Voter) -> Topology:
+    """Return an epoch to adopt without consensus, giving up the votes and data of `lost` nodes.
+
+    `proposer` becomes the only voter if no other remains.
+    """
+    voters = tuple(voter for voter in before.voters if voter.node not in lost) or (proposer,)
     return before._replace(
         ring=before.ring.at(before.epoch + FORCED_STEP),
         voters=voters,
@@ -235,23 +249,27 @@ def forced(before: Topology, lost: frozenset[NodeId], asked: Voter) -> Topology:
     )
 
 
-def _settled(before: Topology, ring: Ring, lives: dict[NodeId, str], change: str) -> Topology:
+def _end_change(
+    before: Topology, ring: Ring, incarnations: dict[NodeId, str], change: str
+) -> Topology:
     known = {voter.node: voter for voter in before.voters}
     voters = [
-        Voter(member.node, lives[member.node]) if member.node in lives else known[member.node]
+        Voter(member.node, incarnations[member.node])
+        if member.node in incarnations
+        else known[member.node]
         for member in ring.members
-        if member.node in lives or member.node in known
+        if member.node in incarnations or member.node in known
     ]
-    settled = ring.at(before.epoch + 1)
+    final_ring = ring.at(before.epoch + 1)
     names = {member.node for member in ring.members}
     addresses = tuple(entry for entry in before.addresses if entry[0] in names)
     given_up = tuple(node for node in before.given_up if node in names)
     entered = tuple(entry for entry in before.entered if entry[0] in names)
-    made = Topology(settled, None, tuple(voters), change, addresses, True, given_up, entered)
-    return made._replace(schema=before.schema)
+    topology = Topology(final_ring, None, tuple(voters), change, addresses, True, given_up, entered)
+    return topology._replace(schema=before.schema)
 
 
-def _voter(node: Any, incarnation: Any) -> Voter:
+def _decode_voter(node: Any, incarnation: Any) -> Voter:
     if not isinstance(node, str) or not isinstance(incarnation, str):
-        raise InvalidRequest("a voter is a name and an incarnation")
+        raise InvalidRequest("a voter must be (name, incarnation)")
     return Voter(NodeId(node), incarnation)

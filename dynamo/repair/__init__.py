@@ -1,1 +1,1 @@
-"""Bringing whole partitions together again."""
+"""Background maintenance of replicas: repair, handoff, garbage collection and backup."""

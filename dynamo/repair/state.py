@@ -1,4 +1,4 @@
-"""What a node knows of its own records beside its co-owners': one value for all who repair."""
+"""The state that anti-entropy and garbage collection share."""
 
 from typing import NamedTuple, Protocol
 
@@ -12,7 +12,7 @@ from dynamo.ring.ring import Ring
 
 
 class Writer(Protocol):
-    """Who this node is as a writer (dynamo.coordination.identity)."""
+    """Implemented by `dynamo.coordination.identity`."""
 
     node: NodeId
     actor: Actor
@@ -22,7 +22,7 @@ class Writer(Protocol):
 
 
 class RepairState(NamedTuple):
-    """Trees over the store, when they were seen equal, and what was taken in for good."""
+    """The Merkle trees, their last matches with co-owners, and the stable vectors."""
 
     trees: Trees
     in_sync: InSync
@@ -38,13 +38,14 @@ def knowledge(
     missing: frozenset[PartitionId] = frozenset(),
     former: StableVectors | None = None,
 ) -> RepairState:
-    """Of a node that starts, or goes on from what it knew under the `former` ring; a record that is
-    lost from now on makes its partition unknown. `missing`: partitions that a lost disk took
-    along."""
+    """Build the state for one epoch. A corrupt record resets its partition's matches and vectors.
+
+    `missing` partitions were lost with a disk. `former` has the previous epoch's vectors.
+    """
     trees = Trees(store, ring, writer.node, tables)
     in_sync = InSync(writer.node, ring, trees.names())
-    numbers = sorted(set(trees.copies.values()))
-    names = [(PartitionId(p), n) for p in range(ring.partitions) for n in numbers]
+    replication_factors = sorted(set(trees.copies.values()))
+    names = [(PartitionId(p), n) for p in range(ring.partitions) for n in replication_factors]
     settled = StableVectors(
         trees, writer.actor, trees.copies, trees.names(), names, missing, former
     )

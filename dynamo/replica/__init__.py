@@ -1,1 +1,1 @@
-"""One node's copies of items."""
+"""The replica's side of reads and writes."""

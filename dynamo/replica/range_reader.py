@@ -1,12 +1,8 @@
-"""A replica's answer about a span of items: its records in key order, cut where they are enough.
+"""Serves range reads: one page of local records in key order, or ReplicaSame if digests match.
 
-    ReplicaQuery(span, limit) ─▶ whole here? ─▶ records up to a number and a size ─▶ ReplicaRange
-                                                the same as the asker's ───────────▶ ReplicaSame
-
-Law: an answer has every item of the span up to its last one, or up to the end. So a replica that
-rebuilds the partition, or finds something damaged on the way, refuses: what it lacks would look
-deleted. For a strong table it returns votes, or only keys to a protocol 9 coordinator, and
-refuses unless it is a voter (dynamo.strong).
+Invariant: a page omits no item up to its last key. A replica that is rebuilding or finds a corrupt
+record refuses, because missing items would look deleted. For a strong table it must be a voter, and
+it returns votes (only keys to a protocol 9 coordinator).
 """
 
 from collections.abc import Callable
@@ -39,19 +35,16 @@ from dynamo.ports import BEHIND, CORRUPT, DAMAGED_KEYS_MAX, RecordStore
 from dynamo.records.codec import decode_record
 
 SPAN_ITEMS_MAX = 128
-"""Records in one answer. Raising it: fewer questions for the same items, longer pauses of event
-loops; lowering it: the reverse."""
+"""Records per page. Raising it saves requests; lowering it shortens event loop pauses."""
 SPAN_BYTES_MAX = 1 << 20
-"""The same in bytes; one record is sent whatever its size."""
+"""Bytes per page. The first record is sent whatever its size."""
 ROWS_AT_ONCE = 16
-"""Records read at once, for they may be large."""
+"""Records per store scan; small because records may be large."""
 
 Items = list[tuple[ItemKey, bytes]]
 
 
 class RangeReader(Component):
-    """Reads spans of this node's copies."""
-
     def __init__(
         self,
         store: RecordStore,
@@ -63,76 +56,79 @@ class RangeReader(Component):
         votes: VoteCodec | None = None,
         epoch: int = 0,
     ) -> None:
-        """`ready`: the partitions that count for reads, at any moment; `owns`: whether the items
-        of a table and partition are this node's; `damaged`: takes what is to be repaired;
-        `abstains`: why it has no vote in a partition of a `strong` table, if it has none;
-        `epoch`: the ring epoch in which its `votes` count."""
+        """`ready` is the live set of readable partitions. Corrupt keys are appended to `damaged`
+        for repair. `abstains` returns why this node cannot vote in a partition, or an empty string.
+        `votes` are valid in ring epoch `epoch`."""
         self._store, self._ready, self._owns, self._damaged = store, ready, owns, damaged
         self._strong, self._abstains = strong, abstains
         self._votes, self._epoch = votes, epoch
 
     def handlers(self) -> dict[type[Any], Handler]:
-        """What coordinators ask."""
         return {ReplicaQuery: self.answer, RegisterQuery: self.answer}
 
     def answer(
         self, source: Source, message: ReplicaQuery | RegisterQuery, now: Instant
     ) -> list[Effect]:
-        """One page of a span."""
         id, after, until, known = message.id, message.after, message.until, message.known
         is_strong = table_of_key(after) in self._strong
-        why = self._abstains(partition_of_key(after)) if is_strong else ""
-        if not why and (partition_of_key(after) not in self._ready or not self._owns(after)):
-            why = "rebuilding or not an owner"
+        cause = self._abstains(partition_of_key(after)) if is_strong else ""
+        if not cause and (partition_of_key(after) not in self._ready or not self._owns(after)):
+            cause = "rebuilding or not an owner"
         if isinstance(message, RegisterQuery) and message.epoch != self._epoch:
-            why = BEHIND
-        if why:
-            return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, why))]
-        span = KeyRange(after, until, message.reverse)
+            cause = BEHIND
+        if cause:
+            return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, cause))]
+        key_range = KeyRange(after, until, message.reverse)
         if is_strong:
-            span = KeyRange(register_key(after), register_key(until), message.reverse)
+            key_range = KeyRange(register_key(after), register_key(until), message.reverse)
         votes = self._votes if is_strong and isinstance(message, RegisterQuery) else None
-        items, more = self._read(span, message.limit, votes)
-        if self._is_damaged(span, items[-1][0] if more else span.end):
+        items, more = self._read(key_range, message.limit, votes)
+        if self._is_damaged(key_range, items[-1][0] if more else key_range.end):
             return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, CORRUPT))]
         if is_strong:
             items = [(item_of_register(key), vote if votes else NO_VOTE) for key, vote in items]
-        found = ReplicaRange(REPLICA_RANGE, id, tuple(items), more)
-        if known and known == digest_of(found.items, more):
+        page = ReplicaRange(REPLICA_RANGE, id, tuple(items), more)
+        if known and known == digest_of(page.items, more):
             return [Send(source, ReplicaSame(REPLICA_SAME, id))]
-        return [Send(source, found)]
+        return [Send(source, page)]
 
-    def _read(self, span: KeyRange, limit: int, votes: VoteCodec | None) -> tuple[Items, bool]:
-        """The first records of a span until so many have a value, and whether there may be others.
-        What is deleted does not count: else a small limit meant a question for each of these."""
+    def _read(self, key_range: KeyRange, limit: int, votes: VoteCodec | None) -> tuple[Items, bool]:
+        """Return records until `limit` of them are live, and whether more may follow.
+
+        Tombstones do not count, or a small limit would cost a request per tombstone.
+        """
         items: Items = []
-        size = found = 0
+        size = live = 0
         while len(items) < SPAN_ITEMS_MAX:
-            wanted = min(max(limit - found, len(items)), ROWS_AT_ONCE, SPAN_ITEMS_MAX - len(items))
-            rows = self._store.scan(span.after, span.until, wanted, reverse=span.reverse)
+            batch_size = min(
+                max(limit - live, len(items)), ROWS_AT_ONCE, SPAN_ITEMS_MAX - len(items)
+            )
+            rows = self._store.scan(
+                key_range.after, key_range.until, batch_size, reverse=key_range.reverse
+            )
             for key, record in rows:
                 size += len(key) + len(record)
                 if items and size > SPAN_BYTES_MAX:
                     return items, True
                 entry = votes.encode(key, record) if votes else record
                 items.append((key, entry))
-                found += limit >= SPAN_ITEMS_MAX or _counts_toward_limit(key, entry, votes)
-                if found == limit:
+                live += limit >= SPAN_ITEMS_MAX or _counts_toward_limit(key, entry, votes)
+                if live == limit:
                     return items, True
-            if len(rows) < wanted:
+            if len(rows) < batch_size:
                 return items, False
-            span = span.behind(rows[-1][0])
+            key_range = key_range.behind(rows[-1][0])
         return items, True
 
-    def _is_damaged(self, span: KeyRange, last: ItemKey) -> bool:
-        """Whether anything up to `last` was left out because it cannot be read."""
-        found = self._store.damaged_keys
-        if not found:
+    def _is_damaged(self, key_range: KeyRange, last: ItemKey) -> bool:
+        """Return whether the scan skipped a corrupt record up to `last`, and queue its repair."""
+        damaged = self._store.damaged_keys
+        if not damaged:
             return False
-        low, high = (last, span.until) if span.reverse else (span.after, last)
-        hit = [ItemKey(key) for key in found if low <= key <= high]
+        low, high = (last, key_range.until) if key_range.reverse else (key_range.after, last)
+        hit = [ItemKey(key) for key in damaged if low <= key <= high]
         self._damaged += hit
-        return bool(hit) or len(found) >= DAMAGED_KEYS_MAX
+        return bool(hit) or len(damaged) >= DAMAGED_KEYS_MAX
 
 
 def _counts_toward_limit(key: ItemKey, entry: bytes, votes: VoteCodec | None) -> bool:
@@ -143,7 +139,7 @@ def _counts_toward_limit(key: ItemKey, entry: bytes, votes: VoteCodec | None) ->
 
 
 def _has_value(record: bytes) -> bool:
-    """Whether a reader would be shown it; so is what cannot be decoded, to the asker."""
+    """Return whether a record is live. An undecodable one counts: the coordinator handles it."""
     try:
         return any(value.payload is not None for value in decode_record(record).values)
     except CorruptData:

@@ -1,14 +1,11 @@
-"""One owner's memory of one register: CASPaxos (Rystsov 2018), after Lamport's synod.
+"""The acceptor state of one register in CASPaxos (Rystsov 2018).
 
-    Prepare(b) ──▶ promise: nothing below b any more; here is what I accepted last
-    Accept(b, value, next) ──▶ accepted, and promised to the same proposer's next ballot at once
+Invariant: once a majority has accepted a value under one ballot, every value accepted under a
+higher ballot derives from it.
 
-Law:      once a majority of the owners has accepted a value under one ballot, every value accepted
-          under a higher one was made from it.
-
-The second message carries the first of the next round, so that who proposed last needs only one
-round trip for the next change. A ballot begins with the epoch of the ring: votes of different
-epochs never meet, and what was promised in one binds nobody in the next.
+An accept also promises the proposer's next ballot, so a stable proposer needs one round trip per
+change. Ballots are ordered by ring epoch first: votes of different epochs never combine, and a
+promise does not block the next epoch.
 """
 
 from collections.abc import Iterable
@@ -22,8 +19,7 @@ from dynamo.strong.register import decode_register, encode_register
 
 
 class Ballot(NamedTuple):
-    """An attempt's number. No two attempts have the same: a proposer is one start of one node, and
-    counts up over all of its items."""
+    """A unique proposal number. Each boot of a node is one proposer, with a single counter."""
 
     epoch: int
     counter: int
@@ -31,65 +27,61 @@ class Ballot(NamedTuple):
 
 
 NO_BALLOT = Ballot(0, 0, "")
-"""Below every other."""
 
 
 class Acceptor(NamedTuple):
-    """What an owner must never forget of a register; durable before an answer that shows it."""
+    """Acceptor state. It must be durable before a response that reflects it is sent."""
 
     promised: Ballot = NO_BALLOT
     accepted: Ballot = NO_BALLOT
     value: bytes = b""
     is_vote: bool = True
-    """Whether this owner accepted it. Who copied it knows only that it was proposed."""
+    """False if the value was copied from another owner, which shows only that it was proposed."""
 
     def promise(self, ballot: Ballot) -> "Acceptor | None":
-        """The state after a promise; None if a higher ballot was promised."""
+        """Return the state after a promise, or None if a higher ballot was promised."""
         return None if ballot < self.promised else self._replace(promised=ballot)
 
     def accept(self, ballot: Ballot, value: bytes, next_counter: int) -> "Acceptor | None":
-        """The state after taking a value, which promises its proposer's next ballot as well; None
-        if a higher ballot was promised."""
+        """Accept a value and promise the next ballot; None if a higher one was promised."""
         if ballot < self.promised:
             return None
         return Acceptor(Ballot(ballot.epoch, next_counter, ballot.proposer), ballot, value)
 
     def copied(self, other: "Acceptor") -> "Acceptor":
-        """The state after another owner's was copied, before this one's vote counts alone: the
-        newer value, and no promise is taken back. It is no vote: others may have promised since
-        to refuse it, and then what comes next is not made from it."""
+        """Merge another owner's state during a partition copy, never lowering the promise.
+
+        The copy is not a vote: a majority may have promised since to reject that value.
+        """
         if other.accepted <= self.accepted:
             return self
         promised, is_first = max(self.promised, other.accepted), other.accepted == FIRST_BALLOT
         return Acceptor(promised, other.accepted, other.value, is_first)
 
     def encoded(self) -> bytes:
-        """For the store and for who copies it."""
         packed: bytes = msgpack.packb(self)
         return packed
 
     @staticmethod
     def decoded(data: bytes) -> "Acceptor":
-        """The inverse, also of what was kept before copies were told apart. Raises CorruptData."""
+        """Decode a state, including the older format without `is_vote`. Raises CorruptData."""
         try:
             promised, accepted, value, *voted = msgpack.unpackb(data, use_list=False)
             if is_ballot(promised) and is_ballot(accepted) and type(value) is bytes:
                 return Acceptor(Ballot(*promised), Ballot(*accepted), value, *map(bool, voted))
         except (ValueError, TypeError, msgpack.UnpackException):
             pass
-        raise CorruptData("these bytes are nothing that an owner accepted")
+        raise CorruptData("malformed acceptor state")
 
 
 FIRST_BALLOT = Ballot(0, 1, "")
-"""Of what a new cluster is given to begin with: below all that is ever proposed there, which is
-made from it. So it is as good as voted for, whoever copies it."""
+"""The ballot of restored values. All later values derive from them, so copies count as votes."""
 
 
 def as_first(copies: Iterable[bytes]) -> bytes:
-    """What owners hold of one register, for those of a new cluster, which have promised nothing:
-    the newest value that any of them accepted. Raises CorruptData."""
+    """Return a new cluster's state, with the newest value among `copies`. Raises CorruptData."""
     newest = max(map(Acceptor.decoded, copies), key=lambda held: held.accepted)
-    value = encode_register(decode_register(newest.value, NO_BALLOT))  # without what led to it
+    value = encode_register(decode_register(newest.value, NO_BALLOT))  # drops earlier versions
     return Acceptor(FIRST_BALLOT, FIRST_BALLOT, value).encoded()
 
 

@@ -1,27 +1,20 @@
-"""All that this node accepted and promised for items of strong tables.
+"""The acceptor role for strong tables. Every response waits until its state is durable.
 
-    PrepareRequest, AcceptRequest ─▶ state ─▶ log ─▶ durable ─▶ Holding, Accepted
-    AcceptorStateRequest, ReplicaVersionsRequest ▶ what is held, and was, as soon as that is durable
+A vote must never be forgotten or cast twice, so an owner abstains if:
 
-A vote counts for something only if nobody can forget it or cast it twice. So no owner votes
+  - the request is from another ring epoch, which has its own voter set;
+  - its incarnation has no vote yet: it lost its promises with its disk, and an old round may
+    still complete until the other owners have an epoch that names the new incarnation;
+  - it has not finished copying the partition;
+  - it syncs only at intervals, so a power loss could erase votes within one incarnation. An
+    in-memory node may vote, because each of its boots is a new incarnation.
 
-    - by another epoch of the ring than the asker: each epoch is an electorate of its own;
-    - if its life has no vote in this epoch (dynamo.membership): a disk was lost with what it had
-      promised, and until all others hold an epoch that knows of it, a former round may still end;
-    - in a partition that it does not hold yet: what was decided with its vote is copied first;
-    - if it syncs at intervals only: after a power loss it would be the same life, and have
-      forgotten votes. (Who keeps all in memory begins another life with each start.)
+Each acknowledged value has its own log entry, from which `chain` recovers old versions. A register
+copied from another owner is reported to proposers but is not a vote for reads.
 
-Who says `Accepted` has the value in the log by itself, not only what came after it: that is where
-versions are looked for which are no more held (dynamo.strong.chain).
-
-Copies of a partition bring its registers behind its records (dynamo.replica). What was copied is
-told to proposers, who take the newest, but is no vote for a read, which counts equal ones.
-
-Of a register that is damaged on disk nobody knows what was accepted, so its owner shows nothing and
-promises nothing. But it knows a ballot above all that it ever promised, the *fence*, and a value of
-such a ballot takes the place of whatever was there, as it always would: that heals it, and the vote
-is as good as any. For this a majority of the others must tell what came before.
+For a corrupt register the owner refuses reads and prepares. It still knows the *fence*, a ballot
+above all its promises, and may accept a value at or above it. That repairs the register, provided a
+majority of the other owners completed the prepare phase.
 """
 
 from bisect import bisect_right
@@ -59,18 +52,16 @@ from dynamo.strong.acceptor import NO_BALLOT, UNTOUCHED, Acceptor, Ballot
 from dynamo.strong.chain import link_of
 
 FENCE = "fence of promises"
-"""The name under which a store keeps (epoch, counter): no ballot from there on was promised."""
+"""Metadata name of (epoch, counter), which exceeds every promised ballot."""
 FENCE_STEP = 1000
-"""Raising it: the fence is moved less often; lowering it: mending lifts ballots by less."""
+"""Raising it writes the fence less often; lowering it makes repairs skip fewer ballots."""
 ONLY_COPIED = "has copied it, and not voted for it"
 LINKS_BYTES_MAX = 1 << 20
-"""In one answer about former versions, unless it takes more to tell one. Raising it: longer pauses
-of event loops; lowering it: more questions of who is far behind."""
+"""Bytes of old versions per response, exceeded only to make progress. Raising it lengthens event
+loop pauses; lowering it makes lagging consumers send more requests."""
 
 
 class Acceptors(Component):
-    """This node as an owner."""
-
     # Read-only. From protocol 10, an export uses it to read expiry times.
     serves = frozenset((AcceptorStateRequest,))
 
@@ -82,128 +73,137 @@ class Acceptors(Component):
         abstains: Callable[[PartitionId], str],
         damaged: list[ItemKey],
     ) -> None:
-        """`abstains`: why this node has no vote in a partition; empty if it has. `damaged`: takes
-        the keys of registers that are to be mended."""
+        """`abstains` returns why this node cannot vote in a partition, or an empty string. Corrupt
+        register keys are appended to `damaged` for repair."""
         self._epoch, self._actor, self._store, self.abstains = epoch, actor, store, abstains
         self._damaged = damaged
-        self._undurable: dict[ItemKey, Ballot] = {}
-        """What was accepted last of each item, until it is on the disk."""
+        self._unsynced: dict[ItemKey, Ballot] = {}
+        """Each item's last accepted ballot, until it is durable."""
         fence = store.get_meta(FENCE)
         since, counter = msgpack.unpackb(fence) if fence else (0, 0)
         self._fence = Ballot(since, counter, "")
 
     def handlers(self) -> dict[type[Any], Handler]:
-        """What proposers ask."""
         return {
-            PrepareRequest: self._ask_promise,
-            AcceptRequest: self._ask_accept,
-            AcceptorStateRequest: self._ask_holding,
-            ReplicaVersionsRequest: self._ask_versions,
+            PrepareRequest: self._on_prepare,
+            AcceptRequest: self._on_accept,
+            AcceptorStateRequest: self._on_read,
+            ReplicaVersionsRequest: self._on_versions,
         }
 
     def held(self, key: ItemKey) -> Acceptor:
-        """What this node remembers, durable or not yet; of a damaged register, that it may have
-        promised all below the fence."""
+        """Return the newest state, durable or not. A corrupt register has promised the fence."""
         return self._read(key) or Acceptor(self._fence)
 
     def copy(self, key: ItemKey, data: bytes) -> bool:
-        """Another owner's register, while this node copies a partition; whether it was newer."""
-        mine = self._read(key)
-        if mine is None:
-            return False  # perhaps it was newer than this one
-        after = mine.copied(Acceptor.decoded(data))
-        if after is not mine:
+        """Merge a register from a partition copy, and return whether it was newer."""
+        state = self._read(key)
+        if state is None:
+            return False  # the corrupt state may have been newer
+        after = state.copied(Acceptor.decoded(data))
+        if after is not state:
             self._store.put(register_key(key), after.encoded(), COPIED)
-        return after is not mine
+        return after is not state
 
     def _read(self, key: ItemKey) -> Acceptor | None:
-        """What this node remembers; None if that is damaged."""
-        place = register_key(key)
+        """Return the stored state, or None if it is corrupt."""
+        store_key = register_key(key)
         try:
-            data = self._store.get(place)
+            data = self._store.get(store_key)
             return UNTOUCHED if data is None else Acceptor.decoded(data)
         except CorruptData:
-            self._damaged.append(place)
+            self._damaged.append(store_key)
             return None
 
-    def _ask_promise(self, source: Source, message: PrepareRequest, now: Instant) -> list[Any]:
+    def _on_prepare(self, source: Source, message: PrepareRequest, now: Instant) -> list[Any]:
         ballot = Ballot(*message.ballot)
-        mine, refused = self._voting(source, message, ballot.epoch)
-        if mine is None:
+        state, refused = self._voting(source, message, ballot.epoch)
+        if state is None:
             return refused
-        after = mine.promise(ballot)
+        after = state.promise(ballot)
         if after is None:
-            return self._outbid(source, message.id, mine)
-        held = AcceptorStateResponse(
-            ACCEPTOR_STATE_RESPONSE, message.id, mine.accepted[:], mine.value, mine.is_vote
+            return self._reject_ballot(source, message.id, state)
+        response = AcceptorStateResponse(
+            ACCEPTOR_STATE_RESPONSE, message.id, state.accepted[:], state.value, state.is_vote
         )
-        return self._keep(message.key, after, _then(Send(source, held)), is_change=False)
+        return self._keep(
+            message.key, after, _send_when_durable(Send(source, response)), is_change=False
+        )
 
-    def _ask_accept(self, source: Source, message: AcceptRequest, now: Instant) -> list[Any]:
+    def _on_accept(self, source: Source, message: AcceptRequest, now: Instant) -> list[Any]:
         ballot = Ballot(*message.ballot)
-        mine, refused = self._voting(source, message, ballot.epoch)
-        if mine is None:
+        state, refused = self._voting(source, message, ballot.epoch)
+        if state is None:
             return refused
-        after = mine.accept(ballot, message.value, message.next_counter)
+        after = state.accept(ballot, message.value, message.next_counter)
         if after is None:
-            return self._outbid(source, message.id, mine)
-        self._undurable[message.key] = ballot
-        told = OnDurable(lambda _: self._accepted(source, message.id, message.key, ballot))
-        return self._keep(message.key, after, told, is_change=True)
+            return self._reject_ballot(source, message.id, state)
+        self._unsynced[message.key] = ballot
+        on_durable = OnDurable(lambda _: self._acknowledge(source, message.id, message.key, ballot))
+        return self._keep(message.key, after, on_durable, is_change=True)
 
-    def _accepted(self, source: Source, id: int, key: ItemKey, ballot: Ballot) -> list[Any]:
-        """It is durable, unless another value has taken its place before."""
-        if self._undurable.get(key) != ballot:
-            return self._outbid(source, id, self.held(key))
-        del self._undurable[key]
-        return _said(source, Accepted(ACCEPTED, id))
+    def _acknowledge(self, source: Source, id: int, key: ItemKey, ballot: Ballot) -> list[Any]:
+        """Acknowledge a durable value, unless another replaced it before the sync."""
+        if self._unsynced.get(key) != ballot:
+            return self._reject_ballot(source, id, self.held(key))
+        del self._unsynced[key]
+        return _reply(source, Accepted(ACCEPTED, id))
 
-    def _ask_holding(
-        self, source: Source, message: AcceptorStateRequest, now: Instant
-    ) -> list[Any]:
-        mine, refused = self._voting(source, message, message.epoch, writes=False)
-        if mine is None:
+    def _on_read(self, source: Source, message: AcceptorStateRequest, now: Instant) -> list[Any]:
+        state, refused = self._voting(source, message, message.epoch, writes=False)
+        if state is None:
             return refused
-        if not mine.is_vote:
-            return _said(source, ReplicaRefused(REPLICA_REFUSED, message.id, ONLY_COPIED))
-        value = None if mine.accepted == message.known else mine.value
+        if not state.is_vote:
+            return _reply(source, ReplicaRefused(REPLICA_REFUSED, message.id, ONLY_COPIED))
+        value = None if state.accepted == message.known else state.value
         answer = Send(
             source,
-            AcceptorStateResponse(ACCEPTOR_STATE_RESPONSE, message.id, mine.accepted[:], value),
+            AcceptorStateResponse(ACCEPTOR_STATE_RESPONSE, message.id, state.accepted[:], value),
         )
-        return self._once_durable(message.key, _then(answer), now)
+        return self._once_durable(message.key, _send_when_durable(answer), now)
 
-    def _ask_versions(
+    def _on_versions(
         self, source: Source, message: ReplicaVersionsRequest, now: Instant
     ) -> list[Any]:
-        mine, _ = self._voting(source, message, message.epoch, writes=False)
-        mine = mine or Acceptor()
-        held = mine.accepted if mine.is_vote else NO_BALLOT
-        promised = max(mine.promised, Ballot(self._epoch, 0, ""))  # nothing of another epoch
-        tell = OnDurable(lambda _: _said(source, self._versions(message, held, promised)))
-        return self._once_durable(message.key, tell, now)
+        state, _ = self._voting(source, message, message.epoch, writes=False)
+        state = state or Acceptor()
+        held = state.accepted if state.is_vote else NO_BALLOT
+        promised = max(state.promised, Ballot(self._epoch, 0, ""))  # older epochs are rejected
+        on_durable = OnDurable(
+            lambda _: _reply(source, self._read_versions(message, held, promised))
+        )
+        return self._once_durable(message.key, on_durable, now)
 
-    def _versions(
+    def _read_versions(
         self, message: ReplicaVersionsRequest, held: Ballot, promised: Ballot
     ) -> ReplicaVersionsResponse:
-        """What this node has accepted one after the other, whoever owns the item by now. The last
-        of many names a base that is news, so that the asker gets on."""
-        mine = not message.actor or message.actor == self._actor
-        place, known = register_key(message.key), Ballot(*message.known)
-        records, reaches = self._store.written(place, message.position if mine else 0)
-        if known > NO_BALLOT:  # then it matters no more where the cursor stands
-            records = self._store.written(place, 0).records
+        """Return the values accepted here in order, even if this node is no longer an owner.
+
+        A truncated response ends with a base above `known`, so the consumer makes progress.
+        """
+        same_actor = not message.actor or message.actor == self._actor
+        store_key, known = register_key(message.key), Ballot(*message.known)
+        records, reaches = self._store.written(store_key, message.position if same_actor else 0)
+        if known > NO_BALLOT:  # a known ballot takes precedence over the cursor
+            records = self._store.written(store_key, 0).records
         links: list[LinkFields] = []
-        left, size = False, 0
+        truncated, size = False, 0
         for record in records[bisect_right(records, known, key=_accepted_under) :]:
-            if left := size > LINKS_BYTES_MAX and links[-1][-1] > known:
+            if truncated := size > LINKS_BYTES_MAX and links[-1][-1] > known:
                 break
             state = Acceptor.decoded(record)
-            if state.is_vote:  # else it was copied, and a start could not tell that any more
+            if state.is_vote:  # copies cannot be recovered from the log after a restart
                 links.append(link_of(state))
                 size += len(state.value)
-        told = held[:], promised[:], tuple(links), mine and reaches, left
-        return ReplicaVersionsResponse(REPLICA_VERSIONS_RESPONSE, message.id, *told)
+        return ReplicaVersionsResponse(
+            REPLICA_VERSIONS_RESPONSE,
+            message.id,
+            held[:],
+            promised[:],
+            tuple(links),
+            same_actor and reaches,
+            truncated,
+        )
 
     def _once_durable(self, key: ItemKey, answer: OnDurable, now: Instant) -> list[Any]:
         if self._store.is_durable(register_key(key)):
@@ -214,26 +214,26 @@ class Acceptors(Component):
     def _voting(
         self, source: Source, message: Any, epoch: int, *, writes: bool = True
     ) -> tuple[Acceptor | None, list[Any]]:
-        """What this node remembers of the item if it votes, or else its refusal."""
-        why = BEHIND if epoch != self._epoch else self.abstains(partition_of_key(message.key))
-        if not why and writes:
-            why = self._store.refusal() or ""
-        if not why:
-            mine = self._read(message.key)
-            if mine is None and type(message) is AcceptRequest:
-                mine = Acceptor(self._fence)
-            if mine is not None:
-                return mine, []
-            why = CORRUPT
-        return None, _said(source, ReplicaRefused(REPLICA_REFUSED, message.id, why))
+        """Return (state, []) if this node may vote, or (None, refusal)."""
+        cause = BEHIND if epoch != self._epoch else self.abstains(partition_of_key(message.key))
+        if not cause and writes:
+            cause = self._store.refusal() or ""
+        if not cause:
+            state = self._read(message.key)
+            if state is None and type(message) is AcceptRequest:
+                state = Acceptor(self._fence)
+            if state is not None:
+                return state, []
+            cause = CORRUPT
+        return None, _reply(source, ReplicaRefused(REPLICA_REFUSED, message.id, cause))
 
-    def _outbid(self, source: Source, id: int, mine: Acceptor) -> list[Any]:
-        return _said(source, BallotRejected(BALLOT_REJECTED, id, mine.promised.counter))
+    def _reject_ballot(self, source: Source, id: int, state: Acceptor) -> list[Any]:
+        return _reply(source, BallotRejected(BALLOT_REJECTED, id, state.promised.counter))
 
     def _keep(
         self, key: ItemKey, after: Acceptor, answer: OnDurable, *, is_change: bool
     ) -> list[Any]:
-        """Answer when it is durable, and before it the fence above what it promises."""
+        """Log the fence if it must rise, then the state, and respond when both are durable."""
         if after.promised >= self._fence:
             self._fence = Ballot(self._epoch, after.promised.counter + FENCE_STEP, "")
             self._store.put_meta(FENCE, msgpack.packb(self._fence[:2]))
@@ -249,9 +249,9 @@ def _accepted_under(record: bytes) -> Ballot:
     return Acceptor.decoded(record).accepted
 
 
-def _then(answer: Send) -> OnDurable:
+def _send_when_durable(answer: Send) -> OnDurable:
     return OnDurable(lambda _: [answer])
 
 
-def _said(source: Source, message: Message) -> list[Any]:
+def _reply(source: Source, message: Message) -> list[Any]:
     return [Send(source, message)]

@@ -1,7 +1,7 @@
-"""One attempt to change a register, and one to read it: who has answered, and is it enough?
+"""Vote counting for one write round or one read of a register.
 
-Law:      enough is a majority of the owners; while a change of the ring moves the partition, a
-          majority of those before and one of those after (dynamo.membership.reconfiguration.change).
+A quorum is a majority of the owners. During a ring change it is a majority of the old owners and a
+majority of the new ones.
 """
 
 from collections.abc import Collection, Iterable
@@ -16,7 +16,7 @@ class VoterSet:
     __slots__ = ("_sides", "nodes")
 
     def __init__(self, sides: Iterable[tuple[NodeId, ...]]) -> None:
-        """`sides`: the owners by each ring in force."""
+        """`sides` has the owners in each active ring."""
         self._sides = tuple(dict.fromkeys(sides))
         self.nodes: tuple[NodeId, ...] = tuple(
             dict.fromkeys(node for side in self._sides for node in side)
@@ -24,17 +24,17 @@ class VoterSet:
 
     @property
     def needed(self) -> int:
-        """The fewest that are enough."""
+        """The largest majority size among the rings."""
         return max(len(side) // 2 + 1 for side in self._sides)
 
     @property
     def fewest(self) -> int:
-        """No fewer can decide, on any side."""
+        """The smallest majority size among the rings."""
         return min(len(side) // 2 + 1 for side in self._sides)
 
     def is_enough(self, nodes: Collection[NodeId]) -> bool:
-        """Whether they are a majority on every side."""
-        for side in self._sides:  # each vote asks: plain loops take a third of the time
+        """Return whether the nodes include a majority in every ring."""
+        for side in self._sides:  # hot path: plain loops take a third of the time
             count = 0
             for node in side:
                 if node in nodes:
@@ -44,17 +44,16 @@ class VoterSet:
         return True
 
     def can_do_without(self, nodes: Collection[NodeId]) -> bool:
-        """Whether all others would be enough."""
         return self.is_enough([node for node in self.nodes if node not in nodes])
 
 
 class Round:
-    """The votes for one ballot, first on what came before it, then on its value."""
+    """The votes for one ballot: first promises, then acceptances."""
 
     __slots__ = (
-        "_electorate",
         "_holders",
         "_newest",
+        "_voter_set",
         "_votes",
         "against",
         "ballot",
@@ -64,87 +63,86 @@ class Round:
         "value",
     )
 
-    def __init__(self, electorate: VoterSet, ballot: Ballot) -> None:
-        self._electorate, self.ballot = electorate, ballot
+    def __init__(self, voter_set: VoterSet, ballot: Ballot) -> None:
+        self._voter_set, self.ballot = voter_set, ballot
         self._votes: set[NodeId] = set()
         self.against: dict[NodeId, str] = {}
-        """Who does not vote for it, and why."""
+        """The cause of each refusal."""
         self.outbid = 0
-        """The highest counter that was promised to somebody else."""
+        """The highest competing ballot counter."""
         self.next_counter = 0
-        """Of the ballot that is promised with the value; 0 as long as none is proposed."""
+        """The counter promised along with the accept; 0 during the prepare phase."""
         self._newest = NO_BALLOT
         self._holders: set[NodeId] = set()
         self.value = b""
-        """Of the newest value accepted before, as far as it is known."""
+        """The newest accepted value among the promises."""
         self.decided: Ballot | None = None
-        """The ballot under which that was decided; None if it may be that it was not."""
+        """The ballot of that value, if it is known to be decided."""
 
     def promised(self, node: NodeId, accepted: Ballot, value: bytes, *, voted: bool = True) -> bool:
-        """Count a promise; whether they have become enough by it. `voted`: for what it shows."""
+        """Return whether this promise completes a quorum. `voted` is False for a copied value."""
         if accepted > self._newest:
             self._newest, self.value, self._holders = accepted, value, set()
         if voted and accepted == self._newest:
             self._holders.add(node)
-        is_enough = self._counted(node)
-        if is_enough and self._electorate.is_enough(self._holders):
+        is_enough = self._count_vote(node)
+        if is_enough and self._voter_set.is_enough(self._holders):
             self.decided = self._newest
         return is_enough
 
     def propose(self, next_counter: int) -> None:
-        """From now on votes are for the value."""
+        """Enter the accept phase."""
         self.next_counter = next_counter
         self._votes, self.against = set(), {}
 
     @property
     def is_proposed(self) -> bool:
-        """Whether its value is known."""
+        """Whether the accept phase has begun."""
         return self.next_counter > 0
 
     def accepted(self, node: NodeId) -> bool:
-        """Count an acceptance; whether the value is decided by it."""
-        return self._counted(node)
+        """Return whether this acceptance completes a quorum."""
+        return self._count_vote(node)
 
-    def refused(self, node: NodeId, why: str, counter: int = 0) -> bool:
-        """Somebody does not vote for it; whether it has become impossible by that."""
+    def refused(self, node: NodeId, cause: str, counter: int = 0) -> bool:
+        """Return whether this refusal is the one that makes a quorum impossible."""
         if node in self._votes or node in self.against:
             return False
-        could = self._electorate.can_do_without(self.against)
-        self.against[node] = why
+        was_possible = self._voter_set.can_do_without(self.against)
+        self.against[node] = cause
         self.outbid = max(self.outbid, counter)
-        return could and not self._electorate.can_do_without(self.against)
+        return was_possible and not self._voter_set.can_do_without(self.against)
 
-    def _counted(self, node: NodeId) -> bool:
-        if node in self._votes or self._electorate.is_enough(self._votes):
+    def _count_vote(self, node: NodeId) -> bool:
+        if node in self._votes or self._voter_set.is_enough(self._votes):
             return False
         self._votes.add(node)
-        return self._electorate.is_enough(self._votes)
+        return self._voter_set.is_enough(self._votes)
 
 
 class ReadRound:
-    """A read: enough owners that accepted the same ballot last show the newest value.
+    """A read without a write: it succeeds if a quorum reports the same last accepted ballot.
 
-    Whatever was decided before the read began was accepted by a majority, one of which is among
-    these; so it is this, or came before it.
+    That quorum intersects the quorum of every earlier decision, so its value is at least as new.
     """
 
-    __slots__ = ("_electorate", "_shown", "_values", "_voters", "silent")
+    __slots__ = ("_by_ballot", "_values", "_voter_set", "_voters", "silent")
 
-    def __init__(self, electorate: VoterSet) -> None:
-        self._electorate = electorate
+    def __init__(self, voter_set: VoterSet) -> None:
+        self._voter_set = voter_set
         self._voters: set[NodeId] = set()
-        """Who has answered, and would promise something to a proposer as well."""
-        self._shown: dict[Ballot, set[NodeId]] = {}
+        """Nodes that have responded and could vote in a write round."""
+        self._by_ballot: dict[Ballot, set[NodeId]] = {}
         self._values: dict[Ballot, bytes] = {NO_BALLOT: b""}
-        self.silent = set(electorate.nodes)
-        """Who has not answered yet."""
+        self.silent = set(voter_set.nodes)
+        """Nodes that have not responded."""
 
-    def knows(self, accepted: Ballot, value: bytes) -> None:
-        """What the asker holds itself; the others need not send it."""
+    def add_local_value(self, accepted: Ballot, value: bytes) -> None:
+        """Supply the coordinator's own value, which the other owners may then omit."""
         self._values[accepted] = value
 
     def shown(self, node: NodeId, accepted: Ballot, value: bytes | None) -> bytes | None:
-        """Count an answer; the newest value if it is certain by it."""
+        """Count a response, and return the value if a quorum now agrees on it."""
         if node not in self.silent:
             return None
         self.silent.discard(node)
@@ -152,26 +150,25 @@ class ReadRound:
         if value is not None:
             self._values[accepted] = value
         elif accepted not in self._values:
-            return None  # nobody asked it to leave that out
-        nodes = self._shown.setdefault(accepted, set())
+            return None  # it omitted a value that is unknown here
+        nodes = self._by_ballot.setdefault(accepted, set())
         nodes.add(node)
-        return self._values[accepted] if self._electorate.is_enough(nodes) else None
+        return self._values[accepted] if self._voter_set.is_enough(nodes) else None
 
     def refused(self, node: NodeId, *, votes: bool = False) -> None:
-        """An owner shows nothing; `votes`: though it is there and would vote for a new value."""
+        """Count a refusal. `votes` means that the node could still vote in a write round."""
         self.silent.discard(node)
         if votes:
             self._voters.add(node)
 
     def could_write(self) -> bool:
-        """Whether a round would be enough with those that have answered. Before, it would have to
-        wait for the same answers as this read."""
-        return self._electorate.is_enough(self._voters)
+        """Return whether the responders could decide a write. Until then a write is no faster."""
+        return self._voter_set.is_enough(self._voters)
 
     def is_open(self, absent: Collection[NodeId] = ()) -> bool:
-        """Whether the silent ones could still make it certain, without those that are `absent`."""
+        """Return whether pending responses, except from `absent` nodes, could complete the read."""
         awaited = self.silent.difference(absent)
         return any(
-            self._electorate.is_enough(nodes | awaited)
-            for nodes in (*self._shown.values(), set[NodeId]())
+            self._voter_set.is_enough(nodes | awaited)
+            for nodes in (*self._by_ballot.values(), set[NodeId]())
         )

@@ -1,17 +1,16 @@
-"""Which versions an item has had: a walk back from what is decided, over all that owners accepted.
+"""Reconstructs an item's versions from the values that its owners accepted (decision 036).
 
-    accepted   3·n1 ◀── 5·n1 ◀── 6·n2 ◀── 8·n1     each names its base: what was decided before it
+    accepted   3·n1 ◀── 5·n1 ◀── 6·n2 ◀── 8·n1     each value names its decided base
                          ▲
-                         └── 7·n3                  accepted by one owner, and nothing came of it
-    versions     4       5       6, 7      8       those since its base; several where several
-                                                   changes went with one round
+                         └── 7·n3                  accepted by one owner, never decided
+    versions     4       5       6, 7      8       a round may add several versions
 
-Law: once a value is decided, whatever is decided later has it behind itself. So the versions that
-an item ever had are those on the way back from the newest one; and what is a base was decided.
+Invariant: every decided value descends from all earlier decided values, and every base is decided.
+The item's history is therefore the path back from the newest decided value.
 
-Each version lies in a value that a majority accepted, and each of these wrote it down by itself. So
-if those who do not answer are no majority, the others show all that was decided since the positions
-of a cursor; and where the way leads to what none of them has accepted since, the rest was told.
+A majority has logged each version. If the nodes that did not respond are no majority, the others
+return everything decided since the cursor, and a base that none of them returns was delivered
+before the cursor.
 """
 
 from collections.abc import Set as AbstractSet
@@ -25,7 +24,7 @@ from dynamo.strong.register import decode_register
 
 
 class Link(NamedTuple):
-    """A value that somebody accepted, as `LinkFields`."""
+    """An accepted value, decoded from `LinkFields`."""
 
     ballot: Ballot
     changes: int
@@ -34,21 +33,21 @@ class Link(NamedTuple):
     base: Ballot
 
     def versions(self) -> list[tuple[int, bytes | None]]:
-        """Those since its base, by their numbers."""
+        """Return (version, payload) for each version since the base."""
         if self.steps is None:
             return []
         payloads = (*self.steps, self.payload)
         return list(enumerate(payloads, self.changes + 1 - len(payloads)))
 
 
-def link_of(held: Acceptor) -> LinkFields:
-    """What an owner has accepted, for who asks. Raises CorruptData."""
-    changes, payload, _, _, base, steps, _ = decode_register(held.value)
-    return held.accepted[:], changes, payload, steps, base
+def link_of(state: Acceptor) -> LinkFields:
+    """Convert an acceptor's value to wire fields. Raises CorruptData."""
+    changes, payload, _, _, base, steps, _ = decode_register(state.value)
+    return state.accepted[:], changes, payload, steps, base
 
 
 class Told(NamedTuple):
-    """The next versions, the ballot up to which that is all, and whether there are more."""
+    """The next versions, the ballot up to which they are complete, and whether more follow."""
 
     versions: tuple[tuple[int, bytes | None], ...]
     upto: Ballot
@@ -56,104 +55,109 @@ class Told(NamedTuple):
 
 
 class Asked(NamedTuple):
-    """For which versions, and of whom."""
+    """The range of versions to find and the nodes that may have them."""
 
     known: Ballot
-    """What was told last; NO_BALLOT if only a cursor is known."""
+    """The last delivered ballot; NO_BALLOT if the consumer has only a cursor."""
     mark: Ballot
-    """So far it has to go at least."""
+    """The ballot that the result must reach."""
     epoch: int
-    electorate: VoterSet
+    voter_set: VoterSet
     """The owners in that epoch."""
     former: frozenset[NodeId]
-    """Who may have been one in an epoch before, since the cursor."""
+    """Nodes that may have been owners in an earlier epoch since the cursor."""
     gone: frozenset[NodeId]
-    """Those of them who are no members any more."""
+    """The subset of `former` that has left the cluster."""
     whole: int
-    """What was accepted in an epoch before this one lies behind nobody's position."""
+    """Values from epochs before this one precede the cursor on every node."""
 
 
 class Chain:
-    """What owners have answered to one question."""
+    """Combines the responses to one query."""
 
-    def __init__(self, asked: Asked) -> None:
-        self._asked = asked
-        self._everybody = asked.former.union(asked.electorate.nodes)
+    def __init__(self, query: Asked) -> None:
+        self._query = query
+        self._nodes = query.former.union(query.voter_set.nodes)
         self._links: dict[Ballot, Link] = {}
         self._votes: dict[Ballot, set[NodeId]] = {}
-        self._answered = set(asked.gone)
-        self._whole: dict[NodeId, Ballot] = {}
-        """Who has told all since the cursor's position that is below a ballot."""
-        self._cut: Ballot | None = None
-        """Of what came after it somebody has not told all."""
-        self._lacking: Ballot | None = None
-        """Where the way back has ended too soon; None if what became of the mark is open."""
+        self._answered = set(query.gone)
+        self._complete_below: dict[NodeId, Ballot] = {}
+        """Per node, the ballot below which it returned everything since the cursor."""
+        self._truncated_at: Ballot | None = None
+        """The lowest ballot at which a response was truncated."""
+        self._missing: Ballot | None = None
+        """The ballot at which the path broke off; None if the mark is still undecided."""
 
-    def shown(self, node: NodeId, answer: ReplicaVersionsResponse) -> None:
-        """The answer of an owner, or of a former one."""
+    def add_response(self, node: NodeId, response: ReplicaVersionsResponse) -> None:
         self._answered.add(node)
-        self._votes.setdefault(Ballot(*answer.held), set()).add(node)
-        if answer.reaches:
-            self._whole[node] = Ballot(*answer.promised)
-        elif self._asked.known == NO_BALLOT:
-            return  # nobody knows whether that was told
+        self._votes.setdefault(Ballot(*response.held), set()).add(node)
+        if response.reaches:
+            self._complete_below[node] = Ballot(*response.promised)
+        elif self._query.known == NO_BALLOT:
+            return  # these values may have been delivered already
         ballot = NO_BALLOT
-        for fields in answer.links:
+        for fields in response.links:
             ballot = Ballot(*fields[0])
             self._links[ballot] = Link(ballot, *fields[1:4], Ballot(*fields[4]))
-        if answer.left:
-            self._cut = ballot if self._cut is None else min(ballot, self._cut)
+        if response.left:
+            self._truncated_at = (
+                ballot if self._truncated_at is None else min(ballot, self._truncated_at)
+            )
 
-    def told(self) -> Told | None:
-        """What is sure by now; None if that is not enough."""
-        self._lacking, asked = None, self._asked
-        for upto in self._decided():
-            if upto < asked.mark if self._cut is None else upto <= asked.known:
+    def resolve(self) -> Told | None:
+        """Return the proven versions, or None if the responses are insufficient."""
+        self._missing, query = None, self._query
+        for upto in self._decided_ballots():
+            if upto < query.mark if self._truncated_at is None else upto <= query.known:
                 break
-            if (versions := self._way_to(upto)) is not None:
-                return Told(versions, upto, self._cut is not None)
+            if (versions := self._versions_up_to(upto)) is not None:
+                return Told(versions, upto, self._truncated_at is not None)
         return None
 
     @property
     def is_open(self) -> bool:
-        """Whether more can be told once a majority has accepted the newest value anew."""
-        lacking, whole = self._lacking, self._whole
-        told = [whole[node] for node in self._asked.electorate.nodes if node in whole]
-        return lacking is None or any(upto <= lacking for upto in told)
+        """Whether a no-op write round could resolve the query."""
+        missing, complete_below = self._missing, self._complete_below
+        bounds = [
+            complete_below[node] for node in self._query.voter_set.nodes if node in complete_below
+        ]
+        return missing is None or any(upto <= missing for upto in bounds)
 
     @property
     def is_forgotten(self) -> bool:
-        """Whether who has not answered could not help either."""
-        forgetful = self._answered - self._whole.keys()
-        epoch = self._asked.epoch if self._lacking is None else self._lacking.epoch
-        return self._answered >= self._everybody or self._may_decide(forgetful, epoch)
+        """Whether the missing responses could not resolve the query either."""
+        incomplete = self._answered - self._complete_below.keys()
+        epoch = self._query.epoch if self._missing is None else self._missing.epoch
+        return self._answered >= self._nodes or self._may_decide(incomplete, epoch)
 
-    def _decided(self) -> list[Ballot]:
-        """The ballots of which that is sure, the newest first."""
-        is_enough, cut = self._asked.electorate.is_enough, self._cut
-        sure = {ballot for ballot, nodes in self._votes.items() if is_enough(nodes)}
-        sure |= {link.base for link in self._links.values()} | {self._asked.known}
-        return sorted([each for each in sure if cut is None or each <= cut], reverse=True)
+    def _decided_ballots(self) -> list[Ballot]:
+        """Return the ballots known to be decided, newest first."""
+        is_enough, truncated_at = self._query.voter_set.is_enough, self._truncated_at
+        decided = {ballot for ballot, nodes in self._votes.items() if is_enough(nodes)}
+        decided |= {link.base for link in self._links.values()} | {self._query.known}
+        return sorted(
+            [each for each in decided if truncated_at is None or each <= truncated_at], reverse=True
+        )
 
-    def _way_to(self, upto: Ballot) -> tuple[tuple[int, bytes | None], ...] | None:
-        """The versions since what was told last; None if some may be missing."""
-        known, found, at = self._asked.known, list[Link](), upto
+    def _versions_up_to(self, upto: Ballot) -> tuple[tuple[int, bytes | None], ...] | None:
+        """Return the undelivered versions up to a ballot, or None if some may be missing."""
+        known, path, at = self._query.known, list[Link](), upto
         while at > known and (link := self._links.get(at)) is not None:
-            found.append(link)
+            path.append(link)
             at = link.base
         if at > known and (known > NO_BALLOT or not self._was_told(at)):
-            self._lacking = at
+            self._missing = at
             return None
-        return tuple([each for link in reversed(found) for each in link.versions()])
+        return tuple([each for link in reversed(path) for each in link.versions()])
 
     def _was_told(self, at: Ballot) -> bool:
-        """Whether a value that was decided, and that nobody shows, lies before the cursor."""
-        others = {node for node in self._everybody if self._whole.get(node, NO_BALLOT) <= at}
-        return at.epoch < self._asked.whole or not self._may_decide(others, at.epoch)
+        """Return whether a decided value that no node returned must precede the cursor."""
+        others = {node for node in self._nodes if self._complete_below.get(node, NO_BALLOT) <= at}
+        return at.epoch < self._query.whole or not self._may_decide(others, at.epoch)
 
     def _may_decide(self, nodes: AbstractSet[NodeId], epoch: int) -> bool:
-        """Whether these may have been enough."""
-        electorate = self._asked.electorate
-        if epoch == self._asked.epoch:
-            return electorate.is_enough(nodes)
-        return len(nodes) >= electorate.fewest
+        """Return whether these nodes could have formed a quorum in that epoch."""
+        voter_set = self._query.voter_set
+        if epoch == self._query.epoch:
+            return voter_set.is_enough(nodes)
+        return len(nodes) >= voter_set.fewest

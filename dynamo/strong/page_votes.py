@@ -1,7 +1,7 @@
-"""An acceptor's votes in a range read: for each register, what it would answer to AcceptorStateRequest.
+"""An acceptor's votes in a range read, one per register.
 
 Invariant: two votes are equal only if both acceptors durably accepted the same ballot last. Equal
-votes from a majority are therefore a linearizable read, as in `ballot_round.Look`.
+votes from a majority are therefore a linearizable read, as in `ballot_round.ReadRound`.
 """
 
 from collections.abc import Callable

@@ -1,17 +1,14 @@
-"""This node as a proposer: one round at a time for each item, with all that waits for it.
+"""The proposer role: one round at a time per item, batching all waiting requests.
 
-    changes ─▶ wait ─▶ PrepareRequest ─▶ a majority ─▶ AcceptRequest(value after all that wait)
-                  │                                     ▲         │ a majority
-                  └── it proposed last: no question ────┘         ▼
-                                                            all are answered
+    requests ─▶ prepare ─▶ quorum ─▶ accept (all changes applied) ─▶ quorum ─▶ responses
+        └── this node won the last round ──▲
 
-Many writers of one item so cost one sync for all. Who comes while owners vote waits for the next
-round, also to read: another proposer may have gone on before this one hears that it has won. Who is
-outbid tries again after a pause drawn from a range that doubles, so that one of several gets
-through.
+Concurrent writers of an item share one sync. Requests that arrive during the accept phase wait for
+the next round. That includes reads, because another proposer may already have decided a newer
+value. A rejected ballot is retried with randomized exponential backoff.
 
-A change that a value may hold already is *tried*: if its round is lost it is decided anew, by the
-same operation id, and if its time runs out its fate is unknown.
+A change that was sent in an accept is marked `tried`. A retry recognizes it by its operation id,
+and a timeout reports its outcome as unknown.
 """
 
 from collections.abc import Callable
@@ -46,90 +43,90 @@ from dynamo.strong.requests import Clients, Request, Surroundings, read
 from dynamo.util.timers import TimerWheel
 
 ROUND_MS = 1000.0
-"""A round that is not over by then is tried anew. Raising it: a lost answer holds an item up for
-longer; lowering it: slow disks make rounds for nothing."""
+"""Timeout of a round. Raising it lets a lost response block an item longer; lowering it causes
+needless rounds on slow disks."""
 PAUSE_MS, PAUSE_DOUBLINGS = 4.0, 5
-"""Who is outbid pauses up to so long, twice as long after each further time. Raising it: longer
-pauses where several nodes change one item; lowering it: more rounds that come to nothing."""
+"""Base of the backoff after a rejected ballot. Raising it slows contended items; lowering it wastes
+more rounds."""
 LED_MAX = 10_000
-"""Items of which it is remembered that this node proposed last; of others it asks first."""
+"""Items whose next ballot is cached. The others need a prepare phase."""
 
 Timers = TimerWheel[Callable[[float], list[Any]]]
 
 
-class _Item:
-    """One item that somebody waits for."""
+class _ItemQueue:
+    """The requests and current round of one item."""
 
-    __slots__ = ("electorate", "key", "lost", "phase", "proposed", "round", "waiting")
+    __slots__ = ("key", "proposed", "rejections", "request_id", "round", "voter_set", "waiting")
 
-    def __init__(self, key: ItemKey, electorate: VoterSet) -> None:
-        self.key, self.electorate = key, electorate
+    def __init__(self, key: ItemKey, voter_set: VoterSet) -> None:
+        self.key, self.voter_set = key, voter_set
         self.waiting: list[Request] = []
         self.proposed: list[tuple[Request, Decided]] = []
-        """Who is answered when the round is won."""
+        """Requests in the accept phase, with their outcomes if it succeeds."""
         self.round: Round | None = None
-        self.phase = 0
-        """The id of the question that is open; 0 in a pause."""
-        self.lost = 0
-        """Rounds in a row that others have won."""
+        self.request_id = 0
+        """The id of the current phase; 0 during backoff."""
+        self.rejections = 0
+        """Consecutive rounds lost to other proposers."""
 
 
 class Proposers:
-    """All items of which this node is changing one."""
-
     def __init__(
         self,
-        around: Surroundings,
+        scope: Surroundings,
         proposer: str,
         held: Callable[[ItemKey], Acceptor],
-        clients: Clients,
+        requests: Clients,
         timers: Timers,
         next_id: Callable[[], int],
-        below: Callable[[int], int],
+        random_below: Callable[[int], int],
         window: RetryWindow,
-        hindmost_ms: Callable[[], int],
+        expiry_clock_ms: Callable[[], int],
     ) -> None:
-        """`proposer`: a name that no other start of any node has; `held`: what this node remembers
-        as an owner; `below`: chance, one of so many numbers; `hindmost_ms`: the wall clock by which
-        values end."""
-        self._around, self._me, self._held = around, proposer, held
-        self._clients, self._timers, self._next_id = clients, timers, next_id
-        self._below, self._window, self._hindmost_ms = below, window, hindmost_ms
-        self._items: dict[ItemKey, _Item] = {}
-        self._asked: dict[int, _Item] = {}
-        self._led: dict[ItemKey, tuple[Ballot, Ballot]] = {}
-        """The ballot that was promised with the last value, and that of the value."""
-        self._electorates: dict[tuple[PartitionId, int], VoterSet] = {}
+        """`proposer` must be unique to this boot of this node. `held` returns the local acceptor
+        state. `expiry_clock_ms` is the wall clock against which values expire."""
+        self._scope, self._me, self._held = scope, proposer, held
+        self._requests, self._timers, self._next_id = requests, timers, next_id
+        self._random_below, self._window, self._expiry_clock_ms = (
+            random_below,
+            window,
+            expiry_clock_ms,
+        )
+        self._items: dict[ItemKey, _ItemQueue] = {}
+        self._by_request_id: dict[int, _ItemQueue] = {}
+        self._prepared: dict[ItemKey, tuple[Ballot, Ballot]] = {}
+        """(promised next ballot, accepted ballot) of the last round won, by item."""
+        self._voter_sets: dict[tuple[PartitionId, int], VoterSet] = {}
         self._counter = 0
 
-    def electorate(self, key: ItemKey) -> VoterSet:
-        """The owners of an item."""
-        rings, n = self._around.rings, self._around.tables[table_of_key(key)].n
+    def voter_set(self, key: ItemKey) -> VoterSet:
+        rings, n = self._scope.rings, self._scope.tables[table_of_key(key)].n
         partition = partition_of_key(key)
-        known = self._electorates.get((partition, n))
+        known = self._voter_sets.get((partition, n))
         if known is None:
             known = VoterSet([ring.preference_list(partition, n) for ring in rings.both])
-            self._electorates[partition, n] = known
+            self._voter_sets[partition, n] = known
         return known
 
-    def reached(self, electorate: VoterSet) -> tuple[NodeId, ...]:
-        """The owners that can be asked."""
-        up, me = self._around.peers.up, self._around.me
-        return tuple(node for node in electorate.nodes if node in up or node == me)
+    def reachable(self, voter_set: VoterSet) -> tuple[NodeId, ...]:
+        """Return the voters that are linked or local."""
+        up, me = self._scope.peers.up, self._scope.me
+        return tuple(node for node in voter_set.nodes if node in up or node == me)
 
     def add(self, request: Request, now_ms: float) -> list[Any]:
-        """Take a request in; it goes with the next round of its item."""
+        """Queue a request for its item's next round."""
         item = self._items.get(request.key)
         if item is None:
-            item = self._items[request.key] = _Item(request.key, self.electorate(request.key))
+            item = self._items[request.key] = _ItemQueue(request.key, self.voter_set(request.key))
             item.waiting.append(request)
-            return self._begin(item, now_ms)
+            return self._start_round(item, now_ms)
         item.waiting.append(request)
         return []
 
     def promised(self, node: NodeId, message: AcceptorStateResponse, now_ms: float) -> list[Any]:
-        """An owner promises and says what it accepted last."""
-        item = self._asked.get(message.id)
+        """Count a promise, and start the accept phase at a quorum."""
+        item = self._by_request_id.get(message.id)
         if item is None or item.round is None or message.value is None:
             return []
         accepted, value = Ballot(*message.ballot), message.value
@@ -138,190 +135,190 @@ class Proposers:
         return []
 
     def accepted(self, node: NodeId, id: int, now_ms: float) -> list[Any]:
-        """An owner holds the new value durably."""
-        item = self._asked.get(id)
+        """Count an acceptance. At a quorum, respond and start the next round."""
+        item = self._by_request_id.get(id)
         if item is None or item.round is None or not item.round.accepted(node):
             return []
-        self._remember(item)
-        told, item.proposed, item.lost = item.proposed, [], 0
-        made: list[Any] = []
-        for request, decided in told:
-            made += self._clients.tell(request, decided, now_ms)
-        return made + self._begin(item, now_ms)
+        self._remember_promise(item)
+        completed, item.proposed, item.rejections = item.proposed, [], 0
+        effects: list[Any] = []
+        for request, decided in completed:
+            effects += self._requests.complete(request, decided, now_ms)
+        return effects + self._start_round(item, now_ms)
 
     def refused(
-        self, node: NodeId, id: int, why: str, now_ms: float, counter: int = 0
+        self, node: NodeId, id: int, cause: str, now_ms: float, counter: int = 0
     ) -> list[Any]:
-        """An owner does not vote for it; `counter`: it promised another proposer's."""
+        """Count a refusal. `counter` is that of a competing ballot, if any."""
         self._counter = max(self._counter, counter)
-        item = self._asked.get(id)
-        if item is None or item.round is None or not item.round.refused(node, why, counter):
+        item = self._by_request_id.get(id)
+        if item is None or item.round is None or not item.round.refused(node, cause, counter):
             return []
-        return self._lose(item, item.round, now_ms)
+        return self._on_round_lost(item, item.round, now_ms)
 
-    def gone(self, node: NodeId, now_ms: float) -> list[Any]:
-        """The link to an owner is lost."""
-        made: list[Any] = []
-        for id in list(self._asked):
-            made += self.refused(node, id, "link lost", now_ms)
-        return made
+    def on_link_lost(self, node: NodeId, now_ms: float) -> list[Any]:
+        effects: list[Any] = []
+        for id in list(self._by_request_id):
+            effects += self.refused(node, id, "link lost", now_ms)
+        return effects
 
     def give_up(self, failure: Failure, now_ms: float) -> list[Any]:
-        """Answer everybody."""
+        """Fail all requests."""
         items = list(self._items.values())
         self._items.clear()
-        self._asked.clear()
-        return [made for item in items for made in self._fail(item, failure, now_ms)]
+        self._by_request_id.clear()
+        return [effect for item in items for effect in self._fail(item, failure, now_ms)]
 
     def validate(self) -> None:
-        """Assert that no item is kept for nobody."""
         for item in self._items.values():
-            assert item.round is not None or item.waiting, "an item is kept for nobody"
-            assert item.phase == 0 or self._asked[item.phase] is item, "a question is lost"
-        assert len(self._led) <= LED_MAX, "too many items are remembered"
+            assert item.round is not None or item.waiting, "an idle item was not removed"
+            assert item.request_id == 0 or self._by_request_id[item.request_id] is item, (
+                "untracked phase"
+            )
+        assert len(self._prepared) <= LED_MAX, "too many cached ballots"
 
-    def _begin(self, item: _Item, now_ms: float) -> list[Any]:
-        """The next round, if anybody waits for one."""
-        self._end(item)
+    def _start_round(self, item: _ItemQueue, now_ms: float) -> list[Any]:
+        """Start a round if any request is waiting."""
+        self._end_round(item)
         item.waiting = [request for request in item.waiting if request.is_open]
         if not item.waiting:
             self._items.pop(item.key, None)
             return []
-        nodes = self.reached(item.electorate)
-        if not item.electorate.is_enough(nodes):
-            return self._out_of_reach(item, {}, now_ms)
-        mine, led = self._held(item.key), self._led.pop(item.key, None)
-        if led is not None and led == mine[:2]:
-            item.round = Round(item.electorate, led[0])
-            item.round.value, item.round.decided = mine.value, mine.accepted
+        nodes = self.reachable(item.voter_set)
+        if not item.voter_set.is_enough(nodes):
+            return self._fail_without_quorum(item, {}, now_ms)
+        local, prepared = self._held(item.key), self._prepared.pop(item.key, None)
+        if prepared is not None and prepared == local[:2]:
+            item.round = Round(item.voter_set, prepared[0])
+            item.round.value, item.round.decided = local.value, local.accepted
             return self._propose(item, now_ms)
-        epoch = self._around.rings.epoch
-        if mine.promised.epoch == epoch:
-            self._counter = max(self._counter, mine.promised.counter)
+        epoch = self._scope.rings.epoch
+        if local.promised.epoch == epoch:
+            self._counter = max(self._counter, local.promised.counter)
         self._counter += 1
-        item.round = Round(item.electorate, Ballot(epoch, self._counter, self._me))
-        id = self._ask(item, now_ms)
+        item.round = Round(item.voter_set, Ballot(epoch, self._counter, self._me))
+        id = self._start_phase(item, now_ms)
         return [
             Broadcast(nodes, PrepareRequest(PREPARE_REQUEST, id, item.key, item.round.ballot[:]))
         ]
 
-    def _decided(self, register: Register, request: Request) -> tuple[Register, Decided]:
-        """The register after a request, and its answer."""
+    def _apply(self, register: Register, request: Request) -> tuple[Register, Decided]:
+        """Return the register after a request, and the request's outcome."""
         if request.change is None:
             return register, read(register.version, register.payload)
         retried = request.change.retried or request.tried
         return decide(register, request.change._replace(retried=retried), self._window)
 
-    def _propose(self, item: _Item, now_ms: float) -> list[Any]:
-        """The value after all that waits."""
-        assert item.round is not None, "a ballot comes before its value"
-        nodes = self.reached(item.electorate)
-        if not item.electorate.is_enough(nodes):
-            return self._out_of_reach(item, {}, now_ms)
+    def _propose(self, item: _ItemQueue, now_ms: float) -> list[Any]:
+        """Apply the waiting requests and send the result for acceptance."""
+        assert item.round is not None, "no round"
+        nodes = self.reachable(item.voter_set)
+        if not item.voter_set.is_enough(nodes):
+            return self._fail_without_quorum(item, {}, now_ms)
         try:
             register = decode_register(item.round.value, item.round.decided)
-            register = lived_out(register, self._hindmost_ms)
+            register = lived_out(register, self._expiry_clock_ms)
         except CorruptData as error:
             return self._drop(item, Failure(Code.CORRUPT_DATA, str(error)), now_ms)
-        waiting, item.waiting = sorted(item.waiting, key=_age), []
+        waiting, item.waiting = sorted(item.waiting, key=_batch_order), []
         for request in waiting:
             if not request.is_open:
                 continue
             if request.change is not None and (item.waiting or register.is_full):
                 item.waiting.append(request)
                 continue
-            register, told = self._decided(register, request)
-            request.tried |= told.verdict is Verdict.APPLIED
-            item.proposed.append((request, told))
+            register, outcome = self._apply(register, request)
+            request.tried |= outcome.verdict is Verdict.APPLIED
+            item.proposed.append((request, outcome))
         self._counter += 1
         item.round.value = encode_register(register)
         item.round.propose(self._counter)
-        id, ballot, value = self._ask(item, now_ms), item.round.ballot[:], item.round.value
-        asked = AcceptRequest(ACCEPT_REQUEST, id, item.key, ballot, value, self._counter)
-        return [Broadcast(nodes, asked)]
+        id, ballot, value = self._start_phase(item, now_ms), item.round.ballot[:], item.round.value
+        accept = AcceptRequest(ACCEPT_REQUEST, id, item.key, ballot, value, self._counter)
+        return [Broadcast(nodes, accept)]
 
-    def _ask(self, item: _Item, now_ms: float) -> int:
-        """A new question, which only its own answers belong to. Who is not reached is no vote."""
-        assert item.round is not None, "a question belongs to a round"
-        self._asked.pop(item.phase, None)
-        item.phase = id = self._next_id()
-        self._asked[id] = item
-        self._timers.add(now_ms + ROUND_MS, partial(self._overdue, item, id))
-        reached = self.reached(item.electorate)
-        for node in item.electorate.nodes:
-            if node not in reached:
+    def _start_phase(self, item: _ItemQueue, now_ms: float) -> int:
+        """Return a new request id and start its timer. Unreachable voters count as refusals."""
+        assert item.round is not None, "no round"
+        self._by_request_id.pop(item.request_id, None)
+        item.request_id = id = self._next_id()
+        self._by_request_id[id] = item
+        self._timers.add(now_ms + ROUND_MS, partial(self._on_timeout, item, id))
+        reachable = self.reachable(item.voter_set)
+        for node in item.voter_set.nodes:
+            if node not in reachable:
                 item.round.refused(node, "unreachable")
         return id
 
-    def _overdue(self, item: _Item, id: int, now_ms: float) -> list[Any]:
-        if item.phase != id or item.round is None:
+    def _on_timeout(self, item: _ItemQueue, id: int, now_ms: float) -> list[Any]:
+        if item.request_id != id or item.round is None:
             return []
-        self._return(item)
-        return self._begin(item, now_ms)
+        self._requeue(item)
+        return self._start_round(item, now_ms)
 
-    def _lose(self, item: _Item, lost: Round, now_ms: float) -> list[Any]:
-        """No majority votes for it: outbid, after a pause; else there is none."""
-        self._return(item)
-        if not lost.outbid:
-            return self._out_of_reach(item, lost.against, now_ms)
-        self._end(item)
-        item.lost += 1
-        if item.lost == 1 and not lost.is_proposed:
-            return self._begin(item, now_ms)  # it did not know how high to bid
-        range_ms = PAUSE_MS * (1 << min(item.lost, PAUSE_DOUBLINGS))
-        pause_ms = range_ms * self._below(1000) / 1000
-        item.round = lost
+    def _on_round_lost(self, item: _ItemQueue, rejected: Round, now_ms: float) -> list[Any]:
+        """Retry with backoff if the ballot was too low; otherwise fail the requests."""
+        self._requeue(item)
+        if not rejected.outbid:
+            return self._fail_without_quorum(item, rejected.against, now_ms)
+        self._end_round(item)
+        item.rejections += 1
+        if item.rejections == 1 and not rejected.is_proposed:
+            return self._start_round(item, now_ms)  # probably just a stale counter
+        range_ms = PAUSE_MS * (1 << min(item.rejections, PAUSE_DOUBLINGS))
+        pause_ms = range_ms * self._random_below(1000) / 1000
+        item.round = rejected
         self._timers.add(now_ms + pause_ms, partial(self._resume, item))
         return []
 
-    def _resume(self, item: _Item, now_ms: float) -> list[Any]:
-        return self._begin(item, now_ms) if self._items.get(item.key) is item else []
+    def _resume(self, item: _ItemQueue, now_ms: float) -> list[Any]:
+        return self._start_round(item, now_ms) if self._items.get(item.key) is item else []
 
-    def _return(self, item: _Item) -> None:
-        """Who was to be answered waits again."""
+    def _requeue(self, item: _ItemQueue) -> None:
         item.waiting = [*(request for request, _ in item.proposed), *item.waiting]
         item.proposed = []
 
-    def _end(self, item: _Item) -> None:
-        self._asked.pop(item.phase, None)
-        item.round, item.phase = None, 0
+    def _end_round(self, item: _ItemQueue) -> None:
+        self._by_request_id.pop(item.request_id, None)
+        item.round, item.request_id = None, 0
 
-    def _out_of_reach(self, item: _Item, against: dict[NodeId, str], now_ms: float) -> list[Any]:
-        """No majority is there: nobody need wait."""
-        nodes, reached = item.electorate.nodes, self.reached(item.electorate)
-        causes = against or {node: "unreachable" for node in nodes if node not in reached}
-        return self._drop(item, out_of_reach(item.electorate, causes), now_ms)
+    def _fail_without_quorum(
+        self, item: _ItemQueue, against: dict[NodeId, str], now_ms: float
+    ) -> list[Any]:
+        nodes, reachable = item.voter_set.nodes, self.reachable(item.voter_set)
+        causes = against or {node: "unreachable" for node in nodes if node not in reachable}
+        return self._drop(item, out_of_reach(item.voter_set, causes), now_ms)
 
-    def _drop(self, item: _Item, failure: Failure, now_ms: float) -> list[Any]:
-        self._end(item)
+    def _drop(self, item: _ItemQueue, failure: Failure, now_ms: float) -> list[Any]:
+        self._end_round(item)
         self._items.pop(item.key, None)
         return self._fail(item, failure, now_ms)
 
-    def _fail(self, item: _Item, failure: Failure, now_ms: float) -> list[Any]:
-        self._return(item)
+    def _fail(self, item: _ItemQueue, failure: Failure, now_ms: float) -> list[Any]:
+        self._requeue(item)
         return [
-            made
+            effect
             for request in item.waiting
-            for made in self._clients.fail(request, failure, now_ms)
+            for effect in self._requests.fail(request, failure, now_ms)
         ]
 
-    def _remember(self, item: _Item) -> None:
-        """The next round of this item needs no question."""
-        assert item.round is not None, "a round was won"
-        self._led.pop(item.key, None)
+    def _remember_promise(self, item: _ItemQueue) -> None:
+        """Cache the promised ballot, so that the next round can skip the prepare phase."""
+        assert item.round is not None, "no round"
+        self._prepared.pop(item.key, None)
         ballot = item.round.ballot
-        self._led[item.key] = (ballot._replace(counter=item.round.next_counter), ballot)
-        if len(self._led) > LED_MAX:
-            del self._led[next(iter(self._led))]
+        self._prepared[item.key] = (ballot._replace(counter=item.round.next_counter), ballot)
+        if len(self._prepared) > LED_MAX:
+            del self._prepared[next(iter(self._prepared))]
 
 
-def out_of_reach(electorate: VoterSet, causes: dict[NodeId, str]) -> Failure:
-    """No majority answers. Who refuses as by an older ring knows a newer one: ask by that."""
+def out_of_reach(voter_set: VoterSet, causes: dict[NodeId, str]) -> Failure:
+    """Describe a missed quorum; WRONG_RING if a voter is on another epoch."""
     code = Code.WRONG_RING if BEHIND in causes.values() else Code.QUORUM_NOT_REACHED
-    asked, told = len(electorate.nodes), tuple(causes.items())
-    return Failure(code, "", electorate.needed, asked - len(told), asked, told)
+    asked, refusals = len(voter_set.nodes), tuple(causes.items())
+    return Failure(code, "", voter_set.needed, asked - len(refusals), asked, refusals)
 
 
-def _age(request: Request) -> bytes:
-    """Changes by the age of their operations, as registers remember them; reads see them all."""
+def _batch_order(request: Request) -> bytes:
+    """Order changes by operation id, as registers do, and reads last."""
     return b"\xff" * 21 if request.change is None else request.change.operation

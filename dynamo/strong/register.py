@@ -1,20 +1,16 @@
-"""An item of a strong table as a value, and what a change makes of it.
+"""The value of a strong item, and the pure function that applies a change to it.
 
-    register, change ──▶ decide ──▶ the register after it, and a verdict
+Invariant: an operation has one outcome. `decide` repeats the first verdict for as long as the
+register remembers the operation.
 
-Law:      the fate of an operation is decided once: however often `decide` meets it, on whatever
-          came of the register since, the verdict is the first, as long as the register remembers.
+Versions count applied changes and are never reused. Readers see version 0 for an absent item, even
+after a delete, so expecting version 0 means expecting no value.
 
-Versions count the changes that were applied, so none returns. The version of an item without a
-value is 0 to its readers, whatever was deleted before: a change that expects 0 expects no value.
+For change streams, each register names its *base*, the last register known to be decided, and
+carries the payloads in between (see `chain`). There are some only after a batched round or a round
+with an unknown result.
 
-Owners keep the last register only, and remember those before for a while. So that none of its
-versions is lost between two of them, each names the last one that was known to be decided, its
-*base*, and carries what the versions since then held (dynamo.strong.chain). Mostly that is nothing:
-there is more after several changes in one round, and after a round that may have come to nothing.
-
-A value that has ended goes by a change like any other, which whoever first finds it ended has the
-owners accept before he says so (`lived_out`). So what one client is told has ended for all.
+Expiry is a change too. It is decided before it is reported, so all clients agree on it.
 """
 
 from collections.abc import Callable
@@ -30,32 +26,30 @@ from dynamo.records.idempotency import is_keyed, write_identity
 from dynamo.records.record import RETRIED_MAX, RETRIED_MS, RetryWindow, operation_stamp
 
 ANY_VERSION: Final = -1
-"""As the expected version: whatever is there."""
+"""Expected version that always matches."""
 NO_VALUE: Final = 0
-"""The same: nothing is there."""
+"""Expected version that matches an absent item."""
 NEVER: Final = -2
-"""The same: nothing can fulfil it. So asks who wants to know what became of an operation, and from
-then on it never happens if it has not happened yet."""
+"""Expected version that never matches. An outcome lookup uses it to fence an unapplied operation.
+"""
 
 REMEMBERED_MIN = 8
-"""So many operations are remembered however old they are."""
+"""Operations remembered regardless of age."""
 
 STEPS_MAX = 64
 STEPS_BYTES_MAX = 256 << 10
-"""What a register carries beside its own value. At it further changes wait until it is decided.
-Raising it: more changes of one item go with one round; lowering it: smaller messages and less to
-read after many changes at once."""
+"""Limits on intermediate payloads; further changes wait for the next round. Raising them batches
+more changes per round; lowering them shrinks messages."""
 
 
 class Verdict(IntEnum):
-    """What became of an operation; its number on the wire."""
+    """The result of an operation. The numbers are wire values."""
 
     APPLIED = 1
     CONFLICT = 2
-    """Another version was there than it expected."""
+    """The expected version did not match."""
     FORGOTTEN = 3
-    """It is older than what the register remembers: it is not applied now; whether it was applied
-    before nobody knows."""
+    """Older than the register's floor. Not applied now; an earlier attempt may have been."""
     READ = 4
 
 
@@ -66,42 +60,40 @@ class Change(NamedTuple):
     expected: int
     payload: bytes | None
     retried: bool = False
-    """Another attempt of it may meet the register, or have met it."""
+    """Whether another attempt of this operation may exist."""
     expires_ms: int = 0
-    """When the value ends, by the wall clock of who coordinates; 0: never."""
+    """Expiry time by the coordinator's wall clock; 0 for none."""
 
 
 NO_OPERATION = OperationId(b"")
-"""Of a change that is a touch: the value stays, and lives on until `expires_ms` at least. However
-often it is repeated, it makes no version."""
+"""Marks a touch, which extends the expiry to at least `expires_ms` and creates no version."""
 
 
 class Register(NamedTuple):
-    """The value of an item, and the operations whose fate it remembers."""
+    """An item's value and the outcomes of its recent operations."""
 
     changes: int = 0
-    """How many were applied: the newest version."""
+    """The number of applied changes, which is the newest version."""
     payload: bytes | None = None
     floor: int = 0
     """The stamp of the newest operation that was forgotten."""
     fates: tuple[tuple[OperationId, int], ...] = ()
-    """Operations by their ids, which is by age, with the version that each made; 0: it never will
-    make one."""
+    """(operation id, resulting version), oldest first. Version 0 marks a fenced operation."""
     base: BallotFields = (0, 0, "")
     """The ballot of the newest register before this one that is known to be decided."""
     steps: tuple[bytes | None, ...] | None = None
-    """What the versions after that one held, but for the newest; None if there is none after it."""
+    """Payloads between the base and the newest version; None if unchanged since the base."""
     expires_ms: int = 0
-    """When the value ends; 0: never."""
+    """Expiry time; 0 for none."""
 
     @property
     def version(self) -> int:
-        """As its readers are told."""
+        """The version that readers see."""
         return NO_VALUE if self.payload is None else self.changes
 
     @property
     def is_full(self) -> bool:
-        """Whether it must be decided before there is another version."""
+        """Whether this register must be decided before it takes another change."""
         if self.steps is None:
             return False
         carried = sum([len(step or b"") for step in (*self.steps, self.payload)])
@@ -112,71 +104,68 @@ EMPTY = Register()
 
 
 class Decided(NamedTuple):
-    """What became of one operation."""
-
     verdict: Verdict
     version: int
-    """That it made; in a conflict the one that is there."""
+    """The version created or, in a conflict, the current one."""
     payload: bytes | None = None
-    """What is there in a conflict."""
+    """The current value, in a conflict or read."""
     final: bool = True
     """Whether no other attempt of the operation can come to another verdict."""
 
 
 def decide(register: Register, change: Change, window: RetryWindow) -> tuple[Register, Decided]:
-    """The register after the change, and what to tell."""
+    """Return the register after the change, and the outcome."""
     operation, expected, payload, retried, expires_ms = change
     if operation == NO_OPERATION:
-        return _touched(register, change)
-    changes, there, floor, fates, base, steps, _ = register
+        return _apply_touch(register, change)
+    changes, current, floor, fates, base, steps, _ = register
     identity = write_identity(operation)
     for known, version in fates:
         if known.endswith(identity):
-            return register, _known(register, version)
+            return register, _recorded_outcome(register, version)
     # An idempotency key has no age: an outcome lookup cannot rule out that it was dropped.
     if operation_stamp(operation) <= floor or (expected == NEVER and floor and is_keyed(operation)):
         return register, Decided(Verdict.FORGOTTEN, register.version)
     if expected in (ANY_VERSION, register.version):
         version = changes + 1
-        steps = () if steps is None else (*steps, there)
+        steps = () if steps is None else (*steps, current)
         after = Register(version, payload, floor, fates, base, steps, expires_ms)
-        return _noted(after, operation, version, window), Decided(Verdict.APPLIED, version)
-    # A version that is gone never comes back; that there is no value may be true again, and a
-    # version may be yet to come.
-    is_gone = 0 < expected <= changes
-    told = Decided(Verdict.CONFLICT, register.version, there, retried or is_gone)
-    if retried and not is_gone:
-        register = _noted(register, operation, 0, window)
-    return register, told
+        return _record_outcome(after, operation, version, window), Decided(Verdict.APPLIED, version)
+    # A past version can never match again. An absent item or a future version can.
+    is_past = 0 < expected <= changes
+    outcome = Decided(Verdict.CONFLICT, register.version, current, retried or is_past)
+    if retried and not is_past:
+        register = _record_outcome(register, operation, 0, window)
+    return register, outcome
 
 
 def lived_out(register: Register, wall_ms: Callable[[], int]) -> Register:
-    """The register without a value that has ended by this clock: its next version."""
+    """Delete an expired value as a new version; otherwise return `register` itself."""
     if not register.expires_ms or wall_ms() < register.expires_ms:
         return register
-    changes, there, floor, fates, base, steps, _ = register
-    steps = () if steps is None else (*steps, there)
+    changes, current, floor, fates, base, steps, _ = register
+    steps = () if steps is None else (*steps, current)
     return Register(changes + 1, None, floor, fates, base, steps)
 
 
-def _touched(register: Register, change: Change) -> tuple[Register, Decided]:
-    there, asked, version = register.expires_ms, change.expires_ms, register.version
+def _apply_touch(register: Register, change: Change) -> tuple[Register, Decided]:
+    current, requested, version = register.expires_ms, change.expires_ms, register.version
     if version == NO_VALUE or change.expected not in (ANY_VERSION, version):
         return register, Decided(Verdict.CONFLICT, version, register.payload)
-    later = max(there, asked) if there and asked else 0
+    later = max(current, requested) if current and requested else 0
     return register._replace(expires_ms=later), Decided(Verdict.APPLIED, version)
 
 
-def _known(register: Register, version: int) -> Decided:
+def _recorded_outcome(register: Register, version: int) -> Decided:
     if version:
         return Decided(Verdict.APPLIED, version)
     return Decided(Verdict.CONFLICT, register.version, register.payload)
 
 
-def _noted(
+def _record_outcome(
     register: Register, operation: OperationId, version: int, window: RetryWindow
 ) -> Register:
-    """Remember one more fate; the oldest are forgotten, and with them all that is older."""
+    """Record an outcome, evict those outside the window, and raise the floor over them."""
     fates = [*register.fates, (operation, version)]
     if len(fates) > 1 and operation < fates[-2][0]:
         fates.sort()
@@ -206,35 +195,35 @@ def _outdated(
 
 
 def encode_register(register: Register) -> bytes:
-    """For acceptors, to which it is bytes."""
+    """Encode a register. `expires_ms` is omitted if it is 0."""
     packed: bytes = msgpack.packb(register if register.expires_ms else register[:-1])
     return packed
 
 
 def decode_register(data: bytes, decided: BallotFields | None = None) -> Register:
-    """The inverse; nothing is the register that nobody ever changed. Raises CorruptData.
+    """Decode a register; empty bytes give EMPTY. Raises CorruptData.
 
-    `decided`: the ballot under which it was accepted, if it is known to be decided: then it is
-    itself the base of what comes next."""
+    If it is known to be `decided` under a ballot, that ballot becomes the new base.
+    """
     if not data:
         return EMPTY
     try:
         changes, payload, floor, fates, *linked = msgpack.unpackb(data, use_list=False)
         expires_ms = linked.pop() if len(linked) == 3 else 0
-        sound = type(changes) is type(floor) is type(expires_ms) is int
-        sound = sound and type(payload) in (bytes, type(None))
-        if sound and all(type(each) is bytes and type(made) is int for each, made in fates):
+        valid = type(changes) is type(floor) is type(expires_ms) is int
+        valid = valid and type(payload) in (bytes, type(None))
+        if valid and all(type(each) is bytes and type(version) is int for each, version in fates):
             if decided is not None:
                 return Register(changes, payload, floor, fates, decided, None, expires_ms)
-            if not linked:  # of before registers were linked
+            if not linked:  # older format without base and steps
                 return Register(changes, payload, floor, fates)
             base, steps = linked
             if is_ballot(base) and type(steps) in (tuple, type(None)):
                 return Register(changes, payload, floor, fates, base, steps, expires_ms)
     except (ValueError, TypeError, msgpack.UnpackException):
         pass
-    raise CorruptData("these bytes are no register")
+    raise CorruptData("malformed register")
 
 
 _LOGICAL_BITS = 16
-"""Of a stamp (dynamo.model.hlc)."""
+"""Width of the logical counter in an HLC stamp."""

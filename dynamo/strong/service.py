@@ -1,12 +1,8 @@
-"""Strong items as a part of a node: what clients ask, and what owners answer.
+"""Coordinates client requests to strong tables (decision 030). Any member can coordinate.
 
-    StrongPut, StrongTouch ─▶ proposers ─▶ one round for all that waits ─▶ StrongResponse
-    StrongGet ─▶ AcceptorStateRequest ─▶ a majority accepted the same last ─▶ StrongResponse, nothing was written
-                           └─▶ they differ, or it has ended ─▶ it goes with its item's next round
-    StrongVersions ─▶ versions: what else an item was on its way to what it is
-
-Any member proposes; an owner that proposed last for an item needs one round trip for the next
-change of it.
+StrongPut, StrongTouch ─▶ a write round (`proposers`)
+StrongGet ─▶ a read round; a write round if the owners disagree or the value has expired
+StrongVersions ─▶ the item's version history (`versions`)
 """
 
 from collections.abc import Callable
@@ -41,28 +37,24 @@ from dynamo.util.timers import TimerWheel
 
 GRAIN_MS = 1.0
 LOOK_MS = 10.0
-"""Where a majority has answered and differs, a read waits for the others for as long again as that
-took, so that it takes no distance for silence, and for this at least. Raising it: slower reads of
-what is being changed beside an owner that stands still; lowering it: more reads that write."""
+"""Minimum wait for the remaining owners when a majority disagrees; a slow read waits its elapsed
+time again. Raising it slows contended reads if an owner hangs; lowering it makes more reads write.
+"""
 MEND_MS = 50.0
-"""After a damaged register was met its item is proposed anew. Raising it: it has no vote for
-longer; lowering it: more rounds in vain while too few owners are there."""
+"""Delay before a repair round. Raising it leaves a corrupt register without a vote longer; lowering
+it wastes rounds while there is no quorum."""
 MENDING_MAX = 100
-"""Registers that wait for this; the others are met again."""
+"""Pending repairs. Others are dropped and rediscovered later."""
 
 
-class _Reading:
-    """A read that asks the owners."""
+class _PendingRead:
+    __slots__ = ("read_round", "request")
 
-    __slots__ = ("look", "request")
-
-    def __init__(self, request: Request, look: ReadRound) -> None:
-        self.request, self.look = request, look
+    def __init__(self, request: Request, read_round: ReadRound) -> None:
+        self.request, self.read_round = request, read_round
 
 
 class StrongCoordinator(Component):
-    """This node as a coordinator of strong items."""
-
     serves = frozenset((StrongPut, StrongGet, StrongTouch, StrongVersions))
 
     def __init__(
@@ -76,16 +68,16 @@ class StrongCoordinator(Component):
         window: RetryWindow,
         hindmost_ms: Callable[[], int],
     ) -> None:
-        """`tag`: of the ids that `next_id` makes; for the others see `Proposers`."""
+        """`tag` is that of the ids from `next_id`. The rest is passed to the proposer."""
         self.tag, self._next_id = tag, next_id
-        self._around, self._held, self._hindmost_ms = around, held, hindmost_ms
+        self._scope, self._held, self._expiry_clock_ms = around, held, hindmost_ms
         self._timers: Timers = TimerWheel(GRAIN_MS)
-        self._clients = Clients(around, held)
-        self._proposers = Proposers(
+        self._requests = Clients(around, held)
+        self._proposer = Proposers(
             around,
             proposer,
             held,
-            self._clients,
+            self._requests,
             self._timers,
             next_id,
             below,
@@ -93,171 +85,172 @@ class StrongCoordinator(Component):
             hindmost_ms,
         )
         self._versions = Versions(
-            around, self._clients, self._proposers, self._timers, next_id, self._settle
+            around, self._requests, self._proposer, self._timers, next_id, self._propose_noop
         )
-        self._readings: dict[int, _Reading] = {}
-        self._mending: set[ItemKey] = set()
+        self._reads: dict[int, _PendingRead] = {}
+        self._repairs: set[ItemKey] = set()
 
     def handlers(self) -> dict[type[Any], Handler]:
-        """Clients' requests and owners' votes."""
         return {
-            StrongPut: self._change,
-            StrongTouch: self._change,
-            StrongGet: self._get,
-            AcceptorStateResponse: self._holding,
-            Accepted: lambda s, m, now: self._proposers.accepted(s, m.id, now.monotonic_ms),
-            BallotRejected: self._outbid,
-            StrongVersions: self._ask_versions,
-            ReplicaVersionsResponse: lambda s, m, now: self._versions.shown(s, m, now.monotonic_ms),
+            StrongPut: self._on_change,
+            StrongTouch: self._on_change,
+            StrongGet: self._on_get,
+            AcceptorStateResponse: self._on_acceptor_state,
+            Accepted: lambda s, m, now: self._proposer.accepted(s, m.id, now.monotonic_ms),
+            BallotRejected: self._on_ballot_rejected,
+            StrongVersions: self._on_versions,
+            ReplicaVersionsResponse: lambda s, m, now: self._versions.on_response(
+                s, m, now.monotonic_ms
+            ),
         }
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Any]:
-        """Everything whose time has come."""
-        return [made for then in self._timers.due(now_ms) for made in then(now_ms)]
+        return [effect for callback in self._timers.due(now_ms) for effect in callback(now_ms)]
 
     def deadline(self) -> float | None:
-        """When `advance` has something to do."""
         return self._timers.deadline()
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Any]:
-        """What was asked of an owner will not be answered."""
-        made = self._proposers.gone(node, now_ms) + self._versions.lost(node, now_ms)
-        for id in list(self._readings):
-            made += self._not_shown(node, id, now_ms)
-        return made
+        effects = self._proposer.on_link_lost(node, now_ms) + self._versions.lost(node, now_ms)
+        for id in list(self._reads):
+            effects += self._on_read_refused(node, id, now_ms)
+        return effects
 
     def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Any]:
-        """An owner does not vote."""
-        if id in self._readings:
-            return self._not_shown(node, id, now_ms, votes=cause == ONLY_COPIED)
-        return self._proposers.refused(node, id, cause, now_ms)
+        if id in self._reads:
+            return self._on_read_refused(node, id, now_ms, votes=cause == ONLY_COPIED)
+        return self._proposer.refused(node, id, cause, now_ms)
 
     def give_up(self, now_ms: float) -> list[Any]:
-        """Another ring is in force: who asked asks again, by that one."""
+        """Fail all requests on a ring change; clients retry against the new ring."""
         changed = Failure(Code.WRONG_RING, "the ring has changed")
-        made = self._proposers.give_up(changed, now_ms) + self._versions.give_up(changed, now_ms)
-        for reading in self._readings.values():
-            made += self._clients.fail(reading.request, changed, now_ms)
-        self._readings.clear()
-        return made
+        effects = self._proposer.give_up(changed, now_ms) + self._versions.give_up(changed, now_ms)
+        for pending in self._reads.values():
+            effects += self._requests.fail(pending.request, changed, now_ms)
+        self._reads.clear()
+        return effects
 
     def mend(self, key: ItemKey, now_ms: float) -> None:
-        """This node's register of an item is damaged (dynamo.strong.acceptor_store), or holds what has
-        ended: soon have all owners accept the value anew, above all that was promised here."""
-        if key not in self._mending and len(self._mending) < MENDING_MAX:
-            self._mending.add(key)
-            self._timers.add(now_ms + MEND_MS, partial(self._propose_anew, key))
+        """Schedule a no-op round, which rewrites a corrupt register or deletes an expired value."""
+        if key not in self._repairs and len(self._repairs) < MENDING_MAX:
+            self._repairs.add(key)
+            self._timers.add(now_ms + MEND_MS, partial(self._run_repair, key))
 
-    def _propose_anew(self, key: ItemKey, now_ms: float) -> list[Any]:
-        self._mending.discard(key)
-        if table_of_key(key) not in self._around.tables:
+    def _run_repair(self, key: ItemKey, now_ms: float) -> list[Any]:
+        self._repairs.discard(key)
+        if table_of_key(key) not in self._scope.tables:
             return []  # the key itself is damaged
-        return self._settle(key, now_ms)
+        return self._propose_noop(key, now_ms)
 
-    def _settle(self, key: ItemKey, now_ms: float) -> list[Any]:
-        """Have a majority accept the newest value anew."""
+    def _propose_noop(self, key: ItemKey, now_ms: float) -> list[Any]:
+        """Have a quorum accept the newest value under a new ballot."""
         request = Request(NOBODY, 0, key, None, now_ms)
-        self._timers.add(now_ms + self._around.timeout_ms(0), partial(self._expire, request))
-        return self._proposers.add(request, now_ms)
+        self._timers.add(now_ms + self._scope.timeout_ms(0), partial(self._expire, request))
+        return self._proposer.add(request, now_ms)
 
     def admitted(self) -> int:
-        """Requests not yet answered."""
-        return self._clients.in_flight
+        return self._requests.in_flight
 
     def validate(self) -> None:
-        """Assert the invariants."""
-        self._proposers.validate()
+        self._proposer.validate()
 
-    def _change(self, source: Source, message: StrongPut | StrongTouch, now: Instant) -> list[Any]:
-        request = self._entered(source, message, now)
+    def _on_change(
+        self, source: Source, message: StrongPut | StrongTouch, now: Instant
+    ) -> list[Any]:
+        request = self._admit(source, message, now)
         if isinstance(request, list):
             return request
-        return self._proposers.add(request, now.monotonic_ms)
+        return self._proposer.add(request, now.monotonic_ms)
 
-    def _get(self, source: Source, message: StrongGet, now: Instant) -> list[Any]:
+    def _on_get(self, source: Source, message: StrongGet, now: Instant) -> list[Any]:
         now_ms = now.monotonic_ms
-        request = self._entered(source, message, now)
+        request = self._admit(source, message, now)
         if isinstance(request, list):
             return request
-        key, electorate = request.key, self._proposers.electorate(request.key)
-        nodes = self._proposers.reached(electorate)
-        if not electorate.is_enough(nodes):
-            absent = {node: "unreachable" for node in electorate.nodes if node not in nodes}
-            return self._clients.fail(request, out_of_reach(electorate, absent), now_ms)
-        look, known = ReadRound(electorate), NO_BALLOT
-        if self._around.me in nodes:
-            mine = self._held(key)
-            look.knows(mine.accepted, mine.value)
-            known = mine.accepted
-        for node in electorate.nodes:
+        key, voter_set = request.key, self._proposer.voter_set(request.key)
+        nodes = self._proposer.reachable(voter_set)
+        if not voter_set.is_enough(nodes):
+            absent = {node: "unreachable" for node in voter_set.nodes if node not in nodes}
+            return self._requests.fail(request, out_of_reach(voter_set, absent), now_ms)
+        read_round, known = ReadRound(voter_set), NO_BALLOT
+        if self._scope.me in nodes:
+            local = self._held(key)
+            read_round.add_local_value(local.accepted, local.value)
+            known = local.accepted
+        for node in voter_set.nodes:
             if node not in nodes:
-                look.refused(node)
-        id, epoch = self._next_id(), self._around.rings.epoch
-        self._readings[id] = _Reading(request, look)
-        self._timers.add(now_ms + ROUND_MS, partial(self._write_instead, id))
+                read_round.refused(node)
+        id, epoch = self._next_id(), self._scope.rings.epoch
+        self._reads[id] = _PendingRead(request, read_round)
+        self._timers.add(now_ms + ROUND_MS, partial(self._fall_back_to_write, id))
         return [
             Broadcast(nodes, AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, id, key, epoch, known[:]))
         ]
 
-    def _ask_versions(self, source: Source, message: StrongVersions, now: Instant) -> list[Any]:
-        request = self._entered(source, message, now)
+    def _on_versions(self, source: Source, message: StrongVersions, now: Instant) -> list[Any]:
+        request = self._admit(source, message, now)
         if isinstance(request, list):
             return request
         return self._versions.begin(request, message, now.monotonic_ms)
 
-    def _entered(self, source: Source, message: Asked, now: Instant) -> Request | list[Any]:
-        request = self._clients.enter(source, message, now)
+    def _admit(self, source: Source, message: Asked, now: Instant) -> Request | list[Any]:
+        request = self._requests.enter(source, message, now)
         if isinstance(request, Request):
-            timeout_ms = self._around.timeout_ms(message.deadline_ms)
+            timeout_ms = self._scope.timeout_ms(message.deadline_ms)
             self._timers.add(now.monotonic_ms + timeout_ms, partial(self._expire, request))
         return request
 
     def _expire(self, request: Request, now_ms: float) -> list[Any]:
-        late = Failure(Code.DEADLINE_EXCEEDED, "no majority of the owners answered in time")
-        return self._clients.fail(request, late, now_ms)
+        failure = Failure(Code.DEADLINE_EXCEEDED, "no majority of the owners answered in time")
+        return self._requests.fail(request, failure, now_ms)
 
-    def _holding(self, node: NodeId, message: AcceptorStateResponse, now: Instant) -> list[Any]:
-        now_ms, reading = now.monotonic_ms, self._readings.get(message.id)
-        if reading is None:
-            return self._proposers.promised(node, message, now_ms)
-        value = reading.look.shown(node, Ballot(*message.ballot), message.value)
+    def _on_acceptor_state(
+        self, node: NodeId, message: AcceptorStateResponse, now: Instant
+    ) -> list[Any]:
+        now_ms, pending = now.monotonic_ms, self._reads.get(message.id)
+        if pending is None:
+            return self._proposer.promised(node, message, now_ms)
+        value = pending.read_round.shown(node, Ballot(*message.ballot), message.value)
         if value is None:
-            return self._look_on(message.id, now_ms)
-        del self._readings[message.id]
+            return self._continue_read(message.id, now_ms)
+        del self._reads[message.id]
         try:
             register = decode_register(value)
         except CorruptData as error:
             failure = Failure(Code.CORRUPT_DATA, str(error))
-            return self._clients.fail(reading.request, failure, now_ms)
-        if lived_out(register, self._hindmost_ms) is not register:
-            return self._proposers.add(reading.request, now_ms)  # nobody is to see it any more
-        told = read(register.version, register.payload)
-        return self._clients.tell(reading.request, told, now_ms)
+            return self._requests.fail(pending.request, failure, now_ms)
+        if lived_out(register, self._expiry_clock_ms) is not register:
+            return self._proposer.add(pending.request, now_ms)  # decide the expiry first
+        outcome = read(register.version, register.payload)
+        return self._requests.complete(pending.request, outcome, now_ms)
 
-    def _outbid(self, node: NodeId, message: BallotRejected, now: Instant) -> list[Any]:
-        why, counter = "promised a higher ballot", message.counter
-        return self._proposers.refused(node, message.id, why, now.monotonic_ms, counter)
+    def _on_ballot_rejected(self, node: NodeId, message: BallotRejected, now: Instant) -> list[Any]:
+        cause, counter = "promised a higher ballot", message.counter
+        return self._proposer.refused(node, message.id, cause, now.monotonic_ms, counter)
 
-    def _not_shown(self, node: NodeId, id: int, now_ms: float, *, votes: bool = False) -> list[Any]:
-        self._readings[id].look.refused(node, votes=votes)
-        return self._look_on(id, now_ms)
+    def _on_read_refused(
+        self, node: NodeId, id: int, now_ms: float, *, votes: bool = False
+    ) -> list[Any]:
+        self._reads[id].read_round.refused(node, votes=votes)
+        return self._continue_read(id, now_ms)
 
-    def _look_on(self, id: int, now_ms: float) -> list[Any]:
-        """It is not certain yet: wait for owners that may make it so. Once a round could do without
-        them, wait no longer for those that are known to be silent, nor for long."""
-        request, look = self._readings[id].request, self._readings[id].look
-        could_write = look.could_write()
-        if not look.is_open(self._around.peers.silent if could_write else ()):
-            return self._write_instead(id, now_ms)
+    def _continue_read(self, id: int, now_ms: float) -> list[Any]:
+        """Wait for more responses, or fall back to a write round.
+
+        Once a write quorum has responded, wait only briefly, and not for unresponsive owners.
+        """
+        request, read_round = self._reads[id].request, self._reads[id].read_round
+        could_write = read_round.could_write()
+        if not read_round.is_open(self._scope.peers.silent if could_write else ()):
+            return self._fall_back_to_write(id, now_ms)
         if could_write:
             wait_ms = max(LOOK_MS, now_ms - request.started_ms)
-            self._timers.add(now_ms + wait_ms, partial(self._write_instead, id))
+            self._timers.add(now_ms + wait_ms, partial(self._fall_back_to_write, id))
         return []
 
-    def _write_instead(self, id: int, now_ms: float) -> list[Any]:
-        """The owners differ, or one that could tell is silent: have a majority accept what is
-        newest, and answer with that."""
-        reading = self._readings.pop(id, None)
-        if reading is None or not reading.request.is_open:
+    def _fall_back_to_write(self, id: int, now_ms: float) -> list[Any]:
+        """Complete an inconclusive read by having a quorum accept the newest value."""
+        pending = self._reads.pop(id, None)
+        if pending is None or not pending.request.is_open:
             return []
-        return self._proposers.add(reading.request, now_ms)
+        return self._proposer.add(pending.request, now_ms)

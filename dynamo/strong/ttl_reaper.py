@@ -1,11 +1,8 @@
-"""Strong values that have ended, and for which nobody asks: an owner has them deleted.
+"""Deletes expired values of strong tables that no client reads (decision 046).
 
-    registers, some at a time ─▶ one has ended by now ─▶ its item is proposed anew, without it
-
-That is what a read of the item would do (dynamo.strong.register): a change by a majority, so nobody
-is shown the value afterwards, and who follows the table is told. Of each item the first owner that
-is up sees to it. If two do, the second finds nothing to delete. A pass begins an interval after the
-last one, and after the start: by then the clocks of others are known.
+The first reachable owner runs a no-op round, as a read would. The delete is therefore decided by a
+quorum and appears in change streams; a duplicate round deletes nothing. Passes are one interval
+apart. The first also waits an interval, so that the peers' clocks are known.
 """
 
 from collections.abc import Callable
@@ -22,15 +19,15 @@ from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.register import decode_register, lived_out
 
 ROWS_AT_ONCE = 64
-PLACES_AT_ONCE = 16
-"""Places of one slice in which there is little."""
+RANGES_AT_ONCE = 16
+"""Key ranges scanned per step, at most."""
 PAUSE_MS = 250.0
-"""Rest after each slice: a million items take an hour. Raising it: less is taken from clients, and
-what has ended takes room for longer."""
+"""Pause between steps: a million items take an hour. Raising it favours clients and keeps expired
+values on disk longer."""
 
 
 class StrongTtlReaper(Component):
-    """The sweep over the registers that this node holds as an owner."""
+    """Sweeps the registers that this node owns."""
 
     kind = "endings"
 
@@ -44,61 +41,58 @@ class StrongTtlReaper(Component):
         hindmost_ms: Callable[[], int],
         propose_anew: Callable[[ItemKey, float], None],
     ) -> None:
-        self._store, self._hindmost_ms, self._propose_anew = store, hindmost_ms, propose_anew
-        self._places = [
+        self._store, self._expiry_clock_ms, self._propose_noop = store, hindmost_ms, propose_anew
+        self._ranges = [
             (frozenset(owners[: owners.index(me)]), PartitionId(partition), table.id)
             for partition in range(rings.ring.partitions)
             for table in tables
             if table.is_strong and me in (owners := rings.owners(PartitionId(partition), table.n))
         ]
-        """Each with the owners that come before this one."""
-        self._at, self._after = 0, ItemKey(b"")
+        """(owners ahead of this node, partition, table)."""
+        self._range_index, self._after = 0, ItemKey(b"")
         self._due_ms: float | None = None
         self._pause_ms, self._interval_ms = PAUSE_MS, interval_ms
 
     def pace(self, share: float) -> None:
-        """Take this share (above 0, at most 1) of what is taken at full pace."""
-        assert 0 < share <= 1, "a pace is a share"
+        assert 0 < share <= 1, "share out of range"
         self._pause_ms = PAUSE_MS / share
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Any]:
-        """Look at the next registers."""
         if self._due_ms is None:
             self._due_ms = now_ms + self._interval_ms
-        if not self._places or now_ms < self._due_ms:
+        if not self._ranges or now_ms < self._due_ms:
             return []
-        self._due_ms, seen = now_ms + self._pause_ms, 0
-        for _ in range(PLACES_AT_ONCE):
-            seen += self._look(up, now_ms)
-            if not (self._at or self._after):
+        self._due_ms, scanned = now_ms + self._pause_ms, 0
+        for _ in range(RANGES_AT_ONCE):
+            scanned += self._scan(up, now_ms)
+            if not (self._range_index or self._after):
                 self._due_ms = now_ms + self._interval_ms
                 break
-            if seen >= ROWS_AT_ONCE:
+            if scanned >= ROWS_AT_ONCE:
                 break
         return []
 
     def deadline(self) -> float | None:
-        """The next slice."""
-        return (self._due_ms or 0.0) if self._places else None
+        return (self._due_ms or 0.0) if self._ranges else None
 
-    def _look(self, up: set[NodeId], now_ms: float) -> int:
-        """How many there were of the next ones, which are all of one place."""
-        before, partition, table = self._places[self._at]
+    def _scan(self, up: set[NodeId], now_ms: float) -> int:
+        """Check the next registers of the current range and return their number."""
+        preferred_owners, partition, table = self._ranges[self._range_index]
         first, until = map(register_key, table_bounds(partition, table))
         rows: list[tuple[ItemKey, bytes]] = []
-        if before.isdisjoint(up):
+        if preferred_owners.isdisjoint(up):
             rows = self._store.scan(max(first, self._after), until, ROWS_AT_ONCE)
         for key, data in rows:
-            if self._has_ended(data):
-                self._propose_anew(item_of_register(key), now_ms)
+            if self._is_expired(data):
+                self._propose_noop(item_of_register(key), now_ms)
         self._after = rows[-1][0] if len(rows) == ROWS_AT_ONCE else ItemKey(b"")
         if not self._after:
-            self._at = (self._at + 1) % len(self._places)
+            self._range_index = (self._range_index + 1) % len(self._ranges)
         return len(rows)
 
-    def _has_ended(self, data: bytes) -> bool:
+    def _is_expired(self, data: bytes) -> bool:
         try:
             register = decode_register(Acceptor.decoded(data).value)
         except CorruptData:
-            return False  # whoever asks for it finds that
-        return lived_out(register, self._hindmost_ms) is not register
+            return False  # the next access repairs it
+        return lived_out(register, self._expiry_clock_ms) is not register

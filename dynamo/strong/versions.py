@@ -1,12 +1,9 @@
-"""Coordination of who wants to see every version of an item: the questions behind one answer.
+"""Serves the version history of a strong item to change stream consumers (decision 036).
 
-    StrongVersions ─▶ ReplicaVersionsRequest ─▶ owners ─▶ chain ─▶ VersionsResponse, as soon as it is sure
-                           ▲                     │ what became of some value is open
-                           └──── a moment ───────┴▶ a round that changes nothing decides it
-
-Who follows a table is told its items by name, each with the highest ballot under which a member has
-accepted it (dynamo.coordination.reads.watch). Nobody tells that again. So it must be known here what
-became of it: else it may be decided afterwards, and be passed over.
+The coordinator collects the owners' accepted values and resolves them with `chain`. A watch reports
+each item once, marked with its highest accepted ballot. If that ballot were decided only later, the
+consumer would miss it, so an undecided mark is settled by a no-op round and the owners are queried
+again.
 """
 
 from collections.abc import Callable
@@ -27,23 +24,20 @@ from dynamo.model.cursors import Cursor, decode_cursor, node_of, number_in
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong.acceptor import Ballot
 from dynamo.strong.chain import Asked, Chain, Told
-from dynamo.strong.proposers import Proposers, Timers, out_of_reach
+from dynamo.strong.proposer import Proposers, Timers, out_of_reach
 from dynamo.strong.requests import Clients, Request, Surroundings
 
 ANSWER_MS = 100.0
-"""Owners are given so long once the others could be enough. Raising it: later news beside one that
-stands still; lowering it: more that is asked again."""
+"""Wait for owners that are not strictly needed. Raising it delays changes if an owner hangs;
+lowering it repeats more queries."""
 SETTLE_MS = 10.0
-"""After a round was begun that decides what is open, owners are asked again; each further time it
-takes twice as long. Raising it: later news; lowering it: more rounds beside an owner that is slow.
-"""
+"""Initial delay, doubling, between a no-op round and the next query. Raising it delays changes;
+lowering it causes more rounds if an owner is slow."""
 
 Settle = Callable[[ItemKey, float], list[Any]]
 
 
-class _Question:
-    """One request."""
-
+class _PendingQuery:
     __slots__ = ("answered", "chain", "cursor", "message", "pause_ms", "pending", "request")
 
     def __init__(self, request: Request, message: StrongVersions, cursor: Cursor) -> None:
@@ -55,126 +49,133 @@ class _Question:
 
 
 class Versions:
-    """All that are asked for at this node."""
-
     def __init__(
         self,
-        around: Surroundings,
-        clients: Clients,
-        proposers: Proposers,
+        scope: Surroundings,
+        requests: Clients,
+        proposer: Proposers,
         timers: Timers,
         next_id: Callable[[], int],
         settle: Settle,
     ) -> None:
-        """`settle`: has a majority accept an item's newest value anew."""
-        self._around, self._clients, self._proposers = around, clients, proposers
+        """`settle` starts a no-op round for an item."""
+        self._scope, self._requests, self._proposer = scope, requests, proposer
         self._timers, self._next_id, self._settle = timers, next_id, settle
-        self._open: dict[int, _Question] = {}
-        """Each by the id of what owners are asked, or will be."""
+        self._open: dict[int, _PendingQuery] = {}
+        """Queries by the id of their current request or scheduled retry."""
 
     def begin(self, request: Request, message: StrongVersions, now_ms: float) -> list[Any]:
-        """A request that was let in."""
         try:
             cursor = decode_cursor(message.cursor)
         except InvalidRequest as error:
             failure = Failure(Code.INVALID_REQUEST, str(error))
-            return self._clients.fail(request, failure, now_ms)
-        return self._ask(_Question(request, message, cursor), now_ms)
+            return self._requests.fail(request, failure, now_ms)
+        return self._send_query(_PendingQuery(request, message, cursor), now_ms)
 
-    def shown(self, node: NodeId, message: ReplicaVersionsResponse, now_ms: float) -> list[Any]:
-        """An owner's answer."""
-        question = self._open.get(message.id)
-        if question is None or node not in question.pending:
+    def on_response(
+        self, node: NodeId, message: ReplicaVersionsResponse, now_ms: float
+    ) -> list[Any]:
+        query = self._open.get(message.id)
+        if query is None or node not in query.pending:
             return []
-        question.pending.remove(node)
-        question.answered.add(node)
-        question.chain.shown(node, message)
-        if (told := question.chain.told()) is not None:
+        query.pending.remove(node)
+        query.answered.add(node)
+        query.chain.add_response(node, message)
+        if (page := query.chain.resolve()) is not None:
             del self._open[message.id]
-            return self._answer(question, told, now_ms)
-        return [] if question.pending else self._go_on(message.id, now_ms)
+            return self._respond(query, page, now_ms)
+        return [] if query.pending else self._settle_or_fail(message.id, now_ms)
 
     def lost(self, node: NodeId, now_ms: float) -> list[Any]:
-        """An owner will not answer."""
-        made: list[Any] = []
-        for id, question in list(self._open.items()):
-            if node in question.pending:
-                question.pending.remove(node)
-                made += [] if question.pending else self._go_on(id, now_ms)
-        return made
+        effects: list[Any] = []
+        for id, query in list(self._open.items()):
+            if node in query.pending:
+                query.pending.remove(node)
+                effects += [] if query.pending else self._settle_or_fail(id, now_ms)
+        return effects
 
     def give_up(self, failure: Failure, now_ms: float) -> list[Any]:
-        """Answer everybody."""
-        questions = list(self._open.values())
+        """Fail all queries."""
+        queries = list(self._open.values())
         self._open.clear()
         return [
-            made
-            for question in questions
-            for made in self._clients.fail(question.request, failure, now_ms)
+            effect
+            for query in queries
+            for effect in self._requests.fail(query.request, failure, now_ms)
         ]
 
-    def _ask(self, question: _Question, now_ms: float) -> list[Any]:
-        """All owners; and members who may have been some since the cursor."""
-        around, cursor, message = self._around, question.cursor, question.message
-        if not question.request.is_open:
+    def _send_query(self, query: _PendingQuery, now_ms: float) -> list[Any]:
+        """Query the owners, and members that may have been owners since the cursor."""
+        scope, cursor, message = self._scope, query.cursor, query.message
+        if not query.request.is_open:
             return []
-        key, epoch = question.request.key, around.rings.epoch
-        electorate = self._proposers.electorate(key)
+        key, epoch = query.request.key, scope.rings.epoch
+        voter_set = self._proposer.voter_set(key)
         former = frozenset(map(node_of, cursor.numbers)) if cursor.whole != epoch else frozenset()
-        gone = former.difference(around.rings.members)
-        told = Ballot(*message.known), Ballot(*message.mark)
-        question.chain = Chain(Asked(*told, epoch, electorate, former, gone, cursor.whole - 1))
-        everybody = former.union(electorate.nodes)
-        question.pending = {each for each in everybody if each in around.peers.up}
-        if around.me in everybody:
-            question.pending.add(around.me)
-        question.answered.clear()
+        gone = former.difference(scope.rings.members)
+        known, mark = Ballot(*message.known), Ballot(*message.mark)
+        query.chain = Chain(Asked(known, mark, epoch, voter_set, former, gone, cursor.whole - 1))
+        nodes = former.union(voter_set.nodes)
+        query.pending = {each for each in nodes if each in scope.peers.up}
+        if scope.me in nodes:
+            query.pending.add(scope.me)
+        query.answered.clear()
         id = self._next_id()
-        self._open[id] = question
-        self._timers.add(now_ms + ANSWER_MS, partial(self._late, id))
-        asked = REPLICA_VERSIONS_REQUEST, id, key, epoch
+        self._open[id] = query
+        self._timers.add(now_ms + ANSWER_MS, partial(self._on_timeout, id))
         return [
-            Send(node, ReplicaVersionsRequest(*asked, *number_in(cursor, node), message.known))
-            for node in sorted(question.pending)
+            Send(
+                node,
+                ReplicaVersionsRequest(
+                    REPLICA_VERSIONS_REQUEST,
+                    id,
+                    key,
+                    epoch,
+                    *number_in(cursor, node),
+                    message.known,
+                ),
+            )
+            for node in sorted(query.pending)
         ]
 
-    def _ask_again(self, id: int, now_ms: float) -> list[Any]:
-        question = self._open.pop(id, None)
-        return [] if question is None else self._ask(question, now_ms)
+    def _retry(self, id: int, now_ms: float) -> list[Any]:
+        query = self._open.pop(id, None)
+        return [] if query is None else self._send_query(query, now_ms)
 
-    def _answer(self, question: _Question, told: Told, now_ms: float) -> list[Any]:
-        versions, upto, left = told
-        done = VersionsResponse(VERSIONS_RESPONSE, question.request.id, versions, upto[:], left)
-        return self._clients.answer(question.request, done, now_ms)
+    def _respond(self, query: _PendingQuery, page: Told, now_ms: float) -> list[Any]:
+        versions, upto, left = page
+        response = VersionsResponse(VERSIONS_RESPONSE, query.request.id, versions, upto[:], left)
+        return self._requests.answer(query.request, response, now_ms)
 
-    def _late(self, id: int, now_ms: float) -> list[Any]:
-        """Go on without the others; but while they are needed, and not known to be silent, they are
-        far away. After a change of the ring former owners may be as well."""
-        question = self._open.get(id)
-        if question is None or not question.request.is_open:
+    def _on_timeout(self, id: int, now_ms: float) -> list[Any]:
+        """Stop waiting, unless a needed node is responsive and so probably just distant."""
+        query = self._open.get(id)
+        if query is None or not query.request.is_open:
             self._open.pop(id, None)
             return []
-        electorate = self._proposers.electorate(question.request.key)
-        is_needed = not (electorate.is_enough(question.answered) and question.chain.is_open)
-        if is_needed and question.pending.difference(self._around.peers.silent):
-            self._timers.add(now_ms + ANSWER_MS, partial(self._late, id))
+        voter_set = self._proposer.voter_set(query.request.key)
+        is_needed = not (voter_set.is_enough(query.answered) and query.chain.is_open)
+        if is_needed and query.pending.difference(self._scope.peers.silent):
+            self._timers.add(now_ms + ANSWER_MS, partial(self._on_timeout, id))
             return []
-        return self._go_on(id, now_ms)
+        return self._settle_or_fail(id, now_ms)
 
-    def _go_on(self, id: int, now_ms: float) -> list[Any]:
-        """Nobody else is waited for, and it is not enough."""
-        question = self._open.pop(id, None)
-        if question is None:
+    def _settle_or_fail(self, id: int, now_ms: float) -> list[Any]:
+        """Handle insufficient responses: retry after a no-op round if that can help, or fail."""
+        query = self._open.pop(id, None)
+        if query is None:
             return []
-        electorate = self._proposers.electorate(question.request.key)
-        reached = electorate.is_enough(self._proposers.reached(electorate))
-        if question.chain.is_open and reached:
-            later = self._next_id()
-            self._open[later] = question
-            self._timers.add(now_ms + question.pause_ms, partial(self._ask_again, later))
-            question.pause_ms *= 2
-            return self._settle(question.request.key, now_ms)
-        failure = out_of_reach(electorate, dict.fromkeys(sorted(question.pending), "is silent"))
-        if reached and question.chain.is_forgotten:
-            failure = Failure(Code.CURSOR_TOO_OLD, "versions behind it are not remembered any more")
-        return self._clients.fail(question.request, failure, now_ms)
+        voter_set = self._proposer.voter_set(query.request.key)
+        reachable = voter_set.is_enough(self._proposer.reachable(voter_set))
+        if query.chain.is_open and reachable:
+            retry_id = self._next_id()
+            self._open[retry_id] = query
+            self._timers.add(now_ms + query.pause_ms, partial(self._retry, retry_id))
+            query.pause_ms *= 2
+            return self._settle(query.request.key, now_ms)
+        failure = out_of_reach(voter_set, dict.fromkeys(sorted(query.pending), "is silent"))
+        if reachable and query.chain.is_forgotten:
+            failure = Failure(
+                Code.CURSOR_TOO_OLD, "versions after the cursor are no longer retained"
+            )
+        return self._requests.fail(query.request, failure, now_ms)

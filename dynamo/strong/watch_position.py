@@ -1,6 +1,6 @@
-"""How far a follower has been shown the versions of one strong item (decision 036).
+"""A consumer's position in the versions of one strong item (decision 036).
 
-Law: the numbers that are shown rise by one; where they would not, the cursor is too old.
+Invariant: delivered version numbers are consecutive. A gap means that the cursor is too old.
 """
 
 from typing import NamedTuple
@@ -13,20 +13,20 @@ UNKNOWN: BallotFields = (0, 0, "")
 
 
 class WatchPosition(NamedTuple):
-    """The last version, and the ballot under which it was decided; by default none."""
+    """The last delivered version and the ballot under which it was decided."""
 
     number: int = 0
     upto: BallotFields = UNKNOWN
 
     def covers(self, mark: BallotFields) -> bool:
-        """Whether a member that marks the item so tells nothing new."""
+        """Return whether a notification with this mark was already delivered."""
         return UNKNOWN < mark <= self.upto
 
     def after(
-        self, told: VersionsResponse
+        self, response: VersionsResponse
     ) -> "tuple[list[tuple[int, bytes | None]], WatchPosition] | Failure":
-        """The versions that are new, and how far it is with them."""
-        news = [(number, payload) for number, payload in told.versions if number > self.number]
-        if self.number and news and news[0][0] > self.number + 1:
+        """Return the undelivered versions and the position after them."""
+        fresh = [(number, payload) for number, payload in response.versions if number > self.number]
+        if self.number and fresh and fresh[0][0] > self.number + 1:
             return Failure(Code.CURSOR_TOO_OLD, "versions of an item are missing")
-        return news, WatchPosition(news[-1][0] if news else self.number, told.upto)
+        return fresh, WatchPosition(fresh[-1][0] if fresh else self.number, response.upto)

@@ -1,21 +1,20 @@
-"""A change under way: what still keeps its final epoch from being decided, partition by partition.
+"""Tracks a ring change per partition and decides when it may be finalized (decision 013).
 
-Law:      the final epoch is proposed only when, for every moving partition and every table's N/R/W,
-          N - min(R, W) + 1 old owners hold the joint epoch durably, so that no quorum of the old
-          owners alone is reached any more (N - W + 1 where R + W <= N, for reads of such tables
-          may miss writes anyway: one R = 1 among the tables need not keep a dead node from being
-          replaced), and every new owner has copied what N - W + 1 old
-          owners held after that, so that the new owners know every write acknowledged before; and
-          when nobody who leaves keeps a hint any more, which may be one of the W copies of a write;
-          or has been absent for so long that it counts as a lost disk.
+Invariant: the final epoch is proposed only when, for every moving partition and every N/R/W:
 
-Picture:  epoch e        e + 1 joint                               e + 2 final
-          old ring ──▶   holding ──▶ copying ──▶ ready (all) ──▶   the new owners
-                            └───────────┴── cancel ──────────▶     the old owners again
-                            └───────────┴── other target ────▶     e + 2 joint, to a live one
+  1. N - min(R, W) + 1 old owners have persisted the joint epoch, so the old owners alone cannot
+     form a quorum. If R + W <= N, N - W + 1 suffice: such reads may be stale anyway, and one
+     R = 1 table must not block the replacement of a dead node.
+  2. Every new owner has then copied N - W + 1 old owners, so it has all acknowledged writes.
+  3. No leaving member has a hint, which may be one of a write's W copies. A leaving member that
+     stays unreachable is treated as a lost disk.
 
-Any member may watch a change and propose its end: the proposals are equal, or one of them wins
-(`dynamo.membership.reconfiguration.epochs`). What is known here comes from the members' own `Report`s.
+    epoch e        e + 1 (joint)                        e + 2
+    old ring ──▶   holding ──▶ copying ──▶ ready ──▶    new ring
+                      ├───────────┴── cancel ──────▶    old ring
+                      └────────────── retarget ────▶    joint, with another target
+
+Any member may propose the final epoch from the members' reports; Paxos picks one proposal.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -29,55 +28,51 @@ from dynamo.ring.joint import leaving
 Phase: TypeAlias = Literal["holding", "copying", "ready"]
 
 LEAVER_PATIENCE_MS = 30_000.0
-"""How long a leaving member that said to keep hints is waited for once its link is gone. Raising
-it: its death holds up the change for longer; lowering it: a mere restart costs writes one copy."""
+"""How long to wait for a disconnected leaving member that has hints. Raising it lets a dead node
+block the change longer; lowering it lets a mere restart cost writes one copy."""
 
 
 class Quorum(NamedTuple):
-    """N, R and W of some tables."""
-
     n: int
     r: int
     w: int
 
     @property
-    def least(self) -> int:
-        """So many of the old owners alone could still break a promise."""
+    def min_quorum(self) -> int:
+        """The smallest quorum of old owners that the barrier must rule out."""
         return min(self.r, self.w) if self.r + self.w > self.n else self.w
 
 
 class Report(NamedTuple):
-    """What a member says of itself."""
+    """A member's progress in a ring change or quorum transition."""
 
     epoch: int
-    """The epoch that it holds durably."""
+    """The newest epoch that it has persisted."""
     incarnation: str
     lacking: Mapping[PartitionId, str]
-    """Partitions that it must still copy, and why each one waits."""
+    """Partitions still to copy, each with the reason."""
     hints: int = 0
-    """How many it must hand over before it may leave."""
+    """Hints to deliver before it may leave."""
     in_sync: bool = False
-    """Whether it is in sync with its co-owners since altered tables began to settle."""
+    """Whether anti-entropy has matched it with all co-owners during the quorum transition."""
 
 
 class Standing(NamedTuple):
-    """Where one moving partition stands."""
-
     phase: Phase
     reason: str
     """Why it is not ready; empty if it is."""
 
 
 class Forced(NamedTuple):
-    """An end without the proof that nothing is lost."""
+    """A final epoch that skips the safety conditions."""
 
     topology: Topology
     losses: tuple[str, ...]
-    """What it may lose, one sentence each; empty: nothing."""
+    """A description of each possible data loss."""
 
 
 class Change:
-    """One joint epoch on its way to the final one."""
+    """The progress of one joint epoch."""
 
     __slots__ = ("_absent_ms", "_leaving", "_moving", "_quorums", "_reports", "topology")
 
@@ -91,126 +86,130 @@ class Change:
         self._moving = tuple(
             PartitionId(partition)
             for partition in range(topology.ring.partitions)
-            if any(True for _ in self._sides(partition))
+            if any(True for _ in self._owner_changes(partition))
         )
 
     def heard(self, node: NodeId, report: Report) -> None:
-        """A member's word; only what it says of this epoch counts as copied."""
+        """Record a member's report. Only reports for this epoch count as progress."""
         self._reports[node] = report
         self._absent_ms.pop(node, None)
 
     def give_up_absent(self, up: Collection[NodeId], now_ms: float) -> None:
-        """The hints of who leaves and stays away went with it: its last word holds no more."""
-        for node in [node for node, _ in self._keeping() if node not in up]:
+        """Stop waiting for the hints of leaving members that have been unreachable too long."""
+        for node in [node for node, _ in self._undelivered_hints() if node not in up]:
             if now_ms - self._absent_ms.setdefault(node, now_ms) >= LEAVER_PATIENCE_MS:
                 self._reports[node] = self._reports[node]._replace(hints=0)
 
     def moving(self) -> tuple[PartitionId, ...]:
-        """The partitions that have other owners in some table afterwards."""
+        """Return the partitions whose owners change for at least one table."""
         return self._moving
 
     def standing(self, partition: PartitionId) -> Standing:
-        """Where a moving partition stands, and why it waits."""
-        for old, _, quorum in self._sides(partition):
-            if (reason := self._not_held(old, quorum)) is not None:
+        for old, _, quorum in self._owner_changes(partition):
+            if (reason := self._barrier_blocker(old, quorum)) is not None:
                 return Standing("holding", reason)
-        for old, new, _ in self._sides(partition):
+        for old, new, _ in self._owner_changes(partition):
             for node in sorted(new - old):
-                if (reason := self._not_copied(node, partition)) is not None:
+                if (reason := self._copy_blocker(node, partition)) is not None:
                     return Standing("copying", reason)
         return Standing("ready", "")
 
     def is_ready(self, up: Collection[NodeId] = ()) -> bool:
-        """Whether the final epoch may be proposed. Who is not `up` and has not reported is dead:
-        what it keeps is not waited for."""
-        if any(node in up and not self._holds(node) for node in self._leaving):
+        """Return whether the final epoch may be proposed.
+
+        A leaving member that is not `up` and has never reported is presumed dead.
+        """
+        if any(node in up and not self._has_epoch(node) for node in self._leaving):
             return False
-        return not any(self._keeping()) and all(
+        return not any(self._undelivered_hints()) and all(
             self.standing(partition).phase == "ready" for partition in self._moving
         )
 
     def finished(self) -> Topology:
-        """The final epoch, to be proposed once all are ready."""
+        """Return the final topology. Requires `is_ready`."""
         assert self.is_ready(), "a change was finished before it was ready"
         return final(self.topology, self.lives())
 
-    def forced(self, lost: frozenset[NodeId], asked: Voter) -> Forced:
-        """The final epoch without waiting, and without the votes of the `lost` nodes, made by the
-        member that is `asked`. Until every other member has taken it over, P10 does not hold.
+    def forced(self, lost: frozenset[NodeId], proposer: Voter) -> Forced:
+        """Build the final topology without waiting, and remove the votes of the `lost` nodes.
+
+        Members may disagree about the ring until all of them have adopted it.
         """
-        topology = forced(final(self.topology, self.lives()), lost, asked)
-        return Forced(topology, tuple(self._losses(lost)))
+        topology = forced(final(self.topology, self.lives()), lost, proposer)
+        return Forced(topology, tuple(self._describe_losses(lost)))
 
     def lives(self) -> dict[NodeId, str]:
-        """The incarnations of all that have reported."""
+        """Return the incarnation of each member that has reported."""
         return {node: report.incarnation for node, report in sorted(self._reports.items())}
 
     def show(self) -> list[str]:
-        """The change as lines for a person: how far it is, and what waits for what."""
-        figures = self.figures()
+        """Format the progress for an operator."""
+        progress = self.progress()
         return [
             f"epoch {self.topology.epoch}, {self.topology.change}: "
-            f"{figures['ready']} of {figures['partitions']} partitions are ready",
-            *(f"  {count} wait: {reason}" for reason, count in figures["waiting"].items()),
+            f"{progress['ready']} of {progress['partitions']} partitions are ready",
+            *(f"  {count} wait: {reason}" for reason, count in progress["waiting"].items()),
         ]
 
-    def figures(self) -> dict[str, Any]:
-        """The same as numbers: partitions that move, those ready, and how many wait for what."""
-        standings = [self.standing(partition) for partition in self._moving]
+    def progress(self) -> dict[str, Any]:
+        """Count the partitions that move, that are ready, and that wait for each reason."""
+        statuses = [self.standing(partition) for partition in self._moving]
         waiting: dict[str, int] = {}
-        for standing in standings:
+        for standing in statuses:
             if standing.reason:
                 waiting[standing.reason] = waiting.get(standing.reason, 0) + 1
-        waiting |= {f"{node} leaves and hands over its hints": n for node, n in self._keeping()}
-        ready = sum(standing.phase == "ready" for standing in standings)
-        return {"partitions": len(standings), "ready": ready, "waiting": waiting}
+        waiting |= {
+            f"{node} leaves and hands over its hints": n for node, n in self._undelivered_hints()
+        }
+        ready = sum(standing.phase == "ready" for standing in statuses)
+        return {"partitions": len(statuses), "ready": ready, "waiting": waiting}
 
-    def _keeping(self) -> Iterator[tuple[NodeId, int]]:
-        """Who leaves and still keeps hints, and how many."""
+    def _undelivered_hints(self) -> Iterator[tuple[NodeId, int]]:
+        """Yield each leaving member that still has hints, with their number."""
         for node in self._leaving:
-            if self._holds(node) and self._reports[node].hints:
+            if self._has_epoch(node) and self._reports[node].hints:
                 yield node, self._reports[node].hints
 
-    def _sides(
+    def _owner_changes(
         self, partition: int
     ) -> Iterator[tuple[frozenset[NodeId], frozenset[NodeId], Quorum]]:
-        """Old and new owners of a partition for the tables of each N/R/W, where they differ."""
+        """Yield the old and new owners for each N/R/W whose owners change."""
         for quorum in self._quorums:
             old, new = self.topology.owners(partition, quorum.n)
             if set(old) != set(new):
                 yield frozenset(old), frozenset(new), quorum
 
-    def _not_held(self, old: frozenset[NodeId], quorum: Quorum) -> str | None:
-        """Why a quorum of the old owners alone may still be reached, or None."""
-        needed = max(len(old) - quorum.least + 1, 1)
-        missing = sorted(node for node in old if not self._holds(node))
+    def _barrier_blocker(self, old: frozenset[NodeId], quorum: Quorum) -> str | None:
+        """Return why the old owners alone could still form a quorum, or None."""
+        needed = max(len(old) - quorum.min_quorum + 1, 1)
+        missing = sorted(node for node in old if not self._has_epoch(node))
         short = needed - (len(old) - len(missing))
         if short <= 0:
             return None
         return f"{short} more of {', '.join(missing)} must hold epoch {self.topology.epoch}"
 
-    def _not_copied(self, node: NodeId, partition: PartitionId) -> str | None:
-        """Why a new owner does not know all that was acknowledged, or None."""
+    def _copy_blocker(self, node: NodeId, partition: PartitionId) -> str | None:
+        """Return why a new owner may still lack acknowledged writes, or None."""
         report = self._reports.get(node)
-        if report is None or not self._holds(node):
+        if report is None or not self._has_epoch(node):
             return f"{node} has not reported that it holds epoch {self.topology.epoch}"
         reason = report.lacking.get(partition)
         return None if reason is None else f"{node}: {reason}"
 
-    def _holds(self, node: NodeId) -> bool:
+    def _has_epoch(self, node: NodeId) -> bool:
         report = self._reports.get(node)
         return report is not None and report.epoch == self.topology.epoch
 
-    def _losses(self, lost: frozenset[NodeId]) -> Iterator[str]:
-        standings = [self.standing(partition) for partition in self._moving]
+    def _describe_losses(self, lost: frozenset[NodeId]) -> Iterator[str]:
+        statuses = [self.standing(partition) for partition in self._moving]
         for phase, what in (
             ("holding", "a coordinator that has not heard of the change may still read or write"),
             ("copying", "a new owner lacks what it has not copied; writes may be lost"),
         ):
-            count = sum(standing.phase == phase for standing in standings)
+            count = sum(standing.phase == phase for standing in statuses)
             if count:
                 yield f"{count} partitions are {phase}: {what}"
-        for node, hints in self._keeping():
+        for node, hints in self._undelivered_hints():
             yield f"{node} leaves and keeps {hints} hints: writes may have fewer than W copies"
         for node in sorted(lost):
             yield f"{node} loses its vote; what only its disk held is given up"

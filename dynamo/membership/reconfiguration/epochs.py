@@ -1,21 +1,19 @@
-"""One node's part in deciding epochs: it votes, it proposes, it learns. Promise P10.
+"""One node's Paxos roles for ring epochs: proposer, acceptor and learner.
 
-Law:      one Paxos decision per epoch, its voters those whom the epoch before names; so two nodes
-          that hold one epoch hold the same topology, and of two changes proposed at once one is
-          decided and the other proposer is told by which.
+Invariant: each epoch is one Paxos decision by the voters that the previous epoch names. Nodes with
+the same epoch therefore have the same topology.
 
-Picture:  epoch e ──┬─ propose ──▶ Prepare, Accept ──▶ voters of e ──▶ Decided(e + 1) ──▶ adopted
-                    └─ behind ───▶ Holds(e) ──▶ anybody ──▶ Decided(later)
+    epoch e ──┬─ propose ──▶ Prepare, Accept ──▶ voters of e ──▶ Decided(e + 1)
+              └─ behind ───▶ Holds(e) ──▶ any member ──▶ Decided(later epoch)
 
-Whatever this node must not forget is one value (`State`); the machine hands it out as a `Keep`,
-with the words that may be said only when it is durable. Retries wait longer for later voters and
-longer each time, so that rivals do not outbid each other for ever; no chance is needed.
+Retries back off exponentially and by voter rank, which separates competing proposers without
+randomness. A node also proposes by itself in two cases:
 
-Whoever has voted for a value and hears of no decision proposes it in turn: the proposer may be
-gone, and with it all who know that the epoch is decided. And a life whose node is a member but who
-has no vote itself, for it began after a disk was lost, proposes the epoch that gives it one. It may
-know no ring but that of its cluster.yml: nobody votes for a ring that does not follow the one in
-force (`topology.follows`), and who has no vote takes over what others hold of its epoch.
+  - It accepted a value and saw no decision. The proposer may have crashed.
+  - It is a member whose incarnation has no vote, after a disk loss. It proposes its own vote.
+
+In the second case it may know only the ring of its cluster.yml. Acceptors therefore reject a
+topology that is not a valid successor, and a non-voter adopts its peers' version of its epoch.
 """
 
 from collections.abc import Callable
@@ -42,14 +40,13 @@ from dynamo.membership.topology import Topology, follows, sworn_in
 from dynamo.model.types import NodeId
 
 STATE = "epochs"
-"""The name under which a store keeps a node's `State`."""
+"""Metadata name of the persisted `State`."""
 ATTEMPT_MS = 200.0
-"""How long an attempt may take before the next, for the first voter. Raising it: a lost word costs
-more time; lowering it: rivals disturb each other more often."""
+"""Timeout of the first voter's first attempt. Raising it makes a lost message cost more time;
+lowering it makes proposers interrupt each other more."""
 CARRY_MS = 2000.0
-"""How long a voter waits to hear what became of its vote, and how long it tries to find out; the
-same for who has no vote. Raising it: a change whose proposer crashed stays open longer; lowering
-it: more rivals."""
+"""Delay before, and duration of, a recovery proposal. Raising it leaves a crashed proposer's change
+undecided longer; lowering it causes more competing proposals."""
 NOBODY = 0
 """The ticket of a proposal that no client waits for."""
 DOUBLINGS = 4
@@ -59,58 +56,57 @@ Verdict: TypeAlias = Literal["won", "lost", "open", "busy"]
 
 
 class State(NamedTuple):
-    """What survives a crash."""
+    """The Paxos state that must survive a crash."""
 
     topology: Topology
     founder: bool
-    """Whether this is the first life of a member that cluster.yml names."""
+    """Whether this is the first incarnation of a member listed in cluster.yml."""
     acceptor: Acceptor
-    """For the epoch after the topology's."""
+    """Acceptor state for the next epoch."""
 
     def lives(self, me: Voter) -> tuple[Voter, ...]:
-        """As whom a node with this state may vote."""
+        """Return the identities under which this node may vote."""
         return (me, Voter(me.node, "")) if self.founder else (me,)
 
     def encoded(self) -> bytes:
-        """For the store."""
         packed: bytes = msgpack.packb((self.topology.encoded(), self.founder, self.acceptor))
         return packed
 
     @staticmethod
     def decoded(data: bytes) -> "State":
-        """The inverse, for bytes that the store vouches for."""
+        """Decode bytes whose checksum the store has verified."""
         topology, founder, (promised, accepted, value) = msgpack.unpackb(data)
         acceptor = Acceptor(Ballot(*promised), Ballot(*accepted), value)
         return State(Topology.decoded(topology), founder, acceptor)
 
 
 class Say(NamedTuple):
-    """Decision: tell a node; this node is told like any other."""
+    """Send a message to a node, possibly this one."""
 
     to: NodeId
     word: PaxosMessage
 
 
 class Keep(NamedTuple):
-    """Decision: make the state durable, and only then say these words."""
+    """Persist `state`, and only then send the messages in `then`."""
 
     state: State
     then: tuple[Say, ...]
 
 
 class Adopted(NamedTuple):
-    """Decision: this topology is in force here from now on."""
+    """This topology is now the current one."""
 
     topology: Topology
 
 
 class Told(NamedTuple):
-    """Decision: what became of a proposal, for whoever made it."""
+    """The outcome of a client's proposal."""
 
     ticket: int
     verdict: Verdict
-    """`won`; `lost` to `topology`; `open`: not decided in time, or overtaken by later epochs;
-    `busy`: not proposed, because another proposal of this node is."""
+    """`won`; `lost` to `topology`; `open`: unknown, after a timeout or later epochs; `busy`: not
+    proposed because this node has another proposal in progress."""
     topology: Topology
 
 
@@ -118,8 +114,6 @@ Decision: TypeAlias = Say | Keep | Adopted | Told
 
 
 class _Proposal(NamedTuple):
-    """What this node wants the next epoch to be."""
-
     ticket: int
     value: bytes
     until_ms: float
@@ -128,28 +122,26 @@ class _Proposal(NamedTuple):
 
 
 class Epochs:
-    """The present topology, the vote on the next, and at most one proposal for it."""
+    """The current topology, the vote on the next one, and at most one local proposal."""
 
     def __init__(
         self, me: Voter, state: State, may_follow: Callable[[Topology, Topology], bool] = follows
     ) -> None:
-        """`may_follow`: whether an epoch may come after another."""
+        """`may_follow(before, after)` checks that a topology is a valid successor."""
         self._me, self._state, self._may_follow = me, state, may_follow
         self._proposal: _Proposal | None = None
         self._proposer: Proposer | None = None
         self._counter = state.acceptor.promised.counter
-        self._carry_ms = 0.0
-        """When to propose of its own accord."""
+        self._recovery_ms = 0.0
+        """When to start a recovery proposal."""
         self._is_voter = self.has_vote()
-        self.is_sure = self._is_voter or not self._has_others()
-        """Whether no former life of this node can have held a later epoch than this one: so it is
-        for a voter, and else once half of the voters have accepted nothing after the present epoch
-        (`Proposer.finds_nothing`). From then on it stays so: what is decided later, is decided in
-        this life."""
+        self.is_sure = self._is_voter or not self._has_other_voters()
+        """Whether no earlier incarnation of this node can have had a later epoch. True for a voter,
+        or once half the voters report no accepted value for the next epoch. It then stays true,
+        because later decisions happen during this incarnation."""
 
     @property
     def topology(self) -> Topology:
-        """What is in force here."""
         return self._state.topology
 
     @property
@@ -159,58 +151,57 @@ class Epochs:
 
     @property
     def is_restless(self) -> bool:
-        """Whether this node proposes of its own accord: what it has voted for, or itself."""
+        """Whether this node must propose an undecided accepted value, or its own vote."""
         return self.has_voted or not self._is_voter
 
     def propose(
-        self, ticket: int, wanted: Topology, until_ms: float, now_ms: float
+        self, ticket: int, topology: Topology, until_ms: float, now_ms: float
     ) -> list[Decision]:
-        """Try to have `wanted` decided as the next epoch; `Told` says what became of it."""
+        """Propose the next epoch. A `Told` with this ticket reports the outcome."""
         if self._proposal is not None:
             return [Told(ticket, "busy", self.topology)]
-        if wanted.epoch != self.topology.epoch + 1:
+        if topology.epoch != self.topology.epoch + 1:
             return [Told(ticket, "lost", self.topology)]
-        self._proposal = _Proposal(ticket, wanted.encoded(), until_ms, 0, now_ms)
+        self._proposal = _Proposal(ticket, topology.encoded(), until_ms, 0, now_ms)
         return self._attempt(now_ms)
 
-    def force(self, ticket: int, wanted: Topology) -> list[Decision]:
-        """Adopt what nobody has decided, and spread it. Voids P10 until all members hold it."""
-        made = self._decided(Decided(wanted.epoch, wanted.encoded()))
-        return [*made, Told(ticket, "won" if made else "lost", self.topology)]
+    def force(self, ticket: int, topology: Topology) -> list[Decision]:
+        """Adopt and announce a topology without consensus. Unsafe until all members have it."""
+        effects = self._on_decided(Decided(topology.epoch, topology.encoded()))
+        return [*effects, Told(ticket, "won" if effects else "lost", self.topology)]
 
     def told(self) -> Decided:
-        """What is in force here, for one who is behind."""
+        """Return the current epoch as a message for a lagging node."""
         return Decided(self.topology.epoch, self.topology.encoded())
 
     def linked(self, node: NodeId) -> list[Decision]:
-        """A link to a node is open: what was said before may be lost, and who has no vote may get
-        it now."""
+        """Announce the epoch on a new link. A non-voter also retries for its vote at once."""
         if not self._is_voter:
-            self._carry_ms = 0.0
+            self._recovery_ms = 0.0
             if self._proposal is not None and self._proposal.ticket == NOBODY:
                 self._proposal = self._proposal._replace(retry_ms=0.0)
-        return self._tell_epoch(node)
+        return self._announce_epoch(node)
 
-    def handle(self, source: NodeId, word: PaxosMessage, now_ms: float) -> list[Decision]:
-        """A node says something. Raises InvalidRequest if it is no topology."""
-        match word:
+    def handle(self, source: NodeId, message: PaxosMessage, now_ms: float) -> list[Decision]:
+        """Handle a Paxos message. Raises InvalidRequest if it carries an invalid topology."""
+        match message:
             case Prepare() | Accept():
-                return self._asked(source, word, now_ms)
+                return self._on_request(source, message, now_ms)
             case Promise():
-                return self._promised(word)
+                return self._on_promise(message)
             case Accepted():
-                return self._accepted(word)
+                return self._on_accepted(message)
             case BallotRejected():
-                self._counter = max(self._counter, word.promised.counter)
+                self._counter = max(self._counter, message.promised.counter)
                 return []
             case Decided():
-                return self._decided(word)
+                return self._on_decided(message)
             case Holds():
-                return self._compared(source, word.epoch)
-        assert_never(word)
+                return self._on_holds(source, message.epoch)
+        assert_never(message)
 
     def expire(self, now_ms: float) -> list[Decision]:
-        """The deadline has come: try again, give up, or find out what became of a vote."""
+        """Retry or abandon the proposal, or start a recovery proposal."""
         proposal = self._proposal
         if proposal is None:
             return self._unasked(now_ms)
@@ -218,170 +209,166 @@ class Epochs:
             return []
         if now_ms >= proposal.until_ms:
             self._proposal = self._proposer = None
-            self._carry_ms = now_ms + CARRY_MS
-            return self._tell(proposal, "open")
+            self._recovery_ms = now_ms + CARRY_MS
+            return self._report_result(proposal, "open")
         return self._attempt(now_ms)
 
     def deadline(self) -> float | None:
-        """When `expire` has something to do."""
         proposal = self._proposal
         if proposal is None:
-            return self._carry_ms if self.is_restless else None
+            return self._recovery_ms if self.is_restless else None
         return min(proposal.retry_ms, proposal.until_ms)
 
     def validate(self) -> None:
-        """Assert that what is proposed is for the next epoch."""
         assert (self._proposal is None) == (self._proposer is None), "a proposal without attempt"
         if self._proposer is not None:
             assert self._proposer.epoch == self.topology.epoch + 1, "a proposal is out of date"
 
     def _unasked(self, now_ms: float) -> list[Decision]:
-        """Propose what this node has voted for: it is decided, or whatever else is. Or else its
-        own vote."""
-        if not self.is_restless or now_ms < self._carry_ms:
+        """Propose the accepted value to force a decision; without one, propose this node's vote."""
+        if not self.is_restless or now_ms < self._recovery_ms:
             return []
         value = self._state.acceptor.value or sworn_in(self.topology, self._me).encoded()
         self._proposal = _Proposal(NOBODY, value, now_ms + CARRY_MS, 0, now_ms)
         return self._attempt(now_ms)
 
     def _attempt(self, now_ms: float) -> list[Decision]:
-        """Ask all voters under a new ballot, which is kept first: after a crash it is not used
-        again for another value."""
+        """Start phase 1. The ballot is persisted first, so a crash cannot lead to its reuse."""
         proposal, voters = self._proposal, self.topology.voters
-        assert proposal is not None, "an attempt for nothing"
+        assert proposal is not None, "no proposal"
         self._counter = max(self._counter, self._state.acceptor.promised.counter) + 1
         ballot = Ballot(self._counter, *self._me)
         epoch = self.topology.epoch + 1
         self._proposer = Proposer(epoch, ballot, proposal.value, voters)
-        patience_ms = ATTEMPT_MS * (1 + self._rank()) * 2 ** min(proposal.attempt, DOUBLINGS)
+        timeout_ms = ATTEMPT_MS * (1 + self._rank()) * 2 ** min(proposal.attempt, DOUBLINGS)
         self._proposal = proposal._replace(
-            attempt=proposal.attempt + 1, retry_ms=now_ms + patience_ms
+            attempt=proposal.attempt + 1, retry_ms=now_ms + timeout_ms
         )
-        asked = self._proposer.prepare()
-        acceptor, _ = self._state.acceptor.prepare(asked, self._state.lives(self._me))
+        request = self._proposer.prepare()
+        acceptor, _ = self._state.acceptor.prepare(request, self._state.lives(self._me))
         self._state = self._state._replace(acceptor=acceptor)
-        return [Keep(self._state, tuple(Say(voter.node, asked) for voter in voters))]
+        return [Keep(self._state, tuple(Say(voter.node, request) for voter in voters))]
 
-    def _asked(self, source: NodeId, word: Prepare | Accept, now_ms: float) -> list[Decision]:
-        """A proposer wants a promise or a vote."""
+    def _on_request(
+        self, source: NodeId, message: Prepare | Accept, now_ms: float
+    ) -> list[Decision]:
         epoch = self.topology.epoch
-        if word.epoch <= epoch:
+        if message.epoch <= epoch:
             return [Say(source, Decided(epoch, self.topology.encoded()))]
-        if word.epoch > epoch + 1:
-            return self._tell_epoch(source)
-        if isinstance(word, Accept) and not self._would_follow(word):
+        if message.epoch > epoch + 1:
+            return self._announce_epoch(source)
+        if isinstance(message, Accept) and not self._is_valid_successor(message):
             return [Say(source, self.told())]
         before = self._state.acceptor
-        answer: Promise | Accepted | BallotRejected
-        if isinstance(word, Prepare):
-            acceptor, answer = before.prepare(word, self._state.lives(self._me))
+        response: Promise | Accepted | BallotRejected
+        if isinstance(message, Prepare):
+            acceptor, response = before.prepare(message, self._state.lives(self._me))
         else:
-            acceptor, answer = before.accept(word, self._state.lives(self._me))
-            self._carry_ms = now_ms + CARRY_MS * (1 + self._rank())
-        self._counter = max(self._counter, word.ballot.counter)
+            acceptor, response = before.accept(message, self._state.lives(self._me))
+            self._recovery_ms = now_ms + CARRY_MS * (1 + self._rank())
+        self._counter = max(self._counter, message.ballot.counter)
         self._state = self._state._replace(acceptor=acceptor)
-        told: list[Decision] = []
-        if self._is_voter and Voter(*word.ballot[1:]) not in self.topology.voters:
-            told.append(Say(source, self.told()))  # a new life may not know the ring in force
-        if isinstance(answer, BallotRejected):
-            return [*told, Say(source, answer)]
-        return [*told, Keep(self._state, (Say(source, answer),))]
+        effects: list[Decision] = []
+        if self._is_voter and Voter(*message.ballot[1:]) not in self.topology.voters:
+            # A new incarnation may not know the current ring.
+            effects.append(Say(source, self.told()))
+        if isinstance(response, BallotRejected):
+            return [*effects, Say(source, response)]
+        return [*effects, Keep(self._state, (Say(source, response),))]
 
-    def _would_follow(self, word: Accept) -> bool:
-        """Whether what is to be voted for may come after the epoch in force here."""
-        return self._may_follow(self.topology, Topology.decoded(word.value))
+    def _is_valid_successor(self, message: Accept) -> bool:
+        return self._may_follow(self.topology, Topology.decoded(message.value))
 
-    def _promised(self, word: Promise) -> list[Decision]:
-        if self._proposer is None or word.epoch != self._proposer.epoch:
+    def _on_promise(self, message: Promise) -> list[Decision]:
+        if self._proposer is None or message.epoch != self._proposer.epoch:
             return []
-        asked = self._proposer.promised(word)
+        request = self._proposer.promised(message)
         self.is_sure |= self._proposer.finds_nothing()
-        return [] if asked is None else self._to_voters(asked)
+        return [] if request is None else self._send_to_voters(request)
 
-    def _accepted(self, word: Accepted) -> list[Decision]:
-        if self._proposer is None or word.epoch != self._proposer.epoch:
+    def _on_accepted(self, message: Accepted) -> list[Decision]:
+        if self._proposer is None or message.epoch != self._proposer.epoch:
             return []
-        decided = self._proposer.accepted(word)
-        return [] if decided is None else self._decided(decided)
+        decided = self._proposer.accepted(message)
+        return [] if decided is None else self._on_decided(decided)
 
-    def _decided(self, word: Decided) -> list[Decision]:
-        """An epoch is decided: adopt it if it is new here, and tell the others once it is kept."""
-        # Who has no vote may have its epoch from a cluster.yml that says something else by now.
-        if word.epoch < (self.topology.epoch + 1 if self._is_voter else self.topology.epoch):
+    def _on_decided(self, message: Decided) -> list[Decision]:
+        """Adopt a newly decided epoch, and announce it once it is durable."""
+        # A non-voter may have derived its epoch from a cluster.yml that was edited since.
+        if message.epoch < (self.topology.epoch + 1 if self._is_voter else self.topology.epoch):
             return []
-        decided = Topology.decoded(word.value)
+        decided = Topology.decoded(message.value)
         if decided == self.topology:
             return []
-        if decided.epoch != word.epoch:
-            raise InvalidRequest(f"a topology of epoch {decided.epoch} cannot be {word.epoch}")
+        if decided.epoch != message.epoch:
+            raise InvalidRequest(
+                f"decision {message.epoch} carries a topology of epoch {decided.epoch}"
+            )
         before = self.topology
         was_sure = self.is_sure and self._is_member()
         self._state = State(decided, self._state.founder, Acceptor())
-        self._is_voter, self._carry_ms = self.has_vote(), 0.0
+        self._is_voter, self._recovery_ms = self.has_vote(), 0.0
         self.is_sure = was_sure or self._is_voter
-        told = self._verdict(word)
+        results = self._resolve_proposal(message)
         self._proposal = self._proposer = None
         others = dict.fromkeys((*before.members, *decided.members))
         others.pop(self._me.node, None)
-        spread = tuple(Say(node, Holds(word.epoch)) for node in others)
-        return [Keep(self._state, spread), Adopted(decided), *told]
+        announcements = tuple(Say(node, Holds(message.epoch)) for node in others)
+        return [Keep(self._state, announcements), Adopted(decided), *results]
 
-    def _verdict(self, word: Decided) -> list[Decision]:
-        """What the decision means for this node's own proposal."""
+    def _resolve_proposal(self, message: Decided) -> list[Decision]:
+        """Report how a decision settles the local proposal."""
         proposal, proposer = self._proposal, self._proposer
         if proposal is None or proposer is None:
             return []
-        verdict: Verdict = "won" if word.value == proposal.value else "lost"
-        if word.epoch > proposer.epoch:
+        verdict: Verdict = "won" if message.value == proposal.value else "lost"
+        if message.epoch > proposer.epoch:
             verdict = "open"
-        return self._tell(proposal, verdict)
+        return self._report_result(proposal, verdict)
 
-    def _tell(self, proposal: _Proposal, verdict: Verdict) -> list[Decision]:
-        told = Told(proposal.ticket, verdict, self.topology)
-        return [] if proposal.ticket == NOBODY else [told]
+    def _report_result(self, proposal: _Proposal, verdict: Verdict) -> list[Decision]:
+        result = Told(proposal.ticket, verdict, self.topology)
+        return [] if proposal.ticket == NOBODY else [result]
 
-    def _compared(self, source: NodeId, epoch: int) -> list[Decision]:
-        """Somebody holds an epoch: who is behind is told, by word or by asking."""
+    def _on_holds(self, source: NodeId, epoch: int) -> list[Decision]:
+        """Send a lagging peer the topology, or prompt a peer that is ahead to send its own."""
         mine = self.topology.epoch
         if epoch < mine:
             return [Say(source, Decided(mine, self.topology.encoded()))]
-        return self._tell_epoch(source) if epoch > mine else []
+        return self._announce_epoch(source) if epoch > mine else []
 
-    def _tell_epoch(self, node: NodeId) -> list[Decision]:
-        """What this node holds; it is said when it is durable, for who hears it builds on that."""
+    def _announce_epoch(self, node: NodeId) -> list[Decision]:
+        """Announce the epoch only once it is durable, because the barrier relies on it."""
         return [Keep(self._state, (Say(node, Holds(self.topology.epoch)),))]
 
-    def _to_voters(self, word: PaxosMessage) -> list[Decision]:
-        return [Say(voter.node, word) for voter in self.topology.voters]
+    def _send_to_voters(self, message: PaxosMessage) -> list[Decision]:
+        return [Say(voter.node, message) for voter in self.topology.voters]
 
     @property
     def is_voter(self) -> bool:
-        """Whether the epoch in force names this life: what it promises, nobody can have lost."""
-        return any(life in self.topology.voters for life in self._state.lives(self._me))
+        """Whether the current epoch names this incarnation, which has lost no promises."""
+        return any(voter in self.topology.voters for voter in self._state.lives(self._me))
 
     def has_vote(self) -> bool:
-        """Whether this life votes on the next epoch, or has no part in that: no member of the ring
-        in force."""
+        """Return whether this incarnation is a voter, or is outside the ring and needs no vote."""
         return not self._is_member() or self.is_voter
 
     def _is_member(self) -> bool:
-        """Whether this node is one of the ring in force."""
         return any(member.node == self._me.node for member in self.topology.ring.members)
 
-    def _has_others(self) -> bool:
-        """Whether there is any other voter."""
+    def _has_other_voters(self) -> bool:
         return any(voter.node != self._me.node for voter in self.topology.voters)
 
     def _rank(self) -> int:
-        """This node's place among the voters; others come last."""
+        """Return this node's index among the voters; non-voters come last."""
         names = [voter.node for voter in self.topology.voters]
         return names.index(self._me.node) if self._me.node in names else len(names)
 
 
 def stored_state(data: bytes | None, first: Topology, founder: bool) -> State:
-    """What a node starts with: what it kept, or else the first epoch.
+    """Return the persisted state, or the state of the `first` epoch if there is none.
 
-    A life that began after a lost disk has forgotten promises: it is no `founder`, and no `data`
-    of an earlier life may be given.
+    After a disk loss the node has forgotten its promises: `founder` must be False, and `data` must
+    not come from an earlier incarnation.
     """
     return State(first, founder, Acceptor()) if data is None else State.decoded(data)

@@ -1,10 +1,9 @@
-"""What a client's order to change the members comes to: the topology to be proposed.
+"""Turns a membership command into the topology to propose.
 
-AdminRequest ─▶ wanted ─▶ joint epoch (join, leave, replace, weight)
-                   ├─▶ another joint epoch from the same old ring (replace, while a change is
-                   │   under way: a dead member of what it leads to)
-                   ├─▶ the old ring again (cancel)
-                   └─▶ the final ring, unproven; or the same ring with other voters (force)
+join, leave, replace, weight   a joint epoch
+replace, during a change       a new joint epoch from the same old ring
+cancel                         the old ring
+force                          the final ring at once, or the same ring with fewer voters
 """
 
 from typing import Any
@@ -31,86 +30,86 @@ Addresses = dict[NodeId, tuple[str, int]]
 
 
 def wanted(
-    order: AdminRequest,
+    command: AdminRequest,
     topology: Topology,
     change: Change | None,
     addresses: Addresses,
-    asked: Voter,
+    proposer: Voter,
 ) -> Topology:
-    """The epoch to be decided. `asked`: the member that got the order. Raises InvalidRequest with
-    a sentence."""
-    if order.epoch != topology.epoch:
+    """Return the next topology. Raises InvalidRequest if the command is invalid or stale."""
+    if command.epoch != topology.epoch:
         raise InvalidRequest(
-            f"it was planned on epoch {order.epoch}, but {topology.epoch} is in force; plan again"
+            f"planned on epoch {command.epoch}, but {topology.epoch} is current; plan again"
         )
-    if order.action == "force":
-        return _unproven(frozenset(_names(order.fields)), topology, change, asked)
-    if order.action == "cancel":
+    if command.action == "force":
+        return _plan_forced(frozenset(_parse_names(command.fields)), topology, change, proposer)
+    if command.action == "cancel":
         if change is None:
             raise InvalidRequest("no change is under way")
         return cancelled(topology, change.lives())
-    wish, known = _wish(order), dict(addresses)
-    if topology.is_joint and not isinstance(wish, Replace):
+    requested, known = _parse_change(command), dict(addresses)
+    if topology.is_joint and not isinstance(requested, Replace):
         raise InvalidRequest(f"a change is under way ({topology.change}); cancel it, or wait")
-    if isinstance(wish, Join | Replace):
-        known[wish.member.node] = place = _address(order.fields[-2:])
-        goes = wish.dead if isinstance(wish, Replace) else wish.member.node
+    if isinstance(requested, Join | Replace):
+        known[requested.member.node] = address = _parse_address(command.fields[-2:])
+        replaced = requested.dead if isinstance(requested, Replace) else requested.member.node
         for node in topology.members:
-            if known.get(node) == place and node not in (goes, wish.member.node):
-                raise InvalidRequest(f"{place[0]}:{place[1]} is where {node} is reached")
+            if known.get(node) == address and node not in (replaced, requested.member.node):
+                raise InvalidRequest(
+                    f"{node} already uses {address[0]}:{address[1]}; use another port"
+                )
     listed = tuple((node, *known[node]) for node in sorted(known))
-    target = plan_of(wish, topology.ring, topology.target).target
-    begun = retargeted if topology.is_joint else joint
-    return begun(topology, target, sentence_between(topology.ring, target), listed)
+    target = plan_of(requested, topology.ring, topology.target).target
+    build = retargeted if topology.is_joint else joint
+    return build(topology, target, sentence_between(topology.ring, target), listed)
 
 
-def _unproven(
-    lost: frozenset[NodeId], topology: Topology, change: Change | None, asked: Voter
+def _plan_forced(
+    lost: frozenset[NodeId], topology: Topology, change: Change | None, proposer: Voter
 ) -> Topology:
-    """The end of the change under way; without one, the ring as it is and fewer voters."""
+    """Force the current change to end or, without one, remove the lost voters."""
     voters = [voter.node for voter in topology.voters]
     for node in sorted(lost - {*voters, *topology.members}):
-        raise InvalidRequest(f"no member is called {node}; votes have {', '.join(voters)}")
+        raise InvalidRequest(f"unknown member {node}; the voters are {', '.join(voters)}")
     if change is not None:
-        return change.forced(lost, asked).topology
+        return change.forced(lost, proposer).topology
     if not lost:
         raise InvalidRequest("no change is under way; name the members whose votes are lost")
-    return forced(topology, lost, asked)
+    return forced(topology, lost, proposer)
 
 
-def _wish(order: AdminRequest) -> Wish:
-    """The change in an order that anybody may have sent."""
-    match order.action, order.fields:
-        case "join", [*newcomer, _, _]:
-            return Join(_member(newcomer))
-        case "replace", [str(dead), *newcomer, _, _]:
-            return Replace(NodeId(dead), _member(newcomer))
+def _parse_change(command: AdminRequest) -> Wish:
+    match command.action, command.fields:
+        case "join", [*fields, _, _]:
+            return Join(_parse_member(fields))
+        case "replace", [str(dead), *fields, _, _]:
+            return Replace(NodeId(dead), _parse_member(fields))
         case "leave", [str(node)]:
             return Leave(NodeId(node))
         case "weight", [str(node), int() | float() as weight]:
             return Weight(NodeId(node), float(weight))
-    raise InvalidRequest(f"no change is called {order.action!r} with {len(order.fields)} fields")
+    raise InvalidRequest(f"unknown command {command.action!r} with {len(command.fields)} fields")
 
 
-def _member(fields: list[Any]) -> Member:
+def _parse_member(fields: list[Any]) -> Member:
     match fields:
         case [str(node), str(host), str(zone), int() | float() as weight]:
             try:
-                check_name("the newcomer", node)
+                check_name("the joining node", node)
             except ConfigError as error:
                 raise InvalidRequest(str(error)) from error
             return Member(NodeId(node), host or node, zone, float(weight))
-    raise InvalidRequest("a newcomer is a name, a host, a zone and a weight")
+    raise InvalidRequest("a joining node needs a name, a host, a zone and a weight")
 
 
-def _address(fields: tuple[Any, ...]) -> tuple[str, int]:
+def _parse_address(fields: tuple[Any, ...]) -> tuple[str, int]:
     match fields:
         case [str(host), int(port)] if host and 0 < port < 1 << 16:
             return host, port
-    raise InvalidRequest("a newcomer needs an address and a port, where the others reach it")
+    raise InvalidRequest("a joining node needs an address and a port from 1 to 65535")
 
 
-def _names(fields: tuple[Any, ...]) -> list[NodeId]:
+def _parse_names(fields: tuple[Any, ...]) -> list[NodeId]:
     if all(type(name) is str for name in fields):
         return [NodeId(name) for name in fields]
-    raise InvalidRequest("lost nodes are named")
+    raise InvalidRequest("the names of lost nodes must be strings")

@@ -1,18 +1,10 @@
-"""One decision by a majority: single-decree Paxos, as values and messages. (Lamport 2001.)
+"""Single-decree Paxos (Lamport 2001). Each ring epoch is one instance.
 
-Law:      once a majority of the voters has accepted a value under one ballot, no other value is
-          ever accepted under a higher one; so all who learn the decision learn the same.
+Invariant: once a majority has accepted a value under one ballot, no other value is accepted under a
+higher ballot.
 
-Picture:  proposer                       acceptors
-             ├─ Prepare(ballot) ───────────▶ │ promise: nothing below this ballot any more
-             │ ◀──── Promise(accepted) ──────┤ (durable before it is said)
-             ├─ Accept(ballot, value) ─────▶ │ value: that of the highest accepted ballot among the
-             │ ◀──────── Accepted ───────────┤ promises, or else the proposer's own
-             ▼
-          decided, by a majority of Accepted
-
-Each epoch of the ring is one such decision (`dynamo.membership.reconfiguration.epochs`). Voters are lives: a node
-whose disk was lost has another incarnation, remembers no promise, and is no voter any more.
+Voters are incarnations. A node that lost its disk has forgotten its promises; it restarts as a new
+incarnation, which has no vote.
 """
 
 from collections.abc import Iterable
@@ -22,15 +14,15 @@ from dynamo.model.types import NodeId
 
 
 class Voter(NamedTuple):
-    """One life of a member, which has a vote."""
+    """One incarnation of a member."""
 
     node: NodeId
     incarnation: str
-    """Empty for a founder of the cluster in its first life: cluster.yml knows no incarnations."""
+    """Empty for a founder's first incarnation, because cluster.yml does not list incarnations."""
 
 
 class Ballot(NamedTuple):
-    """An attempt's number; no two attempts have the same, for each counts up from its last."""
+    """A unique, totally ordered proposal number."""
 
     counter: int
     node: NodeId
@@ -38,29 +30,28 @@ class Ballot(NamedTuple):
 
 
 NO_BALLOT = Ballot(0, NodeId(""), "")
-"""Below every other."""
 
 
 class Prepare(NamedTuple):
-    """Promise to accept nothing below this ballot, and say what you have accepted."""
+    """Phase 1a: request a promise to reject lower ballots."""
 
     epoch: int
     ballot: Ballot
 
 
 class Promise(NamedTuple):
-    """I promise; this is what I accepted last (under NO_BALLOT: nothing)."""
+    """Phase 1b: the promise, with the last accepted value (none under NO_BALLOT)."""
 
     epoch: int
     ballot: Ballot
     accepted: Ballot
     value: bytes
     voters: tuple[Voter, ...]
-    """As whom I may vote."""
+    """The identities under which the sender may vote."""
 
 
 class Accept(NamedTuple):
-    """Accept this value unless you promised a higher ballot."""
+    """Phase 2a: request acceptance of a value."""
 
     epoch: int
     ballot: Ballot
@@ -68,7 +59,7 @@ class Accept(NamedTuple):
 
 
 class Accepted(NamedTuple):
-    """I have accepted it, durably."""
+    """Phase 2b: the value was durably accepted."""
 
     epoch: int
     ballot: Ballot
@@ -76,7 +67,7 @@ class Accepted(NamedTuple):
 
 
 class BallotRejected(NamedTuple):
-    """Neither promised nor accepted: this ballot is higher than yours."""
+    """The acceptor has promised a higher ballot."""
 
     epoch: int
     ballot: Ballot
@@ -84,14 +75,14 @@ class BallotRejected(NamedTuple):
 
 
 class Decided(NamedTuple):
-    """What the epoch is."""
+    """The chosen value of an epoch."""
 
     epoch: int
     value: bytes
 
 
 class Holds(NamedTuple):
-    """I hold this epoch durably: tell me of a later one; what is older I take from you no more."""
+    """The sender has persisted this epoch and enforces its barrier. Answered with any later one."""
 
     epoch: int
 
@@ -100,29 +91,29 @@ PaxosMessage: TypeAlias = Prepare | Promise | Accept | Accepted | BallotRejected
 
 
 class Acceptor(NamedTuple):
-    """What a voter must never forget; a value, written durably before an answer that shows it."""
+    """Acceptor state. It must be durable before a response that reflects it is sent."""
 
     promised: Ballot = NO_BALLOT
     accepted: Ballot = NO_BALLOT
     value: bytes = b""
 
     def prepare(
-        self, word: Prepare, voters: tuple[Voter, ...]
+        self, message: Prepare, voters: tuple[Voter, ...]
     ) -> tuple["Acceptor", Promise | BallotRejected]:
-        """The state after a proposer's first question, and the answer to give once it is kept."""
-        if word.ballot < self.promised:
-            return self, BallotRejected(word.epoch, word.ballot, self.promised)
-        answer = Promise(word.epoch, word.ballot, self.accepted, self.value, voters)
-        return self._replace(promised=word.ballot), answer
+        """Return the new state and the response to send once it is durable."""
+        if message.ballot < self.promised:
+            return self, BallotRejected(message.epoch, message.ballot, self.promised)
+        response = Promise(message.epoch, message.ballot, self.accepted, self.value, voters)
+        return self._replace(promised=message.ballot), response
 
     def accept(
-        self, word: Accept, voters: tuple[Voter, ...]
+        self, message: Accept, voters: tuple[Voter, ...]
     ) -> tuple["Acceptor", Accepted | BallotRejected]:
-        """The state after a proposer's second question, and the answer to give once it is kept."""
-        if word.ballot < self.promised:
-            return self, BallotRejected(word.epoch, word.ballot, self.promised)
-        answer = Accepted(word.epoch, word.ballot, voters)
-        return Acceptor(word.ballot, word.ballot, word.value), answer
+        """Return the new state and the response to send once it is durable."""
+        if message.ballot < self.promised:
+            return self, BallotRejected(message.epoch, message.ballot, self.promised)
+        response = Accepted(message.epoch, message.ballot, voters)
+        return Acceptor(message.ballot, message.ballot, message.value), response
 
 
 class Proposer:
@@ -137,15 +128,14 @@ class Proposer:
         self._accepted: set[Voter] = set()
 
     def prepare(self) -> Prepare:
-        """The first question, for every voter."""
         return Prepare(self.epoch, self.ballot)
 
-    def promised(self, word: Promise) -> Accept | None:
-        """Count a promise; the second question exactly when they have become a majority."""
-        if word.ballot != self.ballot or self._has_majority(self._promises):
+    def promised(self, message: Promise) -> Accept | None:
+        """Count a promise. Return the Accept message if it completes a majority."""
+        if message.ballot != self.ballot or self._has_majority(self._promises):
             return None
-        for voter in self._those_of(word.voters):
-            self._promises[voter] = (word.accepted, word.value)
+        for voter in self._eligible(message.voters):
+            self._promises[voter] = (message.accepted, message.value)
         if not self._has_majority(self._promises):
             return None
         highest, value = max(self._promises.values())
@@ -154,22 +144,23 @@ class Proposer:
         return Accept(self.epoch, self.ballot, self.value)
 
     def finds_nothing(self) -> bool:
-        """Whether nothing was decided for this epoch when this attempt began: half of the voters
-        and any majority have one in common, and so many had accepted nothing. Who has lost its disk
-        is no voter, and so not among them."""
+        """Return whether the epoch was certainly undecided when this attempt began.
+
+        That holds if half the voters had accepted nothing: they intersect every majority.
+        """
         free = sum(ballot == NO_BALLOT for ballot, _ in self._promises.values())
         return 2 * free >= len(self._voters)
 
-    def accepted(self, word: Accepted) -> Decided | None:
-        """Count an acceptance; the decision exactly when they have become a majority."""
-        if word.ballot != self.ballot or self._has_majority(self._accepted):
+    def accepted(self, message: Accepted) -> Decided | None:
+        """Count an acceptance. Return the decision if it completes a majority."""
+        if message.ballot != self.ballot or self._has_majority(self._accepted):
             return None
-        self._accepted.update(self._those_of(word.voters))
+        self._accepted.update(self._eligible(message.voters))
         if not self._has_majority(self._accepted):
             return None
         return Decided(self.epoch, self.value)
 
-    def _those_of(self, voters: Iterable[Voter]) -> list[Voter]:
+    def _eligible(self, voters: Iterable[Voter]) -> list[Voter]:
         return [voter for voter in voters if voter in self._voters]
 
     def _has_majority(self, voters: Iterable[Voter]) -> bool:

@@ -1,15 +1,8 @@
-"""What a wanted change of members comes to, shown before anything is decided. Section 4.8, 6.2.
+"""Computes the effect of a membership change without applying it (paper, sections 4.8 and 6.2).
 
-Law:      the target is `placement.plan` on the ring in force: spread over zones and hosts, balanced
-          within one slot, and of all such rings one that moves the fewest copies;
-          a join followed by the leave of the same node is balanced again, and nothing else moves.
-
-          a newcomer that dies while it joins is replaced as though another had been named at first.
-
-Picture:  ring of epoch e ─┬─ Join n4 ──▶ members ──▶ planner ──▶ target ─┬─▶ moves, per partition
-                           └──────────────────────────────────────────────┘   (old and new owners)
-
-A plan changes nothing. `dynamo.membership.reconfiguration.change` carries one out, as two epochs.
+The target ring is spread over zones and hosts, is balanced within one slot, and moves the fewest
+replicas among such rings. Replacing a node that died while joining gives the same ring as if the
+replacement had joined in the first place.
 """
 
 from collections.abc import Iterator, Sequence
@@ -17,32 +10,31 @@ from typing import NamedTuple, TypeAlias, assert_never
 
 from dynamo.errors import InvalidRequest
 from dynamo.model.types import NodeId, PartitionId
-from dynamo.ring.placement import plan as placed
-from dynamo.ring.placement import slots_of
+from dynamo.ring.placement import plan, slots_of
 from dynamo.ring.ring import Member, Ring
 
 
 class Join(NamedTuple):
-    """A new member takes its share."""
+    """Add a member."""
 
     member: Member
 
 
 class Leave(NamedTuple):
-    """A member gives up all it holds; it may be dead already."""
+    """Remove a member, alive or dead."""
 
     node: NodeId
 
 
 class Replace(NamedTuple):
-    """A new member takes what a dead one held."""
+    """Give a dead member's partitions to a new member."""
 
     dead: NodeId
     member: Member
 
 
 class Weight(NamedTuple):
-    """A member's share changes; 0 drains it."""
+    """Change a member's share of the ring; 0 drains it."""
 
     node: NodeId
     weight: float
@@ -52,7 +44,7 @@ Change: TypeAlias = Join | Leave | Replace | Weight
 
 
 class Handover(NamedTuple):
-    """One partition whose first n_max owners are not the same nodes, or not in the same order."""
+    """A partition whose first n_max owners change, in membership or in order."""
 
     partition: PartitionId
     before: tuple[NodeId, ...]
@@ -60,17 +52,17 @@ class Handover(NamedTuple):
 
     @property
     def gaining(self) -> tuple[NodeId, ...]:
-        """Who must be given its data."""
+        """The nodes that must copy the partition."""
         return tuple(node for node in self.after if node not in self.before)
 
     @property
     def losing(self) -> tuple[NodeId, ...]:
-        """Who drops its data at the end."""
+        """The nodes that drop the partition after the change."""
         return tuple(node for node in self.before if node not in self.after)
 
 
 class ChangePlan(NamedTuple):
-    """A change, and all it would do."""
+    """A membership change and the moves that it causes."""
 
     change: Change
     before: Ring
@@ -78,90 +70,93 @@ class ChangePlan(NamedTuple):
     moves: tuple[Handover, ...]
     """Every partition whose preference list changes."""
     unsatisfied: tuple[str, ...]
-    """What could not be had, one sentence each."""
+    """Placement constraints that could not be met."""
 
     @property
     def copies(self) -> int:
-        """How many copies of a partition move."""
+        """The number of partition replicas that move."""
         return sum(len(move.gaining) for move in self.moves)
 
     def show(self) -> list[str]:
-        """The plan as lines for a person."""
+        """Format the plan for an operator."""
         slots = len(self.before.owners) * min(self.before.n_max, self.before.holders)
         return [
             f"{sentence_of(self.change)}: {self.copies} of {slots} copies move, "
             f"in {sum(bool(move.gaining) for move in self.moves)} of {self.before.partitions} "
             "partitions",
-            *self._shares(),
-            *(f"not satisfied: {sentence}" for sentence in self.unsatisfied),
+            *self._format_shares(),
+            *(f"not satisfied: {constraint}" for constraint in self.unsatisfied),
         ]
 
-    def _shares(self) -> Iterator[str]:
-        """Who holds how much, before and after, and what it takes and gives."""
-        was, becomes = (slots_of(ring, ring.n_max) for ring in (self.before, self.target))
+    def _format_shares(self) -> Iterator[str]:
+        old, new = (slots_of(ring, ring.n_max) for ring in (self.before, self.target))
         takes = [node for move in self.moves for node in move.gaining]
         gives = [node for move in self.moves for node in move.losing]
-        for node in sorted(was.keys() | becomes.keys()):
-            counts = f"{was.get(node, 0):>6} -> {becomes.get(node, 0):<6}"
+        for node in sorted(old.keys() | new.keys()):
+            counts = f"{old.get(node, 0):>6} -> {new.get(node, 0):<6}"
             yield f"  {node:<12}{counts}takes {takes.count(node)}, gives {gives.count(node)}"
 
 
 def plan_of(change: Change, ring: Ring, target: Ring | None = None) -> ChangePlan:
-    """What `change` comes to on the ring in force. `target`: where a change under way leads; a dead
-    member of that is replaced within it, and all moves are from the ring in force again.
+    """Plan a change to the current ring.
 
-    Raises InvalidRequest with a sentence if it cannot be: an unknown or a second member of a name,
-    no difference at all, or fewer members that hold data than the largest N.
+    `target` is the target of a change in progress: a Replace applies to its members, and moves are
+    still computed from `ring`. Raises InvalidRequest for an unknown or duplicate name, a change
+    without effect, or fewer data-holding members than the largest N.
     """
     if target is not None and isinstance(change, Replace):
-        _newcomer(change.member, ring.members)
+        _require_new_name(change.member, ring.members)
         members = _members_after(change, target.members)
     else:
         members = _members_after(change, ring.members)
-    made = placed(members, ring.partitions, ring.n_max, ring)
-    holders = made.ring.holders
+    placement = plan(members, ring.partitions, ring.n_max, ring)
+    holders = placement.ring.holders
     if holders < ring.n_max <= ring.holders:
         raise InvalidRequest(
             f"{sentence_of(change)} leaves {holders} members that hold data, "
             f"fewer than the {ring.n_max} that a table's N needs; add one first"
         )
-    return ChangePlan(change, ring, made.ring, moves_between(ring, made.ring), made.unsatisfied)
+    return ChangePlan(
+        change, ring, placement.ring, moves_between(ring, placement.ring), placement.unsatisfied
+    )
 
 
 def moves_between(before: Ring, after: Ring) -> tuple[Handover, ...]:
-    """Every partition whose preference list of n_max differs. The order counts too: a table of a
-    smaller N has other owners when the first places change hands."""
+    """Return the partitions whose preference lists differ.
+
+    Order matters, because a table with a smaller N uses only a prefix of the list.
+    """
     return tuple(
-        Handover(PartitionId(partition), was, becomes)
+        Handover(PartitionId(partition), old, new)
         for partition in range(before.partitions)
-        if (was := before.preference_list(PartitionId(partition), before.n_max))
-        != (becomes := after.preference_list(PartitionId(partition), after.n_max))
+        if (old := before.preference_list(PartitionId(partition), before.n_max))
+        != (new := after.preference_list(PartitionId(partition), after.n_max))
     )
 
 
 def sentence_of(change: Change) -> str:
-    """The change in a few words, such as `join n4`."""
+    """Return a summary such as `leave n4`."""
     match change:
         case Join(member):
-            return f"join {_described(member)}"
+            return f"join {_describe_member(member)}"
         case Leave(node):
             return f"leave {node}"
         case Replace(dead, member):
-            return f"replace {dead} by {_described(member)}"
+            return f"replace {dead} by {_describe_member(member)}"
         case Weight(node, weight):
             return f"weight of {node} = {weight:g}"
     assert_never(change)
 
 
 def sentence_between(ring: Ring, target: Ring) -> str:
-    """The change from one ring to another in a few words, however it came about."""
+    """Summarize the membership changes between two rings."""
     before = {member.node: member for member in ring.members}
     after = {member.node: member for member in target.members}
-    gone = [node for node in before if node not in after]
-    come = [member for node, member in after.items() if node not in before]
-    both = min(len(gone), len(come))
-    changes: list[Change] = [*map(Replace, gone[:both], come[:both])]
-    changes += [*map(Leave, gone[both:]), *map(Join, come[both:])]
+    removed = [node for node in before if node not in after]
+    added = [member for node, member in after.items() if node not in before]
+    replacements = min(len(removed), len(added))
+    changes: list[Change] = [*map(Replace, removed[:replacements], added[:replacements])]
+    changes += [*map(Leave, removed[replacements:]), *map(Join, added[replacements:])]
     changes += [
         Weight(node, member.weight)
         for node, member in after.items()
@@ -170,42 +165,41 @@ def sentence_between(ring: Ring, target: Ring) -> str:
     return ", ".join(map(sentence_of, changes))
 
 
-def _described(member: Member) -> str:
+def _describe_member(member: Member) -> str:
     zone = f", zone {member.zone}" if member.zone else ""
     return f"{member.node} (host {member.host}{zone}, weight {member.weight:g})"
 
 
 def _members_after(change: Change, members: Sequence[Member]) -> list[Member]:
-    """The members that the change leaves. Raises InvalidRequest."""
     match change:
         case Join(member):
-            return [*members, _newcomer(member, members)]
+            return [*members, _require_new_name(member, members)]
         case Leave(node):
             return _without(node, members)
         case Replace(dead, member):
-            return [*_without(dead, members), _newcomer(member, members)]
+            return [*_without(dead, members), _require_new_name(member, members)]
         case Weight(node, weight):
-            old = _found(node, members)
+            old = _find_member(node, members)
             if old.weight == weight:
                 raise InvalidRequest(f"{node} has the weight {weight:g} already")
             return [*_without(node, members), old._replace(weight=weight)]
     assert_never(change)
 
 
-def _newcomer(member: Member, members: Sequence[Member]) -> Member:
+def _require_new_name(member: Member, members: Sequence[Member]) -> Member:
     if any(other.node == member.node for other in members):
-        raise InvalidRequest(f"{member.node} is a member already; a newcomer needs its own name")
+        raise InvalidRequest(f"{member.node} is a member already; choose another name")
     return member
 
 
 def _without(node: NodeId, members: Sequence[Member]) -> list[Member]:
-    gone = _found(node, members)
-    return [member for member in members if member != gone]
+    removed = _find_member(node, members)
+    return [member for member in members if member != removed]
 
 
-def _found(node: NodeId, members: Sequence[Member]) -> Member:
+def _find_member(node: NodeId, members: Sequence[Member]) -> Member:
     for member in members:
         if member.node == node:
             return member
     known = ", ".join(member.node for member in members)
-    raise InvalidRequest(f"no member is called {node}; there are {known}")
+    raise InvalidRequest(f"unknown member {node}; the members are {known}")

@@ -1,13 +1,12 @@
-"""Tables that were altered, on their way to what was wanted.
+"""Tracks when an altered table may switch to its new N, R and W (decision 025).
 
-    all hold the epoch ─▶ no hints of before are left ─▶ all owners in sync since ─▶ settled
+    all members have the epoch ─▶ old hints are delivered ─▶ all owners are in sync ─▶ switch
 
-Law:      what was acknowledged by a quorum of before is with every owner when the quorums of after
-          come into force. A hint goes to an owner and to no other, so hints end first; and equality
-          with all co-owners counts only from a moment after that, at an owner that takes nothing
-          any more from who goes by the tables of before (the barrier in `reconfiguration`).
+Invariant: at the switch, every owner has every write that was acknowledged under the old quorums. A
+hint reaches only one owner, so an anti-entropy match counts only after all hints are delivered, and
+only at owners that already enforce the epoch barrier.
 
-A member that is away holds it up. Nothing is lost by that: the stricter of both is in force.
+An unreachable member delays the switch. That is safe: the stricter quorums apply meanwhile.
 """
 
 from collections.abc import Iterator
@@ -18,40 +17,39 @@ from dynamo.model.types import NodeId
 
 
 class QuorumTransition:
-    """What the members have said since the tables were altered."""
+    """The members' progress since the tables were altered."""
 
-    __slots__ = ("_handed_over", "_reports", "topology")
+    __slots__ = ("_hints_delivered", "_reports", "topology")
 
     def __init__(self, topology: Topology) -> None:
-        assert topology.schema.before, "every table is as it is wanted"
+        assert topology.schema.before, "no table is in transition"
         self.topology = topology
         self._reports: dict[NodeId, Report] = {}
-        self._handed_over: set[NodeId] = set()
-        """Who has kept no hint at some time since it holds the epoch."""
+        self._hints_delivered: set[NodeId] = set()
+        """Members that have reported zero hints at least once in this epoch."""
 
     def heard(self, node: NodeId, report: Report) -> None:
-        """A member's word; only what it says of this epoch counts."""
+        """Record a member's report if it is for this epoch."""
         if report.epoch == self.topology.epoch:
             self._reports[node] = report
             if not report.hints:
-                self._handed_over.add(node)
+                self._hints_delivered.add(node)
 
     def has_no_hints(self) -> bool:
-        """Whether all that was kept for owners before is with them."""
-        return self._handed_over.issuperset(self.topology.members)
+        """Return whether all hints from before the change are delivered."""
+        return self._hints_delivered.issuperset(self.topology.members)
 
     def is_ready(self) -> bool:
-        """Whether what was wanted may come into force."""
         return not any(self.waits_for())
 
     def waits_for(self) -> Iterator[str]:
-        """Why it may not yet, a sentence for each member."""
-        ended = self.has_no_hints()
+        """Yield a reason for each member that blocks the switch."""
+        delivered = self.has_no_hints()
         for node in self.topology.members:
             report = self._reports.get(node)
             if report is None:
                 yield f"{node} has not reported that it holds epoch {self.topology.epoch}"
-            elif node not in self._handed_over:
+            elif node not in self._hints_delivered:
                 yield f"{node} keeps {report.hints} hints"
-            elif ended and not report.in_sync:
-                yield f"{node} compares itself with the other owners"
+            elif delivered and not report.in_sync:
+                yield f"{node} is running anti-entropy with the other owners"

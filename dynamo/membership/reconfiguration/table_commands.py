@@ -1,9 +1,9 @@
-"""What a client's order about tables comes to: the same ring with other tables, or a refusal.
+"""Turns a table command into the topology to propose.
 
-    create table NAME {fields}  ·  alter table NAME {fields}  ·  drop table NAME [id]
+    create table NAME {options}  ·  alter table NAME {options}  ·  drop table NAME [id]
 
-Another order of the same moment may win the epoch; this one was not carried out then, and may be
-given again. So it need not name the epoch that it was thought of in.
+These commands name no epoch. One that loses to a concurrent command has no effect and can be sent
+again.
 """
 
 from typing import Any
@@ -17,22 +17,19 @@ from dynamo.model.schema import Options, Schema
 TABLE_ORDERS = ("create table", "alter table", "drop table")
 
 
-def with_tables(order: AdminRequest, topology: Topology, limits: Limits) -> Topology:
-    """The epoch to be decided. `limits`: the cluster's. Raises InvalidRequest with a sentence,
-    Unavailable if it may be ordered later."""
+def with_tables(command: AdminRequest, topology: Topology, limits: Limits) -> Topology:
+    """Return the next topology. Raises InvalidRequest, or Unavailable during a ring change."""
     if topology.is_joint:
-        told = f"a change of members is under way ({topology.change}); tables are changed after it"
-        raise Failure(Code.NOT_SERVING, told).error()
-    name, options = _told(order)
-    schema = _changed(order.action, name, options, topology, limits)
-    made = with_schema(topology, schema, f"{order.action} {name}")
-    made.ring.validate()  # what the others could not read would cost this node its links
-    return made
+        reason = f"a membership change is under way ({topology.change}); retry when it has finished"
+        raise Failure(Code.NOT_SERVING, reason).error()
+    name, options = _parse(command)
+    schema = _apply(command.action, name, options, topology, limits)
+    planned = with_schema(topology, schema, f"{command.action} {name}")
+    planned.ring.validate()  # peers disconnect a node that proposes an invalid ring
+    return planned
 
 
-def _changed(
-    action: str, name: str, options: Options, topology: Topology, limits: Limits
-) -> Schema:
+def _apply(action: str, name: str, options: Options, topology: Topology, limits: Limits) -> Schema:
     schema, holders = topology.schema, topology.ring.holders
     if action == "create table":
         return schema.created(name, options, holders, limits)
@@ -41,9 +38,8 @@ def _changed(
     return schema.without(name, **options)
 
 
-def _told(order: AdminRequest) -> tuple[str, dict[str, Any]]:
-    """Name and fields, as anybody may have sent them."""
-    match order.action, order.fields:
+def _parse(command: AdminRequest) -> tuple[str, dict[str, Any]]:
+    match command.action, command.fields:
         case "drop table", [str(name)]:
             return name, {}
         case "drop table", [str(name), int(id)]:
@@ -52,4 +48,4 @@ def _told(order: AdminRequest) -> tuple[str, dict[str, Any]]:
             type(key) is str for key in options
         ):
             return name, options
-    raise InvalidRequest(f"`{order.action}` takes a name and, unless it drops, fields by name")
+    raise InvalidRequest(f"`{command.action}` takes a name and, except for drop, a map of options")

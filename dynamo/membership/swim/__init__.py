@@ -1,0 +1,1 @@
+"""SWIM failure detection and gossip. They steer requests and never move data."""

@@ -1,43 +1,36 @@
-"""How long to wait for an answer before its lack means something.
+"""A per-peer response timeout: mean + 6 x mean deviation of the round-trip time, clamped.
 
-    patience = mean + 6 x deviation of what answers took, between two bounds
-
-Mean and mean deviation are moving averages, as TCP keeps them for its own timer (Jacobson, 1988):
-two floats per peer and no window. An answer that came too late is learned like any other, so that
-whoever was suspected wrongly is given more time the next time, and slowly less again. Why not phi
-accrual: decision 009 has the figures.
+Both are moving averages, as in TCP (Jacobson 1988). Late responses are sampled too, so a false
+suspicion lengthens the next timeout. Decision 009 compares this with phi accrual.
 """
 
 MEAN_WEIGHT = 0.125
 DEVIATION_WEIGHT = 0.25
 DEVIATIONS = 6.0
-"""Raising it: fewer false suspicions, later true ones; lowering it: the reverse."""
+"""Raising it gives fewer false suspicions; lowering it detects failures sooner."""
 
 
 class AdaptiveTimeout:
-    """What one peer's answers have taught."""
+    __slots__ = ("_deviation", "_max_ms", "_mean", "min_ms")
 
-    __slots__ = ("_deviation", "_mean", "_most_ms", "least_ms")
-
-    def __init__(self, least_ms: float, most_ms: float) -> None:
-        """Nothing is known yet: the patience is the most."""
-        assert 0 < least_ms <= most_ms, "the bounds of patience are in order"
-        self.least_ms, self._most_ms = least_ms, most_ms
+    def __init__(self, min_ms: float, max_ms: float) -> None:
+        assert 0 < min_ms <= max_ms, "invalid timeout bounds"
+        self.min_ms, self._max_ms = min_ms, max_ms
         self._mean = -1.0
         self._deviation = 0.0
 
-    def learn(self, took_ms: float) -> None:
-        """An answer took so long; beyond the most it teaches nothing more."""
-        took_ms = min(took_ms, self._most_ms)
+    def learn(self, rtt_ms: float) -> None:
+        """Add a round-trip sample, capped at the maximum timeout."""
+        rtt_ms = min(rtt_ms, self._max_ms)
         if self._mean < 0:
-            self._mean, self._deviation = took_ms, took_ms / 2
+            self._mean, self._deviation = rtt_ms, rtt_ms / 2
             return
-        off = took_ms - self._mean
-        self._mean += MEAN_WEIGHT * off
-        self._deviation += DEVIATION_WEIGHT * (abs(off) - self._deviation)
+        error = rtt_ms - self._mean
+        self._mean += MEAN_WEIGHT * error
+        self._deviation += DEVIATION_WEIGHT * (abs(error) - self._deviation)
 
     def ms(self) -> float:
-        """After how long a question counts as not answered."""
+        """Return the timeout, which is the maximum until there is a sample."""
         if self._mean < 0:
-            return self._most_ms
-        return min(max(self._mean + DEVIATIONS * self._deviation, self.least_ms), self._most_ms)
+            return self._max_ms
+        return min(max(self._mean + DEVIATIONS * self._deviation, self.min_ms), self._max_ms)

@@ -1,21 +1,16 @@
-"""Which peers answer: one node's own opinion, from real traffic and a few questions.
+"""SWIM failure detector (paper, section 4.8.3; decision 009).
 
-    silent for an interval ──▶ asked ──▶ no word within its patience ──▶ SUSPECT
-                                                                           │ k others ask for us
-      word from it ◀── ALIVE ◀── "it answers us" (its requests still go ───┤
-                                  elsewhere: it does not answer *us*)      ▼
-                          DEAD ◀── suspicion_ms without a word ◀── hardened: told to all
+    idle for an interval ─▶ probe ─▶ timeout ─▶ SUSPECT ─▶ indirect probes
+        a relay reaches the peer ─▶ ALIVE, but this node still routes around it
+        no relay does ────────────▶ the suspicion is gossiped ─▶ DEAD after suspicion_ms
 
-The paper's section 4.8.3 with SWIM's vocabulary: a local opinion suffices, it decides where
-requests go and never moves data. Any message is a word; who talks is never asked. What a peer is
-blamed for is a question that it did not answer, never mere silence; and a node that has itself
-slept excuses everybody for as long as it slept. A question carries what the asker believes of
-its subject, so that whoever is wrongly suspected hears of it first and refutes it in its answer.
+The verdict is local: it steers requests and never moves data. Any message counts as a heartbeat, so
+busy peers are not probed. Only an unanswered probe raises suspicion, and time during which this
+node was paused is discounted. A probe carries the sender's view of the target, which can refute it
+in the response. A flapping peer stays suspect twice as long after each return, up to a limit.
 
-Who keeps coming and going is held suspect at each return for twice as long, within a bound.
-
-Invariants: who does not answer this node is in `signs.silent` until it says a word; a node never
-believes itself suspect or dead; between two looks a word costs no more than being noted.
+Invariants: an unresponsive peer is in `silent` until it sends a message; a node never considers
+itself suspect or dead; between checks, a message costs one set insertion.
 """
 
 from heapq import nsmallest
@@ -49,330 +44,315 @@ from dynamo.model.types import NodeId
 from dynamo.util.rng import SeededRng
 
 LOOKS_PER_INTERVAL = 5
-"""Looks at all peers within one probe interval. Raising it: earlier suspicion, more wake-ups of an
-idle node; lowering it: the reverse."""
+"""Raising it detects failures sooner; lowering it wakes an idle node less often."""
 QUESTIONS_PER_LOOK = 8
-"""Peers that are asked at one look because they are silent, the longest silent first. Raising it:
-where more than five times as many are silent (a large idle cluster), each is asked more often;
-lowering it: less chatter there."""
+"""Idle peers probed per check, longest idle first. In a large idle cluster, raising it probes each
+peer more often; lowering it sends fewer messages."""
 RELAYS = 3
-"""How many others ask a silent peer for us. Raising it: fewer false suspicions where the network
-loses much, more messages; lowering it: the reverse."""
+"""Peers used for an indirect probe. Raising it gives fewer false suspicions on a lossy network;
+lowering it sends fewer messages."""
 ERRANDS_MAX = 256
-"""Questions asked for others that wait for their answer; the oldest is given up."""
+"""Outstanding probes on behalf of other nodes. At the limit the oldest is dropped."""
 FLAPS_FREE = 2.5
-"""Suspicions within about a minute that are not held against a peer that returns. Raising it: a
-peer that comes and goes is asked first for longer; lowering it: two hiccups cost a good peer."""
+"""Suspicions within about a minute before a peer counts as flapping. Raising it keeps routing to a
+flapping peer longer; lowering it penalizes a healthy peer for brief stalls."""
 SLEPT_LOOKS = 3.0
-"""A look that comes so many looks too late means that this node slept."""
+"""A check that is this many periods late means that this node was paused."""
 
 
 class Detector:
-    """One node's watch over all others."""
+    """One node's view of the liveness of its peers."""
 
     def __init__(
         self,
         me: NodeId,
-        claims: MemberStates,
-        signs: Signs,
+        states: MemberStates,
+        signals: Signs,
         timing: Timing,
-        dice: SeededRng,
+        rng: SeededRng,
         metrics: Metrics,
         first_id: int = 0,
     ) -> None:
-        self._me, self._claims, self._signs = me, claims, signs
-        self._timing, self._dice, self._metrics = timing, dice, metrics
+        self._me, self._states, self._signals = me, states, signals
+        self._timing, self._rng, self._metrics = timing, rng, metrics
         self._interval_ms = float(timing.probe_interval_ms)
-        self._look_ms = self._interval_ms / LOOKS_PER_INTERVAL
+        self._check_ms = self._interval_ms / LOOKS_PER_INTERVAL
         self._members: list[NodeId] = []
-        self._watches: dict[NodeId, Watch] = {}
+        self._peers: dict[NodeId, Watch] = {}
         self._linked: set[NodeId] = set()
-        self._errands: dict[int, tuple[NodeId, int]] = {}
+        self._relayed: dict[int, tuple[NodeId, int]] = {}
         self._last_id = first_id
         self._due_ms = -inf
         self._leaving = False
 
-    # what happens
-
     def linked(self, node: NodeId, now_ms: float) -> None:
-        """A link to the peer is open: its introduction was a word, also of one that had left."""
+        """Count a handshake as a heartbeat, even from a peer that had left."""
         self._linked.add(node)
-        self._signs.words.add(node)
-        watch = self._watches.get(node)
-        if watch is not None:
-            watch.linked = True
-            self._back(node, watch, now_ms)
+        self._signals.words.add(node)
+        peer = self._peers.get(node)
+        if peer is not None:
+            peer.linked = True
+            self._mark_rejoined(node, peer, now_ms)
 
     def lost(self, node: NodeId, now_ms: float) -> None:
-        """The link is gone: an answer that will not come."""
+        """Treat a lost link as a probe timeout."""
         self._linked.discard(node)
-        self._signs.words.discard(node)
-        watch = self._watches.get(node)
-        if watch is not None:
-            watch.linked = False
-            watch.probe_id = 0
-            if watch.reached:
-                watch.asked_ms = -inf
-            elif watch.status != LEFT:
-                self._signs.silent.add(node)
+        self._signals.words.discard(node)
+        peer = self._peers.get(node)
+        if peer is not None:
+            peer.linked = False
+            peer.probe_id = 0
+            if peer.reached:
+                peer.awaited_ms = -inf
+            elif peer.status != LEFT:
+                self._signals.silent.add(node)
 
-    def probed(self, source: NodeId, message: Probe) -> list[Send]:
-        """Somebody asks whether this node is there, and says what it thinks."""
+    def on_probe(self, source: NodeId, message: Probe) -> list[Send]:
+        """Answer a probe, first refuting the state that it carries if necessary."""
         self.refute(MemberState(message.incarnation, message.status))
-        mine = self._claims.of(self._me).incarnation
-        return [Send(source, ProbeResponse(PROBE_RESPONSE, message.id, mine))]
+        own = self._states.of(self._me).incarnation
+        return [Send(source, ProbeResponse(PROBE_RESPONSE, message.id, own))]
 
-    def answered(self, source: NodeId, message: ProbeResponse, now_ms: float) -> list[Send]:
-        """A peer is there; if somebody else wanted to know, tell."""
-        self._claims.merge(source, MemberState(message.incarnation, ALIVE))
-        watch = self._watches.get(source)
-        if watch is not None and watch.probe_id and watch.probe_id == message.id:
-            watch.patience.learn(now_ms - watch.probe_ms)
-            watch.probe_id = 0
-        errand = self._errands.pop(message.id, None)
-        if errand is None:
+    def on_probe_response(
+        self, source: NodeId, message: ProbeResponse, now_ms: float
+    ) -> list[Send]:
+        """Sample the round-trip time, and forward the result of a relayed probe."""
+        self._states.merge(source, MemberState(message.incarnation, ALIVE))
+        peer = self._peers.get(source)
+        if peer is not None and peer.probe_id and peer.probe_id == message.id:
+            peer.timeout.learn(now_ms - peer.probe_ms)
+            peer.probe_id = 0
+        relayed = self._relayed.pop(message.id, None)
+        if relayed is None:
             return []
-        asker, id = errand
-        return [Send(asker, ProbedFor(PROBED_FOR, id, source, message.incarnation))]
+        requester, id = relayed
+        return [Send(requester, ProbedFor(PROBED_FOR, id, source, message.incarnation))]
 
-    def asked_for(self, source: NodeId, message: ProbeFor) -> list[Send]:
-        """A peer does not hear of another: ask in its place."""
+    def on_relay_request(self, source: NodeId, message: ProbeFor) -> list[Send]:
+        """Probe a target on behalf of a peer that cannot reach it."""
         if message.target not in self._linked or message.target == source:
             return []
-        if len(self._errands) >= ERRANDS_MAX:
-            del self._errands[next(iter(self._errands))]
+        if len(self._relayed) >= ERRANDS_MAX:
+            del self._relayed[next(iter(self._relayed))]
         id = self._next_id()
-        self._errands[id] = (source, message.id)
-        claim = self._claims.of(message.target)
-        return [Send(message.target, Probe(PROBE, id, *claim))]
+        self._relayed[id] = (source, message.id)
+        state = self._states.of(message.target)
+        return [Send(message.target, Probe(PROBE, id, *state))]
 
-    def vouched(self, message: ProbedFor, now_ms: float) -> None:
-        """Another peer has reached the one that does not answer this node."""
-        self._claims.merge(message.target, MemberState(message.incarnation, ALIVE))
-        watch = self._watches.get(message.target)
-        if watch is not None:
-            self._vouch(message.target, watch, now_ms)
+    def on_relay_response(self, message: ProbedFor, now_ms: float) -> None:
+        """Record that a relay reached the target."""
+        self._states.merge(message.target, MemberState(message.incarnation, ALIVE))
+        peer = self._peers.get(message.target)
+        if peer is not None:
+            self._mark_indirectly_alive(message.target, peer, now_ms)
 
-    def rumour(self, node: NodeId, claim: MemberState, now_ms: float) -> None:
-        """Gossip has changed what is said of a member: leaving and refuting are believed at once,
-        of anything worse this node makes sure itself."""
+    def on_gossip(self, node: NodeId, state: MemberState, now_ms: float) -> None:
+        """Apply a gossiped state. LEFT and ALIVE are trusted; SUSPECT and DEAD trigger a probe."""
         if node == self._me:
-            self.refute(claim)
+            self.refute(state)
             return
-        watch = self._watches.get(node)
-        if watch is None:
+        peer = self._peers.get(node)
+        if peer is None:
             return
-        if claim.status == LEFT:
-            self._gone(node, watch, now_ms)
-        elif claim.status == ALIVE:
-            self._back(node, watch, now_ms)
-            self._vouch(node, watch, now_ms)
-        elif watch.reached and watch.asked_ms is None:
-            watch.heard_ms = -inf
+        if state.status == LEFT:
+            self._mark_left(node, peer, now_ms)
+        elif state.status == ALIVE:
+            self._mark_rejoined(node, peer, now_ms)
+            self._mark_indirectly_alive(node, peer, now_ms)
+        elif peer.reached and peer.awaited_ms is None:
+            peer.heard_ms = -inf
 
-    def refute(self, claim: MemberState) -> None:
-        """Deny what is said of this node, unless it is so or was said of an earlier life."""
-        mine = self._claims.of(self._me)
-        if claim < mine or self._leaving:
+    def refute(self, state: MemberState) -> None:
+        """Override a false state of this node with a higher incarnation. Ignore outdated ones."""
+        own = self._states.of(self._me)
+        if state < own or self._leaving:
             return
-        if claim.status == ALIVE:
-            self._claims.merge(self._me, claim)
-        elif is_claim(*claim.refuted()):
-            self._claims.merge(self._me, claim.refuted())
+        if state.status == ALIVE:
+            self._states.merge(self._me, state)
+        elif is_claim(*state.refuted()):
+            self._states.merge(self._me, state.refuted())
             self._metrics.refutations += 1
 
     def leave(self) -> None:
-        """This node goes, on purpose."""
+        """Mark this node as shutting down gracefully."""
         self._leaving = True
-        self._claims.merge(self._me, MemberState(self._claims.of(self._me).incarnation, LEFT))
+        self._states.merge(self._me, MemberState(self._states.of(self._me).incarnation, LEFT))
 
-    def learn(self, node: NodeId, took_ms: float) -> None:
-        """A peer has answered something else than a probe, after so long."""
-        watch = self._watches.get(node)
-        if watch is not None:
-            watch.patience.learn(took_ms)
-
-    # time
+    def learn(self, node: NodeId, rtt_ms: float) -> None:
+        """Add a round-trip sample from a message other than a probe."""
+        peer = self._peers.get(node)
+        if peer is not None:
+            peer.timeout.learn(rtt_ms)
 
     def advance(self, now_ms: float) -> list[Send]:
-        """Look at every peer, if it is time to."""
+        """Check every peer if a check is due."""
         if now_ms < self._due_ms:
             return []
-        self._keep_watches(now_ms)
+        self._sync_members(now_ms)
         late_ms = now_ms - self._due_ms
-        if self._due_ms > 0 and late_ms > SLEPT_LOOKS * self._look_ms:
-            for watch in self._watches.values():
-                watch.excuse(late_ms)
-        self._due_ms = now_ms + self._look_ms
+        if self._due_ms > 0 and late_ms > SLEPT_LOOKS * self._check_ms:
+            for peer in self._peers.values():
+                peer.discount_pause(late_ms)
+        self._due_ms = now_ms + self._check_ms
         effects: list[Send] = []
-        quiet: list[tuple[float, NodeId]] = []
-        for node, watch in self._watches.items():
-            if node in self._signs.words:
-                self._heard(node, watch, now_ms)
-            if watch.status != LEFT:
-                self._judge(node, watch, now_ms, quiet, effects)
-        self._signs.words.clear()
-        for _, node in nsmallest(QUESTIONS_PER_LOOK, quiet):
-            self._watches[node].asked_ms = now_ms
-            self._ask(node, self._watches[node], now_ms, effects)
+        idle: list[tuple[float, NodeId]] = []
+        for node, peer in self._peers.items():
+            if node in self._signals.words:
+                self._mark_responsive(node, peer, now_ms)
+            if peer.status != LEFT:
+                self._check_peer(node, peer, now_ms, idle, effects)
+        self._signals.words.clear()
+        for _, node in nsmallest(QUESTIONS_PER_LOOK, idle):
+            self._peers[node].awaited_ms = now_ms
+            self._probe(node, self._peers[node], now_ms, effects)
         return effects
 
     def deadline(self) -> float | None:
-        """When `advance` should look again."""
-        return self._due_ms if len(self._claims) > 1 else None
-
-    # what others see
+        return self._due_ms if len(self._states) > 1 else None
 
     def views(self) -> dict[NodeId, View]:
-        """Every peer, as this node sees it."""
-        return {node: watch.view() for node, watch in self._watches.items()}
+        return {node: peer.view() for node, peer in self._peers.items()}
 
     def reachable(self) -> list[NodeId]:
-        """The linked peers that answer, in the order of the members."""
-        return [n for n, watch in self._watches.items() if watch.linked and watch.reached]
+        """Return the linked, responsive peers in member order."""
+        return [n for n, peer in self._peers.items() if peer.linked and peer.reached]
 
     def validate(self) -> None:
-        """Assert the invariants."""
-        self._claims.validate()
-        words, silent, held = self._signs
-        assert held <= self._watches.keys(), "a stranger is held"
-        assert len(self._errands) <= ERRANDS_MAX, "too many errands"
-        for node, watch in self._watches.items():
-            assert watch.reached or watch.asked_ms is not None, "blamed without a question"
-            if watch.status == LEFT:
-                assert node in held, "who has left is asked"
-                assert not watch.reached, "who has left answers"
-            elif not watch.reached:
-                assert node in silent or node in words, "who does not answer is asked"
+        self._states.validate()
+        words, silent, held = self._signals
+        assert held <= self._peers.keys(), "a non-member is held"
+        assert len(self._relayed) <= ERRANDS_MAX, "too many relayed probes"
+        for node, peer in self._peers.items():
+            assert peer.reached or peer.awaited_ms is not None, "suspected without a probe"
+            if peer.status == LEFT:
+                assert node in held, "a peer that left is not held"
+                assert not peer.reached, "a peer that left is responsive"
+            elif not peer.reached:
+                assert node in silent or node in words, "an unresponsive peer is not silent"
             else:
-                assert watch.status == ALIVE or node in held, "who answers is suspect"
-        mine = self._claims.of(self._me).status
-        assert mine == (LEFT if self._leaving else ALIVE), "a node believes itself gone"
+                assert peer.status == ALIVE or node in held, "a responsive peer is suspect"
+        own = self._states.of(self._me).status
+        assert own == (LEFT if self._leaving else ALIVE), "wrong local status"
 
-    # judging
-
-    def _keep_watches(self, now_ms: float) -> None:
-        """Watch exactly the other members."""
-        members = self._claims.members()
+    def _sync_members(self, now_ms: float) -> None:
+        members = self._states.members()
         if members == self._members:
             return
-        old, self._watches, self._members = self._watches, {}, members
+        old, self._peers, self._members = self._peers, {}, members
         for node in members:
             if node != self._me:
-                self._watches[node] = old.get(node) or self._new_watch(node, now_ms)
-        for node in old.keys() - self._watches.keys():
-            self._signs.silent.discard(node)
-            self._signs.held.discard(node)
+                self._peers[node] = old.get(node) or self._new_peer(node, now_ms)
+        for node in old.keys() - self._peers.keys():
+            self._signals.silent.discard(node)
+            self._signals.held.discard(node)
 
-    def _new_watch(self, node: NodeId, now_ms: float) -> Watch:
+    def _new_peer(self, node: NodeId, now_ms: float) -> Watch:
         timing = self._timing
-        patience = AdaptiveTimeout(timing.patience_ms_min, timing.patience_ms_max)
-        return Watch(patience, now_ms, node in self._linked)
+        timeout = AdaptiveTimeout(timing.patience_ms_min, timing.patience_ms_max)
+        return Watch(timeout, now_ms, node in self._linked)
 
-    def _heard(self, node: NodeId, watch: Watch, now_ms: float) -> None:
-        """It has spoken since the last look."""
-        if watch.status == LEFT:
+    def _mark_responsive(self, node: NodeId, peer: Watch, now_ms: float) -> None:
+        """Handle a peer that has sent a message since the last check."""
+        if peer.status == LEFT:
             return
-        watch.heard_ms, watch.asked_ms = now_ms, None
-        if watch.reached:
+        peer.heard_ms, peer.awaited_ms = now_ms, None
+        if peer.reached:
             return
-        watch.reached = True
-        self._signs.silent.discard(node)
-        hold_ms = self._hold_ms(watch, now_ms)
+        peer.reached = True
+        self._signals.silent.discard(node)
+        hold_ms = self._hold_ms(peer, now_ms)
         if hold_ms:
             self._metrics.flaps += 1
-            self._signs.held.add(node)
-            watch.held_until_ms = max(watch.held_until_ms, now_ms + hold_ms)
-        watch.turn(SUSPECT if now_ms < watch.held_until_ms else ALIVE, now_ms)
+            self._signals.held.add(node)
+            peer.held_until_ms = max(peer.held_until_ms, now_ms + hold_ms)
+        peer.set_status(SUSPECT if now_ms < peer.held_until_ms else ALIVE, now_ms)
 
-    def _judge(
+    def _check_peer(
         self,
         node: NodeId,
-        watch: Watch,
+        peer: Watch,
         now_ms: float,
-        quiet: list[tuple[float, NodeId]],
+        idle: list[tuple[float, NodeId]],
         effects: list[Send],
     ) -> None:
-        """One peer at one look; `quiet`: who should be asked, and since when it is silent."""
-        if watch.reached and now_ms >= watch.held_until_ms:
-            self._signs.held.discard(node)
-            watch.turn(ALIVE, now_ms)
-        if watch.asked_ms is None:
-            doubted = self._claims.of(node).status != ALIVE
-            if doubted or now_ms - watch.heard_ms >= self._interval_ms:
-                quiet.append((-inf if doubted else watch.heard_ms, node))
-        elif not watch.reached:
-            self._pursue(node, watch, now_ms, effects)
-        elif now_ms - watch.asked_ms > watch.patience.ms():
-            self._suspect(node, watch, now_ms, effects)
+        """Update one peer. If it needs a probe, append (idle since, node) to `idle`."""
+        if peer.reached and now_ms >= peer.held_until_ms:
+            self._signals.held.discard(node)
+            peer.set_status(ALIVE, now_ms)
+        if peer.awaited_ms is None:
+            suspected = self._states.of(node).status != ALIVE
+            if suspected or now_ms - peer.heard_ms >= self._interval_ms:
+                idle.append((-inf if suspected else peer.heard_ms, node))
+        elif not peer.reached:
+            self._escalate(node, peer, now_ms, effects)
+        elif now_ms - peer.awaited_ms > peer.timeout.ms():
+            self._suspect(node, peer, now_ms, effects)
 
-    def _suspect(self, node: NodeId, watch: Watch, now_ms: float, effects: list[Send]) -> None:
-        """It owes a word for too long."""
+    def _suspect(self, node: NodeId, peer: Watch, now_ms: float, effects: list[Send]) -> None:
         self._metrics.suspicions += 1
-        self._signs.silent.add(node)
-        watch.reached = False
-        watch.doubted_ms = now_ms
-        watch.count(now_ms)
-        watch.turn(SUSPECT, now_ms)
-        self._ask(node, watch, now_ms, effects)
+        self._signals.silent.add(node)
+        peer.reached = False
+        peer.suspected_ms = now_ms
+        peer.count_suspicion(now_ms)
+        peer.set_status(SUSPECT, now_ms)
+        self._probe(node, peer, now_ms, effects)
 
-    def _pursue(self, node: NodeId, watch: Watch, now_ms: float, effects: list[Send]) -> None:
-        """It still does not answer: go on asking, and let the suspicion grow."""
-        if now_ms - watch.probed_ms >= self._interval_ms:
-            self._ask(node, watch, now_ms, effects)
-        patience_ms = 2 * watch.patience.ms()
-        incarnation = self._claims.of(node).incarnation
-        if watch.status == ALIVE:
-            if now_ms - watch.vouched_ms > patience_ms + self._interval_ms:
-                watch.doubted_ms = now_ms
-                watch.turn(SUSPECT, now_ms)
-        elif now_ms - watch.doubted_ms > patience_ms + self._timing.suspicion_ms:
-            self._claims.merge(node, MemberState(incarnation, DEAD))
-            watch.turn(DEAD, now_ms)
-        elif now_ms - watch.doubted_ms > patience_ms:
-            self._claims.merge(node, MemberState(incarnation, SUSPECT))
+    def _escalate(self, node: NodeId, peer: Watch, now_ms: float, effects: list[Send]) -> None:
+        """Keep probing an unresponsive peer, and move it toward DEAD."""
+        if now_ms - peer.probed_ms >= self._interval_ms:
+            self._probe(node, peer, now_ms, effects)
+        timeout_ms = 2 * peer.timeout.ms()
+        incarnation = self._states.of(node).incarnation
+        if peer.status == ALIVE:
+            if now_ms - peer.relayed_ms > timeout_ms + self._interval_ms:
+                peer.suspected_ms = now_ms
+                peer.set_status(SUSPECT, now_ms)
+        elif now_ms - peer.suspected_ms > timeout_ms + self._timing.suspicion_ms:
+            self._states.merge(node, MemberState(incarnation, DEAD))
+            peer.set_status(DEAD, now_ms)
+        elif now_ms - peer.suspected_ms > timeout_ms:
+            self._states.merge(node, MemberState(incarnation, SUSPECT))
 
-    def _ask(self, node: NodeId, watch: Watch, now_ms: float, effects: list[Send]) -> None:
-        """A question to the peer, and to others about it if it is suspect."""
-        watch.probed_ms = now_ms
-        if watch.linked:
-            if not watch.probe_id:
-                watch.probe_id, watch.probe_ms = self._next_id(), now_ms
+    def _probe(self, node: NodeId, peer: Watch, now_ms: float, effects: list[Send]) -> None:
+        """Probe a peer directly and, if it is suspect, through relays."""
+        peer.probed_ms = now_ms
+        if peer.linked:
+            if not peer.probe_id:
+                peer.probe_id, peer.probe_ms = self._next_id(), now_ms
             self._metrics.probes += 1
-            effects.append(Send(node, Probe(PROBE, watch.probe_id, *self._claims.of(node))))
-        if watch.reached or watch.status == DEAD:
+            effects.append(Send(node, Probe(PROBE, peer.probe_id, *self._states.of(node))))
+        if peer.reached or peer.status == DEAD:
             return
         others = [other for other in self.reachable() if other != node]
-        for other in self._dice.some_of(others, RELAYS):
+        for other in self._rng.some_of(others, RELAYS):
             self._metrics.probes += 1
             effects.append(Send(other, ProbeFor(PROBE_FOR, self._next_id(), node)))
 
-    def _gone(self, node: NodeId, watch: Watch, now_ms: float) -> None:
-        """It has left."""
-        watch.turn(LEFT, now_ms)
-        watch.reached = False
-        watch.asked_ms = now_ms
-        self._signs.held.add(node)
+    def _mark_left(self, node: NodeId, peer: Watch, now_ms: float) -> None:
+        peer.set_status(LEFT, now_ms)
+        peer.reached = False
+        peer.awaited_ms = now_ms
+        self._signals.held.add(node)
 
-    def _back(self, node: NodeId, watch: Watch, now_ms: float) -> None:
-        """If it had left, it has a new start."""
-        if watch.status == LEFT:
-            watch.turn(ALIVE, now_ms)
-            watch.reached = node in self._signs.words
-            watch.asked_ms = watch.vouched_ms = now_ms
-            self._signs.held.discard(node)
-            if not watch.reached:
-                self._signs.silent.add(node)
+    def _mark_rejoined(self, node: NodeId, peer: Watch, now_ms: float) -> None:
+        """Revive a peer that had left and has restarted."""
+        if peer.status == LEFT:
+            peer.set_status(ALIVE, now_ms)
+            peer.reached = node in self._signals.words
+            peer.awaited_ms = peer.relayed_ms = now_ms
+            self._signals.held.discard(node)
+            if not peer.reached:
+                self._signals.silent.add(node)
 
-    def _vouch(self, node: NodeId, watch: Watch, now_ms: float) -> None:
-        """Another has reached it; its own word, if there is one, says more."""
-        if not watch.reached and watch.status != LEFT and node not in self._signs.words:
-            watch.vouched_ms = now_ms
-            watch.turn(ALIVE, now_ms)
+    def _mark_indirectly_alive(self, node: NodeId, peer: Watch, now_ms: float) -> None:
+        """Accept second-hand evidence unless there is a message from the peer itself."""
+        if not peer.reached and peer.status != LEFT and node not in self._signals.words:
+            peer.relayed_ms = now_ms
+            peer.set_status(ALIVE, now_ms)
 
-    def _hold_ms(self, watch: Watch, now_ms: float) -> float:
-        """For how long its return is not believed: 0, or doubled with every suspicion."""
-        score = watch.score(now_ms)
+    def _hold_ms(self, peer: Watch, now_ms: float) -> float:
+        """Return how long a returning peer stays suspect; 0 unless it is flapping."""
+        score = peer.score(now_ms)
         if score <= FLAPS_FREE:
             return 0.0
         doubled: float = self._interval_ms * 2.0 ** min(score, 16.0)

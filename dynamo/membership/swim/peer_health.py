@@ -1,4 +1,4 @@
-"""What a detector notes of one peer, what it tells of it, and where coordinators see that."""
+"""The failure detector's per-peer state."""
 
 from math import inf
 from typing import NamedTuple
@@ -8,89 +8,84 @@ from dynamo.membership.swim.member_state import ALIVE, STATUS_NAMES
 from dynamo.model.types import NodeId
 
 FLAP_HALF_LIFE_MS = 60_000.0
-"""In which time half of a peer's suspicions are forgotten. Raising it: who comes and goes is held
-suspect for longer; lowering it: the reverse."""
+"""Half-life of a peer's flap score. Raising it keeps a flapping peer suspect longer; lowering it
+trusts the peer sooner."""
 
 
 class Signs(NamedTuple):
-    """What the detector and the coordinators share: three sets that both look at and write."""
+    """Sets that both the detector and the coordinators read and update."""
 
     words: set[NodeId]
-    """Who has said anything since the last look."""
+    """Peers that have sent a message since the last check."""
     silent: set[NodeId]
-    """Who owes a word for too long; the first word takes it out, before any look."""
+    """Peers with an overdue response. Any message removes a peer at once."""
     held: set[NodeId]
-    """Who is not trusted whatever it says: it has left, or it comes and goes."""
+    """Peers to avoid even if they respond, because they have left or are flapping."""
 
 
 class View(NamedTuple):
-    """What this node thinks of one peer."""
+    """A peer's state, for status reports."""
 
     state: str
     since_ms: float
     reached: bool
-    """Whether it answers this node; not all that are alive do."""
+    """Whether it responds to this node. A live peer may be reachable only by others."""
 
 
 class Watch:
-    """One peer under observation."""
-
     __slots__ = (
         "_score",
         "_scored_ms",
-        "asked_ms",
-        "doubted_ms",
+        "awaited_ms",
         "heard_ms",
         "held_until_ms",
         "linked",
-        "patience",
         "probe_id",
         "probe_ms",
         "probed_ms",
         "reached",
+        "relayed_ms",
         "since_ms",
         "status",
-        "vouched_ms",
+        "suspected_ms",
+        "timeout",
     )
 
-    def __init__(self, patience: AdaptiveTimeout, now_ms: float, linked: bool) -> None:
-        self.patience, self.linked = patience, linked
+    def __init__(self, timeout: AdaptiveTimeout, now_ms: float, linked: bool) -> None:
+        self.timeout, self.linked = timeout, linked
         self.status, self.since_ms = ALIVE, now_ms
         self.reached = True
         self.heard_ms = now_ms
-        self.asked_ms: float | None = None if linked else now_ms
-        """Since when it owes a word; a link that is lost or was never there owes one too."""
+        self.awaited_ms: float | None = None if linked else now_ms
+        """Since when a response is outstanding. A missing link counts as one."""
         self.probe_id, self.probe_ms = 0, 0.0
-        """The first of the questions that are open, and when it was asked."""
-        self.probed_ms = self.doubted_ms = self.vouched_ms = -inf
-        """When it was last asked, began to be suspect, and was last reached by another."""
+        """Id and send time of the oldest unanswered probe."""
+        self.probed_ms = self.suspected_ms = self.relayed_ms = -inf
+        """Times of the last probe, the start of suspicion, and the last relayed response."""
         self._score, self._scored_ms = 0.0, now_ms
         self.held_until_ms = 0.0
 
-    def turn(self, status: int, now_ms: float) -> None:
-        """From now on it is that."""
+    def set_status(self, status: int, now_ms: float) -> None:
         if self.status != status:
             self.status, self.since_ms = status, now_ms
 
     def view(self) -> View:
-        """What this node thinks of it."""
         return View(STATUS_NAMES[self.status], self.since_ms, self.reached)
 
-    def count(self, now_ms: float) -> None:
-        """It is suspected once more."""
+    def count_suspicion(self, now_ms: float) -> None:
         self._score, self._scored_ms = self.score(now_ms) + 1, now_ms
 
     def score(self, now_ms: float) -> float:
-        """How often it was suspected, fading."""
-        share: float = 0.5 ** ((now_ms - self._scored_ms) / FLAP_HALF_LIFE_MS)
-        return self._score * share
+        """Return the exponentially decayed number of suspicions."""
+        decay: float = 0.5 ** ((now_ms - self._scored_ms) / FLAP_HALF_LIFE_MS)
+        return self._score * decay
 
-    def excuse(self, ms: float) -> None:
-        """Forget that so much time has passed."""
+    def discount_pause(self, ms: float) -> None:
+        """Shift all timers by the time for which this node was paused."""
         self.heard_ms += ms
         self.probe_ms += ms
         self.probed_ms += ms
-        self.doubted_ms += ms
-        self.vouched_ms += ms
-        if self.asked_ms is not None:
-            self.asked_ms += ms
+        self.suspected_ms += ms
+        self.relayed_ms += ms
+        if self.awaited_ms is not None:
+            self.awaited_ms += ms

@@ -1,0 +1,1 @@
+"""Merkle tree comparison and repair between the owners of a partition."""

@@ -1,7 +1,7 @@
-"""The side of a comparison that is asked: hashes, keys and records, a page at a time.
+"""The responder's side of anti-entropy: serves hashes, keys and records.
 
-It keeps nothing about a comparison but with whom it is: every question says all it needs, so an
-answer that is lost costs nothing, and each costs at most one page of work.
+Each request is self-contained and costs at most one page of work. The only session state is which
+peer is being served.
 """
 
 from collections.abc import Set as AbstractSet
@@ -22,49 +22,47 @@ from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.repair.state import RepairState
 
 SERVING_MS = 2000.0
-"""Who compares and says nothing for so long does so no more."""
+"""Idle time after which a peer's session expires."""
 READ_BYTES_MAX = 1 << 20
-"""Records in one answer, and one more."""
+"""Bytes per response, exceeded by at most one record."""
 
 
 class AntiEntropyResponder:
-    """Answers one co-owner's comparison at a time; to others this node is busy."""
+    """Serves one co-owner at a time and answers others with `busy`."""
 
-    def __init__(self, known: RepairState, ready: AbstractSet[PartitionId]) -> None:
-        """`ready`: the partitions that count here; a rebuilding one is not compared."""
-        self._trees, self._in_sync, self._settled, _ = known
+    def __init__(self, state: RepairState, ready: AbstractSet[PartitionId]) -> None:
+        """Only `ready` partitions are compared, which excludes rebuilding ones."""
+        self._trees, self._in_sync, self._stable, _ = state
         self._ready = ready
-        self._with: NodeId | None = None
+        self._peer: NodeId | None = None
         self._until_ms = 0.0
         self.began_ms = 0.0
-        """Since when it is answered."""
+        """When the current session began."""
 
-    def serves(self, now_ms: float) -> NodeId | None:
-        """Whose comparison is being answered."""
-        return self._with if now_ms < self._until_ms else None
+    def current_peer(self, now_ms: float) -> NodeId | None:
+        return self._peer if now_ms < self._until_ms else None
 
     def free_ms(self) -> float:
-        """When this node is free again if nothing more is asked."""
+        """Return when the session expires unless it is renewed."""
         return self._until_ms
 
-    def done(self, peer: NodeId) -> None:
-        """The co-owner is through, or gone."""
-        if self._with == peer:
-            self._with, self._until_ms = None, 0.0
+    def release(self, peer: NodeId) -> None:
+        if self._peer == peer:
+            self._peer, self._until_ms = None, 0.0
 
-    def compare(self, peer: NodeId, asked: CompareNodes, now_ms: float) -> NodesDiffer:
-        """Where hashes differ here; `busy` while somebody else compares."""
-        if self.serves(now_ms) not in (None, peer):
-            return NodesDiffer(NODES_DIFFER, asked.id, True, ())
-        if self.serves(now_ms) is None:
+    def compare(self, peer: NodeId, request: CompareNodes, now_ms: float) -> NodesDiffer:
+        """Return the tree nodes whose local hashes differ."""
+        if self.current_peer(now_ms) not in (None, peer):
+            return NodesDiffer(NODES_DIFFER, request.id, True, ())
+        if self.current_peer(now_ms) is None:
             self.began_ms = now_ms
-        self._hold(peer, now_ms)
-        roots = [(partition, n) for partition, n, node, _ in asked.nodes if node == ROOT]
-        floors = self._settled.floors(roots)
-        apart = {floor[:2] for floor in set(floors) ^ set(asked.floors)}
-        self._settled.learn(asked.floors)
+        self._reserve(peer, now_ms)
+        roots = [(partition, n) for partition, n, node, _ in request.nodes if node == ROOT]
+        floors = self._stable.floors(roots)
+        floors_differ = {floor[:2] for floor in set(floors) ^ set(request.floors)}
+        self._stable.learn(request.floors)
         unequal: list[Children] = []
-        for partition, n, node, hash in asked.nodes:
+        for partition, n, node, hash in request.nodes:
             name = partition, n
             tree = self._trees.tree(name) if partition in self._ready else None
             if tree is None:
@@ -73,39 +71,39 @@ class AntiEntropyResponder:
             elif tree.hash(node) != hash:
                 children = b"" if is_leaf(node) else tree.children(node)
                 unequal.append((partition, n, node, children))
-            elif node == ROOT and name in apart:
+            elif node == ROOT and name in floors_differ:
                 unequal.append((partition, n, ROOT, b""))
             elif node == ROOT:
                 self._in_sync.equal(peer, name, now_ms)
-        return NodesDiffer(NODES_DIFFER, asked.id, False, tuple(unequal), floors)
+        return NodesDiffer(NODES_DIFFER, request.id, False, tuple(unequal), floors)
 
-    def listing(self, peer: NodeId, asked: ListItems, now_ms: float) -> ListItemsResponse:
-        """Keys and hashes below some leaves."""
-        self._hold_on(peer, now_ms)
-        packed = asked.leaves
+    def list_items(self, peer: NodeId, request: ListItems, now_ms: float) -> ListItemsResponse:
+        """Return the keys and hashes under the requested leaves."""
+        self._renew(peer, now_ms)
+        packed = request.leaves
         pairs = range(0, len(packed), 2)
         leaves = frozenset(int.from_bytes(packed[at : at + 2], "big") for at in pairs)
-        name = asked.partition, asked.n
-        items, upto = self._trees.listed(name, leaves, asked.after, asked.upto)
-        taken = dict(self._settled.durable(name)) if name in self._trees.names() else {}
-        return ListItemsResponse(LIST_ITEMS_RESPONSE, asked.id, tuple(items), upto, taken)
+        name = request.partition, request.n
+        items, upto = self._trees.listed(name, leaves, request.after, request.upto)
+        taken = dict(self._stable.durable(name)) if name in self._trees.names() else {}
+        return ListItemsResponse(LIST_ITEMS_RESPONSE, request.id, tuple(items), upto, taken)
 
-    def records(self, peer: NodeId, asked: ReadItems, now_ms: float) -> ReplicaPage:
-        """Records; what is damaged here is left out like what is missing."""
-        self._hold_on(peer, now_ms)
+    def read_items(self, peer: NodeId, request: ReadItems, now_ms: float) -> ReplicaPage:
+        """Return the requested records, omitting missing and corrupt ones."""
+        self._renew(peer, now_ms)
         size = 0
         items: list[tuple[ItemKey, bytes]] = []
-        for key in asked.keys:
+        for key in request.keys:
             if size >= READ_BYTES_MAX:
-                return ReplicaPage(REPLICA_PAGE, asked.id, tuple(items), False, True)
+                return ReplicaPage(REPLICA_PAGE, request.id, tuple(items), False, True)
             if (record := self._trees.held(key)) is not None:
                 size += len(record)
                 items.append((key, record))
-        return ReplicaPage(REPLICA_PAGE, asked.id, tuple(items), True, True)
+        return ReplicaPage(REPLICA_PAGE, request.id, tuple(items), True, True)
 
-    def _hold(self, peer: NodeId, now_ms: float) -> None:
-        self._with, self._until_ms = peer, now_ms + SERVING_MS
+    def _reserve(self, peer: NodeId, now_ms: float) -> None:
+        self._peer, self._until_ms = peer, now_ms + SERVING_MS
 
-    def _hold_on(self, peer: NodeId, now_ms: float) -> None:
-        if self.serves(now_ms) == peer:
-            self._hold(peer, now_ms)
+    def _renew(self, peer: NodeId, now_ms: float) -> None:
+        if self.current_peer(now_ms) == peer:
+            self._reserve(peer, now_ms)

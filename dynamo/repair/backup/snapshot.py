@@ -1,14 +1,11 @@
-"""What a node holds at one moment, told page by page to a client that keeps it (decision 032).
+"""Serves a point-in-time view of the store, hints included, page by page (decision 032).
 
-BeginSnapshot ─▶ the store is pinned: all that was acknowledged before is in it
-ReadSnapshot ──▶ records in key order, hints included; writes go on meanwhile
+Nodes pin their stores at different moments. A record that an unpinned node hands to a pinned one
+and then drops would be in neither view. An owner therefore refuses hints and former-owner handoffs
+until the first page is read, by which time all nodes have pinned.
 
-Nodes do not begin in the same moment. What one that begins later gives to an owner that has begun,
-and drops, would be in neither: so until the first page is read, and all have begun, an owner takes
-no hints and nothing from former owners (`is_beginning`).
-
-Bound: one snapshot at a time, because what is pinned costs memory and disk. It ends with the client
-that reads it, after IDLE_MS of silence, or when owners change.
+A pinned view costs memory and disk, so there is at most one. It is released when the client
+disconnects, after IDLE_MS, or on a ring change. Writes continue meanwhile.
 """
 
 from collections import deque
@@ -37,25 +34,22 @@ from dynamo.ports import Pinned
 from dynamo.repair.anti_entropy.trees import Trees
 
 PAGE_ITEMS_MAX = 256
-"""Records in one page. Raising it: fewer questions, longer pauses of the event loop; lowering it:
-the reverse."""
+"""Records per page. Raising it saves requests; lowering it shortens event loop pauses."""
 PAGE_BYTES_MAX = 1 << 20
-"""The same in bytes; one record is sent whatever its size."""
+"""Bytes per page. The first record is sent whatever its size."""
 ROWS_AT_ONCE = 32
-"""Records read at once, for they may be large."""
+"""Records per store scan; small because records may be large."""
 PAGE_MS = 4.0
-"""What a page takes of a node, about: with a share s of it the next waits for PAGE_MS (1/s - 1)."""
+"""Approximate cost of a page. At share s, pages are PAGE_MS * (1/s - 1) apart."""
 READS_MAX = 256
-"""Pages that may be asked for at once: one for the items, and one for each owner of hints."""
+"""Pending page requests. A client needs one for items and one per hinted owner."""
 IDLE_MS = 60_000.0
-"""Who reads nothing for so long has gone."""
+"""Idle time after which a snapshot is released."""
 BEGINNING = "a snapshot begins"
-"""Why an owner takes for a moment nothing that others would drop then."""
+"""Refusal cause for handoffs while the nodes are pinning their stores."""
 
 
 class Snapshots(Component):
-    """Those of one node."""
-
     kind = "snapshot"
     serves = frozenset((BeginSnapshot, ReadSnapshot, DigestsRequest))
 
@@ -67,96 +61,99 @@ class Snapshots(Component):
         ready: AbstractSet[PartitionId],
         hinted: Callable[[], Iterable[NodeId]],
     ) -> None:
-        """`ready`: the partitions that count, at any moment; `hinted`: for whom hints are kept."""
+        """`ready` is the live set of readable partitions; `hinted` lists the owners with hints."""
         self._store, self._epoch, self._actor = store, epoch, actor
         self._ready, self._hinted = ready, hinted
         self._pinned: Pinned | None = None
         self._reader: Source = -1
-        self._asked: deque[ReadSnapshot] = deque()
-        self._heard_ms = self._next_ms = 0.0
+        self._pending: deque[ReadSnapshot] = deque()
+        self._last_request_ms = self._next_ms = 0.0
         self._pause_ms = 0.0
         self.is_beginning = False
-        """Whether other nodes may not have begun theirs."""
+        """Whether other nodes may not have pinned their stores yet."""
 
     def pace(self, share: float) -> None:
-        """Take this share (above 0, at most 1) of what is taken at full pace."""
         self._pause_ms = PAGE_MS * (1 / share - 1)
 
     def handlers(self) -> dict[type[Any], Handler]:
-        """What a client asks."""
         return {BeginSnapshot: self._begin, ReadSnapshot: self._read, DigestsRequest: self._digests}
 
     def gone(self, client: int) -> None:
-        """Who was reading has closed its connection."""
         if client == self._reader:
-            self._end()
+            self._release()
 
     def give_up(self, now_ms: float) -> list[Effect]:
-        """Owners change: what each has at its own moment might miss what moves between them."""
-        refused: list[Effect] = [self._refused(self._reader, asked.id) for asked in self._asked]
-        self._end()
+        """Abort on a ring change, because the views could miss data that moves between nodes."""
+        refused: list[Effect] = [
+            self._refuse(self._reader, request.id) for request in self._pending
+        ]
+        self._release()
         return refused
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
-        """The next page, if it is time for it."""
-        if self._pinned is not None and now_ms - self._heard_ms >= IDLE_MS:
-            self._end()
-        if not self._asked or now_ms < self._next_ms:
+        """Release an idle snapshot, or send the next page if it is due."""
+        if self._pinned is not None and now_ms - self._last_request_ms >= IDLE_MS:
+            self._release()
+        if not self._pending or now_ms < self._next_ms:
             return []
         self._next_ms = now_ms + self._pause_ms
-        return [self._page(self._asked.popleft())]
+        return [self._read_page(self._pending.popleft())]
 
     def deadline(self) -> float | None:
-        """The next page, or the end of patience."""
         if self._pinned is None:
             return None
-        return self._next_ms if self._asked else self._heard_ms + IDLE_MS
+        return self._next_ms if self._pending else self._last_request_ms + IDLE_MS
 
     def validate(self) -> None:
-        """Assert the bounds."""
-        assert len(self._asked) <= READS_MAX, "too many pages are asked for"
-        assert self._pinned is not None or not self._asked, "pages are asked for of nothing"
+        assert len(self._pending) <= READS_MAX, "too many page requests"
+        assert self._pinned is not None or not self._pending, "page request without a snapshot"
 
     def status(self, now_ms: float) -> dict[str, Any]:
-        """Whether one is being read."""
         return {"snapshots_read": int(self._pinned is not None)}
 
-    def _begin(self, source: Source, asked: BeginSnapshot, now: Instant) -> list[Effect]:
+    def _begin(self, source: Source, request: BeginSnapshot, now: Instant) -> list[Effect]:
         if self._pinned is not None and source != self._reader:
-            busy = Failure(Code.OVERLOADED, "another client reads a snapshot of this node")
-            return [Send(source, failed(asked.id, busy))]
-        self._end()
+            busy = Failure(Code.OVERLOADED, "another client is reading a snapshot; retry later")
+            return [Send(source, failed(request.id, busy))]
+        self._release()
         self._pinned, self._reader = self._store.pinned(), source
         self.is_beginning = True
-        self._heard_ms = now.monotonic_ms
+        self._last_request_ms = now.monotonic_ms
         lacking = {partition for partition, _ in self._store.names()} - self._ready
-        told = (self._epoch, self._actor, len(lacking), tuple(self._hinted()))
-        return [Send(source, SnapshotBegun(SNAPSHOT_BEGUN, asked.id, *told))]
+        response = SnapshotBegun(
+            SNAPSHOT_BEGUN,
+            request.id,
+            self._epoch,
+            self._actor,
+            len(lacking),
+            tuple(self._hinted()),
+        )
+        return [Send(source, response)]
 
-    def _read(self, source: Source, asked: ReadSnapshot, now: Instant) -> list[Effect]:
-        if self._pinned is None or source != self._reader or len(self._asked) == READS_MAX:
-            return [self._refused(source, asked.id)]
-        self._heard_ms, self.is_beginning = now.monotonic_ms, False
-        if not asked.until:
-            self._end()
-            return [Send(source, SnapshotPage(SNAPSHOT_PAGE, asked.id, (), True, 0))]
-        self._asked.append(asked)
+    def _read(self, source: Source, request: ReadSnapshot, now: Instant) -> list[Effect]:
+        if self._pinned is None or source != self._reader or len(self._pending) == READS_MAX:
+            return [self._refuse(source, request.id)]
+        self._last_request_ms, self.is_beginning = now.monotonic_ms, False
+        if not request.until:
+            self._release()
+            return [Send(source, SnapshotPage(SNAPSHOT_PAGE, request.id, (), True, 0))]
+        self._pending.append(request)
         return self.advance(set(), now.monotonic_ms)
 
-    def _refused(self, source: Source, id: int) -> Send:
-        gone = Failure(
-            Code.NOT_SERVING, "the snapshot was given up: owners change, or time is over"
+    def _refuse(self, source: Source, id: int) -> Send:
+        failure = Failure(
+            Code.NOT_SERVING, "the snapshot was aborted by a ring change or timeout; start it again"
         )
-        return Send(source, failed(id, gone))
+        return Send(source, failed(id, failure))
 
-    def _page(self, asked: ReadSnapshot) -> Send:
-        pinned, after = self._pinned, asked.after
-        assert pinned is not None, "pages are asked for of what is pinned"
+    def _read_page(self, request: ReadSnapshot) -> Send:
+        pinned, after = self._pinned, request.after
+        assert pinned is not None, "page request without a snapshot"
         items: list[tuple[ItemKey, bytes]] = []
         size, last = 0, False
         try:
             while len(items) < PAGE_ITEMS_MAX and size < PAGE_BYTES_MAX and not last:
-                rows = pinned.scan(after, asked.until, ROWS_AT_ONCE)
+                rows = pinned.scan(after, request.until, ROWS_AT_ONCE)
                 last = len(rows) < ROWS_AT_ONCE
                 for key, record in rows:
                     size += len(key) + len(record)
@@ -166,18 +163,18 @@ class Snapshots(Component):
                     items.append((key, record))
                     after = key
         except CorruptData as error:
-            return Send(self._reader, failed(asked.id, Failure(Code.CORRUPT_DATA, str(error))))
-        page = SnapshotPage(SNAPSHOT_PAGE, asked.id, tuple(items), last, pinned.damaged)
+            return Send(self._reader, failed(request.id, Failure(Code.CORRUPT_DATA, str(error))))
+        page = SnapshotPage(SNAPSHOT_PAGE, request.id, tuple(items), last, pinned.damaged)
         return Send(self._reader, page)
 
-    def _end(self) -> None:
+    def _release(self) -> None:
         if self._pinned is not None:
             self._pinned.close()
         self._pinned, self._reader, self.is_beginning = None, -1, False
-        self._asked.clear()
+        self._pending.clear()
 
-    def _digests(self, source: Source, asked: DigestsRequest, now: Instant) -> list[Effect]:
+    def _digests(self, source: Source, request: DigestsRequest, now: Instant) -> list[Effect]:
         trees = [(name, self._store.tree(name)) for name in sorted(self._store.names())]
         digests = tuple((*name, tree.hash(ROOT)) for name, tree in trees if tree is not None)
         growing = self._store.ungrown()
-        return [Send(source, DigestsResponse(DIGESTS_RESPONSE, asked.id, digests, growing))]
+        return [Send(source, DigestsResponse(DIGESTS_RESPONSE, request.id, digests, growing))]

@@ -1,0 +1,1 @@
+"""Garbage collection of tombstones, expired values, history gaps and dropped tables."""

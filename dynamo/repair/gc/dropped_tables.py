@@ -1,11 +1,8 @@
-"""The data of dropped tables is removed, a slice at a time, wherever it lies.
+"""Deletes the records, registers and hints of dropped tables in the background.
 
-    places of dropped ids (partition by partition) ─▶ rows ─▶ removed, logged
-    hints ─▶ those for items of dropped tables ─▶ removed
-
-Nothing asks for these rows and nothing new arrives for them: a replica refuses a table that it does
-not know, ids are never used again, and `covers` keeps them out of what is copied. So one pass
-after each start and each epoch is enough, also for a node that was away when the table was dropped.
+No new rows can arrive: replicas refuse unknown tables, table ids are never reused, and `covers`
+filters partition copies. One pass per boot and epoch is therefore enough, even on a node that was
+down during the drop.
 """
 
 from typing import Any
@@ -24,72 +21,65 @@ from dynamo.ports import MEMORY_FULL, RecordStore
 from dynamo.repair.handoff.hints import Hints
 
 ROWS_AT_ONCE = 32
-"""Removed in one slice; they are read for that, and may be large."""
-PLACES_AT_ONCE = 16
-"""Places of one slice in which nothing is found; each costs a look into the table."""
+"""Rows deleted per step. They must be read first and may be large."""
+RANGES_AT_ONCE = 16
+"""Empty key ranges checked per step."""
 PAUSE_MS = 20.0
-"""Rest after each slice at full pace. Raising it: less is taken from the foreground, room is given
-back later."""
+"""Pause between steps at full pace. Raising it favours clients and frees space later."""
 RETRY_MS = 1000.0
-"""While the store has no room for a removal."""
+"""Delay while the memtable is full."""
 
 
 class DroppedTableCleanup(Component):
-    """What this node still holds of tables that are gone."""
-
     kind = "dropped tables"
 
     def __init__(self, store: RecordStore, hints: Hints, schema: Schema, partitions: int) -> None:
-        """`store`: the one that keeps hash trees true."""
+        """`store` must be the wrapper that maintains the Merkle trees."""
         self._store, self._hints, self._schema = store, hints, schema
-        self._places = [
-            place
+        self._key_ranges = [
+            key_range
             for partition in map(PartitionId, reversed(range(partitions)))
             for first, last in schema.dropped
-            for place in _places(partition, TableId(first), TableId(last))
+            for key_range in _key_ranges(partition, TableId(first), TableId(last))
         ]
         self._owners: list[NodeId] = sorted(hints.kept()) if schema.dropped else []
-        """Those for whom hints are still to be looked through."""
+        """Owners whose hints are still to be scanned."""
         self._after = ItemKey(b"")
         self._due_ms, self._pause_ms = 0.0, PAUSE_MS
 
     def pace(self, share: float) -> None:
-        """Take this share (above 0, at most 1) of what is taken at full pace."""
-        assert 0 < share <= 1, "a pace is a share"
+        assert 0 < share <= 1, "share out of range"
         self._pause_ms = PAUSE_MS / share
 
     def covers(self, key: ItemKey) -> bool:
-        """Whether an item, or what an owner remembers of one, is of a table that is gone."""
+        """Return whether an item or register key belongs to a dropped table."""
         item = item_of_register(key) if is_register_key(key) else key
         return self._schema.is_dropped(table_of_key(item))
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Any]:
-        """One slice."""
-        if now_ms < self._due_ms or not (self._places or self._owners):
+        if now_ms < self._due_ms or not (self._key_ranges or self._owners):
             return []
-        if self._store.refusal() == MEMORY_FULL:  # a removal takes room as well
+        if self._store.refusal() == MEMORY_FULL:  # deletes need memtable space too
             self._due_ms = now_ms + RETRY_MS
             return []
         self._due_ms = now_ms + self._pause_ms
         if self._owners:
-            self._look_through_hints(self._owners[-1])
+            self._delete_hints(self._owners[-1])
             return []
-        for _ in range(PLACES_AT_ONCE):
-            if not self._places or self._removed(*self._places[-1]):
+        for _ in range(RANGES_AT_ONCE):
+            if not self._key_ranges or self._delete_rows(*self._key_ranges[-1]):
                 break
-            self._places.pop()
+            self._key_ranges.pop()
         return []
 
     def deadline(self) -> float | None:
-        """When the next slice is due."""
-        return self._due_ms if self._places or self._owners else None
+        return self._due_ms if self._key_ranges or self._owners else None
 
     def status(self, now_ms: float) -> dict[str, Any]:
-        """How many places are still to be looked at."""
-        return {"places_of_dropped_tables": len(self._places)}
+        return {"places_of_dropped_tables": len(self._key_ranges)}
 
-    def _removed(self, first: ItemKey, until: ItemKey) -> int:
-        """Remove the next rows of a place, damaged ones included; how many."""
+    def _delete_rows(self, first: ItemKey, until: ItemKey) -> int:
+        """Delete the next rows of a range, including corrupt ones, and return their number."""
         rows = [key for key, _ in self._store.scan(first, until, ROWS_AT_ONCE)]
         if not rows:
             rows = [ItemKey(key) for key in self._store.damaged_keys if first < key < until]
@@ -97,7 +87,7 @@ class DroppedTableCleanup(Component):
             self._store.delete(key, None)
         return len(rows)
 
-    def _look_through_hints(self, owner: NodeId) -> None:
+    def _delete_hints(self, owner: NodeId) -> None:
         page = self._hints.page(owner, self._after)
         for hint in page:
             if self.covers(hint.key):
@@ -107,9 +97,9 @@ class DroppedTableCleanup(Component):
             self._owners.pop()
 
 
-def _places(
+def _key_ranges(
     partition: PartitionId, first: TableId, last: TableId
 ) -> tuple[tuple[ItemKey, ItemKey], ...]:
-    """Where a partition's rows of these tables lie, and its registers: after, until."""
+    """Return the exclusive bounds of these tables' records and registers in a partition."""
     after, until = table_bounds(partition, first)[0], table_bounds(partition, last)[1]
     return (after, until), (register_key(after), register_key(until))

@@ -1,19 +1,15 @@
-"""Closing the gaps of a record's history, once nobody holds a dot that lies in one.
+"""Closes the gaps in a record's causal history once no node has a dot in them (decision 019).
 
-    all owners hold it alike ─▶ does any member keep anything else of it? ─▶ no, none
-                                (a hint, or what it has left of a former ring)   │
-        closed here ◀── all alike, still ◀── do the owners hold it alike? ◀──────┘
+Closing a gap marks its dots as overwritten. A dot that a coordinator sent and forgot in a crash may
+survive in a hint or on a former owner, and would be discarded if it arrived afterwards. So:
 
-A closed gap says "seen, and gone" of every dot in it (decision 001). A dot that a crashed
-coordinator shipped and forgot may be left where no owner looks: at a member that a change made a
-former owner, or in a hint that somebody else made of it. Delivered after the closing, its value
-would be taken for overwritten (simulator, seed 25: an acknowledged write was lost).
+  1. Every member confirms that it has no other version of the item. This includes owners, which
+     may have hints from before a ring change.
+  2. The owners confirm again that they have exactly this record.
 
-Law: a hint or a stray is removed when its owner holds it durably in its record, so a copy goes from
-what is kept for others to what owners hold, and never is in neither. Owners may keep hints as well,
-those who became owners since. So all are asked what they keep, and after all of them the owners.
-
-An answer that does not come leaves the gaps as they are, until a later write finds all alike again.
+Invariant: a hint or a former owner's record is deleted only after the owner has it durably, so a
+copy that moves during the check is seen in one of the two rounds. If a response is missing, the
+gaps stay until a later write triggers another check.
 """
 
 from collections.abc import Callable, Mapping
@@ -32,13 +28,11 @@ from dynamo.repair.handoff.hints import Everything
 from dynamo.ring.joint import Rings
 
 OPEN_MAX = 64
-"""Records that are asked about at one time; a closing takes two round trips. Raising it: gaps stay
-for a shorter time after a crash; lowering it: the reverse."""
+"""Concurrent checks, of two round trips each. Raising it closes gaps sooner after a crash; lowering
+it sends fewer messages at once."""
 
 
-class _Asked:
-    """One record, and who has not yet answered."""
-
+class _GapCheck:
     __slots__ = ("key", "others", "owners", "record", "waiting")
 
     def __init__(
@@ -46,15 +40,13 @@ class _Asked:
     ) -> None:
         self.key, self.record = key, record
         self.others = others
-        """Who may say that it keeps nothing: owners hold the record."""
+        """Non-owners, which may respond that they have nothing."""
         self.waiting = others | owners
         self.owners = owners
-        """To be asked once more."""
+        """The nodes of the second round."""
 
 
 class GapCompaction(Component):
-    """The records of this node whose gaps are about to be closed."""
-
     def __init__(
         self,
         me: NodeId,
@@ -66,86 +58,84 @@ class GapCompaction(Component):
         everything: Callable[[ItemKey], Everything],
         make_whole: Callable[[ItemKey, bytes], object],
     ) -> None:
-        """`tag`: of the ids that `next_id` makes; `up`: who is linked, at any moment; `everything`:
-        that this node has of an item; `make_whole`: closes the gaps of a record here, if it is
-        still the newest."""
+        """`tag` is that of the ids from `next_id`. `up` is the live set of linked peers.
+        `everything` merges all local copies of an item. `make_whole` closes a record's gaps unless
+        it has changed."""
         self.tag = tag
         self._me, self._rings, self._tables = me, rings, tables
         self._next_id, self._up = next_id, up
-        self._everything, self._make_whole = everything, make_whole
-        self._open: dict[int, _Asked] = {}
+        self._everything, self._close_gaps = everything, make_whole
+        self._open: dict[int, _GapCheck] = {}
 
     def begin(self, key: ItemKey, record: bytes) -> list[Broadcast]:
-        """All owners were seen to hold this record."""
+        """Start a check for a record that all owners were seen to have."""
         table, rings = self._tables[table_of_key(key)], self._rings
         owners = set(rings.owners(partition_of_key(key), table.n))
         others = set(rings.members) - owners
         if rings.never_changed and not (table.sloppy and others):
-            self._make_whole(key, record)  # nobody can ever have kept anything
+            self._close_gaps(key, record)  # no hint or former owner can exist
             return []
         if rings.target is not None or self._me not in owners or len(self._open) >= OPEN_MAX:
             return []
-        asked = _Asked(key, record, others, owners - {self._me})
-        if not self._up >= asked.waiting or self._is_open(key) or self._has_more(asked):
+        check = _GapCheck(key, record, others, owners - {self._me})
+        if not self._up >= check.waiting or self._is_open(key) or self._has_other_version(check):
             return []
-        return self._ask(asked)
+        return self._start_round(check)
 
     def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Broadcast]:
-        """Another member keeps nothing; or somebody does not know, or does not count."""
-        asked = self._open.get(id)
-        if asked is not None and cause == NO_HINT and node in asked.others:
+        """Count a non-owner's NO_HINT as a confirmation. Any other refusal ends the check."""
+        check = self._open.get(id)
+        if check is not None and cause == NO_HINT and node in check.others:
             return self._answered(node, id)
         self._open.pop(id, None)
         return []
 
     def same(self, node: NodeId, id: int, now_ms: float) -> list[Broadcast]:
-        """An owner holds just this record, or somebody keeps it for one."""
+        """Count a node that has exactly this record."""
         return self._answered(node, id)
 
     def answered(
         self, node: NodeId, id: int, record: bytes | None, now_ms: float
     ) -> list[Broadcast]:
-        """Something else is there."""
+        """End the check, because a node has another version."""
         self._open.pop(id, None)
         return []
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Any]:
-        """The link to a peer is gone: it does not answer any more."""
-        for id in [id for id, asked in self._open.items() if node in asked.waiting | asked.owners]:
+        """End the checks that need this peer."""
+        for id in [id for id, check in self._open.items() if node in check.waiting | check.owners]:
             del self._open[id]
         return []
 
     def validate(self) -> None:
-        """Assert the bound, and that each record waits for somebody."""
-        assert len(self._open) <= OPEN_MAX, "too many records are asked about"
-        for asked in self._open.values():
-            assert asked.waiting, "a closing waits for nobody"
+        assert len(self._open) <= OPEN_MAX, "too many gap checks"
+        for check in self._open.values():
+            assert check.waiting, "a finished gap check is still open"
 
-    def _has_more(self, asked: _Asked) -> bool:
-        """Whether this node may have anything else of the item."""
-        return self._everything(asked.key) != (asked.record, "")
+    def _has_other_version(self, check: _GapCheck) -> bool:
+        return self._everything(check.key) != (check.record, "")
 
     def _is_open(self, key: ItemKey) -> bool:
-        return any(asked.key == key for asked in self._open.values())
+        return any(check.key == key for check in self._open.values())
 
-    def _ask(self, asked: _Asked) -> list[Broadcast]:
-        """The next question; without anybody to ask the gaps are closed."""
-        if not asked.waiting:
-            if not self._has_more(asked):
-                self._make_whole(asked.key, asked.record)
+    def _start_round(self, check: _GapCheck) -> list[Broadcast]:
+        """Send the next round, or close the gaps if no node remains."""
+        if not check.waiting:
+            if not self._has_other_version(check):
+                self._close_gaps(check.key, check.record)
             return []
         id = self._next_id()
-        self._open[id] = asked
-        question = ReplicaGet(REPLICA_GET, id, asked.key, asked.record[:DIGEST_BYTES])
-        return [Broadcast(tuple(sorted(asked.waiting)), question)]
+        self._open[id] = check
+        request = ReplicaGet(REPLICA_GET, id, check.key, check.record[:DIGEST_BYTES])
+        return [Broadcast(tuple(sorted(check.waiting)), request)]
 
     def _answered(self, node: NodeId, id: int) -> list[Broadcast]:
-        asked = self._open.get(id)
-        if asked is None:
+        check = self._open.get(id)
+        if check is None:
             return []
-        asked.waiting.discard(node)
-        if asked.waiting:
+        check.waiting.discard(node)
+        if check.waiting:
             return []
         del self._open[id]
-        asked.waiting, asked.owners = asked.owners, set()
-        return self._ask(asked)
+        check.waiting, check.owners = check.owners, set()
+        return self._start_round(check)

@@ -1,21 +1,21 @@
-"""What this node has taken in for good, and what all owners of a partition have.
+"""Version vectors that prove when a tombstone may be removed (decision 012).
 
-    K(node, partition) = writer -> counter: every dot up to it has been in this node's records
-    settled            = the least of all owners' K, each durable where it was made
+    seen vector     per node and tree: every dot up to it has been in the node's records
+    stable vector   the pointwise minimum of all owners' durable seen vectors
 
-A tombstone whose history is settled can be removed: each owner has had it, so each knows of every
-dot that it covers. What comes late, a hint, a push, an old owner's copy, is then known by its dots:
+A tombstone whose history the stable vector covers has reached every owner and can be removed. A
+late value whose dot is seen but not stored was overwritten or deleted, and is dropped as stale.
 
-    a value whose dot is in K and which this node does not hold was overwritten or removed: stale
+Three rules keep a seen vector correct:
 
-Three laws keep K true. A node vouches for its own dots only once it has found itself equal with all
-co-owners since its start, because a crash may have taken some that the others hold. Of others it
-takes over what an owner claims in the moment in which both trees are equal. And where a record was
-lost, by damage, the partition's K is void from then on.
+  1. A node adds its own dots only after matching all co-owners since its boot, because a crash
+     may have lost dots that they have.
+  2. It adopts a co-owner's vector only when their trees are equal.
+  3. A corrupt record resets the partition's vector.
 
-A removed tombstone leaves a *floor*: up to its stamp nobody can tell what became of a write. That
-is never void. It goes with every copy of the partition, and comparisons join it: else whoever owns
-the partition next would deny what was applied (decision 034).
+Removing a tombstone raises the *floor*, a low watermark up to which write outcomes are unknown. The
+floor is never reset and spreads with partition copies and anti-entropy. Otherwise a later owner
+could report an applied write as not applied (decision 034).
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -34,28 +34,27 @@ from dynamo.records.record import OVERWRITTEN, Record, operation_stamp, reduced
 from dynamo.repair.anti_entropy.trees import TreeName
 
 Taken: TypeAlias = Mapping[Actor, int]
-"""Writer -> counter, a K."""
+"""The highest counter covered, by writer."""
 
 NONE_TAKEN: dict[Actor, int] = {}
 FOREVER = 1 << 62
-"""Above every counter: all dots of a writer that writes no more."""
+"""A counter that covers all dots of a retired writer."""
 
 
-class _Partition:
-    """K and floor of one partition and N at this node, and what the co-owners have said of their
-    K."""
+class _TreeState:
+    """The local seen vector and floor of one (partition, N), and the co-owners' vectors."""
 
-    __slots__ = ("durable", "floor", "reports", "taken")
+    __slots__ = ("durable", "floor", "reports", "seen")
 
     def __init__(self) -> None:
-        self.taken: Taken = NONE_TAKEN
+        self.seen: Taken = NONE_TAKEN
         self.durable: Taken = NONE_TAKEN
         self.floor = 0
         self.reports: dict[NodeId, Taken] = {}
 
 
 class StableVectors:
-    """K by partition and N, kept in the store; bounded by the ring and the writers in it."""
+    """The persisted seen vectors and floors of one node."""
 
     def __init__(
         self,
@@ -67,199 +66,205 @@ class StableVectors:
         void: frozenset[PartitionId] = frozenset(),
         former: "StableVectors | None" = None,
     ) -> None:
-        """`void`: partitions that were lost with a disk. Nothing is vouched for there, nor in those
-        of `names` that are not `mine`: they may come back without their records. `former`: of the
-        ring before, in the same start of the node; then the store may tell what is not yet
-        durable."""
+        """Load the state of all `names`.
+
+        Vectors are reset for `void` partitions, lost with a disk, and for trees that are not
+        `mine`, which may return without their records. `former` is the previous epoch's instance in
+        this process; it knows which stored vectors are durable.
+        """
         self._store, self._actor, self._copies = store, actor, copies
-        self._partitions = {name: _Partition() for name in names}
+        self._partitions = {name: _TreeState() for name in names}
         self.losses = 0
-        """How often something was lost here."""
+        """The number of resets due to corruption."""
         self.behind: set[TreeName] = set()
-        """Where a tombstone went because a co-owner had removed it. That one has taken in more, and
-        is asked for it at once: before another owner brings the tombstone again."""
+        """Trees in which a tombstone was removed because a co-owner had collected it. Their vectors
+        are exchanged at once, before a third owner can push the tombstone back."""
         self.known: set[bytes] = set()
-        """The partitions (two bytes each) of which a K is durable."""
+        """Two-byte prefixes of the partitions that have a durable vector."""
         for name in self._partitions:
-            self._load(name, former, vouched=name in mine and name[0] not in void)
+            self._load(name, former, trusted=name in mine and name[0] not in void)
 
     def taken(self, name: TreeName) -> Taken:
-        """K of this node, durable or not yet."""
-        return self._partitions[name].taken
+        """Return the local seen vector, which may not be durable yet."""
+        return self._partitions[name].seen
 
     def durable(self, name: TreeName) -> Taken:
-        """K of this node, which survives its end."""
+        """Return the durable local seen vector."""
         return self._partitions[name].durable
 
     def floor(self, key: ItemKey) -> int:
-        """The stamp of the newest operation that went with a removed tombstone of the item's
-        partition: nobody can tell any more whether one up to it was applied to an absent item."""
-        found = self._partitions.get(self._name(key))
-        return 0 if found is None else found.floor
+        """Return the stamp up to which write outcomes are unknown if this item is absent."""
+        state = self._partitions.get(self._name(key))
+        return 0 if state is None else state.floor
 
     def floors(self, names: Iterable[TreeName]) -> tuple[Floor, ...]:
-        """Those of some partitions, where there are any."""
-        found = [
+        """Return the nonzero floors of these trees."""
+        floors = [
             (*name, self._partitions[name].floor) for name in names if name in self._partitions
         ]
-        return tuple(floor for floor in found if floor[2])
+        return tuple(floor for floor in floors if floor[2])
 
     def learn(self, floors: Iterable[Floor]) -> None:
-        """What went elsewhere with removed tombstones. It is durable before all that this node
-        writes from now on."""
+        """Raise floors. They are logged ahead of all later writes."""
         for partition, n, floor in floors:
-            found = self._partitions.get((partition, n))
-            if found is not None and floor > found.floor:
-                found.floor = floor
-                self._keep((partition, n), found)
+            state = self._partitions.get((partition, n))
+            if state is not None and floor > state.floor:
+                state.floor = floor
+                self._persist((partition, n), state)
 
-    def removes(self, name: TreeName, tombstone: Record) -> None:
-        """A tombstone goes from here, and with it what it tells of operations."""
+    def record_removal(self, name: TreeName, tombstone: Record) -> None:
+        """Raise the floor over the operations of a tombstone that is about to be removed."""
         self.learn([(*name, newest_operation(tombstone))])
 
     def begins_at(self, stamp: int) -> None:
-        """Of what was written up to then this cluster holds at most what was left elsewhere."""
+        """Raise all floors to the stamp at which a restore began."""
         self.learn([(*name, stamp) for name in self._partitions])
 
     def take(self, name: TreeName, more: Taken) -> None:
-        """This node's records contain all dots up to `more`."""
-        found = self._partitions[name]
-        taken = joined(found.taken, more)
-        if taken != found.taken:
-            found.taken = taken
-            self._keep(name, found)
+        """Add dots to the local seen vector."""
+        state = self._partitions[name]
+        seen = joined(state.seen, more)
+        if seen != state.seen:
+            state.seen = seen
+            self._persist(name, state)
 
     def report(self, name: TreeName, owner: NodeId, durable: Taken) -> None:
-        """A co-owner's K is durable there."""
+        """Record a co-owner's durable seen vector."""
         self._partitions[name].reports[owner] = durable
 
     def settled(self, name: TreeName, co_owners: Iterable[NodeId]) -> Taken:
-        """What all owners have taken in for good."""
-        found = self._partitions[name]
-        least = dict(found.durable)
+        """Return the stable vector."""
+        state = self._partitions[name]
+        stable = dict(state.durable)
         for owner in co_owners:
-            theirs = found.reports.get(owner, NONE_TAKEN)
-            for actor in list(least):
-                least[actor] = min(least[actor], theirs.get(actor, 0))
-        return least
+            reported = state.reports.get(owner, NONE_TAKEN)
+            for actor in list(stable):
+                stable[actor] = min(stable[actor], reported.get(actor, 0))
+        return stable
 
     def forget(self, partition: PartitionId) -> None:
-        """A record of the partition is lost here: nothing is vouched for any more."""
+        """Reset a partition's vectors after a local record was lost."""
         self.losses += 1
-        for name, found in self._partitions.items():
-            if name[0] == partition and found.taken:
-                found.taken = found.durable = NONE_TAKEN
-                self._keep(name, found)
+        for name, state in self._partitions.items():
+            if name[0] == partition and state.seen:
+                state.seen = state.durable = NONE_TAKEN
+                self._persist(name, state)
         self.known.discard(partition.to_bytes(2, "big"))
 
     def regroup(self, copies: Mapping[TableId, int], partitions: int) -> None:
-        """N of each table from now on. Where one comes to those of another N with all it holds,
-        nothing is vouched for any more: its dots were not among those. What went with removed
-        tombstones is remembered for both."""
+        """Apply each table's new N.
+
+        A tree that gains a table has not seen that table's dots, so its vector is reset. It takes
+        the higher of the two floors.
+        """
         moves = {(self._copies.get(table, n), n) for table, n in copies.items()}
         for old, new in sorted(moves):
             if old != new:
                 for partition in map(PartitionId, range(partitions)):
-                    self._join_into((partition, old), (partition, new))
+                    self._merge_floor((partition, old), (partition, new))
 
-    def _join_into(self, old: TreeName, new: TreeName) -> None:
-        found = self._partitions.get(new, _Partition())
-        was = self._partitions.get(old, found)
-        found.floor = max(found.floor, was.floor)
-        found.taken = found.durable = NONE_TAKEN
-        if found.floor or self._kept(new):
-            self._keep(new, found)
+    def _merge_floor(self, old: TreeName, new: TreeName) -> None:
+        state = self._partitions.get(new, _TreeState())
+        previous = self._partitions.get(old, state)
+        state.floor = max(state.floor, previous.floor)
+        state.seen = state.durable = NONE_TAKEN
+        if state.floor or self._read_meta(new):
+            self._persist(new, state)
 
     def without_stale(self, key: ItemKey, record: Record, mine: Record | None) -> Record | None:
-        """What of an incoming record is not stale, beside the one held here; None for nothing."""
-        found = self._partitions.get(self._name(key))
-        if found is None or not found.durable:
+        """Return the incoming record without stale values, or None if nothing remains."""
+        state = self._partitions.get(self._name(key))
+        if state is None or not state.durable:
             return record
         held = () if mine is None else mine.values
         values = tuple(
             value
             for value in record.values
-            if value in held or value.counter > found.durable.get(value.actor, 0)
+            if value in held or value.counter > state.durable.get(value.actor, 0)
         )
-        if mine is None and not values and covers(found.durable, record.history):
+        if mine is None and not values and covers(state.durable, record.history):
             return None
         if len(values) == len(record.values):
             return record
-        gone = {value.operation: OVERWRITTEN for value in record.values if value not in values}
+        overwritten = {
+            value.operation: OVERWRITTEN for value in record.values if value not in values
+        }
         kept = {value.operation for value in values}
-        operations = {**record.operations, **{op: gone[op] for op in gone if op not in kept}}
+        operations = {
+            **record.operations,
+            **{op: overwritten[op] for op in overwritten if op not in kept},
+        }
         return reduced(record, values, operations)
 
     def _name(self, key: ItemKey) -> TreeName:
         return partition_of_key(key), self._copies.get(table_of_key(key), 0)
 
-    def _keep(self, name: TreeName, found: _Partition) -> None:
-        """Behind all records that it speaks of, in the same log."""
-        taken = found.taken
+    def _persist(self, name: TreeName, state: _TreeState) -> None:
+        """Log the vector after the records that it covers."""
+        seen = state.seen
 
         def durable(_: float) -> list[Any]:
-            if found.taken is taken:
-                found.durable = taken
-                if taken:
+            if state.seen is seen:
+                state.durable = seen
+                if seen:
                     self.known.add(name[0].to_bytes(2, "big"))
             return []
 
-        value = msgpack.packb((self._actor, dict(taken), found.floor))
-        self._store.put_meta(_meta(name), value, OnDurable(durable))
+        value = msgpack.packb((self._actor, dict(seen), state.floor))
+        self._store.put_meta(_meta_name(name), value, OnDurable(durable))
 
-    def _kept(self, name: TreeName) -> bytes:
-        """What was kept earlier; what is damaged says nothing."""
+    def _read_meta(self, name: TreeName) -> bytes:
+        """Return the stored state; empty if it is missing or corrupt."""
         try:
-            return self._store.get_meta(_meta(name)) or b""
+            return self._store.get_meta(_meta_name(name)) or b""
         except CorruptData:
             return b""
 
-    def _load(self, name: TreeName, former: "StableVectors | None", *, vouched: bool) -> None:
-        """What was kept earlier. What a former one has not seen durable is kept once more, for here
-        nobody is told of it yet."""
-        value = self._kept(name)
+    def _load(self, name: TreeName, former: "StableVectors | None", *, trusted: bool) -> None:
+        """Load one tree's state. If it is not durable yet, log it again to get the callback."""
+        value = self._read_meta(name)
         if not value:
             return
-        actor, taken, floor = msgpack.unpackb(value)
-        found = self._partitions[name]
-        found.floor = floor
-        if not vouched or actor != self._actor:
-            if taken:
-                self._keep(name, found)
+        actor, seen, floor = msgpack.unpackb(value)
+        state = self._partitions[name]
+        state.floor = floor
+        if not trusted or actor != self._actor:
+            if seen:
+                self._persist(name, state)
             return
-        found.taken = found.durable = taken
+        state.seen = state.durable = seen
         if former is not None:
-            was = former._partitions.get(name)
-            found.durable = NONE_TAKEN if was is None else was.durable
-            if found.durable != taken:
-                self._keep(name, found)
-        if found.durable:
+            previous = former._partitions.get(name)
+            state.durable = NONE_TAKEN if previous is None else previous.durable
+            if state.durable != seen:
+                self._persist(name, state)
+        if state.durable:
             self.known.add(name[0].to_bytes(2, "big"))
 
 
-def covers(taken: Taken, history: History) -> bool:
-    """Whether every dot of a history is in a K."""
-    return all(taken.get(actor, 0) >= counter for actor, counter in history.vector.items())
+def covers(seen: Taken, history: History) -> bool:
+    """Return whether the vector covers every dot of a history."""
+    return all(seen.get(actor, 0) >= counter for actor, counter in history.vector.items())
 
 
 def newest_operation(record: Record) -> int:
-    """The stamp of the newest one that a tombstone tells of, or its own if that is newer."""
-    told = [operation_stamp(operation) for operation in record.operations]
-    told += [max(value.stamp, operation_stamp(value.operation)) for value in record.values]
-    return max((record.floor, *told))
+    """Return the newest stamp among a record's operations, values and floor."""
+    stamps = [operation_stamp(operation) for operation in record.operations]
+    stamps += [max(value.stamp, operation_stamp(value.operation)) for value in record.values]
+    return max((record.floor, *stamps))
 
 
-def is_removed(taken: Taken, record: Record) -> bool:
-    """Whether a tombstone that its owner, who has taken in so much, does not hold was removed."""
+def is_removed(seen: Taken, record: Record) -> bool:
+    """Return whether an owner that has this vector and lacks the record has collected it."""
     live = any(value.payload is not None for value in record.values)
-    return not live and bool(taken) and covers(taken, record.history)
+    return not live and bool(seen) and covers(seen, record.history)
 
 
 def joined(one: Taken, other: Taken) -> Taken:
-    """What is in either; `one` itself if the other adds nothing."""
+    """Return the pointwise maximum; `one` itself if it is unchanged."""
     more = {actor: at for actor, at in other.items() if at > one.get(actor, 0)}
     return {**one, **more} if more else one
 
 
-def _meta(name: TreeName) -> str:
+def _meta_name(name: TreeName) -> str:
     return f"settled {name[0]} {name[1]}"

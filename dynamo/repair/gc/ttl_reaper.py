@@ -1,13 +1,10 @@
-"""Values that have ended become tombstones: one delete for all owners (decision 028).
+"""Turns expired values into tombstones (decision 028).
 
-    the sweep finds an end that is over ─▶ are all owners alike? (dynamo.repair.gc.tombstones asks)
-      alike since later than the end    ─▶ the first owner deletes it, and sends that to the others
-      from then on a tombstone like any other
+The tombstone sweep finds expired values. Once all owners have matched at a time after the expiry,
+the owner with the lowest name deletes the value and replicates the delete.
 
-A touch is acknowledged before the old end by any clock, so W owners know it by then. Owners that
-are found alike later than that all know it, or there was none. What is deleted has therefore ended
-for everybody, and nothing of it can come back: the delete has a dot, which the proof of decision
-012 waits for before the last trace is removed.
+A touch is acknowledged before the old expiry by every clock, so owners that match later all know of
+it. The delete has its own dot and is collected like any other tombstone.
 """
 
 from collections.abc import Callable, Mapping
@@ -29,75 +26,72 @@ from dynamo.records.record import RetryWindow, operation_id
 from dynamo.repair.anti_entropy.sync_status import InSync
 from dynamo.repair.anti_entropy.trees import TreeName, Trees
 
-NOBODY = 0
-"""The request id of what is sent: its acknowledgement is not waited for, the exchange tells."""
+NO_REQUEST_ID = 0
+"""Acknowledgements are ignored; anti-entropy repairs a lost delete."""
 NO_SESSION = 0
-"""In operation ids that no client has made."""
+"""The session in operation ids that no client issued."""
 
 
-class Issuer(Protocol):
-    """Who issues this node's dots (dynamo.coordination.identity)."""
+class DotIssuer(Protocol):
+    """Implemented by `dynamo.coordination.identity`."""
 
     node: NodeId
     actor: Actor
 
     def next_dot(self, partition: PartitionId, above: int = 0) -> Dot:
-        """One that was never issued before."""
+        """Issue a new dot."""
 
     def forgotten_up_to(self, partition: PartitionId, *, away: bool = False) -> int:
-        """What its records may not know of."""
+        """Return the highest counter that this node may have issued and forgotten."""
 
 
 class TtlReaper:
-    """What has ended in the partitions whose first owner this node is."""
-
     def __init__(
         self,
         trees: Trees,
         in_sync: InSync,
-        issuer: Issuer,
+        issuer: DotIssuer,
         tables: Mapping[TableId, TableConfig],
         window: RetryWindow,
         over_ms: Callable[[], int],
         metrics: Metrics,
         may_delete: Callable[[], bool],
     ) -> None:
-        """`over_ms`: the wall-clock time that is over for every node. `may_delete`: whether neither
-        a change of owners nor a restore is under way, which may bring a touch that was missed."""
+        """`over_ms` returns a wall-clock time that has passed on every node. `may_delete` is false
+        during a ring change or restore, which could still deliver a touch."""
         self._trees, self._in_sync, self._issuer = trees, in_sync, issuer
         self._tables, self._window = tables, window
         self._over_ms, self._metrics = over_ms, metrics
         self.may_delete = may_delete
-        self._mine = frozenset([name for name in trees.names() if self._is_first(name)])
-        self.wanted: set[TreeName] = set()
-        """Where something has ended since all owners were last known to be alike."""
+        self._mine = frozenset([name for name in trees.names() if self._is_responsible(name)])
+        self._awaiting_match: set[TreeName] = set()
+        """Trees with a value that expired after the owners last matched."""
         self._alike_ms: dict[TreeName, int] = {}
-        self._asked_ms = 0
-        self._made: list[Effect] = []
+        self._round_started_ms = 0
+        self._effects: list[Effect] = []
 
-    def ask(self) -> set[TreeName]:
-        """A round of questions begins: of which trees must be known whether all owners have them
-        alike."""
-        self._asked_ms = self._over_ms()
-        for name in [name for name in self.wanted if not self._in_sync.co_owners_of(name)]:
-            self.alike(name)
-        return self.wanted
+    def start_round(self) -> set[TreeName]:
+        """Return the trees whose roots this round must compare."""
+        self._round_started_ms = self._over_ms()
+        for name in [name for name in self._awaiting_match if not self._in_sync.co_owners_of(name)]:
+            self.mark_matched(name)
+        return self._awaiting_match
 
-    def alike(self, name: TreeName) -> None:
-        """All owners were found alike in this round."""
-        self._alike_ms[name] = self._asked_ms
-        self.wanted.discard(name)
+    def mark_matched(self, name: TreeName) -> None:
+        """Record that all owners matched in this round."""
+        self._alike_ms[name] = self._round_started_ms
+        self._awaiting_match.discard(name)
 
     def look(self, key: ItemKey, data: bytes, up: set[NodeId]) -> None:
-        """A record that the sweep has come to."""
+        """Delete a swept record's expired values, or request the match that allows it."""
         if data[DIGEST_BYTES + 1] != EXPIRING_FORMAT:
             return
         name = self._trees.name_of(key)
         if name not in self._mine or not self.may_delete():
             return
-        if self._trees.refusal() == MEMORY_FULL:  # a delete takes room as well
+        if self._trees.refusal() == MEMORY_FULL:  # deletes need memtable space too
             return
-        assert name is not None, "it is one of this node's"
+        assert name is not None, "the tree is not owned"
         try:
             record = decode_record(data)
         except CorruptData:
@@ -105,26 +99,28 @@ class TtlReaper:
         rule = self._tables[table_of_key(key)].conflict_rule
         if rule == "crdt":
             record = ending_together(record)
-        if over := ended(record, self._alike_ms.get(name, 0)):
+        if expired := ended(record, self._alike_ms.get(name, 0)):
             partition, issuer = partition_of_key(key), self._issuer
             dot = issuer.next_dot(partition, record.history.vector.get(issuer.actor, 0))
             stamp = self._over_ms() << LOGICAL_BITS
-            grave = operation_id(stamp, NO_SESSION, dot.counter & 0xFFFFFFFF)
-            rest = rule, self._window, issuer.forgotten_up_to(partition)
-            after = encode_record(buried(record, over, dot, grave, *rest))
+            operation = operation_id(stamp, NO_SESSION, dot.counter & 0xFFFFFFFF)
+            forgotten = issuer.forgotten_up_to(partition)
+            after = encode_record(
+                buried(record, expired, dot, operation, rule, self._window, forgotten)
+            )
             self._trees.put(key, after, None)
-            self._metrics.values_expired += len(over)
+            self._metrics.values_expired += len(expired)
             owners = tuple(node for node in self._in_sync.co_owners_of(name) if node in up)
-            put = ReplicaPut(REPLICA_PUT, NOBODY, key, after, data[:DIGEST_BYTES])
-            self._made.append(Broadcast(owners, put))
+            put = ReplicaPut(REPLICA_PUT, NO_REQUEST_ID, key, after, data[:DIGEST_BYTES])
+            self._effects.append(Broadcast(owners, put))
         elif ended(record, self._over_ms()):
-            self.wanted.add(name)
+            self._awaiting_match.add(name)
 
-    def made(self) -> list[Effect]:
-        """What is to be sent of the deletes since the last call."""
-        made, self._made = self._made, []
-        return made
+    def take_effects(self) -> list[Effect]:
+        """Return and clear the deletes to replicate."""
+        effects, self._effects = self._effects, []
+        return effects
 
-    def _is_first(self, name: TreeName) -> bool:
+    def _is_responsible(self, name: TreeName) -> bool:
         """Whether this node deletes for all owners."""
         return all(self._issuer.node < other for other in self._in_sync.co_owners_of(name))

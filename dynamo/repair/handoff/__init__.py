@@ -1,0 +1,1 @@
+"""Moves data to its owners, from fallback nodes and from former owners."""

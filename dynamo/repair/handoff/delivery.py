@@ -1,15 +1,11 @@
-"""Hinted handoff: what is kept for an owner goes to it as soon as it is back (section 4.6).
+"""Hinted handoff: delivers stored hints when their owner is reachable (paper, section 4.6).
 
-    owner up ─▶ page of hints ─▶ ReplicaPut, at most `window` at once ─▶ durable there? ─▶ removed
-                    ▲                          │ refused, lost, silent
-                    └────────── pause ─────────┘  from the start: what was not delivered is stored
+Each owner has an AIMD send window, so a returning node is not overloaded. The background throttle
+scales the window to protect local clients. After a refusal or timeout, delivery pauses and restarts
+from the first remaining hint.
 
-One round per owner that is up, each with a window of its own: quick answers widen it, a slow one
-halves it (AIMD), so that a returning node is not drowned. Of it only the share is used that the
-governor leaves, so that this node's own clients come first.
-
-Invariant: a hint goes only after its owner's durable acknowledgement. A crash loses no progress but
-the acknowledgements under way: delivering twice is merging twice.
+Invariant: a hint is deleted only after the owner's durable acknowledgement. Delivery is a merge, so
+repeating it after a crash is harmless.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -23,35 +19,32 @@ from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.repair.handoff.hints import Hint, Hints
 
 WINDOW_MIN, WINDOW_MAX = 4, 64
-"""Hints under way to one owner. Raising them: a faster handoff that takes more from its foreground;
-lowering them: a node that was away misses more for longer."""
+"""Hints in flight per owner. Raising them speeds up handoff at the expense of the owner's clients;
+lowering them leaves the owner stale longer."""
 WINDOW_BYTES_MAX = 1 << 20
-"""The same in bytes; one is always under way, however large."""
+"""Bytes in flight per owner. One hint is always allowed."""
 QUICK_MS = 50.0
-"""An owner that answers within it is not busy: the window grows."""
+"""An acknowledgement within this time grows the window; a slower one halves it."""
 SILENCE_MS = 5000.0
-"""What an owner has not acknowledged for so long is sent again, later."""
 PAUSE_MS = 1000.0
-"""After a refusal or a silence; a full owner needs a checkpoint to make room."""
+"""Pause after a refusal or timeout. A full owner needs time for a checkpoint."""
 AGAIN_MS = 200.0
-"""Between two passes over the hints of one owner: some may have been kept behind the first."""
+"""Pause between passes. Another pass picks up hints stored behind the cursor."""
 
 READDRESS_MS = 5.0
-"""Between two pages that are looked through after the ring changed. Raising it: hints go to their
-owners later; lowering it: more is taken from the foreground."""
+"""Pause between pages when readdressing hints after a ring change. Raising it delays delivery;
+lowering it takes more time from clients."""
 
 
-class _Sent:
-    """One hint under way."""
-
+class _SentHint:
     __slots__ = ("hint", "sent_ms")
 
     def __init__(self, hint: Hint, sent_ms: float) -> None:
         self.hint, self.sent_ms = hint, sent_ms
 
 
-class _Round:
-    """The handoff to one owner."""
+class _Delivery:
+    """The cursor and send window for one owner."""
 
     __slots__ = ("after", "bytes", "cut_ms", "in_flight", "page", "resume_ms", "window")
 
@@ -59,29 +52,28 @@ class _Round:
         self.resume_ms = resume_ms
         self.window = float(WINDOW_MIN)
         self.cut_ms = resume_ms
-        self.in_flight: dict[int, _Sent] = {}
+        self.in_flight: dict[int, _SentHint] = {}
         self.bytes = 0
         self.restart()
 
     def restart(self) -> None:
-        """From the first hint again."""
+        """Rewind to the first hint."""
         self.after = ItemKey(b"")
         self.page: Iterator[Hint] = iter(())
 
-    def forget(self) -> None:
-        """Nothing is under way any more."""
+    def reset(self) -> None:
         self.in_flight.clear()
         self.bytes = 0
         self.restart()
 
     def may_send(self, share: float) -> bool:
-        """Whether this share of the window has room; one hint is always under way."""
+        """Return whether the throttled window has room. It always allows one hint."""
         if len(self.in_flight) >= max(1, int(self.window * share)):
             return False
         return self.bytes < WINDOW_BYTES_MAX
 
-    def learn(self, sent_ms: float, now_ms: float) -> None:
-        """Fit the window to how long an answer took; one cut for all that was sent before it."""
+    def adjust_window(self, sent_ms: float, now_ms: float) -> None:
+        """Apply AIMD. Hints sent before the last decrease do not cause another."""
         if now_ms - sent_ms <= QUICK_MS:
             self.window = min(WINDOW_MAX, self.window + 1 / self.window)
         elif sent_ms >= self.cut_ms:
@@ -90,7 +82,7 @@ class _Round:
 
 
 class Handoff(Component):
-    """The rounds to all owners that are up and for whom something is kept."""
+    """Runs one delivery per linked owner that has hints."""
 
     kind = "handoff"
     share_min = 0.125
@@ -103,34 +95,32 @@ class Handoff(Component):
         up: AbstractSet[NodeId],
         absorb: Callable[[ItemKey, bytes], object],
     ) -> None:
-        """`tag`: of the ids that `next_id` makes; `up`: who is linked, at any moment; `absorb`:
-        takes what is this node's own now."""
+        """`tag` is that of the ids from `next_id`. `up` is the live set of linked peers. `absorb`
+        merges a hint for an item that this node now owns."""
         self.tag = tag
         self._hints, self._next_id, self._up = hints, next_id, up
         self._absorb = absorb
         self._readdress_ms: float | None = None
-        self._rounds: dict[NodeId, _Round] = {}
+        self._deliveries: dict[NodeId, _Delivery] = {}
         self._share = 1.0
 
     def pace(self, share: float) -> None:
-        """Take this share (above 0, at most 1) of every window."""
-        assert 0 < share <= 1, "a pace is a share"
+        assert 0 < share <= 1, "share out of range"
         self._share = share
 
     def handlers(self) -> dict[type[Any], Handler]:
-        """What is to be kept."""
         return {HintPut: self.keep}
 
     def keep(self, source: Source, message: HintPut, now: Instant) -> list[Effect]:
-        """Keep a record for an owner; if that one is only slow or full, it gets it soon."""
+        """Store a hint. If its owner is linked (so only slow or full), schedule delivery."""
         effects = self._hints.keep(source, message, now.monotonic_ms)
         owner = message.owner
-        if owner in self._up and owner in self._hints.kept() and owner not in self._rounds:
-            self._rounds[owner] = _Round(now.monotonic_ms + AGAIN_MS)
+        if owner in self._up and owner in self._hints.kept() and owner not in self._deliveries:
+            self._deliveries[owner] = _Delivery(now.monotonic_ms + AGAIN_MS)
         return effects
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
-        """Begin a round for every owner that is up, and go on with those whose time has come."""
+        """Readdress hints if the ring changed; otherwise start and continue deliveries."""
         effects: list[Effect] = []
         self._readdress_ms = None
         if self._hints.misaddressed():
@@ -138,53 +128,50 @@ class Handoff(Component):
             self._readdress_ms = now_ms + READDRESS_MS
             return []
         for owner in sorted(self._hints.kept()):
-            if owner in up and owner not in self._rounds:
-                self._rounds[owner] = _Round(now_ms)
-        for owner, round_ in list(self._rounds.items()):
-            if _is_silent(round_, now_ms):
-                self._pause(round_, now_ms)
-            effects += self._filled(owner, round_, now_ms)
+            if owner in up and owner not in self._deliveries:
+                self._deliveries[owner] = _Delivery(now_ms)
+        for owner, delivery in list(self._deliveries.items()):
+            if _has_timed_out(delivery, now_ms):
+                self._pause(delivery, now_ms)
+            effects += self._filled(owner, delivery, now_ms)
         return effects
 
     def acknowledged(
         self, node: NodeId, id: int, record: bytes | None, whole: bool, now_ms: float
     ) -> list[Effect]:
-        """The owner holds a hint durably: it goes here, and the next one there."""
-        owner, round_ = node, self._rounds.get(node)
-        sent = self._taken(round_, id)
-        if round_ is None or sent is None:
+        """Delete the delivered hint and send more."""
+        owner, delivery = node, self._deliveries.get(node)
+        sent = self._pop_in_flight(delivery, id)
+        if delivery is None or sent is None:
             return []
         self._hints.delivered(sent.hint)
-        round_.learn(sent.sent_ms, now_ms)
-        return self._filled(owner, round_, now_ms)
+        delivery.adjust_window(sent.sent_ms, now_ms)
+        return self._filled(owner, delivery, now_ms)
 
     def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Effect]:
-        """The owner has no room: later, from the start."""
-        round_ = self._rounds.get(node)
-        if round_ is not None and self._taken(round_, id) is not None:
-            round_.window = float(WINDOW_MIN)
-            round_.resume_ms = now_ms + PAUSE_MS
-            round_.restart()
+        """Shrink the window and restart after a pause."""
+        delivery = self._deliveries.get(node)
+        if delivery is not None and self._pop_in_flight(delivery, id) is not None:
+            delivery.window = float(WINDOW_MIN)
+            delivery.resume_ms = now_ms + PAUSE_MS
+            delivery.restart()
         return []
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
-        """The link to an owner is gone; a new round begins when it is back."""
-        self._rounds.pop(node, None)
+        self._deliveries.pop(node, None)
         return []
 
     def deadline(self) -> float | None:
-        """When `advance` has something to do."""
-        due = [_due_ms(round_) for round_ in self._rounds.values()]
+        due = [_due_ms(delivery) for delivery in self._deliveries.values()]
         if self._readdress_ms is not None:
             due.append(self._readdress_ms)
         return min(due, default=None)
 
     def in_flight(self) -> int:
         """Hints sent and not yet acknowledged."""
-        return sum(len(round_.in_flight) for round_ in self._rounds.values())
+        return sum(len(delivery.in_flight) for delivery in self._deliveries.values())
 
     def status(self, now_ms: float) -> dict[str, Any]:
-        """How much is kept for whom, and how much of it is under way."""
         kept = self._hints.kept()
         return {
             "hints": {owner: kept[owner].hints for owner in sorted(kept)},
@@ -193,72 +180,70 @@ class Handoff(Component):
         }
 
     def validate(self) -> None:
-        """Assert the bounds of every window."""
-        for round_ in self._rounds.values():
-            assert WINDOW_MIN <= round_.window <= WINDOW_MAX, "a window out of its bounds"
-            assert len(round_.in_flight) <= WINDOW_MAX, "more under way than any window"
-            under_way = _bytes(sent.hint for sent in round_.in_flight.values())
-            assert round_.bytes == under_way, "bytes under way were miscounted"
+        for delivery in self._deliveries.values():
+            assert WINDOW_MIN <= delivery.window <= WINDOW_MAX, "a window out of its bounds"
+            assert len(delivery.in_flight) <= WINDOW_MAX, "too many hints in flight"
+            in_flight = _bytes(sent.hint for sent in delivery.in_flight.values())
+            assert delivery.bytes == in_flight, "wrong count of bytes in flight"
 
-    def _filled(self, owner: NodeId, round_: _Round, now_ms: float) -> list[Effect]:
-        """Send as many as the window takes; at the end of a pass look whether another is due."""
+    def _filled(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> list[Effect]:
+        """Send hints until the window is full or the pass ends."""
         effects: list[Effect] = []
-        while now_ms >= round_.resume_ms and round_.may_send(self._share):
-            hint = self._next(owner, round_)
+        while now_ms >= delivery.resume_ms and delivery.may_send(self._share):
+            hint = self._next_hint(owner, delivery)
             if hint is None:
-                if not round_.in_flight:
-                    self._end_pass(owner, round_, now_ms)
+                if not delivery.in_flight:
+                    self._end_pass(owner, delivery, now_ms)
                 break
             id = self._next_id()
-            round_.in_flight[id] = _Sent(hint, now_ms)
-            round_.bytes += len(hint.record)
+            delivery.in_flight[id] = _SentHint(hint, now_ms)
+            delivery.bytes += len(hint.record)
             effects.append(Send(owner, ReplicaPut(REPLICA_PUT, id, hint.key, hint.record, b"")))
         return effects
 
-    def _next(self, owner: NodeId, round_: _Round) -> Hint | None:
-        """The next hint of this pass that is not under way."""
-        under_way = {sent.hint.key for sent in round_.in_flight.values()}
+    def _next_hint(self, owner: NodeId, delivery: _Delivery) -> Hint | None:
+        """Return the next hint that is not already in flight."""
+        in_flight = {sent.hint.key for sent in delivery.in_flight.values()}
         while True:
-            hint = next(round_.page, None)
+            hint = next(delivery.page, None)
             if hint is None:
-                page = self._hints.page(owner, round_.after)
+                page = self._hints.page(owner, delivery.after)
                 if not page:
                     return None
-                round_.after, round_.page = page[-1].key, iter(page)
-            elif hint.key not in under_way:
+                delivery.after, delivery.page = page[-1].key, iter(page)
+            elif hint.key not in in_flight:
                 return hint
 
-    def _end_pass(self, owner: NodeId, round_: _Round, now_ms: float) -> None:
+    def _end_pass(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> None:
         if owner in self._hints.kept() and not self._hints.page(owner, ItemKey(b"")):
             self._hints.lose_damaged(owner)
         if owner in self._hints.kept():
-            round_.restart()
-            round_.resume_ms = now_ms + AGAIN_MS
+            delivery.restart()
+            delivery.resume_ms = now_ms + AGAIN_MS
         else:
-            del self._rounds[owner]
+            del self._deliveries[owner]
 
-    def _pause(self, round_: _Round, now_ms: float) -> None:
-        round_.forget()
-        round_.window = float(WINDOW_MIN)
-        round_.resume_ms = now_ms + PAUSE_MS
+    def _pause(self, delivery: _Delivery, now_ms: float) -> None:
+        delivery.reset()
+        delivery.window = float(WINDOW_MIN)
+        delivery.resume_ms = now_ms + PAUSE_MS
 
-    def _taken(self, round_: _Round | None, id: int) -> _Sent | None:
-        """Out of what is under way; None if it is not."""
-        sent = None if round_ is None else round_.in_flight.pop(id, None)
-        if sent is not None and round_ is not None:
-            round_.bytes -= len(sent.hint.record)
+    def _pop_in_flight(self, delivery: _Delivery | None, id: int) -> _SentHint | None:
+        sent = None if delivery is None else delivery.in_flight.pop(id, None)
+        if sent is not None and delivery is not None:
+            delivery.bytes -= len(sent.hint.record)
         return sent
 
 
-def _is_silent(round_: _Round, now_ms: float) -> bool:
-    oldest = next(iter(round_.in_flight.values()), None)
+def _has_timed_out(delivery: _Delivery, now_ms: float) -> bool:
+    oldest = next(iter(delivery.in_flight.values()), None)
     return oldest is not None and now_ms - oldest.sent_ms >= SILENCE_MS
 
 
-def _due_ms(round_: _Round) -> float:
-    """Answers drive a round; only a pause or a silence needs the clock."""
-    oldest = next(iter(round_.in_flight.values()), None)
-    return round_.resume_ms if oldest is None else oldest.sent_ms + SILENCE_MS
+def _due_ms(delivery: _Delivery) -> float:
+    """Return the end of the pause, or the timeout of the oldest hint in flight."""
+    oldest = next(iter(delivery.in_flight.values()), None)
+    return delivery.resume_ms if oldest is None else oldest.sent_ms + SILENCE_MS
 
 
 def _bytes(hints: Iterable[Hint]) -> int:

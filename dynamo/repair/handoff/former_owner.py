@@ -1,27 +1,18 @@
-"""What a former owner still holds goes to the present owners, and then from here.
+"""Hands records that this node no longer owns to their owners, then deletes them (decision 016).
 
-    rows of a place that is not mine ─▶ an owner: "have you just this?" (digest), one page
-        same ───────────────────────────────────────────────┐
-        another ─▶ put it there ─▶ merged, durable ─────────┤
-                                                            ▼
-        the last one put there ─▶ durable, and so all before it ─▶ the next owner
-                                            all owners hold it ─▶ the page is dropped here
+This frees space, like Cassandra's `cleanup`. It also protects sloppy writes whose only copies are
+on a fallback and a former owner. It runs only between ring changes. For each page of records and
+each owner in turn:
 
-A write that counted with a stand-in may have its only other copy at an owner that a change made a
-former one, where no reader and no comparison comes by: it is lost with the stand-in's disk. And
-nobody else would ever give back the room that moved partitions take (Cassandra wants `cleanup`).
+  1. Compare digests, and send the records that differ.
+  2. Send the last record as a barrier. The owner's log is ordered, so its acknowledgement proves
+     that the whole page is durable.
 
-Law: a record is removed only if it is still the one that the owners were asked about, and each of
-them holds durably all that it says: a node's log keeps its order, so whatever is durable there
-shows that all it was seen to hold before is durable too. An owner that has promised never to apply
-a write takes it from nobody (`Replica.put`, `late`): a copy may come here later.
+Invariant: a record is deleted only if it is unchanged and every owner has it durably, except for
+writes that the owner has fenced.
 
-Whoever drops records forgets what its own dots in them were. Should it own the partition again, its
-next dot must not be taken to have seen them: that is noted before (`Identity.forget`, and `FORGOT`
-for the starts to come; simulator, seed 40000).
-
-Only while no change is under way: until its end the owners before count as well. What this node
-owns is not looked at: a place is one table's part of a partition, and its rows lie together.
+Deleting records forgets this node's dots in them. That is recorded first (`FORGOT`), so that its
+writes do not claim to have seen those dots if it owns the partition again.
 """
 
 from collections.abc import Callable, Iterable
@@ -39,38 +30,34 @@ from dynamo.repair.recovery.boot import FORGOT
 from dynamo.ring.joint import Rings
 
 PAGE_ROWS_MAX = 64
-"""Records that an owner is asked about at one time. Raising it: sooner through, in larger bites."""
+"""Records per page. Raising it finishes sooner, in longer steps."""
 PAGE_BYTES_MAX = 1 << 20
-"""The same in bytes; one record always fits."""
+"""Bytes per page. The first record always fits."""
 PAUSE_MS = 20.0
-"""Rest after each page at full pace. Raising it: less is taken from the foreground, room is given
-back later."""
+"""Pause between pages at full pace. Raising it favours clients and frees space later."""
 RETRY_MS = 1000.0
-"""After a refusal, a silence, or while an owner is away."""
+"""Delay after a refusal or timeout, or while an owner is unreachable."""
 SILENCE_MS = 5000.0
 PLACES_AT_ONCE = 16
-"""Places of one slice in which nothing is found; each costs a look into the table."""
+"""Empty key ranges checked per step."""
 
-Place = tuple[PartitionId, TableId]
+TableRange = tuple[PartitionId, TableId]
 
 
 class _Page:
-    """Records that all owners are asked about, one after the other."""
+    """Records being handed to each owner in turn."""
 
-    __slots__ = ("asked_ms", "is_proof", "owner", "records", "to_ask", "waiting")
+    __slots__ = ("barrier_sent", "next_owners", "owner", "records", "sent_ms", "waiting")
 
     def __init__(self, owners: tuple[NodeId, ...], records: dict[ItemKey, bytes]) -> None:
-        self.owner, *self.to_ask = owners
-        self.records, self.asked_ms = records, 0.0
+        self.owner, *self.next_owners = owners
+        self.records, self.sent_ms = records, 0.0
         self.waiting: dict[int, ItemKey] = {}
         """By request id."""
-        self.is_proof = False
-        """Whether what is waited for shows that all the rest is durable."""
+        self.barrier_sent = False
 
 
 class FormerOwnerHandoff(Component):
-    """The records of this node that belong to others."""
-
     kind = "strays"
     share_min = 0.125
 
@@ -85,17 +72,17 @@ class FormerOwnerHandoff(Component):
         metrics: Metrics,
         forget: Callable[[PartitionId], None],
     ) -> None:
-        """`tag`: of the ids that `next_id` makes; `interval_ms`: after a pass comes the next one,
-        for what the last operations of the ring before brought here. `forget`: told of each
-        partition of which records are dropped, before they are."""
+        """`tag` is that of the ids from `next_id`. Passes repeat every `interval_ms` to catch late
+        writes from the previous ring. `forget` is called before a partition's records are deleted.
+        """
         self.tag = tag
         self._me, self._rings, self._trees = me, rings, trees
         self._next_id, self._interval_ms, self._metrics = next_id, interval_ms, metrics
         self._forget = forget
         self._idle = rings.never_changed or rings.target is not None
-        self._places = [] if self._idle else self._not_mine()
-        self._left: list[Place] = []
-        """Of this pass, the next one last."""
+        self._ranges = [] if self._idle else self._unowned_ranges()
+        self._remaining: list[TableRange] = []
+        """Ranges left in this pass, as a stack."""
         self._after = ItemKey(b"")
         self._page: _Page | None = None
         self._due_ms = 0.0
@@ -103,40 +90,36 @@ class FormerOwnerHandoff(Component):
         self._begin_pass()
 
     def pace(self, share: float) -> None:
-        """Take this share (above 0, at most 1) of what is taken at full pace."""
-        assert 0 < share <= 1, "a pace is a share"
+        assert 0 < share <= 1, "share out of range"
         self._pause_ms = PAUSE_MS / share
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
-        """Ask about the next page; give up one whose owner is silent."""
+        """Start the next page, or abort one that has timed out."""
         if self._idle:
             return []
         page = self._page
         if page is not None:
-            if now_ms - page.asked_ms > SILENCE_MS:
-                self._give_up(now_ms)
+            if now_ms - page.sent_ms > SILENCE_MS:
+                self._abort_page(now_ms)
             return []
-        return self._next(up, now_ms) if now_ms >= self._due_ms else []
+        return self._next_page(up, now_ms) if now_ms >= self._due_ms else []
 
     def deadline(self) -> float | None:
-        """When `advance` has something to do."""
         if self._idle:
             return None
-        return self._due_ms if self._page is None else self._page.asked_ms + SILENCE_MS + 1
+        return self._due_ms if self._page is None else self._page.sent_ms + SILENCE_MS + 1
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
-        """The link to a peer is gone; another owner is asked."""
         if self._page is not None and self._page.owner == node:
-            self._give_up(now_ms)
+            self._abort_page(now_ms)
         return []
 
     def same(self, node: NodeId, id: int, now_ms: float) -> list[Effect]:
-        """The owner holds just this record."""
-        return [] if self._taken(node, id) is None else self._gone_on(now_ms)
+        return [] if self._pop_request(node, id) is None else self._continue_page(now_ms)
 
     def answered(self, node: NodeId, id: int, record: bytes | None, now_ms: float) -> list[Effect]:
-        """The owner holds another record, or none: it is told of this one."""
-        key = self._taken(node, id)
+        """Send the record to an owner whose digest differs."""
+        key = self._pop_request(node, id)
         if key is None or self._page is None:
             return []
         self._metrics.keys_repaired += 1
@@ -145,23 +128,20 @@ class FormerOwnerHandoff(Component):
     def acknowledged(
         self, node: NodeId, id: int, record: bytes | None, whole: bool, now_ms: float
     ) -> list[Effect]:
-        """The owner has merged it durably."""
-        return [] if self._taken(node, id) is None else self._gone_on(now_ms)
+        return [] if self._pop_request(node, id) is None else self._continue_page(now_ms)
 
     def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Effect]:
-        """The owner is full, or does not count now."""
-        if self._taken(node, id) is not None:
-            self._give_up(now_ms)
+        if self._pop_request(node, id) is not None:
+            self._abort_page(now_ms)
         return []
 
     def validate(self) -> None:
-        """Assert the bounds of a page."""
         if self._page is not None:
             assert 0 < len(self._page.records) <= PAGE_ROWS_MAX, "a page out of its bounds"
-            assert self._page.waiting, "a page waits for nobody"
+            assert self._page.waiting, "a finished page is still open"
 
-    def _not_mine(self) -> list[Place]:
-        """Where another's items would be, the last place first."""
+    def _unowned_ranges(self) -> list[TableRange]:
+        """Return the (partition, table) pairs that this node does not own, last first."""
         return [
             (PartitionId(partition), table)
             for partition in reversed(range(self._rings.ring.partitions))
@@ -170,110 +150,108 @@ class FormerOwnerHandoff(Component):
         ]
 
     def _begin_pass(self) -> None:
-        self._left, self._after = list(self._places), ItemKey(b"")
+        self._remaining, self._after = list(self._ranges), ItemKey(b"")
 
-    def _next(self, up: set[NodeId], now_ms: float) -> list[Effect]:
-        """The next page of strays of this pass, if a few places hold any."""
-        if self._trees.refusal() == MEMORY_FULL:  # a removal takes room as well
+    def _next_page(self, up: set[NodeId], now_ms: float) -> list[Effect]:
+        """Start a page from the next nonempty range."""
+        if self._trees.refusal() == MEMORY_FULL:  # deletes need memtable space too
             self._due_ms = now_ms + RETRY_MS
             return []
         for _ in range(PLACES_AT_ONCE):
-            if not self._left:
+            if not self._remaining:
                 self._begin_pass()
                 self._due_ms = now_ms + self._interval_ms
                 return []
-            if found := self._found(self._left[-1]):
-                return self._ask(self._left[-1], found, up, now_ms)
-            self._lose_damaged(self._left.pop())
+            if records := self._read_page(self._remaining[-1]):
+                return self._start_page(self._remaining[-1], records, up, now_ms)
+            self._drop_corrupt(self._remaining.pop())
             self._after = ItemKey(b"")
         self._due_ms = now_ms + self._pause_ms
         return []
 
-    def _found(self, place: Place) -> dict[ItemKey, bytes]:
-        """The next strays of a place, as many as a page holds."""
-        first, until = table_bounds(*place)
-        found: dict[ItemKey, bytes] = {}
+    def _read_page(self, table_range: TableRange) -> dict[ItemKey, bytes]:
+        first, until = table_bounds(*table_range)
+        records: dict[ItemKey, bytes] = {}
         size = 0
         for key, record in self._trees.scan(max(self._after, first), until, PAGE_ROWS_MAX):
             size += len(record)
-            if found and size > PAGE_BYTES_MAX:
+            if records and size > PAGE_BYTES_MAX:
                 break
-            found[key] = record
-        return found
+            records[key] = record
+        return records
 
-    def _lose_damaged(self, place: Place) -> None:
-        """All that can be read there is dropped: what is left cannot be handed over."""
-        first, until = table_bounds(*place)
+    def _drop_corrupt(self, table_range: TableRange) -> None:
+        """Delete a range's corrupt records, which cannot be handed off."""
+        first, until = table_bounds(*table_range)
         lost = [ItemKey(key) for key in self._trees.damaged_keys if first < key < until]
         if lost:
-            self._drop(place[0], lost)
+            self._drop(table_range[0], lost)
 
     def _drop(self, partition: PartitionId, keys: Iterable[ItemKey]) -> None:
-        """Remove records, and note first that this node forgets what its dots in them were."""
+        """Delete records, first recording that their dots are forgotten."""
         self._forget(partition)
         self._trees.put_meta(FORGOT, b"1")
         for key in keys:
             self._trees.delete(key, None)
             self._metrics.strays_dropped += 1
 
-    def _ask(
-        self, place: Place, records: dict[ItemKey, bytes], up: set[NodeId], now_ms: float
+    def _start_page(
+        self, table_range: TableRange, records: dict[ItemKey, bytes], up: set[NodeId], now_ms: float
     ) -> list[Effect]:
-        """Ask all owners whether they hold these; while one is away, later."""
-        partition, table = place
+        """Start with the first owner, or postpone the range if any owner is unreachable."""
+        partition, table = table_range
         owners = self._rings.owners(partition, self._trees.copies[table])
         if not up.issuperset(owners):
-            self._put_off(now_ms)
+            self._postpone(now_ms)
             return []
         self._page = _Page(owners, records)
-        return self._asked(self._page, now_ms)
+        return self._compare_digests(self._page, now_ms)
 
-    def _asked(self, page: _Page, now_ms: float) -> list[Effect]:
-        """The questions to the page's present owner."""
-        page.asked_ms, page.is_proof = now_ms, False
-        asked: list[Effect] = []
+    def _compare_digests(self, page: _Page, now_ms: float) -> list[Effect]:
+        page.sent_ms, page.barrier_sent = now_ms, False
+        effects: list[Effect] = []
         for key, record in page.records.items():
             id = self._next_id()
             page.waiting[id] = key
-            asked.append(Send(page.owner, ReplicaGet(REPLICA_GET, id, key, record[:DIGEST_BYTES])))
-        return asked
+            effects.append(
+                Send(page.owner, ReplicaGet(REPLICA_GET, id, key, record[:DIGEST_BYTES]))
+            )
+        return effects
 
     def _put(self, page: _Page, key: ItemKey) -> Effect:
         id = self._next_id()
         page.waiting[id] = key
         return Send(page.owner, ReplicaPut(REPLICA_PUT, id, key, page.records[key], b""))
 
-    def _taken(self, node: NodeId, id: int) -> ItemKey | None:
-        """What was asked there under this id."""
+    def _pop_request(self, node: NodeId, id: int) -> ItemKey | None:
         page = self._page
         return page.waiting.pop(id, None) if page is not None and page.owner == node else None
 
-    def _gone_on(self, now_ms: float) -> list[Effect]:
-        """All of the page is there: prove it, ask the next owner, and in the end drop it here."""
+    def _continue_page(self, now_ms: float) -> list[Effect]:
+        """After the last response: send the barrier, move to the next owner, or delete the page."""
         page = self._page
-        assert page is not None, "an answer belongs to a page"
+        assert page is not None, "response without a page"
         if page.waiting:
             return []
         last = next(reversed(page.records))
-        if not page.is_proof:
-            page.is_proof, page.asked_ms = True, now_ms
+        if not page.barrier_sent:
+            page.barrier_sent, page.sent_ms = True, now_ms
             return [self._put(page, last)]
-        if page.to_ask:
-            page.owner = page.to_ask.pop(0)
-            return self._asked(page, now_ms)
+        if page.next_owners:
+            page.owner = page.next_owners.pop(0)
+            return self._compare_digests(page, now_ms)
         unchanged = [key for key, each in page.records.items() if self._trees.held(key) == each]
         self._drop(partition_of_key(last), unchanged)
         self._page, self._after = None, last
         self._due_ms = now_ms + self._pause_ms
         return []
 
-    def _give_up(self, now_ms: float) -> None:
-        """Ask about the same records later."""
+    def _abort_page(self, now_ms: float) -> None:
         self._page = None
-        self._put_off(now_ms)
+        self._postpone(now_ms)
 
-    def _put_off(self, now_ms: float) -> None:
-        """Other places first."""
-        self._left.insert(0, self._left.pop())
+    def _postpone(self, now_ms: float) -> None:
+        """Move the current range to the end of the pass."""
+        self._remaining.insert(0, self._remaining.pop())
         self._after = ItemKey(b"")
         self._due_ms = now_ms + RETRY_MS

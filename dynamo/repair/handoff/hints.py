@@ -1,17 +1,13 @@
-"""Hints: records kept for owners that are away (the paper's section 4.6).
+"""Stores hints: records that a fallback node keeps for an unreachable owner (paper, section 4.6).
 
-    coordinator ── HintPut(record, owner) ──▶ fallback: FF×6 · owner · item key → record
+A hint is an ordinary record under the key FF×6 · name length · owner · item key. It shares the
+store's log and is durable before it is acknowledged.
 
-A hint is an ordinary record under a key that no item has, so it goes through the one log, is
-durable before it is acknowledged, and is there again after a crash.
+Invariants: there is one hint per (owner, item), into which later writes are merged. A hint is
+deleted only if the owner has acknowledged exactly its current bytes.
 
-Laws. One hint per (owner, item): what comes later is merged into it, never put beside it or over
-it. A hint goes only when its owner has durably what it holds: `delivered` compares the bytes, so
-that what was merged meanwhile stays.
-
-At the bound in bytes, and on a node that leaves the cluster, new hints are refused and the
-coordinator asks the next fallback; what is kept stays until it is handed over
-(`dynamo.repair.handoff.delivery`).
+At the size limit, or while leaving the cluster, a node refuses new hints and the coordinator tries
+the next fallback. Stored hints are never evicted.
 """
 
 from collections.abc import Callable, Hashable, Iterator, Mapping
@@ -43,35 +39,33 @@ from dynamo.repair.recovery.boot import FORGOT
 from dynamo.ring.joint import Rings, leaving
 
 HINTS_FULL = "hints full"
-"""A fallback's refusal: what it keeps for others has reached its bound."""
+"""Refusal cause: the hints have reached their size limit."""
 LEAVING = "leaves the cluster"
-"""Another: what it keeps already must be handed over before it goes."""
+"""Refusal cause: this node must deliver its hints before it can leave."""
 READDRESSING = "looks through its hints"
-"""Why a node does not say what it keeps: owners have changed, and it has not seen all of it yet."""
+"""Refusal cause: hints are still being readdressed after a ring change."""
 PREFIX = b"\xff" * 6
-"""Where an item key has its partition and table; no table has that number."""
+"""Takes the place of an item key's partition and table. No table has this id."""
 PAGE_ITEMS = 32
-"""Hints read at once to be handed over, or counted at the start."""
+"""Hints per store scan."""
 
 
 class Hint(NamedTuple):
-    """What is kept for one owner of one item."""
-
     owner: NodeId
     key: ItemKey
     record: bytes
 
 
 class Everything(NamedTuple):
-    """What a node has of one item, as one record."""
+    """The merge of a node's record and hints for one item."""
 
     record: bytes | None
     unsure: str = ""
-    """Why it cannot be told; then there is no record."""
+    """Why the result is unknown, in which case `record` is None."""
 
 
 class Kept(NamedTuple):
-    """How much is kept for one owner."""
+    """The number and size of one owner's hints."""
 
     hints: int
     bytes_held: int
@@ -81,8 +75,6 @@ NONE_KEPT = Kept(0, 0)
 
 
 class Hints:
-    """All that this node keeps for others."""
-
     def __init__(
         self,
         me: NodeId,
@@ -94,104 +86,112 @@ class Hints:
         metrics: Metrics,
         dropped: Callable[[PartitionId], None],
     ) -> None:
-        """`store`: the node's own; hints are no part of any partition's hash tree. `dropped`: told
-        of the partition of each hint that goes."""
+        """Hints are in no Merkle tree, so `store` is the plain store. `dropped` is called with the
+        partition of each deleted hint."""
         self._me, self._rings, self._store, self._tables = me, rings, store, tables
         self._members = frozenset(rings.members) - {me}
         self._leaving = leaving(rings.ring, rings.target)
-        self._leaves = me in self._leaving
+        self._is_leaving = me in self._leaving
         self._window, self._bytes_max, self._metrics = window, bytes_max, metrics
         self._dropped = dropped
-        self._kept = _counted(store)
-        self._unread = [] if rings.never_changed else sorted(self._kept)
-        """Owners whose hints may be for items that are not theirs by this ring."""
-        self._read_after = ItemKey(b"")
+        self._usage = _measure_usage(store)
+        self._to_readdress = [] if rings.never_changed else sorted(self._usage)
+        """Owners whose hints may be for items that they no longer own."""
+        self._readdress_after = ItemKey(b"")
 
     def kept(self) -> dict[NodeId, Kept]:
-        """How much is kept for whom; nobody is named for whom nothing is."""
-        return self._kept
+        """Return the usage of each owner that has hints."""
+        return self._usage
 
     def bytes_held(self) -> int:
-        """All hints together, keys and records."""
-        return sum(kept.bytes_held for kept in self._kept.values())
+        """Return the total size of the hints' keys and records."""
+        return sum(usage.bytes_held for usage in self._usage.values())
 
     def count(self) -> int:
-        """How many are kept."""
-        return sum(kept.hints for kept in self._kept.values())
+        return sum(usage.hints for usage in self._usage.values())
 
     def owed(self) -> int:
-        """How many must be handed over before this node may go. Not those for who leaves with it:
-        once all were looked through, who owns their items afterwards has a hint of each as well."""
-        if self._unread:
+        """Return the number of hints to deliver before this node may leave.
+
+        Hints for other leaving nodes do not count once they are copied for the new owners.
+        """
+        if self._to_readdress:
             return self.count()
-        return sum(kept.hints for node, kept in self._kept.items() if node not in self._leaving)
+        return sum(usage.hints for node, usage in self._usage.items() if node not in self._leaving)
 
     def keep(self, source: Source, message: HintPut, now_ms: float) -> list[Effect]:
-        """Merge a record into what is kept for its owner; it is acknowledged once durable."""
+        """Store a coordinator's hint, to be acknowledged when it is durable."""
         _, id, key, record, base, owner = message
         if not verified(record):
-            return [Disconnect(source, "a record's digest does not fit its bytes")]
+            return [Disconnect(source, "record digest mismatch")]
         if table_of_key(key) not in self._tables or owner not in self._members:
-            return self._refused(source, id, "unknown table or owner")
-        if self._leaves:
-            return self._refused(source, id, LEAVING)
+            return self._refuse(source, id, "unknown table or owner")
+        if self._is_leaving:
+            return self._refuse(source, id, LEAVING)
         try:
             cause = self._store.refusal()
             if cause is not None and (cause != DISK_FULL or not _is_delete(record)):
-                return self._refused(source, id, cause)
-            is_kept = self.take(Hint(owner, key, record), base, Ack(source, id, None, True, now_ms))
+                return self._refuse(source, id, cause)
+            is_stored = self.take(
+                Hint(owner, key, record), base, Ack(source, id, None, True, now_ms)
+            )
         except CorruptData as error:
             return [Disconnect(source, str(error))]
-        return [] if is_kept else self._refused(source, id, HINTS_FULL)
+        return [] if is_stored else self._refuse(source, id, HINTS_FULL)
 
     def take(self, hint: Hint, base: bytes, token: Hashable, *, bounded: bool = True) -> bool:
-        """The same without a sender; False at the bound. Raises CorruptData if it is no record."""
-        place = hint_key(hint.owner, hint.key)
-        mine = self._whole(place)
-        joined = hint.record if mine is None else self._joined(mine, hint, base)
-        more = len(joined) - len(mine) if mine is not None else len(place) + len(joined)
-        if bounded and more > 0 and self.bytes_held() + more > self._bytes_max:
+        """Merge a hint into the store; return False at the size limit. Raises CorruptData."""
+        store_key = hint_key(hint.owner, hint.key)
+        stored = self._read_or_drop(store_key)
+        merged = hint.record if stored is None else self._merge(stored, hint, base)
+        growth = len(merged) - len(stored) if stored is not None else len(store_key) + len(merged)
+        if bounded and growth > 0 and self.bytes_held() + growth > self._bytes_max:
             return False
-        self._store.put(place, joined, token)
-        self._count(hint.owner, 0 if mine is not None else 1, more)
+        self._store.put(store_key, merged, token)
+        self._adjust_usage(hint.owner, 0 if stored is not None else 1, growth)
         self._metrics.hints_kept += 1
         return True
 
     def refuses(self, owner: NodeId, key: ItemKey, size: int) -> str:
-        """Why no record of so many bytes can be kept for an owner that this node composes."""
-        if self._leaves:
+        """Return why `keep_own` may not store `size` bytes, or an empty string."""
+        if self._is_leaving:
             return LEAVING
-        if self._unread:
+        if self._to_readdress:
             return READDRESSING
-        place = hint_key(owner, key)
-        mine = self._whole(place)
-        more = size - len(mine) if mine is not None else len(place) + size
-        return HINTS_FULL if more > 0 and self.bytes_held() + more > self._bytes_max else ""
+        store_key = hint_key(owner, key)
+        stored = self._read_or_drop(store_key)
+        growth = size - len(stored) if stored is not None else len(store_key) + size
+        return HINTS_FULL if growth > 0 and self.bytes_held() + growth > self._bytes_max else ""
 
     def keep_own(
         self, owner: NodeId, key: ItemKey, record: bytes, base: bytes, token: Hashable
     ) -> None:
-        """Keep what this node has composed itself, no owner being reached. A later start must not
-        take what its dots were there for known: that is noted before it."""
+        """Store a write that this node coordinates as a non-owner.
+
+        FORGOT is logged first, because a later boot will not find these dots in its records.
+        """
         self._store.put_meta(FORGOT, b"1")
         self.take(Hint(owner, key, record), base, token, bounded=False)
 
     def get(self, source: Source, message: ReplicaGet) -> Send | None:
-        """What is kept of an item, for a coordinator that misses its owners; None from an owner.
-        Nothing kept is no answer: it says nothing of what the owners hold."""
+        """Serve a sloppy read from hints, or return None if this node is an owner.
+
+        Without a hint the read is refused: that does not show that the item is absent.
+        """
         owners = self._owners(message.key)
         if owners is None or self._me in owners:
             return None
         try:
-            return _answer(source, message, self.held(message.key, owners))
+            return _build_response(source, message, self.held(message.key, owners))
         except CorruptData:
             return Send(source, ReplicaRefused(REPLICA_REFUSED, message.id, CORRUPT))
 
     def get_all(self, source: Source, message: ReplicaGet, answer: Send) -> Send:
-        """The same for who wants to close gaps, or to deny a write: what this node has left of a
-        former ring counts as well, which no reader should be shown, and so does what an owner keeps
-        for another. `answer`: what it says as a replica; an owner that does not count as one, or
-        holds nothing else, says just that."""
+        """Serve a gap check or outcome lookup from all local copies.
+
+        Unlike `get`, this includes a former owner's record and an owner's hints. An owner that is
+        not ready or has no copy returns `answer`, its response as a replica.
+        """
         owners = self._owners(message.key)
         if owners is None:
             return answer
@@ -201,14 +201,13 @@ class Hints:
         refused = type(answer.message) is ReplicaRefused
         if self._me in owners and (refused or everything.record is None):
             return answer
-        return _answer(source, message, everything.record)
+        return _build_response(source, message, everything.record)
 
     def everything(self, key: ItemKey) -> Everything:
-        """All that this node has of an item: its own record, now or of a former ring, and what it
-        keeps for owners."""
+        """Merge the item's hints and local record, even one from an earlier ring."""
         owners = self._owners(key)
-        assert owners is not None, "its table is known"
-        if self._unread:
+        assert owners is not None, "unknown table or partition"
+        if self._to_readdress:
             return Everything(None, READDRESSING)
         try:
             return Everything(self.held(key, owners, with_own=True))
@@ -218,168 +217,167 @@ class Hints:
     def held(
         self, key: ItemKey, owners: tuple[NodeId, ...], *, with_own: bool = False
     ) -> bytes | None:
-        """What is kept of an item for all its owners together; `with_own`: joined with the record
-        that this node has of it. Raises CorruptData if some of that is damaged."""
-        places = [hint_key(owner, key) for owner in owners if owner in self._kept]
-        found = [self._store.get(place) for place in (*places, *([key] if with_own else []))]
+        """Merge the item's hints and, `with_own`, the local record. Raises CorruptData."""
+        store_keys = [hint_key(owner, key) for owner in owners if owner in self._usage]
+        found = [
+            self._store.get(store_key) for store_key in (*store_keys, *([key] if with_own else []))
+        ]
         records = [record for record in found if record is not None]
         if len(records) < 2:
             return records[0] if records else None
-        joined = records[0]
+        merged = records[0]
         for record in records[1:]:
-            joined = self._joined(joined, Hint(NodeId(""), key, record), b"")
-        return joined
+            merged = self._merge(merged, Hint(NodeId(""), key, record), b"")
+        return merged
 
     def page(self, owner: NodeId, after: ItemKey) -> list[Hint]:
-        """The next hints for an owner behind an item key (empty: from the start)."""
+        """Return an owner's next hints after an item key; an empty key starts at the first."""
         first = hint_key(owner, after)
         until = hint_key(owner, ItemKey(PREFIX))
         found = self._store.scan(first, until, PAGE_ITEMS)
-        return [Hint(owner, ItemKey(place[len(first) - len(after) :]), r) for place, r in found]
+        return [
+            Hint(owner, ItemKey(store_key[len(first) - len(after) :]), r) for store_key, r in found
+        ]
 
     def keeps_of(self, partition: PartitionId) -> bool:
-        """Whether any hint for an item of the partition is kept."""
         first, until = partition_bounds(partition)
         return any(
             self._store.scan(hint_key(owner, first), hint_key(owner, until), 1)
-            for owner in self._kept
+            for owner in self._usage
         )
 
     def delivered(self, hint: Hint) -> bool:
-        """The owner holds this durably: let go of it, unless more was merged into it since."""
-        if self._whole(hint_key(hint.owner, hint.key)) != hint.record:
+        """Delete an acknowledged hint unless it has changed; return whether it was deleted."""
+        if self._read_or_drop(hint_key(hint.owner, hint.key)) != hint.record:
             return False
         self._remove(hint)
         self._metrics.hints_delivered += 1
         return True
 
     def drop(self, hint: Hint) -> None:
-        """Its table is gone: nobody wants it any more."""
+        """Delete a hint of a dropped table."""
         self._remove(hint)
 
     def lose_damaged(self, owner: NodeId) -> None:
-        """All that could be read for an owner is delivered: what is left is damaged, and lost as
-        with a disk. Other copies of what was acknowledged are with other nodes."""
+        """Delete an owner's corrupt hints. As after a disk loss, the other copies remain."""
         first, damaged = hint_key(owner, ItemKey(b"")), self._store.damaged_keys
-        self._lose([ItemKey(key) for key in damaged if key.startswith(first)])
+        self._delete_corrupt([ItemKey(key) for key in damaged if key.startswith(first)])
 
     def misaddressed(self) -> bool:
-        """Whether some of what is kept may be for nodes that do not own it by this ring."""
-        return bool(self._unread)
+        return bool(self._to_readdress)
 
     def readdress(self, absorb: Callable[[ItemKey, bytes], object]) -> None:
-        """Look through the next page of hints: those for who owns the item no more, or will not
-        when the change under way ends, are for the new owners as well. All of it goes into the log
-        in this order, so that a crash repeats it or finds it done."""
-        owner = self._unread[-1]
-        page = self.page(owner, self._read_after)
-        for hint in page:
-            self._readdressed(hint, absorb)
-        self._read_after = page[-1].key if page else ItemKey(b"")
-        if not page:
-            self._unread.pop()
+        """Copy the next page of hints to the items' new owners.
 
-    def _readdressed(self, hint: Hint, absorb: Callable[[ItemKey, bytes], object]) -> None:
-        """One hint. Kept also for its owner while that one counts: the change may be cancelled."""
+        Copies are logged before deletes, so a crash loses nothing.
+        """
+        owner = self._to_readdress[-1]
+        page = self.page(owner, self._readdress_after)
+        for hint in page:
+            self._readdress_hint(hint, absorb)
+        self._readdress_after = page[-1].key if page else ItemKey(b"")
+        if not page:
+            self._to_readdress.pop()
+
+    def _readdress_hint(self, hint: Hint, absorb: Callable[[ItemKey, bytes], object]) -> None:
+        """Readdress one hint. The original stays during a change, which may be cancelled."""
         table = self._tables.get(table_of_key(hint.key))
         if table is None:  # it was dropped: `dynamo.repair.gc.dropped_tables` removes it
             return
         rings, partition = self._rings, partition_of_key(hint.key)
-        now = rings.owners(partition, table.n)
+        current = rings.owners(partition, table.n)
         final = (rings.target or rings.ring).preference_list(partition, table.n)
         if hint.owner in final:
             return
-        for owner in final if hint.owner in now else now:
+        for owner in final if hint.owner in current else current:
             if owner == self._me:
                 absorb(hint.key, hint.record)
             else:
                 self.take(hint._replace(owner=owner), b"", None, bounded=False)
-        if hint.owner not in now:
+        if hint.owner not in current:
             self._remove(hint)
 
     def _owners(self, key: ItemKey) -> tuple[NodeId, ...] | None:
-        """Those of an item; None where no table or partition is its."""
+        """Return an item's owners, or None for an unknown table or partition."""
         table, partition = self._tables.get(table_of_key(key)), partition_of_key(key)
         if table is None or partition >= self._rings.ring.partitions:
             return None
         return self._rings.owners(partition, table.n)
 
     def validate(self) -> None:
-        """Assert that the counts are those of the store; reads all of it."""
-        assert self._kept == _counted(self._store), "hints were miscounted"
+        """Assert that the usage matches the store. Reads every hint."""
+        assert self._usage == _measure_usage(self._store), "hints were miscounted"
 
-    def _whole(self, place: ItemKey) -> bytes | None:
-        """The hint there; a damaged one is lost, and makes room for another."""
+    def _read_or_drop(self, store_key: ItemKey) -> bytes | None:
+        """Return a stored hint. A corrupt one is deleted and counts as missing."""
         try:
-            return self._store.get(place)
+            return self._store.get(store_key)
         except CorruptData:
             self._metrics.corrupt_records += 1
-            self._lose([place])
+            self._delete_corrupt([store_key])
             return None
 
-    def _lose(self, places: list[ItemKey]) -> None:
-        """These are damaged. Whether they were counted depends on when that was noticed."""
+    def _delete_corrupt(self, store_keys: list[ItemKey]) -> None:
+        """Delete corrupt hints and recount, since the usage may or may not include them."""
         before = self.count()
-        for place in places:
-            self._store.delete(place, None)
-            self._dropped(partition_of_key(parse_hint_key(place)[1]))
-        self._kept = _counted(self._store)
+        for store_key in store_keys:
+            self._store.delete(store_key, None)
+            self._dropped(partition_of_key(parse_hint_key(store_key)[1]))
+        self._usage = _measure_usage(self._store)
         self._metrics.hints_lost += before - self.count()
 
-    def _joined(self, mine: bytes, hint: Hint, base: bytes) -> bytes:
-        """What is known by both. A record built on exactly what is kept knows all of it."""
-        if mine[:DIGEST_BYTES] == base or mine == hint.record:
+    def _merge(self, stored: bytes, hint: Hint, base: bytes) -> bytes:
+        """Merge two records. If `base` is the stored digest, the hint supersedes it."""
+        if stored[:DIGEST_BYTES] == base or stored == hint.record:
             return hint.record
-        old, incoming = decode_record(mine), decode_record(hint.record)
+        old, incoming = decode_record(stored), decode_record(hint.record)
         rule = self._tables[table_of_key(hint.key)].conflict_rule
-        joined = merge(old, incoming, rule, self._window)
-        if joined is incoming:
+        merged = merge(old, incoming, rule, self._window)
+        if merged is incoming:
             return hint.record
-        return mine if joined is old else encode_record(joined)
+        return stored if merged is old else encode_record(merged)
 
-    def _count(self, owner: NodeId, hints: int, size: int) -> None:
-        kept = self._kept.pop(owner, NONE_KEPT)
-        if kept.hints + hints:
-            self._kept[owner] = Kept(kept.hints + hints, kept.bytes_held + size)
+    def _adjust_usage(self, owner: NodeId, hints: int, size: int) -> None:
+        usage = self._usage.pop(owner, NONE_KEPT)
+        if usage.hints + hints:
+            self._usage[owner] = Kept(usage.hints + hints, usage.bytes_held + size)
 
     def _remove(self, hint: Hint) -> None:
-        place = hint_key(hint.owner, hint.key)
-        self._store.delete(place, None)
+        store_key = hint_key(hint.owner, hint.key)
+        self._store.delete(store_key, None)
         self._dropped(partition_of_key(hint.key))
-        self._count(hint.owner, -1, -len(place) - len(hint.record))
+        self._adjust_usage(hint.owner, -1, -len(store_key) - len(hint.record))
 
-    def _refused(self, source: Source, id: int, cause: str) -> list[Effect]:
+    def _refuse(self, source: Source, id: int, cause: str) -> list[Effect]:
         self._metrics.hints_refused += 1
         return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, cause))]
 
 
 def hint_key(owner: NodeId, key: ItemKey) -> ItemKey:
-    """Where the hint for an owner of an item is stored; those of one owner lie together."""
+    """Return a hint's store key. The hints of one owner are contiguous."""
     name = owner.encode()
     return ItemKey(PREFIX + bytes([len(name)]) + name + key)
 
 
-def parse_hint_key(place: ItemKey) -> tuple[NodeId, ItemKey]:
-    """The inverse."""
-    end = len(PREFIX) + 1 + place[len(PREFIX)]
-    return NodeId(place[len(PREFIX) + 1 : end].decode()), ItemKey(place[end:])
+def parse_hint_key(store_key: ItemKey) -> tuple[NodeId, ItemKey]:
+    end = len(PREFIX) + 1 + store_key[len(PREFIX)]
+    return NodeId(store_key[len(PREFIX) + 1 : end].decode()), ItemKey(store_key[end:])
 
 
 def is_hint_key(key: bytes) -> bool:
-    """Whether a hint is stored there, and not an item."""
     return key.startswith(PREFIX)
 
 
-def _counted(store: RecordStore) -> dict[NodeId, Kept]:
-    kept: dict[NodeId, Kept] = {}
-    for place, record in _all_of(store):
-        owner, _ = parse_hint_key(place)
-        count, size = kept.get(owner, NONE_KEPT)
-        kept[owner] = Kept(count + 1, size + len(place) + len(record))
-    return kept
+def _measure_usage(store: RecordStore) -> dict[NodeId, Kept]:
+    usage: dict[NodeId, Kept] = {}
+    for store_key, record in _scan_hints(store):
+        owner, _ = parse_hint_key(store_key)
+        count, size = usage.get(owner, NONE_KEPT)
+        usage[owner] = Kept(count + 1, size + len(store_key) + len(record))
+    return usage
 
 
-def _all_of(store: RecordStore) -> Iterator[tuple[ItemKey, bytes]]:
+def _scan_hints(store: RecordStore) -> Iterator[tuple[ItemKey, bytes]]:
     after, until = ItemKey(PREFIX), ItemKey(PREFIX + b"\xff")
     while True:
         page = store.scan(after, until, PAGE_ITEMS)
@@ -389,8 +387,8 @@ def _all_of(store: RecordStore) -> Iterator[tuple[ItemKey, bytes]]:
         after = page[-1][0]
 
 
-def _answer(source: Source, message: ReplicaGet, record: bytes | None) -> Send:
-    """What a replica would answer that holds this; nothing is none."""
+def _build_response(source: Source, message: ReplicaGet, record: bytes | None) -> Send:
+    """Respond as a replica with this record would, or with NO_HINT."""
     _, id, _, known = message
     if record is None:
         return Send(source, ReplicaRefused(REPLICA_REFUSED, id, NO_HINT))
@@ -402,5 +400,5 @@ def _answer(source: Source, message: ReplicaGet, record: bytes | None) -> Send:
 
 
 def _is_delete(record: bytes) -> bool:
-    """Whether no live value is in it. Raises CorruptData."""
+    """Return whether the record has no live value. Raises CorruptData."""
     return all(value.payload is None for value in decode_record(record).values)

@@ -1,0 +1,1 @@
+"""Recovery after a crash, a disk loss or a disk rollback."""

@@ -1,13 +1,14 @@
-"""What a node is when it starts: the same one, one that may have forgotten, or a new one.
+"""Decides a node's identity at startup from the state of its disk.
 
-    what the store found            incarnation   epoch   forgets       partitions that count
-    new directory, bootstrap        new           1       nothing       all
-    new directory                   new           1       nothing       none: rebuilding
-    damaged, or rolled back         new           +1      nothing       none: rebuilding
-    unclean stop                    same          +1      up to here    as before
-    clean stop                      same          +1      as before     as before
+    disk state                 incarnation   boot count   forgotten dots   readable partitions
+    empty, bootstrap           new           1            none             all
+    empty                      new           1            none             none: rebuild
+    corrupt or rolled back     new           +1           none             none: rebuild
+    unclean stop               same          +1           all so far       unchanged
+    clean stop                 same          +1           unchanged        unchanged
 
-The decision is durable before the node says a word to anyone: no dot of an epoch is issued twice.
+In this module `epoch` is the boot count. The result must be durable before the node sends anything,
+so that no dot is issued twice.
 """
 
 from collections.abc import Callable
@@ -21,25 +22,25 @@ from dynamo.repair.recovery.rebuild import MISSING, decode_partitions, encode_pa
 from dynamo.repair.recovery.rollback_detection import BOOT_HISTORY_MAX, start_number
 
 IDENTITY = "identity"
-"""The name under which a store keeps incarnation, epoch and newest unclean epoch."""
+"""Metadata name of (incarnation, boot count, newest unclean boot count)."""
 BOOT_HISTORY = "boot history"
 """Meta name of the incarnation and the numbers of its most recent starts."""
 ROLLED_BACK = "rolled back"
-"""Set when a peer remembers a later start than this disk does: an old copy of a disk came back."""
+"""Set when a peer reports that this disk was rolled back."""
 
 FORGOT = "dropped records"
-"""Set when records of partitions that the node owns no more were dropped, and with them what its
-own dots were, or when it wrote for owners that were away: the next start is like an unclean one."""
+"""Set when the node has issued dots that are not in its records, because it dropped a partition or
+coordinated as a non-owner. The next boot then counts as unclean."""
 
 INCARNATION_DIGITS = 9
 
 
 class DiskState(NamedTuple):
-    """What the store knows about its past."""
+    """The state of the store at startup."""
 
     fresh: bool
     clean: bool
-    """After a clean stop, in a life in which `FORGOT` was not set."""
+    """Whether the last run stopped cleanly without setting `FORGOT`."""
     damaged: bool
     identity: bytes | None
     missing: bytes | None
@@ -48,7 +49,7 @@ class DiskState(NamedTuple):
 
 
 class Boot(NamedTuple):
-    """Who starts now."""
+    """The node's identity for this run."""
 
     incarnation: str
     epoch: int
@@ -60,11 +61,11 @@ class Boot(NamedTuple):
 
     @property
     def number(self) -> int:
-        """What peers remember of this start (dynamo.repair.recovery.rollback_detection)."""
+        """The boot number that peers store for rollback detection."""
         return start_number(self.epoch, self.wall_ms)
 
     def meta(self) -> dict[str, bytes]:
-        """What must be durable before serving."""
+        """Return the metadata to persist before serving."""
         identity = msgpack.packb((self.incarnation, self.epoch, self.unclean_epoch))
         missing = encode_partitions(tuple(sorted(self.missing)))
         starts = (*self.history, self.number)[-BOOT_HISTORY_MAX:]
@@ -78,16 +79,16 @@ class Boot(NamedTuple):
         }
 
 
-def boot(found: DiskState, mine: tuple[PartitionId, ...], bootstrap: bool, wall_ms: int) -> Boot:
-    """Decide. `mine`: the partitions of which this node is an owner."""
-    incarnation, epoch, unclean = decode_identity(found.identity)
-    if found.fresh and bootstrap:
+def boot(disk: DiskState, owned: tuple[PartitionId, ...], bootstrap: bool, wall_ms: int) -> Boot:
+    """Choose the identity for this run; see the module's table."""
+    incarnation, epoch, unclean = decode_identity(disk.identity)
+    if disk.fresh and bootstrap:
         return Boot(_new_incarnation(wall_ms), 1, 0, frozenset(), wall_ms)
-    if found.fresh or found.damaged or found.rolled_back or not incarnation:
-        return Boot(_new_incarnation(wall_ms), epoch + 1, 0, frozenset(mine), wall_ms)
-    missing = decode_partitions(found.missing or b"")
-    unclean = unclean if found.clean else epoch + 1
-    history = _decode_history(found.history, incarnation)
+    if disk.fresh or disk.damaged or disk.rolled_back or not incarnation:
+        return Boot(_new_incarnation(wall_ms), epoch + 1, 0, frozenset(owned), wall_ms)
+    missing = decode_partitions(disk.missing or b"")
+    unclean = unclean if disk.clean else epoch + 1
+    history = _decode_history(disk.history, incarnation)
     return Boot(incarnation, epoch + 1, unclean, missing, wall_ms, history)
 
 
@@ -107,7 +108,7 @@ def _decode_history(data: bytes | None, incarnation: str) -> tuple[int, ...]:
 
 
 def decode_identity(data: bytes | None) -> tuple[str, int, int]:
-    """Incarnation, epoch and unclean epoch of the last start, from what the store kept of it."""
+    """Decode the value of IDENTITY."""
     if data is None:
         return "", 0, 0
     incarnation, epoch, unclean = msgpack.unpackb(data)
@@ -115,7 +116,7 @@ def decode_identity(data: bytes | None) -> tuple[str, int, int]:
 
 
 def _new_incarnation(wall_ms: int) -> str:
-    """The time of birth in base 36, of fixed width so that later is greater."""
+    """Return the creation time in fixed-width base 36, which sorts by time."""
     digits = ""
     for _ in range(INCARNATION_DIGITS):
         wall_ms, digit = divmod(wall_ms, 36)

@@ -1,16 +1,13 @@
-"""What a node remembers of the starts of another, to know an old copy of its disk.
+"""Detects a peer that restarted from an old disk image and would reissue dots (decision 070).
 
-    it shows up as            known as                      then
-    a new incarnation         anything                      it is who it says it is from now on
-    the present incarnation   a start not later than this   the same
-    the present incarnation   a later start                 an old copy: it would reissue its dots
-    the present incarnation   another start of that number  an old copy, from before that one
-    the present incarnation   a start that its boot history an old copy that restarted repeatedly
-                              contradicts
-    a former incarnation      replaced by another since     an old copy
+Each node remembers the latest boot of its peers. A handshake reveals a rollback if it has:
 
-Incarnations are told apart, never ordered: a disk that was replaced while the clock was wrong may
-bear an earlier time of birth than the lost one.
+  - an incarnation that has since been replaced;
+  - a lower boot count, or the same count with a different start time;
+  - a boot history that lists the remembered count with a different start time.
+
+Incarnations are compared only for equality, because a replacement disk may have been initialized
+under a wrong clock.
 """
 
 from typing import NamedTuple
@@ -18,27 +15,27 @@ from typing import NamedTuple
 import msgpack
 
 FORMER_MAX = 16
-"""Lost disks of one node that its peers remember; the oldest is forgotten first."""
+"""Replaced incarnations remembered per peer. The oldest is dropped first."""
 
 BOOT_HISTORY_MAX = 256
 """Starts that a node lists in its handshake. Raising it detects a rolled-back disk after more
 restarts in isolation; each start takes 9 bytes of the 8 KiB handshake."""
 
 STARTED_BITS = 40
-"""Of a start's number, below its epoch: when it was, so that no two starts have one number."""
+"""Low bits of a boot number, which hold the start time. The high bits are the boot count."""
 
 
 def start_number(epoch: int, wall_ms: int) -> int:
-    """A start as peers remember it; it rises from start to start of one disk."""
+    """Return a boot number, which increases with each boot of one disk."""
     return epoch << STARTED_BITS | wall_ms & (1 << STARTED_BITS) - 1
 
 
 class Lives(NamedTuple):
-    """The starts of one node, as a peer has met them."""
+    """One peer's latest boot and its replaced incarnations."""
 
     incarnation: str
     number: int
-    """The highest start of this incarnation (`Boot.number`)."""
+    """The highest `Boot.number` seen for this incarnation."""
     former: tuple[str, ...] = ()
 
     def shows_old_copy(self, incarnation: str, number: int, history: tuple[int, ...] = ()) -> bool:
@@ -49,13 +46,16 @@ class Lives(NamedTuple):
         """
         if incarnation != self.incarnation:
             return incarnation in self.former
-        if _epoch(number) <= _epoch(self.number):
+        if _boot_count(number) <= _boot_count(self.number):
             return number != self.number
-        return any(each != self.number and _epoch(each) == _epoch(self.number) for each in history)
+        return any(
+            each != self.number and _boot_count(each) == _boot_count(self.number)
+            for each in history
+        )
 
     def after(self, incarnation: str, number: int) -> "Lives":
-        """With this start, which is no old copy."""
-        assert not self.shows_old_copy(incarnation, number), "old copies are not remembered"
+        """Return the state after a valid boot."""
+        assert not self.shows_old_copy(incarnation, number), "rolled-back boot"
         if incarnation == self.incarnation:
             return self._replace(number=number)
         return Lives(incarnation, number, (*self.former, self.incarnation)[-FORMER_MAX:])
@@ -64,7 +64,7 @@ class Lives(NamedTuple):
 def met(
     known: Lives | None, incarnation: str, number: int, history: tuple[int, ...] = ()
 ) -> Lives | None:
-    """What is known after meeting this start; None if it is an old copy."""
+    """Return the updated state, or None if the boot reveals a rollback."""
     if known is None:
         return Lives(incarnation, number)
     if known.shows_old_copy(incarnation, number, history):
@@ -72,18 +72,16 @@ def met(
     return known.after(incarnation, number)
 
 
-def _epoch(number: int) -> int:
+def _boot_count(number: int) -> int:
     return number >> STARTED_BITS
 
 
-def encode_lives(lives: dict[str, Lives]) -> bytes:
-    """All that a node remembers of its peers, for its store."""
-    packed: bytes = msgpack.packb({name: tuple(known) for name, known in lives.items()})
+def encode_lives(by_peer: dict[str, Lives]) -> bytes:
+    packed: bytes = msgpack.packb({name: tuple(known) for name, known in by_peer.items()})
     return packed
 
 
 def decode_lives(value: bytes | None) -> dict[str, Lives]:
-    """The inverse; nothing for None."""
     if not value:
         return {}
     found = msgpack.unpackb(value, use_list=False)
