@@ -24,6 +24,7 @@ from dynamo.messages.strong import BallotFields, is_ballot
 from dynamo.model.types import OperationId
 from dynamo.records.idempotency import is_keyed, write_identity
 from dynamo.records.record import RETRIED_MAX, RETRIED_MS, RetryWindow, operation_stamp
+from dynamo.records.restamping import restamp
 
 ANY_VERSION: Final = -1
 """Expected version that always matches."""
@@ -106,7 +107,7 @@ EMPTY = Register()
 class Decided(NamedTuple):
     verdict: Verdict
     version: int
-    """The version created or, in a conflict, the current one."""
+    """The version created or, in a conflict, the current one. FORGOTTEN: the newest stamp."""
     payload: bytes | None = None
     """The current value, in a conflict or read."""
     final: bool = True
@@ -123,9 +124,14 @@ def decide(register: Register, change: Change, window: RetryWindow) -> tuple[Reg
     for known, version in fates:
         if known.endswith(identity):
             return register, _recorded_outcome(register, version)
+    newest = max(floor, operation_stamp(fates[-1][0])) if fates else floor
     # An idempotency key has no age: an outcome lookup cannot rule out that it was dropped.
     if operation_stamp(operation) <= floor or (expected == NEVER and floor and is_keyed(operation)):
-        return register, Decided(Verdict.FORGOTTEN, register.version)
+        return register, Decided(Verdict.FORGOTTEN, newest)
+    behind_ms = (newest - operation_stamp(operation)) >> _LOGICAL_BITS
+    if behind_ms > window.retry_window_ms and is_keyed(operation):
+        # After clocks were set back, the key would be the oldest id and be forgotten first.
+        operation = restamp(operation, newest + 1)
     if expected in (ANY_VERSION, register.version):
         version = changes + 1
         steps = () if steps is None else (*steps, current)

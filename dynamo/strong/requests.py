@@ -21,6 +21,7 @@ from dynamo.metrics import Histogram, Metrics
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.protocol import PROTOCOL_10
 from dynamo.records.idempotency import KEYS_NEED_UPGRADE, is_keyed, write_identity
+from dynamo.records.restamping import refuse_old_write
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.register import NO_OPERATION, Change, Decided, Verdict
@@ -28,8 +29,6 @@ from dynamo.strong.register import NO_OPERATION, Change, Decided, Verdict
 OPERATION_BYTES = 20
 NOBODY = -1
 """The source of repair and expiry rounds, which have no client."""
-
-_FORGOTTEN = Failure(Code.WRITE_TOO_OLD, "the operation is too old to retry; read the item instead")
 
 
 Asked: TypeAlias = StrongPut | StrongGet | StrongTouch | StrongVersions
@@ -106,7 +105,8 @@ class Clients:
     def complete(self, request: Request, outcome: Decided, now_ms: float) -> list[Any]:
         """Respond with a decided outcome."""
         if outcome.verdict is Verdict.FORGOTTEN:
-            return self.fail(request, _FORGOTTEN, now_ms)
+            failure = refuse_old_write("the operation is too old to deduplicate", outcome.version)
+            return self.fail(request, failure, now_ms)
         verdict, version, payload, final = outcome
         response = StrongResponse(STRONG_RESPONSE, request.id, verdict, version, payload, final)
         return self.answer(request, response, now_ms)
