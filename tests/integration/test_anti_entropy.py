@@ -1,4 +1,4 @@
-"""Real processes: a node that was away becomes equal by itself, and `dynamo repair` says so."""
+"""A restarted node catches up through anti-entropy, and `dynamo repair` reports it."""
 
 import asyncio
 import json
@@ -30,20 +30,20 @@ async def fill(db: Database, version: int) -> None:
 
 
 async def repair(cluster: ClusterProcess, wait_ms: int = IN_SYNC_MS) -> Program:
-    """As an operator's script does it, until all agree or the time is over."""
+    """Run `dynamo repair` until all nodes are in sync or the time is up."""
     command = (*CLIENT_COMMAND, "--seeds", cluster.seeds, "--json", "repair")
     seconds = wait_ms / 1000 + 10
     return await run(*command, "--wait-ms", str(wait_ms), seconds=seconds)
 
 
 async def exchanged(cluster: ClusterProcess) -> float:
-    """The bytes of all records that comparisons moved, as those who began them count."""
+    """Return the total bytes of records that anti-entropy has transferred."""
     names = range(len(cluster.names))
     found = [await metrics(cluster.port + i) for i in names]
     return sum(figures["dynamo_exchange_bytes_total"] for figures in found)
 
 
-async def test_a_node_that_was_away_becomes_equal_without_a_read(tmp_path: Path) -> None:
+async def test_restarted_node_catches_up_without_reads(tmp_path: Path) -> None:
     """5,000 keys are written while it is down, and nobody reads any of them."""
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:
         await serves_all(cluster.seeds, 3)
@@ -60,9 +60,9 @@ async def test_a_node_that_was_away_becomes_equal_without_a_read(tmp_path: Path)
         await cluster.run_by_hand("n3")
         done = await repair(cluster)
         assert done.status == 0, done.told()
-        told = json.loads("\n".join(done.out))
-        assert told["in_sync"]
-        assert set(told["nodes"]) == {"n1", "n2", "n3"}
+        report = json.loads("\n".join(done.out))
+        assert report["in_sync"]
+        assert set(report["nodes"]) == {"n1", "n2", "n3"}
         differing = KEYS * len(VALUE)
         moved = await exchanged(cluster)
         print(f"{moved / differing:.2f} x the bytes of the values that n3 lacked")

@@ -1,4 +1,4 @@
-"""A node that lost its disk: it counts in no read until it has copied everything back."""
+"""After a disk loss, a node serves no reads until it has rebuilt its partitions."""
 
 import asyncio
 import shutil
@@ -23,7 +23,7 @@ def _w(number: int) -> int:
 
 
 class Readers:
-    """Gets of every key again and again, each of which must be found, inside the context."""
+    """Reads all keys continuously and asserts that each is found."""
 
     def __init__(self, seeds: str) -> None:
         self._seeds = seeds
@@ -46,11 +46,11 @@ class Readers:
         async with connect(self._seeds, reads=reads, timeout_ms=5000) as db:
             while not self._stopped:
                 number = (number + (7 if r is None else 14)) % KEYS
-                await _is_there(db, number, r)
+                await _assert_present(db, number, r)
                 self.reads += 1
 
 
-async def _is_there(db: Database, number: int, r: int | None = None) -> None:
+async def _assert_present(db: Database, number: int, r: int | None = None) -> None:
     item = await db.table("cart").get(f"key-{number}", r=r, timeout_ms=5000)
     assert item.values == [[number, VALUE]], f"key-{number}, R={r}: found {len(item.values)}"
 
@@ -98,12 +98,12 @@ async def test_a_lost_disk_under_reads(tmp_path: Path) -> None:
             assert (await _node(db, "n2"))["actor"] != before, "it is a new incarnation"
             cluster.kill("n1", "n3")
             for number in range(KEYS):
-                await _is_there(db, number, r=1)
+                await _assert_present(db, number, r=1)
 
 
 @pytest.mark.long
-async def test_a_rebuilding_node_counts_in_no_read(tmp_path: Path) -> None:
-    """Alone it finds nothing; beside one co-owner it stays out of R; after both it counts."""
+async def test_rebuilding_node_is_in_no_read_quorum(tmp_path: Path) -> None:
+    """It joins read quorums only after it has copied both co-owners."""
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:
         await serves_all(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:
@@ -120,18 +120,18 @@ async def test_a_rebuilding_node_counts_in_no_read(tmp_path: Path) -> None:
         await serves_all(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:
             for number in range(0, FEW, 2):
-                await _is_there(db, number, r=3)
+                await _assert_present(db, number, r=3)
 
 
 async def _check_few(seeds: str, found_by_one: bool) -> None:
     """While n2 is rebuilding: R=1 finds every key or is refused, R=2 is refused."""
     for reads in ("client", "server"):
         async with connect(seeds, reads=reads, timeout_ms=3000) as db:
-            told = await _node(db, "n2")
-            assert told["state"] == "rebuilding", told
+            status = await _node(db, "n2")
+            assert status["state"] == "rebuilding", status
             for number in range(0, FEW, 2):
                 if found_by_one:
-                    await _is_there(db, number, r=1)
+                    await _assert_present(db, number, r=1)
                 for r in (2,) if found_by_one else (1, 2):
                     with pytest.raises(Unavailable) as caught:
                         await db.table("cart").get(f"key-{number}", r=r)
@@ -139,9 +139,8 @@ async def _check_few(seeds: str, found_by_one: bool) -> None:
 
 
 @pytest.mark.long
-async def test_more_lost_disks_than_w_allows_are_given_up_by_an_operator(tmp_path: Path) -> None:
-    """Nobody is left to vouch for what two of three held. Until an operator says so they answer no
-    read; then they count with what the third has."""
+async def test_force_recovers_from_too_many_disk_losses(tmp_path: Path) -> None:
+    """Two of three disks are lost. Those nodes serve reads again only after `member force`."""
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:
         await serves_all(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:
@@ -153,12 +152,12 @@ async def test_more_lost_disks_than_w_allows_are_given_up_by_an_operator(tmp_pat
             shutil.rmtree(cluster.data / name)
         await cluster.run_by_hand("n2", "n3")
         await _check_few(cluster.seeds, found_by_one=True)
-        words = ("--seeds", cluster.seeds, "member", "force", "n2", "n3")
-        warned = Program(*CLIENT_COMMAND, *words)
+        arguments = ("--seeds", cluster.seeds, "member", "force", "n2", "n3")
+        warned = Program(*CLIENT_COMMAND, *arguments)
         assert await warned.ended() == 1
         assert "n3 loses its vote; what only its disk held is given up" in warned.told()
-        assert await Program(*CLIENT_COMMAND, *words, "--yes").ended() == 0
+        assert await Program(*CLIENT_COMMAND, *arguments, "--yes").ended() == 0
         await serves_all(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:
             for number in range(0, FEW, 2):
-                await _is_there(db, number, r=3)
+                await _assert_present(db, number, r=3)

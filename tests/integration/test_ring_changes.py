@@ -77,12 +77,12 @@ class Load:
         self.values[key] = value
 
 
-class Newcomer:
+class JoiningNode:
     """`dynamo-node run --join`, on a port of its own."""
 
     def __init__(self, cluster: ClusterProcess, name: str) -> None:
         self._cluster, self.name = cluster, name
-        self.place = f"127.0.0.1:{free_port(1)}"
+        self.address = f"127.0.0.1:{free_port(1)}"
         self.program = self._started()
 
     async def serves(self) -> None:
@@ -116,15 +116,15 @@ class Newcomer:
             "--join",
             self._cluster.seeds.partition(",")[0],
             "--address",
-            self.place,
+            self.address,
             "--data",
             str(self._cluster.data / self.name),
         )
 
 
-async def member(cluster: ClusterProcess, *words: str) -> Program:
-    """`dynamo member …`, which must do it."""
-    program = await run(*CLIENT_COMMAND, "--seeds", cluster.seeds, "member", *words, seconds=60)
+async def member(cluster: ClusterProcess, *arguments: str) -> Program:
+    """Run `dynamo member …` and assert that it succeeds."""
+    program = await run(*CLIENT_COMMAND, "--seeds", cluster.seeds, "member", *arguments, seconds=60)
     assert program.status == 0, program.told()
     return program
 
@@ -152,24 +152,24 @@ async def test_a_node_joins_is_killed_while_it_copies_and_leaves_again(tmp_path:
     ):
         load = Load(db)
         await load.fill()
-        newcomer = Newcomer(cluster, "n4")
+        joiner = JoiningNode(cluster, "n4")
         try:
-            await newcomer.serves()
+            await joiner.serves()
             async with load:
                 planned = await member(cluster, "plan", "join", "n4")
                 assert "192 of 768 copies move" in planned.told()
                 await member(cluster, "commit", "join", "n9", "--address", "127.0.0.1:1")
                 planned = await member(cluster, "plan", "replace", "n9", "n4")  # it never comes
                 assert "192 of 768 copies move" in planned.told()
-                await member(cluster, "commit", "replace", "n9", "n4", "--address", newcomer.place)
-                await newcomer.kill()
+                await member(cluster, "commit", "replace", "n9", "n4", "--address", joiner.address)
+                await joiner.kill()
                 told = await run(*CLIENT_COMMAND, "--seeds", cluster.seeds, "transfers", "--wait")
                 assert "no change is under way" in told.told()
                 await until(lambda: db.ring().epoch == 4, "the client knows the final ring")
                 assert [held.node for held in db.ring().members] == ["n1", "n2", "n3", "n4"]
                 done = load.done
                 await until(lambda: load.done > done + 200, "the load goes on")
-            await newcomer.serves()
+            await joiner.serves()
             await linked_everywhere(db, 4)
             await load.check(r=3)
             async with load:
@@ -179,19 +179,19 @@ async def test_a_node_joins_is_killed_while_it_copies_and_leaves_again(tmp_path:
             await load.check(r=3)
             status = await db.status()
             assert {node["state"] for node in status["nodes"].values()} == {"serving"}
-            await _comes_back(cluster, db, load)
-            await _stays_stopped(cluster)
+            await _check_rejoin(cluster, db, load)
+            await _check_not_restarted(cluster)
         finally:
-            await newcomer.stop()
+            await joiner.stop()
 
 
-async def _comes_back(cluster: ClusterProcess, db: Database, load: Load) -> None:
-    """n1, still running with all that it held, joins again: by itself it begins anew."""
+async def _check_rejoin(cluster: ClusterProcess, db: Database, load: Load) -> None:
+    """Rejoin n1, which still has its old data and must restart with an empty store."""
     first = cluster.data / "n1"
     assert not (first / "damaged-1").exists()
-    place, pid = f"127.0.0.1:{cluster.port}", cluster.pid("n1")
+    address, pid = f"127.0.0.1:{cluster.port}", cluster.pid("n1")
     async with load:
-        await member(cluster, "commit", "join", "n1", "--address", place, "--wait")
+        await member(cluster, "commit", "join", "n1", "--address", address, "--wait")
         await until(lambda: db.ring().epoch == 8, "the client knows the ring with n1 again")
     assert (first / "damaged-1" / "table").exists(), "its old files are put aside"
     assert cluster.pid("n1") == pid, "the process is the same"
@@ -199,10 +199,10 @@ async def _comes_back(cluster: ClusterProcess, db: Database, load: Load) -> None
     await load.check(r=3)
 
 
-async def _stays_stopped(cluster: ClusterProcess) -> None:
+async def _check_not_restarted(cluster: ClusterProcess) -> None:
     """n2 leaves and is stopped; `up` does not start it again, and says how it would come back."""
     await member(cluster, "commit", "leave", "n2", "--wait")
     os.kill(cluster.pid("n2"), signal.SIGTERM)
-    told = "n2 has left the cluster and stays stopped; to have it back as a new member: "
-    await until(lambda: any(told in line for line in cluster.up.err), "`up` says so")
+    expected = "n2 has left the cluster and stays stopped; to have it back as a new member: "
+    await until(lambda: any(expected in line for line in cluster.up.err), "`up` says so")
     assert not any("n2 ended" in line for line in cluster.up.err)

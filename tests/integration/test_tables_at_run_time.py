@@ -16,8 +16,7 @@ from dynamo_protos import kv_pb2, kv_pb2_grpc
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 
-async def known_to(db: Database, name: str) -> None:
-    """Return when a client that asked for nothing knows a table."""
+async def wait_for_table(db: Database, name: str) -> None:
     async with asyncio.timeout(5):
         while True:
             try:
@@ -27,36 +26,35 @@ async def known_to(db: Database, name: str) -> None:
                 await pause()
 
 
-async def settled(db: Database, name: str) -> None:
-    """Return when an alteration is over."""
+async def wait_for_transition(db: Database, name: str) -> None:
     async with asyncio.timeout(60):
         while (await db.tables())[name]["settling"]:
             await pause()
 
 
-async def test_tables_change_without_a_restart_and_outlive_one(tmp_path: Path) -> None:
+async def test_table_changes_apply_live_and_survive_a_restart(tmp_path: Path) -> None:
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:
         async with connect(cluster.seeds) as db, connect(cluster.seeds) as other:
             await other.table("cart").put("k", "v")
             await db.create_table("orders", conflict_rule="lww")
             await db.table("orders").put("first", 1)
-            await known_to(other, "orders")
+            await wait_for_table(other, "orders")
             assert (await other.table("orders").get("first")).value == 1
             async with grpc.aio.insecure_channel(f"127.0.0.1:{cluster.port + 100}") as channel:
-                asked = kv_pb2.GetRequest(table="orders", key=b"first")
+                request = kv_pb2.GetRequest(table="orders", key=b"first")
                 kv: Any = kv_pb2_grpc.KVStub(channel)
-                assert (await kv.Get(asked)).values
+                assert (await kv.Get(request)).values
             with pytest.raises(InvalidRequest, match="there is a table orders already"):
                 await other.create_table("orders")
 
             # A node is away while a table is altered and another dropped.
             cluster.stop_node("n3")
             await db.alter_table("orders", r=1, w=3)
-            told = (await db.tables())["orders"]
-            assert (told["r"], told["w"], told["settling"]) == (2, 3, True)
+            orders = (await db.tables())["orders"]
+            assert (orders["r"], orders["w"], orders["settling"]) == (2, 3, True)
             await db.drop_table("session")
             await cluster.run_by_hand("n3")
-            await settled(db, "orders")
+            await wait_for_transition(db, "orders")
             assert (await db.tables())["orders"]["r"] == 1
             assert (await db.table("orders").get("first", r=1)).value == 1
         await cluster.stop_by_hand("n3")
@@ -66,20 +64,22 @@ async def test_tables_change_without_a_restart_and_outlive_one(tmp_path: Path) -
             tables = await db.tables()
             assert "session" not in tables
             assert (await db.table("orders").get("first")).value == 1
-        said = [event["event"] for event in cluster.events("n1")]
-        assert sum("the tables are those that were agreed on" in event for event in said) == 1
+        events = [event["event"] for event in cluster.events("n1")]
+        assert sum("the tables are those that were agreed on" in event for event in events) == 1
 
 
-async def test_the_command(tmp_path: Path) -> None:
+async def test_table_command(tmp_path: Path) -> None:
     async with ClusterProcess(tmp_path / "data", 1) as cluster:
 
-        async def table(status: int, *words: str) -> Any:
-            done = await run(*CLIENT_COMMAND, "--seeds", cluster.seeds, "--json", "table", *words)
+        async def table(status: int, *arguments: str) -> Any:
+            done = await run(
+                *CLIENT_COMMAND, "--seeds", cluster.seeds, "--json", "table", *arguments
+            )
             assert done.status == status, done.told()
             return json.loads("\n".join(done.out))
 
-        made = await table(0, "create", "orders", "conflict_rule=lww", "sloppy=false")
-        assert made | {"table": "orders", "n": 1, "sloppy": False, "settling": False} == made
+        created = await table(0, "create", "orders", "conflict_rule=lww", "sloppy=false")
+        assert created | {"table": "orders", "n": 1, "sloppy": False, "settling": False} == created
         wrong = await table(2, "alter", "orders", "n=5")
         assert wrong["message"] == "N=5 is above the 1 nodes that hold data"
         assert await table(1, "drop", "orders") == {"table": "orders", "dropped": False}

@@ -1,4 +1,4 @@
-"""Why a change may end when `Change` says so, against replicas that are nothing but sets."""
+"""The conditions for finalizing a ring change are sufficient in a model of replicas as sets."""
 
 from itertools import combinations
 
@@ -11,7 +11,7 @@ from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
 
-LAWS = settings(max_examples=200, deadline=None, derandomize=True)
+SETTINGS = settings(max_examples=200, deadline=None, derandomize=True)
 NAMES = tuple(NodeId(f"n{number}") for number in range(1, 8))
 
 
@@ -35,14 +35,13 @@ def changes(draw: st.DrawFn) -> tuple[Topology, Quorum]:
     return joint_of(draw(some), draw(some), n), Quorum(n, r, w)
 
 
-@LAWS
+@SETTINGS
 @given(changes(), st.data())
-def test_who_ends_a_change_has_outrun_every_old_quorum(
-    made: tuple[Topology, Quorum], data: st.DataObject
+def test_barrier_leaves_no_old_quorum(
+    scenario: tuple[Topology, Quorum], data: st.DataObject
 ) -> None:
-    """Once a partition is past `holding`, no R and no W old owners are left that take requests
-    of the epoch before."""
-    topology, quorum = made
+    """After `holding`, fewer than min(R, W) old owners still serve the previous epoch."""
+    topology, quorum = scenario
     change = Change(topology, [quorum])
     holding = data.draw(st.sets(st.sampled_from(NAMES)))
     for node in sorted(holding):
@@ -54,13 +53,13 @@ def test_who_ends_a_change_has_outrun_every_old_quorum(
         assert (change.standing(partition).phase == "holding") == possible
 
 
-@LAWS
+@SETTINGS
 @given(changes(), st.data())
 def test_every_acknowledged_write_has_w_new_owners_when_the_change_ends(
-    made: tuple[Topology, Quorum], data: st.DataObject
+    scenario: tuple[Topology, Quorum], data: st.DataObject
 ) -> None:
     """A write on any W old owners, and every new owner having copied any N - W + 1 of them."""
-    topology, (n, r, w) = made
+    topology, (n, r, w) = scenario
     for partition in Change(topology, [Quorum(n, r, w)]).moving():
         old, new = topology.owners(partition, n)
         written = data.draw(st.sampled_from(list(combinations(old, w))))
@@ -73,12 +72,12 @@ def test_every_acknowledged_write_has_w_new_owners_when_the_change_ends(
         assert all(knows & set(read) for read in combinations(new, r))
 
 
-@LAWS
+@SETTINGS
 @given(changes())
-def test_a_change_is_ready_as_soon_as_all_hold_it_and_lack_nothing(
-    made: tuple[Topology, Quorum],
+def test_change_is_ready_when_all_report_completion(
+    scenario: tuple[Topology, Quorum],
 ) -> None:
-    topology, quorum = made
+    topology, quorum = scenario
     change = Change(topology, [quorum])
     for node in topology.members:
         change.heard(node, Report(topology.epoch, "life", {}))
@@ -86,12 +85,12 @@ def test_a_change_is_ready_as_soon_as_all_hold_it_and_lack_nothing(
     assert change.finished().ring.epoch == topology.epoch + 1
 
 
-@LAWS
+@SETTINGS
 @given(changes(), st.data())
-def test_one_partition_that_is_lacking_keeps_the_change_open(
-    made: tuple[Topology, Quorum], data: st.DataObject
+def test_one_missing_partition_blocks_the_change(
+    scenario: tuple[Topology, Quorum], data: st.DataObject
 ) -> None:
-    topology, quorum = made
+    topology, quorum = scenario
     change = Change(topology, [quorum])
     for node in topology.members:
         change.heard(node, Report(topology.epoch, "life", {}))

@@ -1,4 +1,4 @@
-"""The laws of `dynamo.membership.reconfiguration.plan`: balanced, spread, and no copy moved without need."""
+"""Planned rings are balanced, spread over zones, and move the minimum number of replicas."""
 
 from collections import Counter
 
@@ -19,7 +19,7 @@ from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.placement import plan, shares_of, slots_of
 from dynamo.ring.ring import Member, Ring
 
-LAWS = settings(
+SETTINGS = settings(
     max_examples=30, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
 )
 pytestmark = pytest.mark.slow
@@ -50,46 +50,45 @@ def sets(ring: Ring) -> list[frozenset[NodeId]]:
     return [frozenset(nodes) for nodes in lists]
 
 
-@LAWS
+@SETTINGS
 @given(st.data())
-def test_every_change_is_balanced_and_listed_move_by_move(data: st.DataObject) -> None:
+def test_plan_is_balanced_and_lists_every_move(data: st.DataObject) -> None:
     ring = data.draw(rings())
-    made = plan_of(data.draw(changes(ring)), ring)
-    held, shares = slots_of(made.target, 3), shares_of(made.target, 3)
+    planned = plan_of(data.draw(changes(ring)), ring)
+    held, shares = slots_of(planned.target, 3), shares_of(planned.target, 3)
     assert all(abs(held[node] - shares[node]) <= 1 + 1e-6 for node in shares)
-    made.target.validate()
-    _lists_every_difference(made)
+    planned.target.validate()
+    _lists_every_difference(planned)
 
 
-def _lists_every_difference(made: ChangePlan) -> None:
+def _lists_every_difference(planned: ChangePlan) -> None:
     """Naive: apply the moves to the old owner sets and compare."""
-    found = sets(made.before)
-    for move in made.moves:
+    found = sets(planned.before)
+    for move in planned.moves:
         found[move.partition] = found[move.partition] - set(move.losing) | set(move.gaining)
-    assert found == sets(made.target)
-    assert len({move.partition for move in made.moves}) == len(made.moves)
+    assert found == sets(planned.target)
+    assert len({move.partition for move in planned.moves}) == len(planned.moves)
 
 
-@LAWS
+@SETTINGS
 @given(st.data())
-def test_no_change_of_members_moves_more_than_those_who_come_and_go(data: st.DataObject) -> None:
-    """In one zone of equal nodes the least is known: what the leaver held, or the newcomer's
-    share; only they gain or lose more than they must."""
+def test_moves_are_minimal(data: st.DataObject) -> None:
+    """With equal nodes in one zone, the minimum is the sum of the members' net gains."""
     ring = plan(even(data.draw(st.integers(4, 9)), 1), 64, 3).ring
     change = data.draw(changes(ring))
-    made = plan_of(change, ring)
-    held, becomes = slots_of(ring, 3), slots_of(made.target, 3)
+    planned = plan_of(change, ring)
+    held, becomes = slots_of(ring, 3), slots_of(planned.target, 3)
     needed = sum(max(0, becomes.get(node, 0) - held.get(node, 0)) for node in becomes)
-    assert made.copies == needed
+    assert planned.copies == needed
     if isinstance(change, Join):
-        assert {node for move in made.moves for node in move.gaining} == {"new"}
+        assert {node for move in planned.moves for node in move.gaining} == {"new"}
     if isinstance(change, Leave):
-        assert {node for move in made.moves for node in move.losing} == {change.node}
+        assert {node for move in planned.moves for node in move.losing} == {change.node}
 
 
-@LAWS
+@SETTINGS
 @given(st.data())
-def test_join_then_leave_comes_back_to_balance_and_moves_only_the_newcomers_copies(
+def test_join_then_leave_restores_balance(
     data: st.DataObject,
 ) -> None:
     ring = data.draw(rings())
@@ -102,7 +101,7 @@ def test_join_then_leave_comes_back_to_balance_and_moves_only_the_newcomers_copi
     assert losers[new.node] == slots_of(joined, 3)[new.node]
 
 
-@LAWS
+@SETTINGS
 @given(st.data())
 def test_zones_and_hosts_stay_distinct(data: st.DataObject) -> None:
     ring = plan(even(data.draw(st.integers(6, 9)), 3), 32, 3).ring

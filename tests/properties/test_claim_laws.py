@@ -1,4 +1,4 @@
-"""Claims about members are a join semilattice, and SWIM's rules follow from its order."""
+"""SWIM member states form a join semilattice."""
 
 from random import Random
 
@@ -9,11 +9,13 @@ from dynamo.membership.swim.member_state import ALIVE, LEFT, SUSPECT, MemberStat
 from dynamo.model.types import NodeId
 
 NAMES = [NodeId("a"), NodeId("b"), NodeId("c")]
-claims = st.builds(MemberState, st.integers(0, 4), st.integers(ALIVE, LEFT))
-sayings = st.lists(st.tuples(st.sampled_from([*NAMES, NodeId("stranger")]), claims), max_size=20)
+states = st.builds(MemberState, st.integers(0, 4), st.integers(ALIVE, LEFT))
+update_lists = st.lists(
+    st.tuples(st.sampled_from([*NAMES, NodeId("stranger")]), states), max_size=20
+)
 
 
-@given(claims, claims, claims)
+@given(states, states, states)
 def test_merging_is_a_join(a: MemberState, b: MemberState, c: MemberState) -> None:
     assert a.merge(b) == b.merge(a)
     assert a.merge(b).merge(c) == a.merge(b.merge(c))
@@ -30,49 +32,48 @@ def test_left_is_final_in_its_incarnation(incarnation: int, status: int) -> None
     )
 
 
-@given(claims)
-def test_a_refutation_beats_all_that_was_said_before_it(claim: MemberState) -> None:
-    assert claim.merge(claim.refuted()) == claim.refuted()
+@given(states)
+def test_refutation_wins(state: MemberState) -> None:
+    assert state.merge(state.refuted()) == state.refuted()
 
 
 @given(st.integers(0, 9))
-def test_a_suspicion_is_not_talked_away_by_an_old_word(incarnation: int) -> None:
+def test_suspect_wins_within_an_incarnation(incarnation: int) -> None:
     suspicion = MemberState(incarnation, SUSPECT)
     assert suspicion.merge(MemberState(incarnation, ALIVE)) == suspicion
 
 
-def told(said: list[tuple[NodeId, MemberState]]) -> MemberStates:
-    believed = MemberStates(NAMES)
-    for node, claim in said:
-        believed.merge(node, claim)
-        believed.validate()
-    return believed
+def merge_all(updates: list[tuple[NodeId, MemberState]]) -> MemberStates:
+    table = MemberStates(NAMES)
+    for node, state in updates:
+        table.merge(node, state)
+        table.validate()
+    return table
 
 
-@given(sayings, st.randoms(use_true_random=False), st.integers(0, 3))
-def test_who_has_heard_the_same_believes_the_same(
-    said: list[tuple[NodeId, MemberState]], chance: Random, again: int
+@given(update_lists, st.randoms(use_true_random=False), st.integers(0, 3))
+def test_order_and_repetition_do_not_matter(
+    updates: list[tuple[NodeId, MemberState]], rng: Random, again: int
 ) -> None:
-    """In whatever order, however often; the digests are equal just then."""
-    other = said * (1 + again)
-    chance.shuffle(other)
-    one, two = told(said), told(other)
+    other = updates * (1 + again)
+    rng.shuffle(other)
+    one, two = merge_all(updates), merge_all(other)
     assert dict(one.items()) == dict(two.items())
     assert one.digest == two.digest
 
 
-@given(sayings, sayings)
-def test_digests_differ_where_beliefs_do(
+@given(update_lists, update_lists)
+def test_digests_match_only_for_equal_states(
     one: list[tuple[NodeId, MemberState]], other: list[tuple[NodeId, MemberState]]
 ) -> None:
-    left, right = told(one), told(other)
+    left, right = merge_all(one), merge_all(other)
     assert (left.digest == right.digest) == (dict(left.items()) == dict(right.items()))
 
 
-@given(sayings)
-def test_news_are_what_changed_the_latest_last(said: list[tuple[NodeId, MemberState]]) -> None:
-    believed, changed = MemberStates(NAMES), []
-    for node, claim in said:
-        if believed.merge(node, claim):
+@given(update_lists)
+def test_pending_updates_are_ordered_by_recency(updates: list[tuple[NodeId, MemberState]]) -> None:
+    table, changed = MemberStates(NAMES), []
+    for node, state in updates:
+        if table.merge(node, state):
             changed = [other for other in changed if other != node] + [node]
-    assert list(believed.news) == changed
+    assert list(table.news) == changed

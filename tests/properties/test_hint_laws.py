@@ -1,5 +1,4 @@
-"""Hints are a join per owner and item: whatever the order in which records come, go and are sent
-twice, an owner that was handed everything knows exactly the join of all that was kept for it."""
+"""Hints lose no write, in any order of stores, sends and acknowledgements."""
 
 from hints_world import N1, N2, HintsWorld, key_of, record_of
 from hypothesis import given, settings
@@ -11,16 +10,16 @@ from dynamo.records.record import NOTHING, Record, RetryWindow, merge
 from dynamo.repair.handoff.hints import Hint
 
 WINDOW = RetryWindow(64, 10_000)
-Place = tuple[NodeId, ItemKey]
+HintId = tuple[NodeId, ItemKey]
 
-places = st.tuples(st.sampled_from([N1, N2]), st.sampled_from([key_of(b"a"), key_of(b"b")]))
+hint_ids = st.tuples(st.sampled_from([N1, N2]), st.sampled_from([key_of(b"a"), key_of(b"b")]))
 records = st.tuples(st.sampled_from(["a1", "b1", "c1"]), st.integers(1, 4)).map(
     lambda dot: record_of(*dot)
 )
-kept = st.tuples(st.just("keep"), places, records)
-sent = st.tuples(st.just("send"), places, st.just(b""))
-told = st.tuples(st.just("acknowledge"), places, st.just(b""))
-steps = st.lists(st.one_of(kept, sent, told), max_size=30)
+kept = st.tuples(st.just("keep"), hint_ids, records)
+sent = st.tuples(st.just("send"), hint_ids, st.just(b""))
+acknowledged = st.tuples(st.just("acknowledge"), hint_ids, st.just(b""))
+steps = st.lists(st.one_of(kept, sent, acknowledged), max_size=30)
 
 
 def joined(one: Record, data: bytes) -> Record:
@@ -29,34 +28,34 @@ def joined(one: Record, data: bytes) -> Record:
 
 @settings(max_examples=300, deadline=None)
 @given(steps)
-def test_what_was_handed_over_and_what_is_kept_is_the_join_of_all(
-    steps: list[tuple[str, Place, bytes]],
+def test_delivered_and_stored_hints_cover_all_writes(
+    steps: list[tuple[str, HintId, bytes]],
 ) -> None:
     world = HintsWorld()
-    all_of: dict[Place, Record] = {}
-    at_owner: dict[Place, Record] = {}
-    under_way: dict[Place, Hint] = {}
-    for step, place, record in steps:
-        owner, key = place
+    all_of: dict[HintId, Record] = {}
+    at_owner: dict[HintId, Record] = {}
+    in_flight: dict[HintId, Hint] = {}
+    for step, hint_id, record in steps:
+        owner, key = hint_id
         if step == "keep":
             assert world.keep(owner, key, record) is None
-            all_of[place] = joined(all_of.get(place, NOTHING), record)
+            all_of[hint_id] = joined(all_of.get(hint_id, NOTHING), record)
         elif step == "send":
             for hint in world.hints.page(owner, ItemKey(b"")):
-                under_way[owner, hint.key] = hint
-        elif (hint := under_way.pop(place, None)) is not None:  # type: ignore[assignment]
-            at_owner[place] = joined(at_owner.get(place, NOTHING), hint.record)
+                in_flight[owner, hint.key] = hint
+        elif (hint := in_flight.pop(hint_id, None)) is not None:  # type: ignore[assignment]
+            at_owner[hint_id] = joined(at_owner.get(hint_id, NOTHING), hint.record)
             world.hints.delivered(hint)
         world.hints.validate()
-    for place, everything in all_of.items():
-        left = world.hints.held(place[1], (place[0],))
-        found = at_owner.get(place, NOTHING)
+    for hint_id, everything in all_of.items():
+        left = world.hints.held(hint_id[1], (hint_id[0],))
+        found = at_owner.get(hint_id, NOTHING)
         found = found if left is None else joined(found, left)
         assert found == everything
 
 
 @given(st.lists(records, min_size=1, max_size=6), st.randoms())
-def test_the_order_of_what_is_kept_does_not_matter(records: list[bytes], rng: object) -> None:
+def test_storing_is_commutative(records: list[bytes], rng: object) -> None:
     shuffled = list(records)
     rng.shuffle(shuffled)  # type: ignore[attr-defined]
     both = []
@@ -71,7 +70,7 @@ def test_the_order_of_what_is_kept_does_not_matter(records: list[bytes], rng: ob
 
 
 @given(records)
-def test_keeping_twice_is_keeping_once(record: bytes) -> None:
+def test_storing_is_idempotent(record: bytes) -> None:
     once, twice = HintsWorld(), HintsWorld()
     for world in (once, twice, twice):
         world.keep(N1, key_of(b"a"), record)

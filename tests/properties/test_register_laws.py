@@ -1,7 +1,4 @@
-"""Registers decided by majorities, whatever messages are lost, doubled or late.
-
-Every step is drawn: a proposer begins, or one of the words under way arrives, twice, or never.
-"""
+"""CASPaxos is safe under random message loss, duplication and reordering."""
 
 from collections.abc import Callable
 from functools import partial
@@ -28,43 +25,45 @@ STEPS, BEGIN, LOST = 400, 0.03, 0.05
 
 
 class Proposer:
-    """One that goes on with its next operation when the last is decided, and else tries again."""
+    """Retries each operation until it is decided, then starts the next."""
 
     def __init__(self, number: int, world: "World") -> None:
         self.name, self.world = f"p{number}", world
         self.counter = self.done = 0
         self.number = number
         self.round: Round | None = None
-        self.led: tuple[int, bytes] | None = None
+        self.prepared: tuple[int, bytes] | None = None
         self.proposing = False
         self.version = 0
 
     def begin(self) -> None:
-        """Under the ballot that was promised with the last value, or with a question first."""
-        if self.led is not None:
-            counter, value = self.led
-            self.round = Round(self.world.electorate, Ballot(1, counter, self.name))
-            self.led = None
+        """Start a round, skipping the prepare phase if the ballot is already promised."""
+        if self.prepared is not None:
+            counter, value = self.prepared
+            self.round = Round(self.world.voter_set, Ballot(1, counter, self.name))
+            self.prepared = None
             self.propose(value)
             return
         self.counter = self.world.highest + 1
-        self.round = Round(self.world.electorate, Ballot(1, self.counter, self.name))
+        self.round = Round(self.world.voter_set, Ballot(1, self.counter, self.name))
         self.proposing = False
-        self.world.ask(self, self.round.ballot, None, 0)
+        self.world.broadcast(self, self.round.ballot, None, 0)
 
     def propose(self, value: bytes) -> None:
         assert self.round is not None
         operation = operation_id(self.done + 1 << 16, self.number, self.done)
         change = Change(operation, ANY_VERSION, b"")
-        register, told = decide(decode_register(value), change, WINDOW)
-        assert told.verdict is Verdict.APPLIED
-        self.version, self.proposing = told.version, True
+        register, outcome = decide(decode_register(value), change, WINDOW)
+        assert outcome.verdict is Verdict.APPLIED
+        self.version, self.proposing = outcome.version, True
         self.counter += 1
         self.round.propose(self.counter)
         self.round.value = encode_register(register)
-        self.world.ask(self, self.round.ballot, self.round.value, self.counter)
+        self.world.broadcast(self, self.round.ballot, self.round.value, self.counter)
 
-    def hear(self, node: NodeId, ballot: Ballot, proposed: bool, state: Acceptor | None) -> None:
+    def on_response(
+        self, node: NodeId, ballot: Ballot, proposed: bool, state: Acceptor | None
+    ) -> None:
         if self.round is None or ballot != self.round.ballot or proposed != self.proposing:
             return
         if state is None:
@@ -74,7 +73,7 @@ class Proposer:
                 self.propose(self.round.value)
         elif self.round.accepted(node):
             self.world.decided(self.version, self.number, self.done, self.round)
-            self.led = (self.counter, self.round.value)
+            self.prepared = (self.counter, self.round.value)
             self.done += 1
             self.round = None
 
@@ -82,15 +81,17 @@ class Proposer:
 class World:
     def __init__(self, owners: int, proposers: int, forgetful: bool) -> None:
         nodes = tuple(NodeId(f"n{number}") for number in range(owners))
-        self.electorate = VoterSet([nodes])
+        self.voter_set = VoterSet([nodes])
         self.acceptors = dict.fromkeys(nodes, UNTOUCHED)
         self.proposers = [Proposer(number, self) for number in range(proposers)]
-        self.under_way: list[Callable[[], None]] = []
+        self.in_flight: list[Callable[[], None]] = []
         self.versions: dict[int, tuple[int, int]] = {}
         self.highest = self.most = 0
         self.forgetful = forgetful
 
-    def ask(self, proposer: Proposer, ballot: Ballot, value: bytes | None, counter: int) -> None:
+    def broadcast(
+        self, proposer: Proposer, ballot: Ballot, value: bytes | None, counter: int
+    ) -> None:
         self.highest = max(self.highest, ballot.counter, counter)
 
         def arrive(node: NodeId) -> None:
@@ -99,17 +100,17 @@ class World:
                 state = state._replace(promised=NO_BALLOT)
             after = state.promise(ballot) if value is None else state.accept(ballot, value, counter)
             self.acceptors[node] = after or state
-            answer = partial(proposer.hear, node, ballot, value is not None, after)
-            self.under_way.append(answer)
+            answer = partial(proposer.on_response, node, ballot, value is not None, after)
+            self.in_flight.append(answer)
 
-        self.under_way += [partial(arrive, node) for node in self.acceptors]
+        self.in_flight += [partial(arrive, node) for node in self.acceptors]
 
     def decided(self, version: int, proposer: int, operation: int, won: Round) -> None:
-        """No version is made twice, and what is decided was made from all that was before."""
+        """Assert that versions are unique and that the value includes all earlier decisions."""
         assert self.versions.setdefault(version, (proposer, operation)) == (proposer, operation)
         register = decode_register(won.value)
-        known = {made for _, made in register.fates}
-        assert {made for made in self.versions if made <= register.changes} <= known
+        known = {number for _, number in register.fates}
+        assert {number for number in self.versions if number <= register.changes} <= known
         self.most = max(self.most, register.changes)
 
 
@@ -117,27 +118,27 @@ def run(seed: int, owners: int, proposers: int, *, forgetful: bool = False) -> i
     """How many changes were decided."""
     rng, world = Random(seed), World(owners, proposers, forgetful)
     for _ in range(STEPS):
-        if not world.under_way or rng.random() < BEGIN:
+        if not world.in_flight or rng.random() < BEGIN:
             rng.choice(world.proposers).begin()
             continue
-        at = rng.randrange(len(world.under_way))
-        arrives = world.under_way.pop(at) if rng.random() < 0.9 else world.under_way[at]
+        at = rng.randrange(len(world.in_flight))
+        arrives = world.in_flight.pop(at) if rng.random() < 0.9 else world.in_flight[at]
         if rng.random() > LOST:
             arrives()
     return world.most
 
 
 @given(st.integers(0, 1 << 32), st.sampled_from((3, 4, 5)), st.integers(1, 3))
-def test_no_change_is_lost_and_none_happens_twice(seed: int, owners: int, proposers: int) -> None:
+def test_changes_apply_exactly_once(seed: int, owners: int, proposers: int) -> None:
     run(seed, owners, proposers)
 
 
-def test_one_proposer_gets_on_and_several_as_well() -> None:
+def test_proposers_make_progress() -> None:
     assert min(run(seed, 3, 1) for seed in range(5)) > 10
     assert max(run(seed, 3, 3) for seed in range(5)) > 5
 
 
-def test_an_acceptor_that_forgets_its_promises_is_found_out() -> None:
+def test_model_detects_forgotten_promises() -> None:
     def is_found(seed: int) -> bool:
         try:
             run(seed, 3, 3, forgetful=True)

@@ -1,4 +1,4 @@
-"""The governor in a node: background work gives way within two seconds, and comes back."""
+"""The background throttle inside a node."""
 
 from kernel_cluster import KernelCluster
 
@@ -6,7 +6,7 @@ STEP_MS = 100
 
 
 def load(cluster: KernelCluster, ms: int, disk_ms: int) -> None:
-    """Ten puts each 100 ms, on disks that take so long."""
+    """Send ten puts every 100 ms to disks with this latency."""
     for _ in range(ms // STEP_MS):
         for machine in cluster.machines.values():
             machine.disk_stopped = disk_ms > 0
@@ -33,7 +33,7 @@ def test_the_share_falls_within_two_seconds_and_returns() -> None:
     low = shares(cluster)
     assert low["exchange"] <= 1 / 8
     assert low["sweep"] == low["exchange"]
-    assert low["rebuild"] == 0.25, "what restores durability has its least share"
-    assert set(shares(cluster, "n2").values()) == {1.0}, "nobody waits for it there"
+    assert low["rebuild"] == 0.25, "rebuild keeps its minimum"
+    assert set(shares(cluster, "n2").values()) == {1.0}, "n2 has no clients"
     load(cluster, 10_000, 0)
     assert set(shares(cluster).values()) == {1.0}

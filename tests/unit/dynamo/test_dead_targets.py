@@ -1,4 +1,4 @@
-"""A member that dies during a change is replaced in one step, and nothing is taken back for it."""
+"""Replacing a node that dies during a ring change, without cancelling the change."""
 
 import pytest
 from brain_cluster import (
@@ -20,28 +20,28 @@ from dynamo.model.types import NodeId
 COPY_MS = 2000.0
 
 
-def replaced(cluster: BrainCluster, dead: NodeId, newcomer: NodeId) -> AdminResponse:
+def replace_member(cluster: BrainCluster, dead: NodeId, newcomer: NodeId) -> AdminResponse:
     """An operator's `member commit replace`, decided."""
     answer = cluster.order(N1, "replace", dead, newcomer, "", "", 1.0, *place_of(newcomer))
     assert answer is not None
     return answer
 
 
-def copied(cluster: BrainCluster, node: NodeId) -> dict[str, int]:
-    told: dict[str, int] = cluster.cores[node].kernel.status()["transfers"]
-    return told
+def transfer_progress(cluster: BrainCluster, node: NodeId) -> dict[str, int]:
+    progress: dict[str, int] = cluster.cores[node].kernel.status()["transfers"]
+    return progress
 
 
-def test_another_node_takes_the_place_of_a_newcomer_that_died() -> None:
+def test_dead_joining_node_is_replaced() -> None:
     cluster = joining_cluster()
-    while copied(cluster, N4)["copied"] < 3:
+    while transfer_progress(cluster, N4)["copied"] < 3:
         cluster.pass_ms(5, 5)
-    assert copied(cluster, N4)["of"] > 3, "it died half way"
+    assert transfer_progress(cluster, N4)["of"] > 3, "it died half way"
     cluster.stop(N4)
     for key in KEYS:
         cluster.written(N2, key, b"without n4")
     cluster.add(N5)
-    answer = replaced(cluster, N4, N5)
+    answer = replace_member(cluster, N4, N5)
     assert (answer.verdict, answer.epoch) == ("won", 3)
     assert answer.text == "epoch 3 is decided: join n5 (host n5, weight 1)"
     topology = cluster.cores[N1].topology
@@ -54,7 +54,7 @@ def test_another_node_takes_the_place_of_a_newcomer_that_died() -> None:
         assert b"without n4" in cluster.read(N5, key)
 
 
-def test_what_was_copied_for_the_former_target_is_copied_again() -> None:
+def test_retargeting_restarts_transfers() -> None:
     cluster = joining_cluster()
     cluster.pass_ms(COPY_MS)  # four members
     cluster.add(N5)
@@ -63,35 +63,34 @@ def test_what_was_copied_for_the_former_target_is_copied_again() -> None:
     assert answer is not None
     assert answer.verdict == "won"
     cluster.pass_ms(COPY_MS)
-    before = copied(cluster, N2)
+    before = transfer_progress(cluster, N2)
     assert before["copied"] > 0
     # A write of this epoch may count in all but n2, which so would not have it.
-    assert replaced(cluster, N3, N5).verdict == "won"
-    assert copied(cluster, N2)["copied"] == 0
+    assert replace_member(cluster, N3, N5).verdict == "won"
+    assert transfer_progress(cluster, N2)["copied"] == 0
     cluster.stop(N3)
     cluster.pass_ms(COPY_MS)
     assert cluster.cores[N2].topology.members == (N2, N4, N5)
     assert not cluster.cores[N2].topology.is_joint
 
 
-def test_a_member_that_dies_while_another_joins_is_replaced_by_the_same_change() -> None:
+def test_old_member_is_replaced_during_a_join() -> None:
     cluster = joining_cluster()
     cluster.stop(N3)
     cluster.add(N5)
-    assert replaced(cluster, N3, N5).verdict == "won"
+    assert replace_member(cluster, N3, N5).verdict == "won"
     cluster.pass_ms(COPY_MS)
     assert cluster.cores[N1].topology.members == (N1, N2, N4, N5)
     for key in KEYS:
         assert cluster.read(N5, key) == (b"old",)
 
 
-def test_a_replacement_that_knows_the_founders_alone_copies_from_who_joined_since() -> None:
-    """n4 says which epoch it holds before n5 knows that n4 is a member, and does not say it again:
-    n5 waited for ever."""
+def test_replacement_with_a_stale_ring_copies_from_later_members() -> None:
+    """n4 announces its epoch once, before n5 knows that n4 is a member."""
     cluster = joining_cluster()
     cluster.pass_ms(COPY_MS)
     cluster.stop(N3)
-    assert replaced(cluster, N3, N5).verdict == "won"
+    assert replace_member(cluster, N3, N5).verdict == "won"
     cluster.start(N5, cluster.first)
     cluster.settle()
     assert cluster.cores[N5].reconfiguration.holds(N4)
@@ -110,19 +109,17 @@ def test_a_replacement_that_knows_the_founders_alone_copies_from_who_joined_sinc
         (N4, N4, "n4 is a member already"),
     ],
 )
-def test_only_a_member_of_what_the_change_leads_to_is_replaced(
-    dead: NodeId, newcomer: NodeId, reason: str
-) -> None:
-    answer = replaced(joining_cluster(), dead, newcomer)
+def test_only_target_members_can_be_replaced(dead: NodeId, newcomer: NodeId, reason: str) -> None:
+    answer = replace_member(joining_cluster(), dead, newcomer)
     assert answer.verdict == "refused"
     assert answer.text.startswith(reason)
 
 
-def test_a_replaced_newcomer_that_is_not_dead_is_a_stranger_and_may_join_as_somebody_new() -> None:
+def test_replaced_node_rejoins_with_an_empty_store() -> None:
     cluster = written_cluster()
     cluster.join(N2, N4)
     cluster.add(N5)
-    assert replaced(cluster, N4, N5).verdict == "won"
+    assert replace_member(cluster, N4, N5).verdict == "won"
     cluster.pass_ms(COPY_MS)
     former = cluster.stores[N4]
     assert cluster.join(N1, N4) is not None

@@ -1,4 +1,4 @@
-"""A replica merges, never overwrites, acknowledges when durable, and says if it knew more."""
+"""Replica writes, reads and scans."""
 
 import pytest
 from kernel_cluster import CART, KernelCluster, done
@@ -70,7 +70,7 @@ class World:
         return self.cluster.record("n1", KEY)
 
 
-def wrote(record: Record, name: str, counter: int, *, blind: bool = False) -> Record:
+def with_write(record: Record, name: str, counter: int, *, blind: bool = False) -> Record:
     stamp = Stamp(1000 + counter << 16)
     value = Value(
         Actor(name), counter, stamp, operation_id(stamp, ord(name), counter), name.encode()
@@ -79,9 +79,9 @@ def wrote(record: Record, name: str, counter: int, *, blind: bool = False) -> Re
     return written(record, seen, value, "siblings", WINDOW)
 
 
-OLD = wrote(NOTHING, "a", 1)
-NEW = wrote(OLD, "a", 2)
-BESIDE = wrote(OLD, "b", 1)
+OLD = with_write(NOTHING, "a", 1)
+NEW = with_write(OLD, "a", 2)
+CONCURRENT = with_write(OLD, "b", 1)
 
 
 def test_a_newer_record_is_stored_byte_for_byte() -> None:
@@ -91,7 +91,7 @@ def test_a_newer_record_is_stored_byte_for_byte() -> None:
         assert world.held == record
 
 
-def test_a_patch_of_another_record_is_refused_and_a_wrong_one_cuts_the_link() -> None:
+def test_patch_needs_its_base_and_a_valid_result() -> None:
     world = World()
     old, new = (encode_record(record) for record in (OLD, NEW))
     patch = encode_patch([new])
@@ -106,7 +106,7 @@ def test_a_patch_of_another_record_is_refused_and_a_wrong_one_cuts_the_link() ->
     assert isinstance(cut, Disconnect)
 
 
-def test_an_older_record_changes_nothing_and_the_sender_is_told_the_newer() -> None:
+def test_older_record_returns_the_local_one() -> None:
     world = World()
     world.put(NEW)
     answer = world.put(OLD)
@@ -114,16 +114,16 @@ def test_an_older_record_changes_nothing_and_the_sender_is_told_the_newer() -> N
     assert decode_record(answer.record) == NEW == world.held
 
 
-def test_a_concurrent_record_is_joined_and_the_sender_is_told_the_join() -> None:
+def test_concurrent_record_returns_the_merge() -> None:
     world = World()
     world.put(NEW)
-    answer = world.put(BESIDE)
+    answer = world.put(CONCURRENT)
     assert isinstance(answer, ReplicaMerged)
     assert {value.payload for value in world.held.values} == {b"a", b"b"}
     assert decode_record(answer.record) == world.held
 
 
-def test_a_record_built_on_what_is_held_is_taken_unread() -> None:
+def test_matching_base_skips_the_merge() -> None:
     world = World()
     world.put(OLD)
     base = encode_record(OLD)[:DIGEST_BYTES]
@@ -131,26 +131,26 @@ def test_a_record_built_on_what_is_held_is_taken_unread() -> None:
     assert world.held == NEW
 
 
-def test_another_base_is_no_reason_to_overwrite() -> None:
+def test_other_base_is_merged() -> None:
     world = World()
     world.put(NEW)
     base = encode_record(OLD)[:DIGEST_BYTES]
-    assert isinstance(world.put(BESIDE, base), ReplicaMerged)
+    assert isinstance(world.put(CONCURRENT, base), ReplicaMerged)
     assert {value.payload for value in world.held.values} == {b"a", b"b"}
 
 
-def test_what_a_denied_write_had_replaced_stays_when_a_former_owner_brings_it_late() -> None:
-    """The denied write's record says that `a` is gone; only that write had replaced it."""
+def test_fenced_write_from_a_former_owner_overwrites_nothing() -> None:
+    """Only the fenced write had overwritten `a`."""
     world = World()
-    denied = wrote(OLD, "b", 1)
-    (value,) = denied.values
+    fenced = with_write(OLD, "b", 1)
+    (value,) = fenced.values
     world.put(voided(OLD, value.operation, Actor("c"), 1, WINDOW))
-    beside = wrote(denied, "d", 1, blind=True)
-    world.put(beside, id=1 << TAG_BITS | STRAYS)
+    concurrent = with_write(fenced, "d", 1, blind=True)
+    world.put(concurrent, id=1 << TAG_BITS | STRAYS)
     assert {each.payload for each in world.held.values} == {b"a", b"d"}
 
 
-def test_an_acknowledgement_waits_for_the_disk_and_a_group_is_one_message() -> None:
+def test_acknowledgements_are_batched_after_the_sync() -> None:
     world = World()
     machine = world.cluster.machines[NodeId("n1")]
     machine.disk_stopped = True
@@ -173,19 +173,19 @@ def test_an_unknown_table_is_refused() -> None:
     assert answer.cause == "unknown table"
 
 
-def test_a_get_says_same_only_of_the_very_record() -> None:
+def test_get_returns_same_only_for_a_matching_digest() -> None:
     world = World()
     world.put(NEW)
     data = encode_record(NEW)
     known, other = data[:DIGEST_BYTES], encode_record(OLD)[:DIGEST_BYTES]
     assert isinstance(world.ask(get(world, known)), ReplicaSame)
-    for question in (get(world, other), get(world, None)):
-        answer = world.ask(question)
+    for request in (get(world, other), get(world, None)):
+        answer = world.ask(request)
         assert isinstance(answer, ReplicaRecord)
         assert answer.record == data
 
 
-def test_a_get_of_nothing_is_an_answer_that_counts() -> None:
+def test_missing_item_is_a_valid_response() -> None:
     world = World()
     for known in (None, b"12345678"):
         answer = world.ask(get(world, known))
@@ -197,7 +197,7 @@ def get(world: World, known: bytes | None) -> ReplicaGet:
     return ReplicaGet(REPLICA_GET, 5, world.key, known)
 
 
-def test_a_rebuilding_replica_takes_writes_and_answers_no_read() -> None:
+def test_rebuilding_replica_accepts_writes_and_refuses_reads() -> None:
     world = World()
     cluster = world.cluster
     for name in ("n2", "n3"):
@@ -213,7 +213,7 @@ def test_a_rebuilding_replica_takes_writes_and_answers_no_read() -> None:
     assert page.whole is False
 
 
-def test_a_partition_is_read_page_by_page_each_item_once() -> None:
+def test_scan_returns_each_item_once() -> None:
     world = World()
     cluster = world.cluster
     engine = cluster.machines[NodeId("n1")].engine
@@ -230,7 +230,7 @@ def test_a_partition_is_read_page_by_page_each_item_once() -> None:
     assert pages == 3
 
 
-def test_a_page_is_bounded_in_bytes_but_holds_one_item_at_least() -> None:
+def test_scan_page_is_bounded_but_never_empty() -> None:
     world = World()
     engine = world.cluster.machines[NodeId("n1")].engine
     assert engine is not None

@@ -1,4 +1,4 @@
-"""Tables that are created, altered and dropped while whole nodes run (dynamo.model.schema)."""
+"""Creating, altering and dropping tables on running nodes."""
 
 from typing import Any
 
@@ -27,8 +27,8 @@ NEW = TableId(max(table.id for table in builtin().tables) + 1)
 """Of the first table that is created."""
 
 
-def ordered(cluster: BrainCluster, node: NodeId, action: str, name: str, **options: Any) -> str:
-    """An order about a table; `won`, or why it was not carried out."""
+def run_command(cluster: BrainCluster, node: NodeId, action: str, name: str, **options: Any) -> str:
+    """Return the verdict of a table command, or the reason if it was refused."""
     fields = (name,) if action == "drop" else (name, options)
     answer = cluster.order(node, f"{action} table", *fields)
     assert answer is not None
@@ -36,7 +36,7 @@ def ordered(cluster: BrainCluster, node: NodeId, action: str, name: str, **optio
 
 
 def table(cluster: BrainCluster, node: NodeId, name: str) -> TableConfig:
-    """As it is in force at a node."""
+    """Return a node's effective configuration of a table."""
     found = cluster.cores[node].config.table(name)
     assert found is not None, name
     return found
@@ -61,40 +61,40 @@ def rows_of(cluster: BrainCluster, id: TableId) -> int:
     )
 
 
-def test_a_table_is_there_for_everybody_at_once_and_its_id_is_its_own() -> None:
+def test_new_table_is_usable_and_ids_are_not_reused() -> None:
     cluster = BrainCluster()
-    assert ordered(cluster, N2, "create", "orders", conflict_rule="lww") == "won"
+    assert run_command(cluster, N2, "create", "orders", conflict_rule="lww") == "won"
     for node in (N1, N2, N3):
         orders = table(cluster, node, "orders")
         assert (orders.id, orders.n, orders.r, orders.w) == (NEW, 3, 2, 2)
     assert put_in(cluster, N1, NEW, b"k", b"v").kind == PUT_RESPONSE
     assert get_from(cluster, N3, NEW, b"k").payloads == (b"v",)
-    assert ordered(cluster, N1, "drop", "orders") == "won"
-    assert ordered(cluster, N1, "create", "orders") == "won"
+    assert run_command(cluster, N1, "drop", "orders") == "won"
+    assert run_command(cluster, N1, "create", "orders") == "won"
     assert table(cluster, N1, "orders").id == NEW + 1
 
 
-def test_orders_that_cannot_be_carried_out_say_why() -> None:
+def test_invalid_commands_are_refused() -> None:
     cluster = written_cluster()
-    assert "there is a table cart already" in ordered(cluster, N1, "create", "cart")
-    assert "above the 3 nodes" in ordered(cluster, N1, "create", "wide", n=4)
-    assert "no table is called 'none'" in ordered(cluster, N1, "drop", "none")
-    assert "siblings for ever" in ordered(cluster, N1, "alter", "cart", conflict_rule="lww")
+    assert "there is a table cart already" in run_command(cluster, N1, "create", "cart")
+    assert "above the 3 nodes" in run_command(cluster, N1, "create", "wide", n=4)
+    assert "no table is called 'none'" in run_command(cluster, N1, "drop", "none")
+    assert "siblings for ever" in run_command(cluster, N1, "alter", "cart", conflict_rule="lww")
     assert cluster.epochs() == {N1: 1, N2: 1, N3: 1, N4: 1}
     cluster.hold(N4)
     cluster.join(N1, N4)
-    assert ordered(cluster, N1, "create", "orders") == "busy", "that is not the caller's fault"
+    assert run_command(cluster, N1, "create", "orders") == "busy", "that is not the caller's fault"
 
 
-def test_clients_are_told_of_another_epoch_without_asking() -> None:
+def test_clients_are_notified_of_a_new_epoch() -> None:
     cluster = BrainCluster()
     cluster.feed(N1, Received(CLIENT, ((CLIENT_EPOCH, 1),)))
-    assert ordered(cluster, N2, "create", "orders") == "won"
-    told = cluster.answers[0]
-    assert (told.kind, told.epoch) == (NEW_EPOCH, 2)
+    assert run_command(cluster, N2, "create", "orders") == "won"
+    notification = cluster.answers[0]
+    assert (notification.kind, notification.epoch) == (NEW_EPOCH, 2)
 
 
-def test_who_has_not_heard_of_a_new_table_makes_nobody_fail() -> None:
+def test_one_lagging_node_does_not_fail_writes() -> None:
     cluster = BrainCluster()
     cluster.hold(N2)
     cluster.hold(N3)
@@ -111,11 +111,11 @@ def test_who_has_not_heard_of_a_new_table_makes_nobody_fail() -> None:
     assert get_from(cluster, N3, NEW, b"k").payloads == (b"v",)
 
 
-def test_a_dropped_table_is_gone_at_once_and_its_data_soon_also_where_a_node_was_away() -> None:
+def test_drop_deletes_data_also_on_a_node_that_was_down() -> None:
     cluster = written_cluster()
     assert rows_of(cluster, CART) == 3 * len(KEYS)
     cluster.stop(N3)
-    assert ordered(cluster, N1, "drop", "cart") == "won"
+    assert run_command(cluster, N1, "drop", "cart") == "won"
     assert cluster.get(N1, KEYS[0]).code == Code.UNKNOWN_TABLE
     cluster.pass_ms(3000)
     assert rows_of(cluster, CART) == len(KEYS), "what is on the disk of n3"
@@ -125,33 +125,33 @@ def test_a_dropped_table_is_gone_at_once_and_its_data_soon_also_where_a_node_was
     assert rows_of(cluster, CART) == 0
 
 
-def test_what_owners_remember_of_a_strong_table_goes_with_it() -> None:
+def test_drop_deletes_registers() -> None:
     cluster = BrainCluster()
     ledger = table(cluster, N1, "ledger").id
     register = register_key(item_key(PartitionId(3), ledger, b"k", b""))
     cluster.stores[N1].put(register, b"accepted", None)
-    assert ordered(cluster, N1, "drop", "ledger") == "won"
+    assert run_command(cluster, N1, "drop", "ledger") == "won"
     cluster.pass_ms(3000)
     assert cluster.stores[N1].get(register) is None
 
 
-def test_hints_of_a_dropped_table_go_as_well() -> None:
+def test_drop_deletes_hints() -> None:
     cluster = BrainCluster(4)
     cluster.stop(N3)
     for key in KEYS:
         cluster.written(N1, key, b"v")
     assert any(core.kernel.hints.count() for core in cluster.cores.values())
-    assert ordered(cluster, N1, "drop", "cart") == "won"
+    assert run_command(cluster, N1, "drop", "cart") == "won"
     cluster.pass_ms(3000)
     assert not any(core.kernel.hints.count() for core in cluster.cores.values())
 
 
-def test_the_stricter_of_both_is_in_force_until_all_owners_are_in_sync() -> None:
+def test_stricter_quorums_apply_until_owners_are_in_sync() -> None:
     cluster = BrainCluster(sloppy=False)
     for key in KEYS:
         cluster.written(N1, key, b"old")
     cluster.stop(N3)
-    assert ordered(cluster, N1, "alter", "cart", r=1, w=3) == "won"
+    assert run_command(cluster, N1, "alter", "cart", r=1, w=3) == "won"
     settling = table(cluster, N1, "cart")
     assert (settling.r, settling.w) == (2, 3)
     cluster.pass_ms(10_000)
@@ -168,22 +168,22 @@ def test_the_stricter_of_both_is_in_force_until_all_owners_are_in_sync() -> None
             assert get_from(cluster, node, CART, key, r=1).payloads == (b"old",)
 
 
-def test_an_alteration_that_cannot_end_can_be_taken_back_at_once() -> None:
+def test_blocked_alter_can_be_reverted() -> None:
     cluster = BrainCluster(sloppy=False)
     cluster.stop(N3)
-    assert ordered(cluster, N1, "alter", "cart", w=3) == "won"
+    assert run_command(cluster, N1, "alter", "cart", w=3) == "won"
     assert cluster.put(N1, KEYS[0], b"v").kind == FAILED
-    assert ordered(cluster, N1, "alter", "cart", w=2) == "won"
+    assert run_command(cluster, N1, "alter", "cart", w=2) == "won"
     assert table(cluster, N1, "cart").w == 2
     cluster.written(N1, KEYS[0], b"v")
 
 
-def test_a_larger_n_is_filled_before_it_counts() -> None:
+def test_larger_n_is_replicated_before_it_applies() -> None:
     cluster = BrainCluster(5, 32, sloppy=False)
     for key in KEYS:
         cluster.written(N1, key, b"old")
     assert rows_of(cluster, CART) == 3 * len(KEYS)
-    assert ordered(cluster, N1, "alter", "cart", n=5, r=3, w=3) == "won"
+    assert run_command(cluster, N1, "alter", "cart", n=5, r=3, w=3) == "won"
     now = table(cluster, N1, "cart")
     assert (now.n, now.r + now.extra, now.w + now.extra) == (5, 4, 4)
     for node in cluster.cores:
@@ -199,11 +199,11 @@ def test_a_larger_n_is_filled_before_it_counts() -> None:
             assert get_from(cluster, node, CART, key, r=1).payloads == (b"old",)
 
 
-def test_a_smaller_n_leaves_nothing_where_it_is_not_owned_any_more() -> None:
+def test_smaller_n_removes_extra_replicas() -> None:
     cluster = BrainCluster(4, sloppy=False)
     for key in KEYS:
         cluster.written(N1, key, b"old")
-    assert ordered(cluster, N1, "alter", "cart", n=1, r=1, w=1) == "won"
+    assert run_command(cluster, N1, "alter", "cart", n=1, r=1, w=1) == "won"
     cluster.pass_ms(60_000, 100)
     assert table(cluster, N1, "cart").n == 1
     assert rows_of(cluster, CART) == len(KEYS)
@@ -213,23 +213,25 @@ def test_a_smaller_n_leaves_nothing_where_it_is_not_owned_any_more() -> None:
         assert answer.payloads == (b"old",)
 
 
-def test_a_node_that_lost_its_disk_takes_over_the_tables_in_force() -> None:
+def test_node_relearns_tables_after_a_disk_loss() -> None:
     cluster = written_cluster()
-    assert ordered(cluster, N1, "create", "orders") == "won"
+    assert run_command(cluster, N1, "create", "orders") == "won"
     assert put_in(cluster, N1, NEW, b"k", b"v").kind == PUT_RESPONSE
-    assert ordered(cluster, N1, "drop", "session") == "won"
+    assert run_command(cluster, N1, "drop", "session") == "won"
     cluster.lose_disk(N2)
     cluster.pass_ms(5000)
     assert cluster.cores[N2].topology == cluster.cores[N1].topology
     assert get_from(cluster, N2, NEW, b"k").payloads == (b"v",)
-    refused = [word for word in cluster.answers.values() if is_ring_error(word, unknown=False)]
+    refused = [
+        response for response in cluster.answers.values() if is_ring_error(response, unknown=False)
+    ]
     assert not refused
 
 
-def test_what_was_vouched_for_does_not_hold_for_a_table_that_joins_others_of_its_new_n() -> None:
-    """Its older writes would be taken for removed ones, and never reach its new owners (P1)."""
+def test_changing_n_resets_the_stable_vector() -> None:
+    """Otherwise the table's older writes would look stale to its new owners."""
     cluster = BrainCluster(5, 32, sloppy=False, tombstone_age_ms=1000, exchange_interval_ms=1000)
-    assert ordered(cluster, N1, "create", "wide", n=5) == "won"
+    assert run_command(cluster, N1, "create", "wide", n=5) == "won"
     wide = NEW
     for key in KEYS:
         cluster.written(N1, key, b"old")
@@ -238,7 +240,7 @@ def test_what_was_vouched_for_does_not_hold_for_a_table_that_joins_others_of_its
         assert cluster.ask(N1, gone).kind == PUT_RESPONSE
     cluster.pass_ms(20_000, 100)
     assert rows_of(cluster, wide) == 0, "all owners have vouched for these dots"
-    assert ordered(cluster, N1, "alter", "cart", n=5, r=3, w=3) == "won"
+    assert run_command(cluster, N1, "alter", "cart", n=5, r=3, w=3) == "won"
     cluster.pass_ms(20_000, 100)
     assert table(cluster, N1, "cart").extra == 0
     assert rows_of(cluster, CART) == 5 * len(KEYS)

@@ -1,4 +1,4 @@
-"""Whom claims are kept of, and where incarnations begin."""
+"""The table of SWIM member states."""
 
 from dynamo.membership.swim.member_state import (
     ALIVE,
@@ -16,37 +16,37 @@ from dynamo.model.types import NodeId
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
-def test_the_words_are_those_of_swim() -> None:
+def test_status_names() -> None:
     assert STATUS_NAMES == ("alive", "suspect", "dead", "left")
     assert STATUS_NAMES[LEFT] == "left"
 
 
-def test_a_claim_about_a_stranger_is_not_kept() -> None:
-    claims = MemberStates([N1, N2])
-    assert not claims.merge(N3, MemberState(9, DEAD))
-    assert claims.of(N3) == UNHEARD_OF
-    assert len(claims) == 2
-    assert N3 not in claims
+def test_non_member_state_is_ignored() -> None:
+    states = MemberStates([N1, N2])
+    assert not states.merge(N3, MemberState(9, DEAD))
+    assert states.of(N3) == UNHEARD_OF
+    assert len(states) == 2
+    assert N3 not in states
 
 
-def test_a_new_ring_brings_strangers_in_and_lets_members_go() -> None:
-    claims = MemberStates([N1, N2])
-    claims.merge(N1, MemberState(1, DEAD))
-    claims.merge(N2, MemberState(1, DEAD))
-    claims.keep([N2, N3])
-    claims.validate()
-    assert dict(claims.items()) == {N2: MemberState(1, DEAD), N3: UNHEARD_OF}
-    assert list(claims.news) == [N2]
+def test_membership_change_updates_the_table() -> None:
+    states = MemberStates([N1, N2])
+    states.merge(N1, MemberState(1, DEAD))
+    states.merge(N2, MemberState(1, DEAD))
+    states.keep([N2, N3])
+    states.validate()
+    assert dict(states.items()) == {N2: MemberState(1, DEAD), N3: UNHEARD_OF}
+    assert list(states.news) == [N2]
 
 
-def test_a_start_begins_above_all_that_was_said_of_the_one_before() -> None:
-    said = MemberState(first_incarnation(1), DEAD)
+def test_new_boot_overrides_all_earlier_states() -> None:
+    state = MemberState(first_incarnation(1), DEAD)
     for _ in range(1000):
-        said = MemberState(said.refuted().incarnation, LEFT)
-    assert said.merge(MemberState(first_incarnation(2), ALIVE)).status == ALIVE
+        state = MemberState(state.refuted().incarnation, LEFT)
+    assert state.merge(MemberState(first_incarnation(2), ALIVE)).status == ALIVE
 
 
-def test_what_no_message_may_say_is_no_claim() -> None:
+def test_out_of_range_states_are_invalid() -> None:
     assert is_claim(0, ALIVE)
     assert not is_claim(-1, ALIVE)
     assert not is_claim(1 << 62, ALIVE)

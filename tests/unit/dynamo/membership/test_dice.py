@@ -1,4 +1,4 @@
-"""Chance that follows from a seed."""
+"""The seeded random number generator."""
 
 from collections import Counter
 
@@ -16,20 +16,20 @@ def test_the_same_seed_makes_the_same_choices(seed: int, bound: int) -> None:
     assert all(0 <= roll < bound for roll in rolls)
 
 
-def test_every_choice_is_about_as_likely() -> None:
-    dice = SeededRng(1)
-    counts = Counter(dice.below(10) for _ in range(10_000))
+def test_distribution_is_uniform() -> None:
+    rng = SeededRng(1)
+    counts = Counter(rng.below(10) for _ in range(10_000))
     assert len(counts) == 10
     assert 850 < min(counts.values()) <= max(counts.values()) < 1150
 
 
-def test_neighbouring_seeds_do_not_choose_alike() -> None:
+def test_adjacent_seeds_differ() -> None:
     firsts = {SeededRng(seed).below(1 << 32) for seed in range(100)}
     assert len(firsts) == 100
 
 
 @given(st.lists(st.integers(), unique=True), st.integers(0, 5))
-def test_some_of_them_are_different_ones(choices: list[int], count: int) -> None:
+def test_sample_has_no_duplicates(choices: list[int], count: int) -> None:
     some = SeededRng(3).some_of(choices, count)
     assert len(some) == len(set(some)) == min(count, len(choices))
     assert set(some) <= set(choices)

@@ -1,4 +1,4 @@
-"""Epochs under thousands of seeds: lost, doubled and late words, crashes, lost disks, rivals."""
+"""Epoch Paxos under message loss, duplication, delay, crashes and disk losses."""
 
 import pytest
 from epochs_world import NAMES, EpochsWorld
@@ -8,12 +8,12 @@ pytestmark = pytest.mark.slow
 SEEDS_A_BATCH = 250
 
 
-def life_of_a_cluster(seed: int) -> EpochsWorld:
-    """Two seconds of proposals, often several at once, and of misfortune; then it heals."""
+def run_scenario(seed: int) -> EpochsWorld:
+    """Run two seconds of concurrent proposals and faults, then heal the cluster."""
     world = EpochsWorld(seed, size=seed % 3 + 1)
     for _ in range(world.random.randint(3, 8)):
         world.run(world.random.uniform(0, 250))
-        _misfortune(world)
+        _inject_fault(world)
         running = [name for name in NAMES if world.machines[name].epochs is not None]
         for name in world.random.sample(running, min(len(running), world.random.randint(1, 3))):
             members = world.random.sample(NAMES, world.random.randint(1, len(NAMES)))
@@ -27,7 +27,7 @@ def life_of_a_cluster(seed: int) -> EpochsWorld:
     return world
 
 
-def _misfortune(world: EpochsWorld) -> None:
+def _inject_fault(world: EpochsWorld) -> None:
     """Crash, restart or, seldom, lose a disk."""
     draw, name = world.random.random(), world.random.choice(NAMES)
     if draw < 0.3:
@@ -42,7 +42,7 @@ def _misfortune(world: EpochsWorld) -> None:
 def test_no_epoch_ever_has_two_rings(batch: int) -> None:
     decided = won = lost = 0
     for seed in range(batch * SEEDS_A_BATCH, (batch + 1) * SEEDS_A_BATCH):
-        world = life_of_a_cluster(seed)
+        world = run_scenario(seed)
         verdicts = [told.verdict for told in world.told.values()]
         decided += len(world.decided) - 1
         won, lost = won + verdicts.count("won"), lost + verdicts.count("lost")
@@ -51,10 +51,10 @@ def test_no_epoch_ever_has_two_rings(batch: int) -> None:
     assert lost > SEEDS_A_BATCH / 10
 
 
-def test_after_it_healed_a_change_is_decided_and_everybody_learns_it() -> None:
+def test_healed_cluster_decides_and_converges() -> None:
     healed = 0
     for seed in range(200):
-        world = life_of_a_cluster(seed)
+        world = run_scenario(seed)
         if not world.can_decide():
             continue
         healed += 1
@@ -72,7 +72,7 @@ def test_after_it_healed_a_change_is_decided_and_everybody_learns_it() -> None:
     assert healed > 100
 
 
-def test_disks_lost_one_after_the_other_leave_a_majority() -> None:
+def test_sequential_disk_losses_leave_a_majority() -> None:
     for seed in range(100):
         world = EpochsWorld(seed, size=4)
         for name in NAMES[:3]:
@@ -85,7 +85,7 @@ def test_disks_lost_one_after_the_other_leave_a_majority() -> None:
         assert world.latest().epoch == 4, f"seed {seed}: more epochs than lost disks"
 
 
-def test_a_seed_repeats_itself() -> None:
-    one, other = life_of_a_cluster(7), life_of_a_cluster(7)
+def test_runs_are_deterministic() -> None:
+    one, other = run_scenario(7), run_scenario(7)
     assert one.decided == other.decided
     assert one.told == other.told

@@ -1,4 +1,4 @@
-"""Rounds, bytes and what is said first."""
+"""Gossip convergence, message size and update priority."""
 
 from math import log2
 
@@ -16,8 +16,8 @@ N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
 def member(name: NodeId, *others: NodeId, epoch: int = 1) -> tuple[MemberStates, Gossip]:
-    claims = MemberStates([name, *others])
-    return claims, Gossip(name, claims, epoch, SeededRng(1), 100.0)
+    states = MemberStates([name, *others])
+    return states, Gossip(name, states, epoch, SeededRng(1), 100.0)
 
 
 def push(gossip: Gossip, to: NodeId, now_ms: float) -> GossipPush:
@@ -32,7 +32,7 @@ def pull(gossip: Gossip, source: NodeId, message: GossipPush) -> GossipPull:
     return effect.message
 
 
-def test_once_in_an_interval_one_peer_is_told() -> None:
+def test_one_push_per_interval() -> None:
     _, gossip = member(N1, N2, N3)
     assert gossip.deadline() == 0.0
     assert len(gossip.advance(10.0, [N2, N3])) == 1
@@ -41,18 +41,16 @@ def test_once_in_an_interval_one_peer_is_told() -> None:
     assert gossip.advance(110.0, []) == [], "nobody is there to talk to"
 
 
-def test_among_fewer_members_news_is_told_less_often() -> None:
-    """Found by seed 2 of a swarm of joins and leaves: told as often as five members need it, a
-    change was told too often for three."""
-    claims, gossip = member(N1, N2, N3, NodeId("n4"), NodeId("n5"))
-    claims.merge(N2, MemberState(1, ALIVE))
+def test_retransmit_limit_shrinks_with_the_cluster() -> None:
+    states, gossip = member(N1, N2, N3, NodeId("n4"), NodeId("n5"))
+    states.merge(N2, MemberState(1, ALIVE))
     for number in range(7):
         push(gossip, NodeId("n5"), 100.0 * number)
-    assert claims.news == {N2: 7}
-    claims.keep([N1, N2, N3])
+    assert states.news == {N2: 7}
+    states.keep([N1, N2, N3])
     gossip.ring_changed(4)
     gossip.validate()
-    assert claims.news == {}
+    assert states.news == {}
     assert (gossip.ring_epoch, gossip.newest) == (4, (4, N1))
 
 
@@ -62,13 +60,13 @@ def test_both_sides_learn_from_one_exchange() -> None:
     mine.merge(N3, MemberState(4, SUSPECT))
     theirs.merge(N1, MemberState(7, ALIVE))
     answer = pull(other, N1, push(one, N2, 0.0))
-    heard = one.handle(N2, answer, 3.0)
-    assert heard.changed == [(N1, MemberState(7, ALIVE))]
-    assert heard.took_ms == 3.0
+    result = one.handle(N2, answer, 3.0)
+    assert result.changed == [(N1, MemberState(7, ALIVE))]
+    assert result.took_ms == 3.0
     assert mine.digest == theirs.digest
 
 
-def test_what_the_other_has_wrong_is_put_right_at_once() -> None:
+def test_stale_state_is_corrected_in_the_response() -> None:
     theirs, other = member(N2, N1, N3)
     theirs.merge(N3, MemberState(5, ALIVE))
     theirs.news.clear()
@@ -76,7 +74,7 @@ def test_what_the_other_has_wrong_is_put_right_at_once() -> None:
     assert pull(other, N1, stale).news == ((N3, 5, ALIVE),)
 
 
-def test_who_missed_a_rumour_hears_it_when_the_digests_differ() -> None:
+def test_digest_mismatch_recovers_a_missed_update() -> None:
     mine, one = member(N1, N2, N3)
     theirs, other = member(N2, N1, N3)
     theirs.merge(N3, MemberState(5, DEAD))
@@ -86,37 +84,37 @@ def test_who_missed_a_rumour_hears_it_when_the_digests_differ() -> None:
     mine.news.clear()
     last = push(one, N2, 200.0)
     one.handle(N2, pull(other, N1, last), 200.0)
-    assert push(one, N2, 400.0).news == (), "they agree, and say no more than that"
+    assert push(one, N2, 400.0).news == (), "the digests match"
 
 
-def test_the_least_told_goes_first_the_latest_of_these_and_each_so_many_times() -> None:
-    claims, gossip = member(N1, N2, N3)
-    claims.merge(N2, MemberState(1, SUSPECT))
-    claims.merge(N3, MemberState(1, SUSPECT))
+def test_updates_are_sent_least_transmitted_first() -> None:
+    states, gossip = member(N1, N2, N3)
+    states.merge(N2, MemberState(1, SUSPECT))
+    states.merge(N3, MemberState(1, SUSPECT))
     first = push(gossip, N2, 0.0)
-    assert [rumour[0] for rumour in first.news] == [N3, N2]
-    told = 1
-    while push(gossip, N2, told * 100.0).news:
-        told += 1
-    assert told == gossip.tellings() == 6
+    assert [update[0] for update in first.news] == [N3, N2]
+    transmissions = 1
+    while push(gossip, N2, transmissions * 100.0).news:
+        transmissions += 1
+    assert transmissions == gossip.tellings() == 6
     gossip.validate()
 
 
-def test_a_message_is_bounded_whatever_happens_at_once() -> None:
+def test_message_size_is_bounded() -> None:
     names = [NodeId(f"a-node-with-quite-a-long-name-{number:04}") for number in range(500)]
-    claims = MemberStates(names)
-    gossip = Gossip(names[0], claims, 1, SeededRng(1), 100.0)
+    states = MemberStates(names)
+    gossip = Gossip(names[0], states, 1, SeededRng(1), 100.0)
     for name in names:
-        claims.merge(name, MemberState((1 << 62) - 2, DEAD))
+        states.merge(name, MemberState((1 << 62) - 2, DEAD))
     seen: set[str] = set()
     for turn in range(600):
         message = push(gossip, names[1], turn * 100.0)
         assert len(packb(message)) <= NEWS_BYTES_MAX + 32
-        seen |= {rumour[0] for rumour in message.news}
+        seen |= {update[0] for update in message.news}
     assert seen == set(names), "the others went with later ones"
 
 
-def test_a_newer_ring_is_noticed_with_who_has_it() -> None:
+def test_newer_epoch_is_recorded_with_its_source() -> None:
     _, one = member(N1, N2)
     _, other = member(N2, N1, epoch=7)
     assert one.newest == (1, N1)
@@ -124,7 +122,7 @@ def test_a_newer_ring_is_noticed_with_who_has_it() -> None:
     assert one.newest == (7, N2)
 
 
-def test_an_answer_that_got_lost_with_its_link_is_not_awaited() -> None:
+def test_link_loss_discards_the_pending_rtt_sample() -> None:
     _, one = member(N1, N2)
     _, other = member(N2, N1)
     answer = pull(other, N1, push(one, N2, 0.0))
@@ -133,13 +131,13 @@ def test_an_answer_that_got_lost_with_its_link_is_not_awaited() -> None:
 
 
 @pytest.mark.parametrize("members", [2, 10, 100])
-def test_a_change_reaches_all_in_a_few_rounds_per_doubling(members: int) -> None:
+def test_update_spreads_in_logarithmic_rounds(members: int) -> None:
     worst = max(spread(members, 1, seed).rounds for seed in range(3))
     assert worst <= 2 * log2(members) + 2
 
 
 @pytest.mark.slow
-def test_a_thousand_members_hear_of_a_change_and_of_a_whole_zone() -> None:
+def test_thousand_members_converge() -> None:
     one = spread(1000, 1, 1)
     assert one.rounds <= 2 * log2(1000)
     assert one.bytes_per_member_round < 400
@@ -149,5 +147,5 @@ def test_a_thousand_members_hear_of_a_change_and_of_a_whole_zone() -> None:
     assert zone.bytes_per_member_round <= 4 * (NEWS_BYTES_MAX + 32)
 
 
-def test_members_that_agree_say_almost_nothing() -> None:
+def test_idle_traffic_is_small() -> None:
     assert quiet_bytes(100, 1) < 100

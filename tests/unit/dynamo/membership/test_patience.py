@@ -1,4 +1,4 @@
-"""How long an answer may take, after what earlier ones took."""
+"""The adaptive response timeout."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -6,36 +6,36 @@ from hypothesis import strategies as st
 from dynamo.membership.swim.adaptive_timeout import AdaptiveTimeout
 
 
-def taught(*answers: float, least: float = 10.0, most: float = 1000.0) -> AdaptiveTimeout:
-    patience = AdaptiveTimeout(least, most)
-    for took in answers:
-        patience.learn(took)
-    return patience
+def with_samples(*samples: float, min_ms: float = 10.0, max_ms: float = 1000.0) -> AdaptiveTimeout:
+    timeout = AdaptiveTimeout(min_ms, max_ms)
+    for rtt_ms in samples:
+        timeout.learn(rtt_ms)
+    return timeout
 
 
-def test_whoever_is_unknown_is_given_the_most() -> None:
-    assert taught().ms() == 1000.0
+def test_starts_at_the_maximum() -> None:
+    assert with_samples().ms() == 1000.0
 
 
-def test_even_answers_shrink_it_to_the_least() -> None:
-    assert taught(*[1.0] * 50).ms() == 10.0
+def test_steady_samples_reach_the_minimum() -> None:
+    assert with_samples(*[1.0] * 50).ms() == 10.0
 
 
-def test_it_grows_with_how_much_answers_differ() -> None:
-    steady, unsteady = taught(*[50.0] * 40), taught(*[20.0, 80.0] * 20)
+def test_grows_with_jitter() -> None:
+    steady, unsteady = with_samples(*[50.0] * 40), with_samples(*[20.0, 80.0] * 20)
     assert steady.ms() < 60.0
     assert 150.0 < unsteady.ms() < 300.0
 
 
-def test_one_late_answer_earns_time_that_fades() -> None:
-    patience = taught(*[1.0] * 50, 500.0)
-    after = patience.ms()
-    assert after > 500.0, "the same pause would not be blamed again"
+def test_outlier_decays() -> None:
+    timeout = with_samples(*[1.0] * 50, 500.0)
+    after = timeout.ms()
+    assert after > 500.0, "the same pause would now be tolerated"
     for _ in range(30):
-        patience.learn(1.0)
-    assert patience.ms() < after / 4
+        timeout.learn(1.0)
+    assert timeout.ms() < after / 4
 
 
 @given(st.lists(st.floats(0, 1e9), max_size=30))
-def test_it_stays_within_its_bounds(answers: list[float]) -> None:
-    assert 10.0 <= taught(*answers).ms() <= 1000.0
+def test_stays_within_bounds(samples: list[float]) -> None:
+    assert 10.0 <= with_samples(*samples).ms() <= 1000.0

@@ -1,4 +1,4 @@
-"""Plans of changes as operators make them."""
+"""Planning of membership changes."""
 
 from dataclasses import replace
 
@@ -34,38 +34,38 @@ THREE, FOUR = ring_of("n1", "n2", "n3"), ring_of("n1", "n2", "n3", "n4")
 
 
 def test_a_fourth_node_takes_a_quarter_of_all_copies() -> None:
-    made = plan_of(Join(member("n4")), THREE)
-    assert made.copies == 48 == 64 * 3 // 4
-    assert {node for move in made.moves for node in move.gaining} == {"n4"}
-    assert set(slots_of(made.target, 3).values()) == {48}
-    assert made.target.epoch == THREE.epoch + 1
+    planned = plan_of(Join(member("n4")), THREE)
+    assert planned.copies == 48 == 64 * 3 // 4
+    assert {node for move in planned.moves for node in move.gaining} == {"n4"}
+    assert set(slots_of(planned.target, 3).values()) == {48}
+    assert planned.target.epoch == THREE.epoch + 1
 
 
-def test_a_handover_names_old_and_new_owners() -> None:
-    made = plan_of(Join(member("n4")), THREE)
-    for move in made.moves:
+def test_move_lists_old_and_new_owners() -> None:
+    planned = plan_of(Join(member("n4")), THREE)
+    for move in planned.moves:
         assert move.before == THREE.preference_list(move.partition, 3)
-        assert move.after == made.target.preference_list(move.partition, 3)
+        assert move.after == planned.target.preference_list(move.partition, 3)
         assert len(move.gaining) == len(move.losing) <= 1
 
 
-def test_a_leaver_gives_up_exactly_what_it_held() -> None:
-    made = plan_of(Leave(NodeId("n2")), FOUR)
-    assert made.copies == slots_of(FOUR, 3)[NodeId("n2")]
-    assert {node for move in made.moves for node in move.losing} == {"n2"}
+def test_leave_moves_only_that_members_replicas() -> None:
+    planned = plan_of(Leave(NodeId("n2")), FOUR)
+    assert planned.copies == slots_of(FOUR, 3)[NodeId("n2")]
+    assert {node for move in planned.moves for node in move.losing} == {"n2"}
 
 
-def test_a_replacement_takes_exactly_what_the_dead_held() -> None:
-    made = plan_of(Replace(NodeId("n2"), member("n9")), FOUR)
-    assert made.copies == slots_of(FOUR, 3)[NodeId("n2")]
-    assert {node for move in made.moves for node in move.gaining} == {"n9"}
-    assert {node for move in made.moves for node in move.losing} == {"n2"}
+def test_replacement_takes_the_dead_members_replicas() -> None:
+    planned = plan_of(Replace(NodeId("n2"), member("n9")), FOUR)
+    assert planned.copies == slots_of(FOUR, 3)[NodeId("n2")]
+    assert {node for move in planned.moves for node in move.gaining} == {"n9"}
+    assert {node for move in planned.moves for node in move.losing} == {"n2"}
 
 
-def test_draining_is_a_weight_of_nothing() -> None:
-    made = plan_of(Weight(NodeId("n4"), 0.0), FOUR)
-    assert slots_of(made.target, 3)[NodeId("n4")] == 0
-    assert made.target.holders == 3
+def test_weight_zero_drains() -> None:
+    planned = plan_of(Weight(NodeId("n4"), 0.0), FOUR)
+    assert slots_of(planned.target, 3)[NodeId("n4")] == 0
+    assert planned.target.holders == 3
 
 
 @pytest.mark.parametrize(
@@ -83,18 +83,18 @@ def test_draining_is_a_weight_of_nothing() -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else sentence_of(value),
 )
-def test_what_cannot_be_is_refused_with_a_sentence(change: Change, reason: str) -> None:
+def test_invalid_change_is_refused(change: Change, reason: str) -> None:
     with pytest.raises(InvalidRequest, match=reason):
         plan_of(change, THREE)
 
 
-def test_what_cannot_be_had_is_named() -> None:
+def test_unmet_constraints_are_reported() -> None:
     zoned = plan([member("n1", "a"), member("n2", "b"), member("n3", "c")], 64, 3).ring
-    made = plan_of(Replace(NodeId("n3"), member("n4", "a")), zoned)
-    assert "n = 3, but there are only 2 zones" in made.unsatisfied
+    planned = plan_of(Replace(NodeId("n3"), member("n4", "a")), zoned)
+    assert "n = 3, but there are only 2 zones" in planned.unsatisfied
 
 
-def test_a_plan_reads_as_a_page() -> None:
+def test_plan_format() -> None:
     assert plan_of(Join(member("n4")), THREE).show() == [
         "join n4 (host n4, weight 1): 48 of 192 copies move, in 48 of 64 partitions",
         "  n1              64 -> 48    takes 0, gives 16",
@@ -104,7 +104,7 @@ def test_a_plan_reads_as_a_page() -> None:
     ]
 
 
-def test_a_change_of_order_alone_is_listed_and_copies_nothing() -> None:
+def test_reordering_is_a_move_without_copies() -> None:
     """A table of a smaller N has another owner then, though the three owners are the same."""
     first, second, *rest = THREE.owners[0]
     swapped = replace(THREE, owners=((second, first, *rest), *THREE.owners[1:]))
@@ -117,17 +117,17 @@ def test_equal_rings_need_no_move() -> None:
     assert moves_between(THREE, THREE) == ()
 
 
-def test_a_newcomer_that_dies_is_replaced_as_though_the_other_had_been_named_at_first() -> None:
-    under_way = plan_of(Join(member("n4")), THREE).target
-    again = plan_of(Replace(NodeId("n4"), member("n5")), THREE, under_way)
+def test_replacing_a_joining_node_equals_a_direct_join() -> None:
+    target = plan_of(Join(member("n4")), THREE).target
+    again = plan_of(Replace(NodeId("n4"), member("n5")), THREE, target)
     assert again.target == plan_of(Join(member("n5")), THREE).target
     assert again.before == THREE
     assert {node for move in again.moves for node in move.gaining} == {"n5"}
 
 
-def test_a_member_that_dies_during_a_change_is_replaced_by_the_same_change() -> None:
-    under_way = plan_of(Join(member("n4")), THREE).target
-    again = plan_of(Replace(NodeId("n2"), member("n5")), THREE, under_way)
+def test_old_member_can_be_replaced_during_a_change() -> None:
+    target = plan_of(Join(member("n4")), THREE).target
+    again = plan_of(Replace(NodeId("n2"), member("n5")), THREE, target)
     assert {each.node for each in again.target.members} == {"n1", "n3", "n4", "n5"}
     assert {node for move in again.moves for node in move.losing} >= {"n2"}
 
@@ -140,12 +140,12 @@ def test_a_member_that_dies_during_a_change_is_replaced_by_the_same_change() -> 
         ("n3", "n4", "n4 is a member already"),
     ],
 )
-def test_who_leaves_by_the_change_is_neither_replaced_nor_a_newcomer(
-    dead: str, newcomer: str, reason: str
+def test_invalid_replacement_during_a_change_is_refused(
+    dead: str, replacement: str, reason: str
 ) -> None:
-    under_way = plan_of(Leave(NodeId("n2")), FOUR).target
+    target = plan_of(Leave(NodeId("n2")), FOUR).target
     with pytest.raises(InvalidRequest, match=reason):
-        plan_of(Replace(NodeId(dead), member(newcomer)), FOUR, under_way)
+        plan_of(Replace(NodeId(dead), member(replacement)), FOUR, target)
 
 
 @pytest.mark.parametrize(
@@ -158,11 +158,11 @@ def test_who_leaves_by_the_change_is_neither_replaced_nor_a_newcomer(
     ],
     ids=sentence_of,
 )
-def test_a_change_is_told_from_its_two_rings(change: Change) -> None:
+def test_ring_difference_describes_the_change(change: Change) -> None:
     assert sentence_between(FOUR, plan_of(change, FOUR).target) == sentence_of(change)
 
 
-def test_several_changes_in_one_are_told_one_after_the_other() -> None:
+def test_ring_difference_lists_several_changes() -> None:
     after = ring_of("n1", "n5", "n6")
     assert sentence_between(ring_of("n1", "n2", "n3"), after) == (
         "replace n2 by n5 (host n5, weight 1), replace n3 by n6 (host n6, weight 1)"

@@ -1,4 +1,4 @@
-"""Topologies: what an epoch decides, and its bytes."""
+"""Topology transitions and encoding."""
 
 from dataclasses import replace
 
@@ -38,7 +38,7 @@ JOIN = plan_of(Join(member("n4")), FIRST.ring)
 JOINT = joint(FIRST, JOIN.target, "join n4", ((N4, "127.0.0.1", 7403),))
 
 
-def test_the_first_epochs_voters_are_its_members_first_lives() -> None:
+def test_founders_vote_in_the_first_epoch() -> None:
     assert FIRST.epoch == 1
     assert FIRST.voters == tuple(Voter(NodeId(f"n{i}"), "") for i in (1, 2, 3))
 
@@ -54,13 +54,13 @@ def test_a_join_is_a_joint_epoch_and_a_final_one() -> None:
     assert ended.addresses == ((N4, "127.0.0.1", 7403),)
 
 
-def test_while_joint_the_old_members_vote_and_afterwards_the_lives_that_are_seen() -> None:
+def test_voters_change_only_in_the_final_epoch() -> None:
     assert JOINT.voters == FIRST.voters
     ended = final(JOINT, {N4: "b", N1: "a"})
     assert ended.voters == (("n1", "a"), ("n2", ""), ("n3", ""), ("n4", "b"))
 
 
-def test_a_newcomer_of_which_nothing_is_seen_has_no_vote_yet() -> None:
+def test_joining_node_without_a_report_gets_no_vote() -> None:
     assert [voter.node for voter in final(JOINT, {}).voters] == ["n1", "n2", "n3"]
 
 
@@ -72,7 +72,7 @@ def test_a_cancelled_change_is_the_old_ring_under_a_new_epoch() -> None:
     assert back.change == "cancelled: join n4"
 
 
-def test_a_dead_target_is_replaced_by_another_joint_epoch_of_the_same_old_owners() -> None:
+def test_retarget_keeps_the_old_ring() -> None:
     other = plan_of(Join(member("n5")), FIRST.ring)
     again = retargeted(JOINT, other.target, "join n5 instead of n4")
     assert again.epoch == 3
@@ -95,7 +95,7 @@ TABLES = with_schema(FIRST, founding_schema([CART]), "create table cart")
 @pytest.mark.parametrize(
     "topology", [FIRST, JOINT, final(JOINT, {N4: "b"}), TABLES], ids=lambda t: t.change
 )
-def test_bytes_and_back(topology: Topology) -> None:
+def test_encoding_round_trips(topology: Topology) -> None:
     assert Topology.decoded(topology.encoded()) == topology
     assert Topology.decoded(topology.encoded()).encoded() == topology.encoded()
 
@@ -118,14 +118,14 @@ GOOD = list(msgpack.unpackb(JOINT.encoded()))
         (4, 1),
     ],
 )
-def test_what_is_no_topology_is_refused(place: int, value: object) -> None:
+def test_malformed_fields_are_refused(index: int, value: object) -> None:
     fields = list(GOOD)
-    fields[place] = value
+    fields[index] = value
     with pytest.raises(InvalidRequest):
         Topology.decoded(msgpack.packb(fields))
 
 
-def test_a_topology_of_a_former_format_is_read() -> None:
+def test_older_formats_are_read() -> None:
     for topology in (FIRST, JOINT):
         _, *fields, moved, given_up, entered, _ = msgpack.unpackb(topology.encoded())
         assert (moved, given_up) == (topology.moved, [])
@@ -138,7 +138,7 @@ def test_a_topology_of_a_former_format_is_read() -> None:
         assert Topology.decoded(msgpack.packb(whole)) == topology
 
 
-def test_tables_stay_when_members_change_and_members_when_tables_do() -> None:
+def test_schema_and_membership_change_independently() -> None:
     assert TABLES.schema.version == TABLES.epoch == 2
     assert (TABLES.ring, TABLES.voters) == (FIRST.ring.at(2), FIRST.voters)
     joint_too = joint(TABLES, plan_of(Join(member("n4")), TABLES.ring).target, "join n4")
@@ -147,7 +147,7 @@ def test_tables_stay_when_members_change_and_members_when_tables_do() -> None:
     assert sworn_in(TABLES, Voter(N1, "b")).schema == TABLES.schema
 
 
-def test_a_larger_n_needs_more_places_in_the_ring_and_fewer_owners_leave_strays() -> None:
+def test_n_max_follows_the_schema() -> None:
     smaller = with_schema(TABLES, founding_schema([replace(CART, n=2)]), "alter table cart")
     assert (smaller.ring.n_max, smaller.moved) == (2, True)
     larger = with_schema(smaller, TABLES.schema, "alter table cart")
@@ -155,19 +155,19 @@ def test_a_larger_n_needs_more_places_in_the_ring_and_fewer_owners_leave_strays(
     assert not TABLES.moved
 
 
-def test_nobody_votes_for_tables_that_are_not_an_order_about_them() -> None:
+def test_schema_changes_only_in_its_own_epoch() -> None:
     edited = founding(FIRST.ring)._replace(schema=founding_schema([replace(CART, r=1)]))
-    in_force = FIRST._replace(schema=founding_schema([CART]))
-    assert not follows(in_force, sworn_in(edited, Voter(N1, "b")))
-    assert follows(in_force, sworn_in(in_force, Voter(N1, "b")))
-    ordered = with_schema(in_force, edited.schema, "alter table cart")
-    assert follows(in_force, ordered)
+    current = FIRST._replace(schema=founding_schema([CART]))
+    assert not follows(current, sworn_in(edited, Voter(N1, "b")))
+    assert follows(current, sworn_in(current, Voter(N1, "b")))
+    altered = with_schema(current, edited.schema, "alter table cart")
+    assert follows(current, altered)
     assert not follows(
-        joint(in_force, JOIN.target, "join n4"), ordered._replace(ring=FIRST.ring.at(3))
+        joint(current, JOIN.target, "join n4"), altered._replace(ring=FIRST.ring.at(3))
     )
 
 
-def test_a_membership_is_dated_by_the_epoch_with_which_it_began() -> None:
+def test_join_epoch_is_recorded() -> None:
     assert FIRST.since(N1) == 0, "a founder"
     assert JOINT.since(N4) == 2
     assert sworn_in(JOINT, Voter(N1, "b")).since(N4) == 2
@@ -181,14 +181,14 @@ def test_a_membership_is_dated_by_the_epoch_with_which_it_began() -> None:
     )
 
 
-def test_who_leaves_and_joins_again_begins_another_membership() -> None:
+def test_rejoin_gets_a_new_join_epoch() -> None:
     back = cancelled(JOINT, {})
     assert back.entered == ()
     again = joint(back, JOINT.target.at(back.epoch), "join n4")  # type: ignore[union-attr]
     assert again.since(N4) == 4
 
 
-def test_owners_have_moved_once_a_change_has_begun_and_not_by_a_lost_disk() -> None:
+def test_only_a_ring_change_sets_moved() -> None:
     assert not FIRST.moved
     assert not sworn_in(FIRST, Voter(N1, "b")).moved
     assert JOINT.moved
@@ -197,54 +197,54 @@ def test_owners_have_moved_once_a_change_has_begun_and_not_by_a_lost_disk() -> N
     assert final(JOINT, {}).moved
 
 
-def test_bytes_that_are_nothing_at_all_are_refused() -> None:
+def test_garbage_is_refused() -> None:
     for data in (b"", b"\xc1", b"\x01", JOINT.encoded()[:-3]):
         with pytest.raises(InvalidRequest):
             Topology.decoded(data)
 
 
-def test_two_rings_of_different_sizes_make_no_epoch() -> None:
+def test_rings_must_have_equal_partition_counts() -> None:
     small = plan([member("n1"), member("n2"), member("n3")], 8, 3).ring
     with pytest.raises(InvalidRequest, match="differ in partitions"):
         joint(FIRST, small, "shrink").validate()
 
 
-def test_a_new_life_gets_the_vote_of_its_member_and_nothing_else_changes() -> None:
+def test_new_incarnation_takes_over_the_vote() -> None:
     again = sworn_in(FIRST, Voter(NodeId("n2"), "b"))
     assert again.ring == FIRST.ring.at(2)
     assert again.voters == (("n1", ""), ("n2", "b"), ("n3", ""))
     assert again.change == "n2 has a new disk"
 
 
-def test_a_new_life_in_the_midst_of_a_change_leaves_it_under_way() -> None:
+def test_new_voter_preserves_a_running_change() -> None:
     again = sworn_in(JOINT, Voter(NodeId("n2"), "b"))
     assert again.target == JOIN.target.at(3)
     assert again.change == JOINT.change
     assert again.addresses == JOINT.addresses
 
 
-def test_a_member_without_a_vote_gets_one_in_the_order_of_the_ring() -> None:
+def test_voters_are_in_ring_order() -> None:
     ended = final(JOINT, {})
     voters = sworn_in(ended, Voter(N4, "b")).voters
     assert [voter.node for voter in voters] == ["n1", "n2", "n3", "n4"]
 
 
-def test_a_forced_epoch_takes_votes_but_leaves_one() -> None:
-    asked = Voter(N1, "c")
-    some = forced(FIRST, frozenset({N1}), asked)
+def test_force_leaves_at_least_one_voter() -> None:
+    proposer = Voter(N1, "c")
+    some = forced(FIRST, frozenset({N1}), proposer)
     assert some.epoch == 1 + FORCED_STEP
     assert [voter.node for voter in some.voters] == ["n2", "n3"]
     everybody = frozenset(voter.node for voter in FIRST.voters)
-    assert forced(FIRST, everybody, asked).voters == (asked,)
+    assert forced(FIRST, everybody, proposer).voters == (proposer,)
 
 
-def test_what_was_given_up_stays_so_until_the_member_loses_another_disk() -> None:
+def test_given_up_lasts_until_the_next_disk_loss() -> None:
     n2, n3 = NodeId("n2"), NodeId("n3")
     after = forced(FIRST, frozenset({n2, n3}), Voter(N1, ""))
     assert after.given_up == (n2, n3)
-    sworn = sworn_in(sworn_in(after, Voter(n2, "b")), Voter(n3, "b"))
-    assert sworn.given_up == (n2, n3), "their first lives after it have these very disks"
-    assert Topology.decoded(sworn.encoded()) == sworn
-    assert sworn_in(sworn, Voter(n3, "c")).given_up == (n2,)
+    reinstated = sworn_in(sworn_in(after, Voter(n2, "b")), Voter(n3, "b"))
+    assert reinstated.given_up == (n2, n3), "still the disks that were given up"
+    assert Topology.decoded(reinstated.encoded()) == reinstated
+    assert sworn_in(reinstated, Voter(n3, "c")).given_up == (n2,)
     target = JOIN.target
-    assert cancelled(joint(sworn, target, "join n4"), {}).given_up == (n2, n3)
+    assert cancelled(joint(reinstated, target, "join n4"), {}).given_up == (n2, n3)

@@ -1,4 +1,4 @@
-"""Words of epochs on the wire."""
+"""The wire format of epoch Paxos messages."""
 
 import pytest
 
@@ -21,7 +21,7 @@ from dynamo.model.types import NodeId
 
 BALLOT = Ballot(3, NodeId("n1"), "k2")
 VOTERS = (Voter(NodeId("n1"), "k2"), Voter(NodeId("n1"), ""))
-WORDS: list[PaxosMessage] = [
+MESSAGES: list[PaxosMessage] = [
     Prepare(2, BALLOT),
     Promise(2, BALLOT, NO_BALLOT, b"", VOTERS),
     Accept(2, BALLOT, b"value"),
@@ -32,16 +32,16 @@ WORDS: list[PaxosMessage] = [
 ]
 
 
-@pytest.mark.parametrize("word", WORDS, ids=lambda word: type(word).__name__)
-def test_there_and_back(word: PaxosMessage) -> None:
-    assert word_from(*as_fields(word)) == word
+@pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
+def test_round_trip(message: PaxosMessage) -> None:
+    assert word_from(*as_fields(message)) == message
 
 
-@pytest.mark.parametrize("word", WORDS, ids=lambda word: type(word).__name__)
-def test_any_field_of_another_type_is_refused(word: PaxosMessage) -> None:
-    number, fields = as_fields(word)
-    for place in range(len(fields)):
-        broken = (*fields[:place], 1.5, *fields[place + 1 :])
+@pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
+def test_malformed_fields_are_refused(message: PaxosMessage) -> None:
+    number, fields = as_fields(message)
+    for index in range(len(fields)):
+        broken = (*fields[:index], 1.5, *fields[index + 1 :])
         with pytest.raises(InvalidRequest):
             word_from(number, broken)
     with pytest.raises(InvalidRequest):
@@ -50,7 +50,7 @@ def test_any_field_of_another_type_is_refused(word: PaxosMessage) -> None:
         word_from(number, fields[:-1])
 
 
-def test_there_are_no_other_words() -> None:
-    for number in (-1, len(WORDS)):
+def test_unknown_type_is_refused() -> None:
+    for number in (-1, len(MESSAGES)):
         with pytest.raises(InvalidRequest):
             word_from(number, (2,))

@@ -1,4 +1,4 @@
-"""Gaps are closed when no member holds anything in one: others are asked first, then the owners."""
+"""History gaps close only after all members, and then the owners, have confirmed."""
 
 from hints_world import N1, N2, N3, N10, key_of, record_of
 
@@ -24,171 +24,170 @@ CART = TableId(1)
 
 
 class World:
-    """What n1 closes, and whom it asks before."""
+    """Gap compaction on n1."""
 
     def __init__(self, rings: Rings | None = None, sloppy: bool = True, n: int = 3) -> None:
         self.up = {N2, N3, N10, N11}
-        self.whole: list[ItemKey] = []
-        self.keeps: bytes | None = RECORD
+        self.closed: list[ItemKey] = []
+        self.local_copy: bytes | None = RECORD
         tables = {CART: TableConfig("cart", CART, n, 1, n, sloppy=sloppy)}
-        self.closing = GapCompaction(
+        self.compaction = GapCompaction(
             N1,
             rings or Rings(RING),
             tables,
             CLOSING,
             RequestIds(CLOSING, 0).next,
             self.up,
-            lambda key: Everything(self.keeps),
-            lambda key, record: self.whole.append(key),
+            lambda key: Everything(self.local_copy),
+            lambda key, record: self.closed.append(key),
         )
 
     def begin(self, key: ItemKey = KEY) -> list[Broadcast]:
-        said = self.closing.begin(key, RECORD)
-        self.closing.validate()
-        return said
+        sent = self.compaction.begin(key, RECORD)
+        self.compaction.validate()
+        return sent
 
-    def nothing(self, node: NodeId, asked: Broadcast) -> list[Broadcast]:
-        """A fallback keeps nothing."""
-        return self.closing.refused(node, id_of(asked), NO_HINT, 0.0)
+    def no_hint(self, node: NodeId, request: Broadcast) -> list[Broadcast]:
+        return self.compaction.refused(node, id_of(request), NO_HINT, 0.0)
 
-    def same(self, node: NodeId, asked: Broadcast) -> list[Broadcast]:
-        return self.closing.same(node, id_of(asked), 0.0)
+    def same(self, node: NodeId, request: Broadcast) -> list[Broadcast]:
+        return self.compaction.same(node, id_of(request), 0.0)
 
-    def owners_asked(self) -> Broadcast:
-        """Nobody keeps anything: the second question."""
-        (asked,) = self.begin()
+    def pass_first_round(self) -> Broadcast:
+        """Confirm the first round and return the second round's request."""
+        (request,) = self.begin()
         for owner in (N2, N10):
-            assert not self.same(owner, asked)
-        assert not self.nothing(N3, asked)
-        (again,) = self.nothing(N11, asked)
-        self.closing.validate()
+            assert not self.same(owner, request)
+        assert not self.no_hint(N3, request)
+        (again,) = self.no_hint(N11, request)
+        self.compaction.validate()
         return again
 
 
-def id_of(asked: Broadcast) -> int:
-    assert isinstance(asked.message, ReplicaGet)
-    return asked.message.id
+def id_of(request: Broadcast) -> int:
+    assert isinstance(request.message, ReplicaGet)
+    return request.message.id
 
 
-def test_all_are_asked_first_and_the_owners_once_more_after_them() -> None:
+def test_members_confirm_and_then_owners() -> None:
     world = World()
-    (asked,) = world.begin()
-    assert asked.to == (N10, N11, N2, N3)
-    assert isinstance(asked.message, ReplicaGet)
-    assert asked.message.known == RECORD[:DIGEST_BYTES]
-    assert id_of(asked) & TAG_MASK == CLOSING
+    (request,) = world.begin()
+    assert request.to == (N10, N11, N2, N3)
+    assert isinstance(request.message, ReplicaGet)
+    assert request.message.known == RECORD[:DIGEST_BYTES]
+    assert id_of(request) & TAG_MASK == CLOSING
     for owner in (N2, N10):
-        assert not world.same(owner, asked)
-    assert not world.nothing(N11, asked)
-    (again,) = world.nothing(N3, asked)
+        assert not world.same(owner, request)
+    assert not world.no_hint(N11, request)
+    (again,) = world.no_hint(N3, request)
     assert again.to == (N10, N2)
     assert not world.same(N2, again)
-    assert not world.whole
+    assert not world.closed
     assert not world.same(N10, again)
-    assert world.whole == [KEY]
+    assert world.closed == [KEY]
 
 
-def test_a_hint_of_the_very_record_is_no_reason_against_it() -> None:
+def test_identical_hint_confirms() -> None:
     world = World()
-    (asked,) = world.begin()
+    (request,) = world.begin()
     for node in (N2, N3, N10):
-        world.same(node, asked)
-    assert world.nothing(N11, asked), "the owners are asked"
+        world.same(node, request)
+    assert world.no_hint(N11, request), "the owners are asked"
 
 
-def test_a_single_owner_asks_the_others_and_nobody_once_more() -> None:
+def test_single_owner_needs_one_round() -> None:
     world = World(n=1)
-    (asked,) = world.begin()
+    (request,) = world.begin()
     for node in (N2, N3, N10, N11):
-        assert not world.nothing(node, asked)
-    assert world.whole == [KEY]
+        assert not world.no_hint(node, request)
+    assert world.closed == [KEY]
 
 
-def test_an_owner_that_keeps_more_for_another_closes_nothing() -> None:
+def test_local_hint_blocks_closing() -> None:
     world, more = World(), record_of("n1/y", 1)
-    world.keeps = more
+    world.local_copy = more
     assert not world.begin()
-    assert not world.whole
-    world.keeps = RECORD
-    again = world.owners_asked()
-    world.keeps = more
+    assert not world.closed
+    world.local_copy = RECORD
+    again = world.pass_first_round()
+    world.local_copy = more
     for owner in (N2, N10):
         world.same(owner, again)
-    assert not world.whole
+    assert not world.closed
 
 
-def test_a_record_is_asked_about_once_at_a_time() -> None:
+def test_one_check_per_record() -> None:
     world = World()
     assert world.begin()
     assert not world.begin()
 
 
-def test_whoever_keeps_something_else_leaves_the_gaps_open() -> None:
+def test_other_version_on_a_fallback_aborts() -> None:
     world = World()
-    (asked,) = world.begin()
-    world.nothing(N11, asked)
-    assert not world.closing.answered(N3, id_of(asked), b"another", 0.0)
-    assert not world.nothing(N3, asked), "it is given up"
+    (request,) = world.begin()
+    world.no_hint(N11, request)
+    assert not world.compaction.answered(N3, id_of(request), b"another", 0.0)
+    assert not world.no_hint(N3, request), "it is given up"
 
 
-def test_an_owner_that_holds_another_record_by_now_leaves_them_open() -> None:
+def test_other_version_on_an_owner_aborts() -> None:
     world = World()
-    again = world.owners_asked()
+    again = world.pass_first_round()
     world.same(N2, again)
-    world.closing.answered(N10, id_of(again), b"another", 0.0)
-    assert not world.whole
+    world.compaction.answered(N10, id_of(again), b"another", 0.0)
+    assert not world.closed
 
 
-def test_whoever_looks_through_its_hints_leaves_them_open() -> None:
+def test_readdressing_member_aborts() -> None:
     world = World()
-    (asked,) = world.begin()
-    world.closing.refused(N3, id_of(asked), READDRESSING, 0.0)
-    assert not world.nothing(N11, asked)
+    (request,) = world.begin()
+    world.compaction.refused(N3, id_of(request), READDRESSING, 0.0)
+    assert not world.no_hint(N11, request)
 
 
-def test_an_owner_that_refuses_leaves_them_open() -> None:
+def test_owner_refusal_aborts() -> None:
     world = World()
-    again = world.owners_asked()
+    again = world.pass_first_round()
     world.same(N2, again)
-    world.closing.refused(N10, id_of(again), NO_HINT, 0.0)
-    assert not world.whole
+    world.compaction.refused(N10, id_of(again), NO_HINT, 0.0)
+    assert not world.closed
 
 
-def test_a_lost_link_leaves_them_open() -> None:
+def test_link_loss_aborts() -> None:
     for lost in (N3, N2):
         world = World()
-        (asked,) = world.begin()
-        world.closing.lost(lost, "link lost", 0.0)
-        assert not world.nothing(N11, asked)
-        assert not world.nothing(N3, asked)
-        assert not world.whole
+        (request,) = world.begin()
+        world.compaction.lost(lost, "link lost", 0.0)
+        assert not world.no_hint(N11, request)
+        assert not world.no_hint(N3, request)
+        assert not world.closed
 
 
-def test_nobody_is_asked_while_somebody_is_away() -> None:
-    for away in (N2, N3):
+def test_unreachable_member_prevents_the_check() -> None:
+    for unreachable in (N2, N3):
         world = World()
-        world.up.remove(away)
+        world.up.remove(unreachable)
         assert not world.begin()
-        assert not world.whole
+        assert not world.closed
 
 
-def test_a_strict_table_on_its_first_ring_asks_nobody() -> None:
+def test_strict_table_on_the_first_ring_closes_at_once() -> None:
     world = World(sloppy=False)
     assert not world.begin()
-    assert world.whole == [KEY]
+    assert world.closed == [KEY]
 
 
-def test_a_strict_table_asks_once_owners_have_changed() -> None:
+def test_strict_table_is_checked_after_a_ring_change() -> None:
     assert World(Rings(RING, moved=True), sloppy=False).begin()
 
 
 def test_nothing_is_closed_during_a_change() -> None:
     world = World(Rings(RING, RING))
     assert not world.begin()
-    assert not world.whole
+    assert not world.closed
 
 
-def test_no_more_are_asked_about_than_the_bound() -> None:
+def test_open_checks_are_bounded() -> None:
     world = World()
     keys = [key_of(b"%d" % number) for number in range(OPEN_MAX + 5)]
     assert sum(bool(world.begin(key)) for key in keys) == OPEN_MAX

@@ -1,4 +1,4 @@
-"""Comparisons of owners: what they find, what they send, when they begin, and how they end."""
+"""Anti-entropy sessions: repair, traffic, scheduling and failures."""
 
 from typing import Any
 
@@ -24,8 +24,8 @@ from dynamo.messages.events import Broadcast
 from dynamo.messages.kv import ReplicaPage, ReplicaPut, StatusResponse
 from dynamo.model.keys import partition_bounds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
-from dynamo.repair.anti_entropy import merkle_diff as walk
-from dynamo.repair.anti_entropy import responder as answering
+from dynamo.repair.anti_entropy import merkle_diff
+from dynamo.repair.anti_entropy import responder
 from dynamo.repair.anti_entropy.service import ANSWER_TIMEOUT_MS, PAUSE_MS, RETRY_MS, SOON_MS
 from dynamo.repair.anti_entropy.trees import Trees
 
@@ -38,7 +38,7 @@ def linked(world: ExchangeWorld) -> ExchangeWorld:
     return world
 
 
-def agree(world: ExchangeWorld) -> None:
+def assert_converges(world: ExchangeWorld) -> None:
     world.pass_until_in_sync()
     first, *others = (world.held(name) for name in world.owners)
     assert all(first == other for other in others)
@@ -46,16 +46,16 @@ def agree(world: ExchangeWorld) -> None:
         owner.trees.validate()
 
 
-def test_equal_owners_say_little() -> None:
+def test_equal_owners_exchange_only_roots() -> None:
     world = ExchangeWorld()
     world.put_everywhere(KEYS)
     linked(world).pass_until_in_sync()
     assert set(world.sent) == {"CompareNodes", "NodesDiffer"}
-    assert world.bytes < 32 * world.partitions, "two questions may cross, each of 14 bytes a tree"
+    assert world.bytes < 32 * world.partitions, "two crossing requests, 14 bytes per tree"
 
 
 @pytest.mark.parametrize("behind", ["n1", "n2"])
-def test_what_one_lacks_the_other_gives_whoever_begins(behind: str) -> None:
+def test_repair_works_in_either_direction(behind: str) -> None:
     world = ExchangeWorld()
     ahead = "n2" if behind == "n1" else "n1"
     world.put_everywhere(KEYS)
@@ -63,36 +63,35 @@ def test_what_one_lacks_the_other_gives_whoever_begins(behind: str) -> None:
         world.put(ahead, key, 2)
     for key in (b"new-1", b"new-2"):
         world.put(ahead, key)
-    agree(linked(world))
+    assert_converges(linked(world))
     assert world.held(behind)[world.key(KEYS[0])] == record(2)
     assert sum(owner.metrics.keys_repaired for owner in world.owners.values()) == 22
 
 
-def test_both_may_know_what_the_other_does_not() -> None:
+def test_divergent_records_are_merged() -> None:
     world = ExchangeWorld()
     world.put_everywhere(KEYS[:2])
     world["n1"].trees.put(world.key(KEYS[0]), record(7, b"one", "n1/a"), None)
     world["n2"].trees.put(world.key(KEYS[0]), record(8, b"two", "n2/a"), None)
     world.put("n1", KEYS[2])
     world.put("n2", KEYS[3])
-    agree(linked(world))
+    assert_converges(linked(world))
     assert len(world.held("n1")) == 4
     joined = world.held("n1")[world.key(KEYS[0])]
     assert b"one" in joined
     assert b"two" in joined
 
 
-def test_one_key_among_many_costs_a_path_and_a_partition() -> None:
+def test_one_differing_key_is_cheap() -> None:
     world = ExchangeWorld()
     world.put_everywhere(KEYS)
     world.put("n1", KEYS[7], 2)
-    agree(linked(world))
+    assert_converges(linked(world))
     assert world["n1"].metrics.keys_compared + world["n2"].metrics.keys_compared < 5
     assert world.bytes < 3000
 
 
-def test_three_owners_send_a_returned_one_everything_once() -> None:
-    """While one brings it up to date it is busy for the other."""
+def test_stale_owner_receives_each_record_once() -> None:
     world = ExchangeWorld(3)
     world.put_everywhere(KEYS, payload=bytes(1000))
     differing = 0
@@ -100,14 +99,13 @@ def test_three_owners_send_a_returned_one_everything_once() -> None:
         for name in ("n1", "n2"):
             world.put(name, key, 2, bytes(1000))
         differing += len(record(2, bytes(1000)))
-    agree(linked(world))
+    assert_converges(linked(world))
     assert world.sent["ReplicaPut"] == 200
     assert sum(len(m.items) for _, _, m in world.heard if isinstance(m, ReplicaPage)) == 200
-    assert world.bytes < 2.5 * differing, "each as it is here and as it was there"
+    assert world.bytes < 2.5 * differing, "old and new version, once each"
 
 
-def test_late_writes_are_not_repaired() -> None:
-    """What arrives by itself a moment after the roots were compared costs no repair."""
+def test_in_flight_write_is_not_repaired() -> None:
     world = ExchangeWorld()
     world.put_everywhere(KEYS)
     world.put("n1", KEYS[0], 2)
@@ -115,7 +113,7 @@ def test_late_writes_are_not_repaired() -> None:
     while not world.sent["NodesDiffer"]:
         world.pass_ms(5)
     world.put("n2", KEYS[0], 2)
-    agree(world)
+    assert_converges(world)
     assert not world.sent["ListItems"]
     assert world["n1"].metrics.keys_repaired == 0
 
@@ -128,18 +126,18 @@ def test_a_write_that_arrives_while_leaves_are_compared_is_not_repaired() -> Non
     while world.sent["NodesDiffer"] < 3:
         world.pass_ms(1)
     world.put("n2", KEYS[0], 2)
-    agree(world)
+    assert_converges(world)
     assert not world.sent["ReadItems"]
 
 
 def test_pages_are_bounded_in_keys_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(walk, "PUSH_BYTES_MAX", 10_000)
-    monkeypatch.setattr(answering, "READ_BYTES_MAX", 10_000)
+    monkeypatch.setattr(merkle_diff, "PUSH_BYTES_MAX", 10_000)
+    monkeypatch.setattr(responder, "READ_BYTES_MAX", 10_000)
     world = ExchangeWorld(partitions=16)
     for number in range(400):
         world.put("n1", b"a%d" % number, 1, bytes(990))
         world.put("n2", b"b%d" % number, 1, bytes(990))
-    agree(linked(world))
+    assert_converges(linked(world))
     assert len(world.held("n1")) == 800
     pushes = 0
     for source, _, message in world.heard:
@@ -152,7 +150,7 @@ def test_pages_are_bounded_in_keys_and_bytes(monkeypatch: pytest.MonkeyPatch) ->
             assert len(message.keys) <= KEYS_AT_ONCE_MAX
 
 
-def test_a_partition_of_many_pages_whose_ends_do_not_meet() -> None:
+def test_unaligned_pages_cover_the_partition() -> None:
     world = ExchangeWorld()
     for number in range(1500):
         key = ItemKey(b"\x00\x05\x00\x00\x00\x01key-%04d\x00\x01" % number)
@@ -160,7 +158,7 @@ def test_a_partition_of_many_pages_whose_ends_do_not_meet() -> None:
             world["n1"].trees.put(key, record(1), None)
         if number % 7 == 0 or number > 1000:
             world["n2"].trees.put(key, record(2), None)
-    agree(linked(world))
+    assert_converges(linked(world))
     assert len(world.held("n1")) > 1000
 
 
@@ -177,7 +175,7 @@ def test_a_pair_is_compared_once_per_interval_and_soon_after_a_repair() -> None:
     assert sum(owner.metrics.exchanges for owner in world.owners.values()) >= begun + 2
 
 
-def test_repairs_that_never_end_come_later_each_time() -> None:
+def test_persistent_differences_back_off() -> None:
     """A co-owner with a full store takes nothing."""
     world = ExchangeWorld()
     world.put("n1", KEYS[0])
@@ -186,10 +184,10 @@ def test_repairs_that_never_end_come_later_each_time() -> None:
     begun = world["n1"].metrics.exchanges
     assert 8 < begun < 15
     del world["n2"].engine.refusal
-    agree(world)
+    assert_converges(world)
 
 
-def test_nothing_is_compared_before_the_trees_are_grown() -> None:
+def test_sessions_wait_for_built_trees() -> None:
     world = ExchangeWorld()
     world.put_everywhere(KEYS)
     world["n2"].exchange.pace(PAUSE_MS / (4 * SOON_MS))
@@ -200,10 +198,10 @@ def test_nothing_is_compared_before_the_trees_are_grown() -> None:
     assert not world["n2"].metrics.exchanges
     assert not world.sent["ListItems"], "a tree that is not grown differs from none"
     world["n2"].exchange.pace(1)
-    agree(world)
+    assert_converges(world)
 
 
-def test_a_co_owner_whose_trees_are_not_grown_says_so() -> None:
+def test_responder_reports_unbuilt_trees() -> None:
     world = ExchangeWorld()
     world.put_everywhere(KEYS)
     world.link()
@@ -211,10 +209,10 @@ def test_a_co_owner_whose_trees_are_not_grown_says_so() -> None:
         world["n1"].trees.grow()
     (answer,) = world.ask("n2", CompareNodes(COMPARE_NODES, 1, ((PartitionId(3), 2, ROOT, 0),)))
     assert answer.message.nodes == ((3, 2, ROOT, b""),)
-    agree(world)
+    assert_converges(world)
 
 
-def test_a_rebuilding_partition_takes_no_part() -> None:
+def test_rebuilding_partition_is_skipped() -> None:
     world = ExchangeWorld()
     world.put_everywhere(KEYS)
     partition, _ = world.tree_of(KEYS[0])
@@ -225,10 +223,10 @@ def test_a_rebuilding_partition_takes_no_part() -> None:
     assert not world.in_sync("n1")
     assert not world.sent["ListItems"]
     world["n2"].ready.add(partition)
-    agree(world)
+    assert_converges(world)
 
 
-def test_who_compares_with_another_is_busy() -> None:
+def test_responder_serves_one_peer_at_a_time() -> None:
     world = ExchangeWorld(3)
     linked(world)
     root = ((PartitionId(0), 3, ROOT, 0),)
@@ -241,9 +239,9 @@ def test_who_compares_with_another_is_busy() -> None:
     world.ask("n3", CompareNodes(COMPARE_NODES, 0, ()), world["n1"].name)
     (free,) = world.ask("n3", CompareNodes(COMPARE_NODES, 4, root), world["n2"].name)
     assert not free.message.busy
-    world.now_ms += answering.SERVING_MS
+    world.now_ms += responder.SERVING_MS
     (after,) = world.ask("n3", CompareNodes(COMPARE_NODES, 5, root), world["n1"].name)
-    assert not after.message.busy, "who says nothing more is forgotten"
+    assert not after.message.busy, "an idle session expires"
 
 
 def test_a_lost_link_ends_a_comparison_on_both_sides() -> None:
@@ -259,10 +257,10 @@ def test_a_lost_link_ends_a_comparison_on_both_sides() -> None:
     world.pass_ms(3000)
     assert world.sent.total() == sent
     world.link()
-    agree(world)
+    assert_converges(world)
 
 
-def test_an_answer_that_never_comes_is_given_up() -> None:
+def test_session_times_out() -> None:
     world = ExchangeWorld()
     world.put_everywhere(KEYS)
     world.put("n1", KEYS[0], 2)
@@ -272,10 +270,10 @@ def test_an_answer_that_never_comes_is_given_up() -> None:
     assert world["n1"].metrics.exchanges == 0
     assert world.sent["CompareNodes"] >= 2, "and tried again"
     world.silent.clear()
-    agree(world)
+    assert_converges(world)
 
 
-def test_late_and_foreign_answers_are_dropped() -> None:
+def test_unexpected_responses_are_dropped() -> None:
     world = ExchangeWorld()
     linked(world)
     peer, stranger = world["n2"].name, NodeId("n9")
@@ -284,7 +282,7 @@ def test_late_and_foreign_answers_are_dropped() -> None:
     assert not world["n1"].exchange.waits_for(peer, 1)
 
 
-def test_a_record_whose_digest_is_wrong_ends_the_link() -> None:
+def test_bad_digest_disconnects() -> None:
     world = ExchangeWorld()
     world.put("n2", KEYS[0])
     world["n2"].engine.put(world.key(KEYS[0]), b"x" * 40, None)
@@ -293,17 +291,16 @@ def test_a_record_whose_digest_is_wrong_ends_the_link() -> None:
     assert world.held("n1") == {}
 
 
-def test_what_a_peer_lists_outside_of_the_partition_is_ignored() -> None:
-    """Nobody can make a node store what does not belong where it looks."""
+def test_keys_outside_the_tree_are_ignored() -> None:
     world = ExchangeWorld()
     world.put("n1", KEYS[0])
     world.put("n2", KEYS[0], 2)
     linked(world)
-    stray = ItemKey(b"\xff\xf0\x00\x00\x00\x01stray\x00\x01")
+    foreign = ItemKey(b"\xff\xf0\x00\x00\x00\x01stray\x00\x01")
     unknown = ItemKey(world.key(KEYS[0])[:2] + b"\x00\x00\x00\x09stray\x00\x01")
 
-    class Strays:
-        """The trees of n2, which may be compiled, and items that do not belong to any."""
+    class TreesWithForeignKeys:
+        """A wrapper, because the compiled class cannot be patched."""
 
         def __init__(self, trees: Trees) -> None:
             self._trees = trees
@@ -313,16 +310,16 @@ def test_what_a_peer_lists_outside_of_the_partition_is_ignored() -> None:
 
         def listed(self, *arguments: Any) -> Any:
             items, end = self._trees.listed(*arguments)
-            return [*items, (unknown, 5), (stray, 5)], end
+            return [*items, (unknown, 5), (foreign, 5)], end
 
-    world["n2"].exchange._answering._trees = Strays(world["n2"].trees)  # type: ignore[assignment]
-    agree(world)
+    world["n2"].exchange._responder._trees = TreesWithForeignKeys(world["n2"].trees)  # type: ignore[assignment]
+    assert_converges(world)
     read = [m for _, _, m in world.heard if isinstance(m, ReadItems) and m.keys]
     assert read
-    assert all(stray not in m.keys and unknown not in m.keys for m in read)
+    assert all(foreign not in m.keys and unknown not in m.keys for m in read)
 
 
-def test_a_slower_pace_rests_longer() -> None:
+def test_throttling_slows_repair() -> None:
     def took_ms(share: float) -> float:
         world = ExchangeWorld()
         for key in KEYS:
@@ -330,7 +327,7 @@ def test_a_slower_pace_rests_longer() -> None:
         for owner in world.owners.values():
             owner.exchange.pace(share)
         began = linked(world).now_ms
-        agree(world)
+        assert_converges(world)
         return world.now_ms - began
 
     assert took_ms(0.05) > took_ms(1.0) + 1000
@@ -338,7 +335,7 @@ def test_a_slower_pace_rests_longer() -> None:
         ExchangeWorld()["n1"].exchange.pace(0)
 
 
-def test_a_client_that_asks_gets_a_comparison_at_once_and_sees_how_far_it_is() -> None:
+def test_repair_request_starts_sessions_and_reports_progress() -> None:
     world = ExchangeWorld(3)
     world.put_everywhere(KEYS)
     linked(world).pass_until_in_sync()
@@ -354,24 +351,24 @@ def test_a_client_that_asks_gets_a_comparison_at_once_and_sees_how_far_it_is() -
     assert world.in_sync("n1")
 
 
-def test_equal_is_as_of_the_question_and_not_of_its_answer() -> None:
-    """What came here in between is unknown there; an altered table would settle without it."""
+def test_match_is_dated_by_the_request() -> None:
+    """Otherwise a quorum transition could finish without a write that arrived in between."""
     world = linked(ExchangeWorld())
-    asking, answering = world["n1"], world["n2"]
-    while not (asked := asking.exchange.advance(asking.up, world.now_ms)):
+    initiator, peer = world["n1"], world["n2"]
+    while not (requests := initiator.exchange.advance(initiator.up, world.now_ms)):
         world.now_ms += 100
     world.now_ms += 50
     since_ms = world.now_ms
     world.put("n1", KEYS[0])
     world.now_ms += 50
     now = Instant(world.now_ms, 0)
-    (answer,) = answering.handlers[CompareNodes](asking.name, asked[0].message, now)
-    asking.exchange.answer(answering.name, answer.message, now)
+    (answer,) = peer.handlers[CompareNodes](initiator.name, requests[0].message, now)
+    initiator.exchange.answer(peer.name, answer.message, now)
     assert world.in_sync("n1"), "as it was when it asked"
-    assert not asking.exchange.in_sync_since(since_ms)
+    assert not initiator.exchange.in_sync_since(since_ms)
 
 
-def test_the_age_of_the_last_full_sync_grows_while_one_is_away() -> None:
+def test_sync_age_grows_during_a_partition() -> None:
     world = ExchangeWorld()
     linked(world).pass_until_in_sync()
     assert world["n1"].exchange.status(world.now_ms)["in_sync_age_ms"] < 3 * SOON_MS
@@ -380,7 +377,7 @@ def test_the_age_of_the_last_full_sync_grows_while_one_is_away() -> None:
     assert world["n1"].exchange.status(world.now_ms)["in_sync_age_ms"] >= 20_000
 
 
-def test_a_node_alone_has_nobody_to_compare_with() -> None:
+def test_single_node_is_in_sync() -> None:
     world = ExchangeWorld(1)
     world.put("n1", KEYS[0])
     linked(world).pass_ms(1000)
@@ -390,16 +387,14 @@ def test_a_node_alone_has_nobody_to_compare_with() -> None:
     assert world["n1"].exchange.status(world.now_ms)["in_sync_age_ms"] == 0
 
 
-def test_lists_are_of_the_partition_that_is_named() -> None:
+def test_listing_stays_within_the_partition() -> None:
     world = ExchangeWorld()
     world.put_everywhere(KEYS)
     linked(world)
     partition, n = world.tree_of(KEYS[0])
     everything = b"".join(leaf.to_bytes(2, "big") for leaf in range(1024))
-    question = ListItems(
-        LIST_ITEMS, 1, partition, n, everything, ItemKey(b""), ItemKey(b"\xff" * 9)
-    )
-    (answer,) = world.ask("n1", question, world["n2"].name)
+    request = ListItems(LIST_ITEMS, 1, partition, n, everything, ItemKey(b""), ItemKey(b"\xff" * 9))
+    (answer,) = world.ask("n1", request, world["n2"].name)
     first, until = partition_bounds(partition)
     assert answer.message.items
     assert answer.message.upto == until
@@ -410,7 +405,7 @@ def test_lists_are_of_the_partition_that_is_named() -> None:
     assert page.message.last
 
 
-def test_a_full_store_takes_no_part() -> None:
+def test_full_store_starts_no_session() -> None:
     world = ExchangeWorld()
     world.put_everywhere(KEYS)
     world.put("n2", KEYS[0], 2)
@@ -418,10 +413,10 @@ def test_a_full_store_takes_no_part() -> None:
     linked(world).pass_ms(3000)
     assert world["n1"].metrics.exchanges == 0
     del world["n1"].engine.refusal
-    agree(world)
+    assert_converges(world)
 
 
-def test_pushes_go_to_one_and_are_merged_there() -> None:
+def test_pushes_go_to_one_peer() -> None:
     world = ExchangeWorld()
     world.put("n1", KEYS[0])
     linked(world)
@@ -433,5 +428,5 @@ def test_pushes_go_to_one_and_are_merged_there() -> None:
         perform(name, effects)
 
     world._perform = watched  # type: ignore[method-assign]
-    agree(world)
+    assert_converges(world)
     assert [len(effect.to) for effect in seen] == [1]

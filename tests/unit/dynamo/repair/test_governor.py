@@ -1,4 +1,4 @@
-"""Background work yields when clients wait for longer, and comes back when they do not."""
+"""The throttle slows background work while client latency is high."""
 
 import pytest
 from hypothesis import given
@@ -7,12 +7,12 @@ from hypothesis import strategies as st
 from dynamo.metrics import LATENCY_BOUNDS_MS, LatencyHistogram
 from dynamo.repair.throttle import SAMPLES_MIN, SLICE_MS, BackgroundThrottle, quantile
 
-CALM_MS, BUSY_MS = 4.0, 40.0
+NORMAL_MS, BUSY_MS = 4.0, 40.0
 SHARE_MIN = 1 / 32
 
 
 class Work:
-    """Remembers the last word."""
+    """Records its share."""
 
     def __init__(self) -> None:
         self.share = 1.0
@@ -22,13 +22,13 @@ class Work:
 
 
 class Foreground:
-    """Puts and gets of a given p99, and a governor that watches them."""
+    """Client operations with a chosen p99, and a throttle that observes them."""
 
     def __init__(self, share_min: float = SHARE_MIN) -> None:
         self.puts, self.gets = LatencyHistogram(), LatencyHistogram()
         self.handoff, self.rebuild = Work(), Work()
         self.open = 0
-        self.governor = BackgroundThrottle(
+        self.throttle = BackgroundThrottle(
             (self.puts, self.gets),
             lambda: self.open,
             {"handoff": self.handoff, "rebuild": self.rebuild},
@@ -38,96 +38,96 @@ class Foreground:
         self.now_ms = 0.0
 
     def pass_slices(self, count: int, took_ms: float | None, operations: int = 100) -> None:
-        """Time passes; each slice has so many operations, the slowest few of which take so long."""
+        """Run `count` intervals in which the slowest 5% of the operations take `took_ms`."""
         for _ in range(count):
             if took_ms is not None:
                 for number in range(operations):
                     each = took_ms if number % 20 == 0 else took_ms / 4
                     (self.puts if number % 2 else self.gets).observe(each)
             self.now_ms += SLICE_MS
-            self.governor.advance(set(), self.now_ms)
-            self.governor.validate()
+            self.throttle.advance(set(), self.now_ms)
+            self.throttle.validate()
 
 
-def test_a_calm_foreground_leaves_all_of_it() -> None:
+def test_normal_latency_allows_full_pace() -> None:
     foreground = Foreground()
-    foreground.pass_slices(20, CALM_MS)
-    assert foreground.governor.share == 1.0
+    foreground.pass_slices(20, NORMAL_MS)
+    assert foreground.throttle.share == 1.0
 
 
-def test_within_two_seconds_of_a_step_of_the_load_the_share_is_a_fraction() -> None:
+def test_share_drops_within_two_seconds() -> None:
     foreground = Foreground()
-    foreground.pass_slices(20, CALM_MS)
+    foreground.pass_slices(20, NORMAL_MS)
     foreground.pass_slices(int(2000 / SLICE_MS), BUSY_MS)
-    assert foreground.governor.share <= 1 / 8
-    assert foreground.handoff.share == foreground.governor.share
-    assert foreground.rebuild.share == 0.25, "what restores durability keeps a least share"
+    assert foreground.throttle.share <= 1 / 8
+    assert foreground.handoff.share == foreground.throttle.share
+    assert foreground.rebuild.share == 0.25, "rebuild keeps its minimum"
 
 
-def test_afterwards_it_comes_back_step_by_step() -> None:
+def test_share_recovers_additively() -> None:
     foreground = Foreground()
-    foreground.pass_slices(20, CALM_MS)
+    foreground.pass_slices(20, NORMAL_MS)
     foreground.pass_slices(10, BUSY_MS)
-    low = foreground.governor.share
-    foreground.pass_slices(1, CALM_MS)
-    assert low < foreground.governor.share < low + 0.1
-    foreground.pass_slices(16, CALM_MS)
-    assert foreground.governor.share == foreground.handoff.share == 1.0
+    low = foreground.throttle.share
+    foreground.pass_slices(1, NORMAL_MS)
+    assert low < foreground.throttle.share < low + 0.1
+    foreground.pass_slices(16, NORMAL_MS)
+    assert foreground.throttle.share == foreground.handoff.share == 1.0
 
 
-def test_a_node_without_clients_gives_all_to_background_work() -> None:
+def test_idle_node_allows_full_pace() -> None:
     foreground = Foreground()
-    foreground.pass_slices(20, CALM_MS)
+    foreground.pass_slices(20, NORMAL_MS)
     foreground.pass_slices(10, BUSY_MS)
     foreground.pass_slices(16, None)
-    assert foreground.governor.share == 1.0
+    assert foreground.throttle.share == 1.0
 
 
-def test_operations_that_do_not_end_are_trouble() -> None:
+def test_stalled_operations_reduce_the_share() -> None:
     foreground = Foreground()
-    foreground.pass_slices(20, CALM_MS)
+    foreground.pass_slices(20, NORMAL_MS)
     foreground.open = 5
     foreground.pass_slices(4, None)
-    assert foreground.governor.share == 1 / 16
+    assert foreground.throttle.share == 1 / 16
 
 
-def test_a_few_operations_say_nothing_until_there_are_enough() -> None:
+def test_small_samples_are_carried_over() -> None:
     foreground = Foreground()
-    foreground.pass_slices(20, CALM_MS)
+    foreground.pass_slices(20, NORMAL_MS)
     foreground.pass_slices(1, BUSY_MS, operations=SAMPLES_MIN - 1)
-    assert foreground.governor.share == 1.0
+    assert foreground.throttle.share == 1.0
     foreground.pass_slices(1, BUSY_MS, operations=1)
-    assert foreground.governor.share == 0.5
+    assert foreground.throttle.share == 0.5
 
 
-def test_microseconds_are_no_trouble() -> None:
+def test_latency_below_the_noise_floor_is_ignored() -> None:
     foreground = Foreground()
     foreground.pass_slices(20, 0.4)
     foreground.pass_slices(20, 3.0)
-    assert foreground.governor.share == 1.0
+    assert foreground.throttle.share == 1.0
 
 
-def test_a_foreground_that_is_slow_by_itself_does_not_starve_repairs_for_ever() -> None:
+def test_persistent_latency_becomes_the_baseline() -> None:
     foreground = Foreground()
-    foreground.pass_slices(20, CALM_MS)
+    foreground.pass_slices(20, NORMAL_MS)
     foreground.pass_slices(10, BUSY_MS)
-    assert foreground.governor.share == SHARE_MIN
+    assert foreground.throttle.share == SHARE_MIN
     foreground.pass_slices(100, BUSY_MS)
-    assert foreground.governor.share > 0.5, "it was not background work that made it slow"
+    assert foreground.throttle.share > 0.5, "it was not background work that made it slow"
 
 
-def test_a_least_share_of_all_is_no_governor() -> None:
+def test_minimum_share_of_one_disables_throttling() -> None:
     foreground = Foreground(share_min=1.0)
-    foreground.pass_slices(20, CALM_MS)
+    foreground.pass_slices(20, NORMAL_MS)
     foreground.pass_slices(10, BUSY_MS)
-    assert foreground.governor.share == foreground.handoff.share == 1.0
+    assert foreground.throttle.share == foreground.handoff.share == 1.0
 
 
-def test_its_status_has_each_kind_of_work() -> None:
+def test_status_lists_each_kind() -> None:
     foreground = Foreground()
-    foreground.pass_slices(20, CALM_MS)
+    foreground.pass_slices(20, NORMAL_MS)
     foreground.pass_slices(10, BUSY_MS)
-    assert foreground.governor.status(0.0) == {
+    assert foreground.throttle.status(0.0) == {
         "background_share": {"handoff": 0.031, "rebuild": 0.25}
     }
 
@@ -138,21 +138,21 @@ slices = st.lists(
 
 
 @given(slices)
-def test_whatever_happens_the_share_is_in_bounds_and_moves_by_halves_and_sixteenths(
+def test_share_follows_aimd_within_bounds(
     load: list[tuple[float, int, int]],
 ) -> None:
     foreground = Foreground()
     for took_ms, operations, in_flight in load:
         foreground.open = in_flight
-        before = foreground.governor.share
+        before = foreground.throttle.share
         foreground.pass_slices(1, took_ms, operations)
-        after = foreground.governor.share
+        after = foreground.throttle.share
         assert after in (max(before / 2, SHARE_MIN), min(before + 1 / 16, 1.0))
         assert foreground.handoff.share == after
 
 
 @pytest.mark.parametrize("values", [[1.0], [1.0, 2.0, 3.0], [0.05] * 99 + [700.0], [1e9]])
-def test_a_quantile_is_the_bound_that_holds_that_share(values: list[float]) -> None:
+def test_quantile_returns_a_bucket_bound(values: list[float]) -> None:
     histogram = LatencyHistogram()
     for value in values:
         histogram.observe(value)

@@ -1,4 +1,4 @@
-"""What is kept for absent owners: merged, durable, bounded, and gone only when it is delivered."""
+"""The hint store: merging, durability, size limit, reads and corruption."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -44,7 +44,7 @@ def test_a_hint_is_acknowledged_when_it_is_durable() -> None:
     assert world.metrics.hints_kept == 1
 
 
-def test_later_records_of_an_item_are_merged_into_its_one_hint() -> None:
+def test_writes_merge_into_one_hint() -> None:
     world, key = HintsWorld(), key_of(b"a")
     for record in (record_of("a1", 1), record_of("b1", 1), record_of("a1", 1)):
         world.keep(N1, key, record)
@@ -53,7 +53,7 @@ def test_later_records_of_an_item_are_merged_into_its_one_hint() -> None:
     assert world.hints.kept()[N1].hints == 1
 
 
-def test_a_record_built_on_the_hint_takes_its_place_unread() -> None:
+def test_matching_base_replaces_the_hint() -> None:
     world, key = HintsWorld(), key_of(b"a")
     first, second = record_of("a1", 1), record_of("b1", 1)
     world.keep(N1, key, first)
@@ -61,7 +61,7 @@ def test_a_record_built_on_the_hint_takes_its_place_unread() -> None:
     assert world.hints.page(N1, ItemKey(b"")) == [Hint(N1, key, second)]
 
 
-def test_an_older_record_brings_no_value_back() -> None:
+def test_older_record_does_not_resurrect_a_value() -> None:
     world, key = HintsWorld(), key_of(b"a")
     world.keep(N1, key, record_of("a1", 2))
     world.keep(N1, key, record_of("a1", 1))
@@ -70,7 +70,7 @@ def test_an_older_record_brings_no_value_back() -> None:
     assert [value.counter for value in decode_record(held).values] == [2]
 
 
-def test_owners_whose_names_begin_alike_are_kept_apart() -> None:
+def test_owner_name_prefixes_do_not_collide() -> None:
     world = HintsWorld()
     world.keep(N1, key_of(b"a"), record_of("a1", 1))
     world.keep(N10, key_of(b"b"), record_of("a1", 1))
@@ -78,7 +78,7 @@ def test_owners_whose_names_begin_alike_are_kept_apart() -> None:
     assert [hint.key for hint in world.hints.page(N10, ItemKey(b""))] == [key_of(b"b")]
 
 
-def test_pages_go_through_all_hints_of_an_owner_in_order_of_their_keys() -> None:
+def test_pages_are_in_key_order() -> None:
     world = HintsWorld()
     keys = sorted(key_of(b"%d" % n, partition) for n in range(50) for partition in (0, 0xFFFF))
     for key in reversed(keys):
@@ -89,7 +89,7 @@ def test_pages_go_through_all_hints_of_an_owner_in_order_of_their_keys() -> None
     assert seen == keys
 
 
-def test_a_delivered_hint_goes_unless_more_was_merged_into_it() -> None:
+def test_delivered_hint_is_deleted_unless_changed() -> None:
     world, key = HintsWorld(), key_of(b"a")
     world.keep(N1, key, record_of("a1", 1))
     (sent,) = world.hints.page(N1, ItemKey(b""))
@@ -104,7 +104,7 @@ def test_a_delivered_hint_goes_unless_more_was_merged_into_it() -> None:
     world.hints.validate()
 
 
-def test_counts_are_found_again_after_a_start() -> None:
+def test_usage_survives_a_restart() -> None:
     world = HintsWorld()
     for number in range(70):
         world.keep(N1 if number % 2 else N2, key_of(b"%d" % number), record_of("a1", 1))
@@ -113,7 +113,7 @@ def test_counts_are_found_again_after_a_start() -> None:
     assert again.kept()[N1].hints == 35
 
 
-def test_at_the_bound_hints_are_refused_and_counted() -> None:
+def test_size_limit_refuses_hints() -> None:
     world = HintsWorld(bytes_max=1000)
     answers = [world.keep(N1, key_of(b"%d" % n), record_of("a1", 1)) for n in range(30)]
     refused = [answer for answer in answers if isinstance(answer, ReplicaRefused)]
@@ -129,7 +129,7 @@ def test_at_the_bound_hints_are_refused_and_counted() -> None:
 
 
 @pytest.mark.parametrize("cause", [MEMORY_FULL, DISK_FULL])
-def test_a_full_store_refuses_and_a_full_disk_takes_deletes(cause: str) -> None:
+def test_full_store_refuses_except_deletes_on_a_full_disk(cause: str) -> None:
     world = HintsWorld()
     world.refusal = cause
     answer = world.keep(N1, key_of(b"a"), record_of("a1", 1))
@@ -142,16 +142,16 @@ def test_a_full_store_refuses_and_a_full_disk_takes_deletes(cause: str) -> None:
 @pytest.mark.parametrize(
     ("owner", "key"), [(N3, key_of(b"a")), (N1, item_key(PartitionId(0), TableId(9), b"a", b""))]
 )
-def test_nothing_is_kept_for_strangers_or_of_unknown_tables(owner: NodeId, key: ItemKey) -> None:
+def test_unknown_owner_or_table_is_refused(owner: NodeId, key: ItemKey) -> None:
     assert isinstance(HintsWorld().keep(owner, key, record_of("a1", 1)), ReplicaRefused)
 
 
 @pytest.mark.parametrize("damage", [lambda record: record[:-1], lambda record: b"x" * 30])
-def test_who_sends_damaged_bytes_is_cut_off(damage: Callable[[bytes], bytes]) -> None:
+def test_malformed_record_disconnects(damage: Callable[[bytes], bytes]) -> None:
     assert isinstance(HintsWorld().keep(N1, key_of(b"a"), damage(record_of("a1", 1))), Disconnect)
 
 
-def test_what_is_kept_for_several_owners_is_told_together() -> None:
+def test_read_merges_the_hints_of_all_owners() -> None:
     world, key = HintsWorld(), key_of(b"a")
     world.keep(N1, key, record_of("a1", 1))
     world.keep(N2, key, record_of("b1", 1))
@@ -161,7 +161,7 @@ def test_what_is_kept_for_several_owners_is_told_together() -> None:
     assert len(decode_record(answer.record).values) == 2
 
 
-def test_a_known_digest_is_answered_in_short_and_nothing_kept_is_no_answer() -> None:
+def test_digest_reads_and_missing_hints() -> None:
     world, key = HintsWorld(), key_of(b"a")
     assert world.ask(key) == ReplicaRefused(REPLICA_REFUSED, 7, NO_HINT)
     record = record_of("a1", 1)
@@ -171,21 +171,21 @@ def test_a_known_digest_is_answered_in_short_and_nothing_kept_is_no_answer() -> 
     assert isinstance(world.ask(key_of(b"other")), ReplicaRefused)
 
 
-def test_no_scan_of_a_partition_meets_a_hint() -> None:
+def test_partition_scans_exclude_hints() -> None:
     world = HintsWorld()
     world.keep(N1, key_of(b"a", 0xFFFF), record_of("a1", 1))
     for partition in (0, 0xFFFF):
         assert world.store.scan(*partition_bounds(PartitionId(partition)), 10) == []
 
 
-def test_a_hints_key_names_its_owner_and_its_item() -> None:
-    place = hint_key(N10, key_of(b"a"))
-    assert parse_hint_key(place) == (N10, key_of(b"a"))
-    assert is_hint_key(place)
+def test_hint_key_round_trips() -> None:
+    store_key = hint_key(N10, key_of(b"a"))
+    assert parse_hint_key(store_key) == (N10, key_of(b"a"))
+    assert is_hint_key(store_key)
     assert not is_hint_key(key_of(b"a", 0xFFFF))
 
 
-def test_what_is_kept_is_counted_in_keys_and_records() -> None:
+def test_usage_counts_keys_and_records() -> None:
     world, key = HintsWorld(), key_of(b"a")
     record = record_of("a1", 1)
     world.keep(N1, key, record)
@@ -193,62 +193,62 @@ def test_what_is_kept_is_counted_in_keys_and_records() -> None:
 
 
 AS_REPLICA = Send(N10, ReplicaRecord(REPLICA_RECORD, 6, b"as a replica"))
-"""What a node says for itself, where that is all."""
+"""The node's response as an ordinary replica."""
 
 
-def closing(
+def get_all(
     world: HintsWorld, key: ItemKey, known: bytes = b"another!", as_replica: Send = AS_REPLICA
 ) -> object:
-    """What is said to who wants to close gaps, or to deny a write."""
+    """Return the response to a gap check or outcome lookup."""
     return world.hints.get_all(N10, ReplicaGet(REPLICA_GET, 6, key, known), as_replica).message
 
 
-def test_who_wants_to_close_gaps_is_shown_what_is_left_of_a_former_ring() -> None:
-    world, key, stray = HintsWorld(), key_of(b"a"), record_of("x", 1)
-    assert closing(world, key) == ReplicaRefused(REPLICA_REFUSED, 6, NO_HINT)
-    world.store.put(key, stray, None)
-    assert closing(world, key) == ReplicaRecord(REPLICA_RECORD, 6, stray)
+def test_only_get_all_sees_a_former_owners_record() -> None:
+    world, key, leftover = HintsWorld(), key_of(b"a"), record_of("x", 1)
+    assert get_all(world, key) == ReplicaRefused(REPLICA_REFUSED, 6, NO_HINT)
+    world.store.put(key, leftover, None)
+    assert get_all(world, key) == ReplicaRecord(REPLICA_RECORD, 6, leftover)
     reader = ReplicaGet(REPLICA_GET, 8, key, None)
     assert world.hints.get(N10, reader) == Send(N10, ReplicaRefused(REPLICA_REFUSED, 8, NO_HINT))
 
 
-def test_an_owner_shows_what_it_keeps_for_another() -> None:
+def test_get_all_includes_an_owners_hints() -> None:
     world, key, hint = HintsWorld(), key_of(b"a"), record_of("x", 1)
     world.keep(N1, key, hint)
     ring = replace(RING, owners=((N1, N3, N2, N10),) * RING.partitions)
     world.rings = Rings(ring)
     world.hints = world.opened()
-    assert closing(world, key) == ReplicaRecord(REPLICA_RECORD, 6, hint)
-    assert closing(world, key, hint[:DIGEST_BYTES]) == ReplicaSame(REPLICA_SAME, 6)
-    assert closing(world, key_of(b"b")) == AS_REPLICA.message
+    assert get_all(world, key) == ReplicaRecord(REPLICA_RECORD, 6, hint)
+    assert get_all(world, key, hint[:DIGEST_BYTES]) == ReplicaSame(REPLICA_SAME, 6)
+    assert get_all(world, key_of(b"b")) == AS_REPLICA.message
     world.store.put(key, own := record_of("y", 1), None)
     joined = world.hints.everything(key)
     assert joined.record is not None
     assert {value.actor for value in decode_record(joined.record).values} == {"x", "y"}
-    assert closing(world, key) == ReplicaRecord(REPLICA_RECORD, 6, joined.record)
+    assert get_all(world, key) == ReplicaRecord(REPLICA_RECORD, 6, joined.record)
     assert own != joined.record
 
 
-def test_an_owner_that_does_not_count_says_so_whatever_it_keeps_for_another() -> None:
+def test_rebuilding_owner_refuses_get_all() -> None:
     world, key = HintsWorld(), key_of(b"a")
     world.keep(N1, key, record_of("x", 1))
     world.rings = Rings(replace(RING, owners=((N1, N3, N2, N10),) * RING.partitions))
     world.hints = world.opened()
     rebuilding = Send(N10, ReplicaRefused(REPLICA_REFUSED, 6, "rebuilding"))
-    assert closing(world, key, as_replica=rebuilding) == rebuilding.message
+    assert get_all(world, key, as_replica=rebuilding) == rebuilding.message
 
 
 @pytest.mark.parametrize("damaged", [hint_key(N1, key_of(b"a")), key_of(b"a")])
-def test_who_cannot_read_what_it_keeps_does_not_say_that_it_keeps_nothing(damaged: bytes) -> None:
+def test_corrupt_copy_refuses_get_all(damaged: bytes) -> None:
     world, key = HintsWorld(), key_of(b"a")
     world.keep(N1, key, record_of("x", 1))
     world.store.put(key, record_of("y", 1), None)
     world.damage(damaged)
     assert world.hints.everything(key) == Everything(None, CORRUPT)
-    assert closing(world, key) == ReplicaRefused(REPLICA_REFUSED, 6, CORRUPT)
+    assert get_all(world, key) == ReplicaRefused(REPLICA_REFUSED, 6, CORRUPT)
 
 
-def test_a_damaged_hint_is_shown_to_no_reader_and_a_later_one_takes_its_place() -> None:
+def test_corrupt_hint_is_refused_and_replaced() -> None:
     world, key = HintsWorld(), key_of(b"a")
     world.keep(N1, key, record_of("x", 1))
     world.damage(hint_key(N1, key))
@@ -261,7 +261,7 @@ def test_a_damaged_hint_is_shown_to_no_reader_and_a_later_one_takes_its_place() 
 
 
 @pytest.mark.parametrize("noticed_before_the_start", [False, True])
-def test_what_is_damaged_ends_when_all_else_is_delivered(noticed_before_the_start: bool) -> None:
+def test_corrupt_hints_are_dropped(noticed_before_the_start: bool) -> None:
     world, key = HintsWorld(), key_of(b"a")
     world.keep(N1, key, record_of("x", 1))
     world.keep(N2, key, record_of("x", 1))
@@ -275,19 +275,19 @@ def test_what_is_damaged_ends_when_all_else_is_delivered(noticed_before_the_star
     assert world.hints.everything(key) == Everything(record_of("x", 1))
 
 
-def test_who_has_not_looked_through_its_hints_since_a_change_cannot_say() -> None:
+def test_get_all_is_refused_while_readdressing() -> None:
     world, key = HintsWorld(), key_of(b"a")
     world.keep(N1, key, record_of("x", 1))
     world.rings = Rings(RING, moved=True)
     world.hints = world.opened()
-    assert closing(world, key_of(b"b")) == ReplicaRefused(REPLICA_REFUSED, 6, READDRESSING)
+    assert get_all(world, key_of(b"b")) == ReplicaRefused(REPLICA_REFUSED, 6, READDRESSING)
     assert world.hints.everything(key_of(b"b")) == Everything(None, READDRESSING)
     while world.hints.misaddressed():
         world.hints.readdress(lambda key, record: None)
-    assert closing(world, key_of(b"b")) == ReplicaRefused(REPLICA_REFUSED, 6, NO_HINT)
+    assert get_all(world, key_of(b"b")) == ReplicaRefused(REPLICA_REFUSED, 6, NO_HINT)
 
 
-def test_what_it_composes_itself_is_refused_for_the_same_reasons() -> None:
+def test_local_writes_have_the_same_limits() -> None:
     world = HintsWorld(bytes_max=1000)
     key = key_of(b"a")
     room = 1000 - len(hint_key(N1, key))
@@ -300,7 +300,7 @@ def test_what_it_composes_itself_is_refused_for_the_same_reasons() -> None:
     assert world.opened().refuses(N1, key, 1) == READDRESSING
 
 
-def test_who_issued_dots_hears_of_each_hint_that_goes() -> None:
+def test_deleted_hints_are_reported() -> None:
     world, key = HintsWorld(), key_of(b"a")
     world.keep(N1, key, record_of("x", 1))
     world.hints.delivered(Hint(N1, key, record_of("x", 2)))
@@ -312,7 +312,7 @@ def test_who_issued_dots_hears_of_each_hint_that_goes() -> None:
     assert world.dropped == [3, 3]
 
 
-def test_a_later_start_hears_that_its_own_dots_may_be_unknown() -> None:
+def test_local_write_sets_the_forgot_flag() -> None:
     world, key = HintsWorld(), key_of(b"a")
     world.hints.keep_own(N1, key, record_of("x", 1), b"", 9)
     assert world.store.get_meta(FORGOT)

@@ -1,4 +1,4 @@
-"""A node that lost its disk copies from enough co-owners before it counts."""
+"""Source selection and paging in a rebuild after a disk loss."""
 
 from itertools import count
 from typing import Any
@@ -38,7 +38,7 @@ class World:
         self.rebuild = Rebuild(ME, ring, tables, missing, lambda: next(ids))
         self.up = set(names[1:])
         self.now_ms = 0.0
-        self.asked: list[tuple[NodeId, ReplicaScan]] = []
+        self.requests: list[tuple[NodeId, ReplicaScan]] = []
 
     def advance(self, ms: float = 0.0) -> None:
         self.now_ms += ms
@@ -48,7 +48,7 @@ class World:
         self, node: NodeId, *keys: bytes, last: bool = True, whole: bool = True
     ) -> list[Rebuilt]:
         """The node answers the newest scan that was asked of it."""
-        id = next(scan.id for to, scan in reversed(self.asked) if to == node)
+        id = next(scan.id for to, scan in reversed(self.requests) if to == node)
         items = tuple((ItemKey(key), b"record") for key in keys)
         page = ReplicaPage(REPLICA_PAGE, id, items, last, whole)
         effects = self.rebuild.page(node, page, self.now_ms)
@@ -57,19 +57,17 @@ class World:
         return rebuilt
 
     def sources(self, partition: int = 0) -> list[NodeId]:
-        return [node for node, scan in self.asked if scan.partition == partition]
+        return [node for node, scan in self.requests if scan.partition == partition]
 
     def _take(self, effects: list[Any]) -> list[Rebuilt]:
-        self.asked += [(e.to, e.message) for e in effects if isinstance(e, Send)]
+        self.requests += [(e.to, e.message) for e in effects if isinstance(e, Send)]
         return [effect for effect in effects if isinstance(effect, Rebuilt)]
 
 
 @pytest.mark.parametrize(
     ("n", "w", "sources"), [(3, 1, 2), (3, 2, 2), (3, 3, 1), (5, 2, 4), (5, 3, 3), (5, 5, 1)]
 )
-def test_it_copies_from_as_many_as_hold_all_that_its_disk_acknowledged(
-    n: int, w: int, sources: int
-) -> None:
+def test_copies_from_n_minus_w_plus_one_sources(n: int, w: int, sources: int) -> None:
     """N-W+1 of the co-owners, or all of them: W=1 promises nothing for a lost disk."""
     world = World(n, 1, TableConfig("one", TableId(1), n, 1, w))
     world.advance()
@@ -104,48 +102,48 @@ def test_pages_follow_each_other_by_key() -> None:
     world.advance(PAUSE_MS)
     world.page(NodeId("n2"), b"c", last=False)
     world.advance(PAUSE_MS)
-    afters = [scan.after for _, scan in world.asked]
+    afters = [scan.after for _, scan in world.requests]
     assert afters == [b"", b"b", b"c"]
     assert world.sources() == ["n2", "n2", "n2"]
 
 
-def test_it_rests_between_pages_longer_at_a_slower_pace() -> None:
+def test_throttle_lengthens_the_pause() -> None:
     world = World(3, 1, ONE)
     world.rebuild.pace(0.25)
     world.advance()
     world.page(NodeId("n2"), b"a", last=False)
     world.advance(PAUSE_MS)
-    assert len(world.asked) == 1
+    assert len(world.requests) == 1
     assert world.rebuild.deadline() == 4 * PAUSE_MS
     world.advance(3 * PAUSE_MS)
-    assert [scan.after for _, scan in world.asked] == [b"", b"a"]
+    assert [scan.after for _, scan in world.requests] == [b"", b"a"]
 
 
-def test_a_scan_that_rests_keeps_its_place_among_those_at_once() -> None:
+def test_paused_scan_counts_toward_the_limit() -> None:
     world = World(3, SCANS_MAX + 1, ONE)
     world.advance()
     for _ in range(SCANS_MAX):
         world.page(NodeId("n2"), b"a", last=False)
-    assert len({scan.partition for _, scan in world.asked}) == SCANS_MAX
+    assert len({scan.partition for _, scan in world.requests}) == SCANS_MAX
 
 
-def test_a_source_that_goes_while_its_scan_rests_is_asked_anew_from_the_start() -> None:
+def test_source_lost_during_a_pause_is_replaced() -> None:
     world = World(3, 1, ONE)
     world.advance()
     world.page(NodeId("n2"), b"a", last=False)
     world.up.remove(NodeId("n2"))
     world.advance(PAUSE_MS)
-    assert [(node, scan.after) for node, scan in world.asked] == [("n2", b""), ("n3", b"")]
+    assert [(node, scan.after) for node, scan in world.requests] == [("n2", b""), ("n3", b"")]
 
 
-def test_few_scans_run_at_once() -> None:
+def test_concurrent_scans_are_bounded() -> None:
     world = World(3, 8, ONE)
     world.advance()
-    assert len(world.asked) == SCANS_MAX
-    assert {scan.partition for _, scan in world.asked} == set(range(SCANS_MAX))
+    assert len(world.requests) == SCANS_MAX
+    assert {scan.partition for _, scan in world.requests} == set(range(SCANS_MAX))
 
 
-def test_a_co_owner_that_is_itself_rebuilding_does_not_count() -> None:
+def test_rebuilding_source_does_not_count() -> None:
     world = World(3, 1, ONE)
     world.advance()
     world.page(NodeId("n2"), b"a", whole=False)
@@ -153,8 +151,8 @@ def test_a_co_owner_that_is_itself_rebuilding_does_not_count() -> None:
     assert world.rebuild.is_missing(P0)
 
 
-def test_a_co_owner_that_was_rebuilding_at_an_early_page_does_not_count_either() -> None:
-    """What it copies itself, behind the cursor, would never be seen."""
+def test_source_rebuilding_at_an_early_page_does_not_count() -> None:
+    """Records that it receives behind the cursor would be missed."""
     world = World(3, 1, ONE)
     world.advance()
     world.page(NodeId("n2"), b"a", last=False, whole=False)
@@ -162,10 +160,10 @@ def test_a_co_owner_that_was_rebuilding_at_an_early_page_does_not_count_either()
     world.page(NodeId("n3"), b"a")
     assert world.rebuild.is_missing(P0)
     world.advance(RETRY_MS)
-    assert world.asked[-1] == (NodeId("n2"), world.asked[-1][1]._replace(after=b""))
+    assert world.requests[-1] == (NodeId("n2"), world.requests[-1][1]._replace(after=b""))
 
 
-def test_it_asks_others_meanwhile_and_that_one_again_after_a_pause() -> None:
+def test_rebuilding_source_is_retried_after_a_pause() -> None:
     """Two nodes that rebuild at once must not keep each other busy, nor starve each other."""
     world = World(3, 1, ONE)
     world.advance()
@@ -179,7 +177,7 @@ def test_it_asks_others_meanwhile_and_that_one_again_after_a_pause() -> None:
     assert world.page(NodeId("n2")) == [Rebuilt(P0)]
 
 
-def test_a_source_that_is_lost_is_asked_again_from_the_start() -> None:
+def test_reconnected_source_is_scanned_from_the_start() -> None:
     world = World(3, 1, ONE)
     world.up = {NodeId("n2")}
     world.advance()
@@ -188,30 +186,30 @@ def test_a_source_that_is_lost_is_asked_again_from_the_start() -> None:
     world.advance()
     world.up = {NodeId("n2")}
     world.advance()
-    assert world.asked[-1][1].after == b""
+    assert world.requests[-1][1].after == b""
 
 
-def test_a_source_that_is_silent_is_given_up() -> None:
+def test_scan_times_out() -> None:
     world = World(3, 1, ONE)
     world.advance()
     world.advance(SCAN_TIMEOUT_MS)
-    assert len(world.asked) == 1
+    assert len(world.requests) == 1
     world.advance(1.0)
-    assert len(world.asked) == 2
+    assert len(world.requests) == 2
 
 
-def test_without_anybody_it_waits_and_looks_again() -> None:
+def test_retries_while_no_source_is_linked() -> None:
     world = World(3, 1, ONE)
     world.up = set()
     world.advance()
-    assert not world.asked
+    assert not world.requests
     assert world.rebuild.deadline() == RETRY_MS
 
 
-def test_a_page_that_was_not_asked_of_this_node_changes_nothing() -> None:
+def test_unexpected_page_is_ignored() -> None:
     world = World(3, 1, ONE)
     world.advance()
-    id = world.asked[0][1].id
+    id = world.requests[0][1].id
     page = ReplicaPage(REPLICA_PAGE, id, (), True, True)
     assert not world.rebuild.waits_for(NodeId("n3"), id)
     assert world.rebuild.page(NodeId("n3"), page, 0.0) == []
@@ -220,7 +218,7 @@ def test_a_page_that_was_not_asked_of_this_node_changes_nothing() -> None:
     assert world.rebuild.page(NodeId("n2"), late, 0.0) == []
 
 
-def test_partitions_survive_their_bytes() -> None:
+def test_missing_partitions_are_listed() -> None:
     world = World(3, 4, ONE)
     assert world.rebuild.missing_partitions() == (0, 1, 2, 3)
     assert world.rebuild.total == 4

@@ -1,4 +1,4 @@
-"""A node that tells what it holds at one moment, and one that takes what another cluster held."""
+"""The node's side of snapshots and restores."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -53,12 +53,12 @@ def world() -> KernelWorld:
     return KernelWorld()
 
 
-def fill(world: KernelWorld, places: Iterable[ItemKey], payload: bytes = b"value") -> None:
-    for place in places:
-        world.store.put(place, record(1, payload), None)
+def fill(world: KernelWorld, item_keys: Iterable[ItemKey], payload: bytes = b"value") -> None:
+    for key in item_keys:
+        world.store.put(key, record(1, payload), None)
 
 
-def part(world: KernelWorld) -> Snapshots:
+def snapshot_service(world: KernelWorld) -> Snapshots:
     (found,) = [p for p in world.kernel._background._parts if isinstance(p, Snapshots)]
     return found
 
@@ -73,16 +73,16 @@ def refusal(effects: list[Any]) -> int:
     return int(answer.code)
 
 
-def test_pages_are_of_one_moment_and_have_bounds(world: KernelWorld) -> None:
-    places = keys(PAGE_ITEMS_MAX + 10)
-    fill(world, places)
+def test_pages_are_point_in_time_and_bounded(world: KernelWorld) -> None:
+    item_keys = keys(PAGE_ITEMS_MAX + 10)
+    fill(world, item_keys)
     (begun,) = sent(world.hear(7, BEGIN), SnapshotBegun)
     assert (begun.epoch, begun.actor, begun.lacking, begun.hinted) == (1, "n1/a", 0, ())
     fill(world, keys(1000), b"later")
     first = page(world)
-    assert ([key for key, _ in first.items], first.last) == (places[:PAGE_ITEMS_MAX], False)
-    rest = page(world, places[PAGE_ITEMS_MAX - 1])
-    assert ([key for key, _ in rest.items], rest.last) == (places[PAGE_ITEMS_MAX:], True)
+    assert ([key for key, _ in first.items], first.last) == (item_keys[:PAGE_ITEMS_MAX], False)
+    rest = page(world, item_keys[PAGE_ITEMS_MAX - 1])
+    assert ([key for key, _ in rest.items], rest.last) == (item_keys[PAGE_ITEMS_MAX:], True)
     assert {data for _, data in (*first.items, *rest.items)} == {record(1)}
 
 
@@ -95,7 +95,7 @@ def test_a_page_has_a_bound_in_bytes(world: KernelWorld) -> None:
     assert len(page(world, keys(1)[0][:6]).items) == 1
 
 
-def test_one_client_at_a_time_reads_until_it_has_gone(world: KernelWorld) -> None:
+def test_one_reader_at_a_time(world: KernelWorld) -> None:
     world.hear(7, BEGIN)
     assert refusal(world.hear(8, BEGIN)) == Code.OVERLOADED
     assert refusal(world.hear(8, READ)) == Code.NOT_SERVING
@@ -111,9 +111,9 @@ def test_one_client_at_a_time_reads_until_it_has_gone(world: KernelWorld) -> Non
     assert refusal(world.hear(7, READ)) == Code.NOT_SERVING
 
 
-def test_pages_wait_while_clients_need_the_node(world: KernelWorld) -> None:
+def test_pages_are_throttled(world: KernelWorld) -> None:
     world.hear(7, BEGIN)
-    part(world).pace(0.5)
+    snapshot_service(world).pace(0.5)
     assert len(sent(world.hear(7, READ), SnapshotPage)) == 1
     refused = [effect for _ in range(READS_MAX + 1) for effect in world.hear(7, READ)]
     assert refusal(refused) == Code.NOT_SERVING
@@ -122,16 +122,14 @@ def test_pages_wait_while_clients_need_the_node(world: KernelWorld) -> None:
 
 
 @pytest.mark.parametrize("tag", [HANDOFF, STRAYS, PUTS])
-def test_what_others_would_drop_then_is_taken_only_once_all_have_begun(
-    world: KernelWorld, tag: int
-) -> None:
-    """Hints, and records of former owners: they might be in no node's part."""
+def test_handoffs_are_refused_until_the_first_read(world: KernelWorld, tag: int) -> None:
+    """A record that moves while nodes pin their stores could be in no node's view."""
     n2 = NodeId("n2")
     world.feed(PeerUp(n2))
     put = ReplicaPut(REPLICA_PUT, 1 << TAG_BITS | tag, keys(1)[0], record(1), b"")
     world.hear(7, BEGIN)
     refused = sent(world.hear(n2, put), ReplicaRefused)
-    assert [told.cause for told in refused] == ([] if tag == PUTS else [BEGINNING])
+    assert [response.cause for response in refused] == ([] if tag == PUTS else [BEGINNING])
     page(world)
     world.hear(n2, put)
     assert sent(world.persist(), ReplicaStored)
@@ -140,21 +138,21 @@ def test_what_others_would_drop_then_is_taken_only_once_all_have_begun(
 BEGIN_NEW = BeginRestore(BEGIN_RESTORE, 3, b"this", (Actor("n1/older"),))
 
 
-def test_a_copied_directory_takes_no_snapshot_of_where_it_comes_from(world: KernelWorld) -> None:
-    """It would issue dots that name other values there, and both would count as replaced."""
+def test_restore_into_a_copied_directory_is_refused(world: KernelWorld) -> None:
+    """Its dots would collide with those in the snapshot."""
     copied = BEGIN_NEW._replace(writers=(Actor("n2/a"), Actor("n1/a")))
     assert refusal(world.hear(7, copied)) == Code.INVALID_REQUEST
 
 
-def test_only_a_new_node_takes_a_snapshot_and_only_one(world: KernelWorld) -> None:
-    (place,) = keys(1)
-    put = PutRestored(PUT_RESTORED, 4, 1, ((place, record(1)),))
+def test_restore_needs_an_empty_node_and_one_snapshot(world: KernelWorld) -> None:
+    (key,) = keys(1)
+    put = PutRestored(PUT_RESTORED, 4, 1, ((key, record(1)),))
     assert refusal(world.hear(7, put)) == Code.INVALID_REQUEST
     assert not world.hear(7, BEGIN_NEW)
     assert sent(world.persist(), Restored)
     assert not world.hear(7, put)
     assert sent(world.persist(), Restored)
-    assert world.store.get(place) == record(1)
+    assert world.store.get(key) == record(1)
     assert refusal(world.hear(7, put._replace(epoch=2))) == Code.WRONG_RING
     assert refusal(world.hear(7, BEGIN_NEW._replace(snapshot=b"other"))) == Code.INVALID_REQUEST
     assert not world.hear(7, BEGIN_NEW), "the same one goes on"
@@ -163,19 +161,19 @@ def test_only_a_new_node_takes_a_snapshot_and_only_one(world: KernelWorld) -> No
     assert refusal(world.hear(7, BEGIN_NEW._replace(snapshot=b"other"))) == Code.INVALID_REQUEST
 
 
-def test_who_has_all_of_a_snapshot_says_so(world: KernelWorld) -> None:
-    """A restore that was cut off at its very end is known by that."""
+def test_completed_restore_is_reported(world: KernelWorld) -> None:
+    """A client needs this to resume a restore that was interrupted at its end."""
     put = PutRestored(PUT_RESTORED, 4, 1, ((keys(1)[0], record(1)),))
     world.hear(7, BEGIN_NEW, put)
-    assert [told.whole for told in sent(world.persist(), Restored)] == [False, False]
+    assert [response.whole for response in sent(world.persist(), Restored)] == [False, False]
     world.hear(7, EndRestore(END_RESTORE, 5))
-    assert [told.whole for told in sent(world.persist(), Restored)] == [True]
-    (told,) = sent(world.hear(7, BEGIN_NEW), Restored)
-    assert told.whole
+    assert [response.whole for response in sent(world.persist(), Restored)] == [True]
+    (response,) = sent(world.hear(7, BEGIN_NEW), Restored)
+    assert response.whole
 
 
-def test_who_was_asked_and_then_given_nothing_is_a_node_as_any_other(world: KernelWorld) -> None:
-    """The others may have refused: then it would keep its tombstones for ever."""
+def test_restore_without_records_does_not_block_gc(world: KernelWorld) -> None:
+    """The restore may have been abandoned because another node refused it."""
     world.hear(7, BEGIN_NEW)
     assert not world.kernel.status()["restoring"]
     assert not world.hear(7, BEGIN_NEW._replace(snapshot=b"other")), "it may take another one"
@@ -183,8 +181,7 @@ def test_who_was_asked_and_then_given_nothing_is_a_node_as_any_other(world: Kern
     assert refusal(world.hear(7, BEGIN_NEW)) == Code.INVALID_REQUEST
 
 
-def test_a_restore_goes_on_where_only_other_owners_brought_records(world: KernelWorld) -> None:
-    """It was cut off before this node was sent any, and they have compared themselves since."""
+def test_restore_resumes_after_anti_entropy_added_records(world: KernelWorld) -> None:
     world.hear(7, BEGIN_NEW)
     fill(world, keys(1))
     assert not world.hear(7, BEGIN_NEW)
@@ -193,30 +190,28 @@ def test_a_restore_goes_on_where_only_other_owners_brought_records(world: Kernel
 @pytest.mark.parametrize(
     "wrong", [(b"\x00\x00" + keys(1)[0][2:], record(1)), (keys(1)[0], b"x" * 40), (b"x" * 9, b"")]
 )
-def test_who_sends_what_is_no_record_of_this_node_is_disconnected(
-    world: KernelWorld, wrong: tuple[ItemKey, bytes]
-) -> None:
+def test_invalid_record_disconnects(world: KernelWorld, wrong: tuple[ItemKey, bytes]) -> None:
     world.hear(7, BEGIN_NEW)
     (effect,) = world.hear(7, PutRestored(PUT_RESTORED, 4, 1, (wrong,)))
     assert isinstance(effect, Disconnect)
 
 
-def test_a_full_store_asks_for_patience() -> None:
+def test_full_store_reports_overloaded() -> None:
     world = KernelWorld(memory_bytes_max=1000)
     world.hear(7, BEGIN_NEW)
-    for number, place in enumerate(keys(9)):
-        effects = world.hear(7, PutRestored(PUT_RESTORED, number, 1, ((place, record(1)),)))
+    for number, key in enumerate(keys(9)):
+        effects = world.hear(7, PutRestored(PUT_RESTORED, number, 1, ((key, record(1)),)))
     assert refusal(effects) == Code.OVERLOADED
 
 
-def test_digests_tell_what_is_held(world: KernelWorld) -> None:
+def test_digests_reflect_restored_records(world: KernelWorld) -> None:
     def ask() -> dict[tuple[int, int], int]:
-        (told,) = sent(world.hear(7, DigestsRequest(DIGESTS_REQUEST, 9)), DigestsResponse)
-        return {(partition, n): digest for partition, n, digest in told.digests if digest}
+        (response,) = sent(world.hear(7, DigestsRequest(DIGESTS_REQUEST, 9)), DigestsResponse)
+        return {(partition, n): digest for partition, n, digest in response.digests if digest}
 
     while world.kernel.status()["trees_growing"]:
         world.pass_ms(1000)
     assert ask() == {}
     world.hear(7, BEGIN_NEW, PutRestored(PUT_RESTORED, 4, 1, ((keys(1)[0], record(1)),)))
-    ((place, _),) = ask().items()
-    assert place == (int.from_bytes(keys(1)[0][:2], "big"), 3)
+    ((tree, _),) = ask().items()
+    assert tree == (int.from_bytes(keys(1)[0][:2], "big"), 3)

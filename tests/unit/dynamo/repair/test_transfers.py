@@ -1,4 +1,4 @@
-"""A new owner copies from old ones that hold the joint epoch, and says why it waits."""
+"""A new owner copies from old owners that have the joint epoch."""
 
 from itertools import count
 from typing import Any
@@ -28,8 +28,8 @@ def ring(*owners: NodeId, partitions: int = 1) -> Ring:
     return Ring(2, partitions, members, (listed,) * partitions, 3)
 
 
-class Notes(MemoryEngine):
-    """A store of which only the notes matter; what is written waits to become durable."""
+class ManualSyncStore(MemoryEngine):
+    """A store whose writes become durable only on request."""
 
     full = False
 
@@ -43,7 +43,7 @@ class Notes(MemoryEngine):
                 token.then(0.0)
 
 
-class Newcomer:
+class JoiningNode:
     """Transfers of a node that takes the place of n1."""
 
     def __init__(
@@ -53,7 +53,7 @@ class Newcomer:
         copied: frozenset[PartitionId] = frozenset(),
     ) -> None:
         ids = count(4, 4)
-        self.holding, self.up, self.store = set(OLD), set(OLD), Notes()
+        self.holding, self.up, self.store = set(OLD), set(OLD), ManualSyncStore()
         self.transfers = Transfers(
             NEW,
             ring(*OLD, partitions=partitions),
@@ -65,7 +65,7 @@ class Newcomer:
             self.store,
         )
         self.now_ms = 0.0
-        self.asked: list[tuple[NodeId, ReplicaScan]] = []
+        self.requests: list[tuple[NodeId, ReplicaScan]] = []
 
     def advance(self, ms: float = 0.0) -> None:
         self.now_ms += ms
@@ -73,77 +73,79 @@ class Newcomer:
 
     def page(self, node: NodeId, whole: bool = True) -> None:
         """The node answers its newest scan with a last page."""
-        id = next(scan.id for to, scan in reversed(self.asked) if to == node)
+        id = next(scan.id for to, scan in reversed(self.requests) if to == node)
         page = ReplicaPage(REPLICA_PAGE, id, ((ItemKey(b"k"), b"r"),), True, whole)
         self._take(self.transfers.page(node, page, self.now_ms))
         self.advance()
 
-    def noted(self, epoch: int = 2) -> frozenset[PartitionId]:
+    def stored_progress(self, epoch: int = 2) -> frozenset[PartitionId]:
         """What a restart in that epoch would find."""
         return decode_copied(self.store.get_meta(COPIED), epoch)
 
     def _take(self, effects: list[Any]) -> None:
-        self.asked += [(made.to, made.message) for made in effects if isinstance(made, Send)]
+        self.requests += [
+            (effect.to, effect.message) for effect in effects if isinstance(effect, Send)
+        ]
 
 
 def test_two_of_three_old_owners_are_copied() -> None:
-    newcomer = Newcomer()
-    newcomer.advance()
-    newcomer.page(OLD[0])
-    assert newcomer.noted() == frozenset()
-    newcomer.page(OLD[1])
-    newcomer.store.become_durable()
-    assert newcomer.transfers.lacking() == {}
-    assert newcomer.transfers.status(0.0) == {"transfers": {"copied": 1, "of": 1}}
-    assert newcomer.transfers.deadline() is None
+    joiner = JoiningNode()
+    joiner.advance()
+    joiner.page(OLD[0])
+    assert joiner.stored_progress() == frozenset()
+    joiner.page(OLD[1])
+    joiner.store.become_durable()
+    assert joiner.transfers.lacking() == {}
+    assert joiner.transfers.status(0.0) == {"transfers": {"copied": 1, "of": 1}}
+    assert joiner.transfers.deadline() is None
 
 
-def test_what_is_copied_counts_when_it_is_durable_and_only_in_its_epoch() -> None:
-    """Told before, a crash would leave an owner without its data after the final epoch."""
-    newcomer = Newcomer()
-    newcomer.advance()
-    newcomer.page(OLD[0])
-    newcomer.page(OLD[1])
-    assert newcomer.transfers.lacking() == {P0: "is being made durable"}
-    newcomer.store.become_durable()
-    assert newcomer.transfers.lacking() == {}
-    assert newcomer.noted(epoch=2) == {P0}
-    assert newcomer.noted(epoch=3) == frozenset()
+def test_progress_counts_when_durable_and_only_in_its_epoch() -> None:
+    """If it were reported earlier, a crash could leave a final owner without its data."""
+    joiner = JoiningNode()
+    joiner.advance()
+    joiner.page(OLD[0])
+    joiner.page(OLD[1])
+    assert joiner.transfers.lacking() == {P0: "is being made durable"}
+    joiner.store.become_durable()
+    assert joiner.transfers.lacking() == {}
+    assert joiner.stored_progress(epoch=2) == {P0}
+    assert joiner.stored_progress(epoch=3) == frozenset()
 
 
-def test_an_old_owner_that_does_not_hold_the_epoch_is_no_source() -> None:
-    newcomer = Newcomer()
-    newcomer.holding.clear()
-    newcomer.advance()
-    assert newcomer.asked == []
-    assert newcomer.transfers.lacking() == {
+def test_source_must_have_the_joint_epoch() -> None:
+    joiner = JoiningNode()
+    joiner.holding.clear()
+    joiner.advance()
+    assert joiner.requests == []
+    assert joiner.transfers.lacking() == {
         P0: "0 of 2 sources copied; n1, n2, n3: not linked, or not yet in this epoch"
     }
-    newcomer.holding.add(OLD[2])
-    newcomer.advance()
-    assert [node for node, _ in newcomer.asked] == [OLD[2]]
-    newcomer.page(OLD[2])
-    assert newcomer.transfers.lacking()[P0].startswith("1 of 2 sources copied; n1, n2: not linked")
+    joiner.holding.add(OLD[2])
+    joiner.advance()
+    assert [node for node, _ in joiner.requests] == [OLD[2]]
+    joiner.page(OLD[2])
+    assert joiner.transfers.lacking()[P0].startswith("1 of 2 sources copied; n1, n2: not linked")
 
 
 def test_each_table_has_its_own_old_owners() -> None:
     """With N = 1 the only old owner is the one that all writes went to."""
-    newcomer = Newcomer(ALONE, ONE)
-    newcomer.up.remove(OLD[0])
-    newcomer.advance()
-    newcomer.page(OLD[1])
-    newcomer.page(OLD[2])
-    assert newcomer.transfers.lacking() == {
+    joiner = JoiningNode(ALONE, ONE)
+    joiner.up.remove(OLD[0])
+    joiner.advance()
+    joiner.page(OLD[1])
+    joiner.page(OLD[2])
+    assert joiner.transfers.lacking() == {
         P0: "0 of 1 sources copied; n1: not linked, or not yet in this epoch"
     }
-    newcomer.up.add(OLD[0])
-    newcomer.advance()
-    newcomer.page(OLD[0])
-    newcomer.store.become_durable()
-    assert newcomer.transfers.lacking() == {}
+    joiner.up.add(OLD[0])
+    joiner.advance()
+    joiner.page(OLD[0])
+    joiner.store.become_durable()
+    assert joiner.transfers.lacking() == {}
 
 
-def test_a_table_whose_owners_stay_needs_nothing() -> None:
+def test_unchanged_owner_copies_nothing() -> None:
     staying = Transfers(
         OLD[1],
         ring(*OLD),
@@ -152,45 +154,45 @@ def test_a_table_whose_owners_stay_needs_nothing() -> None:
         frozenset(),
         lambda _: True,
         lambda: 0,
-        Notes(),
+        ManualSyncStore(),
     )
     assert staying.total == 0
     assert staying.lacking() == {}
 
 
-def test_only_so_many_scans_at_a_time_and_the_rest_say_so() -> None:
-    newcomer = Newcomer(partitions=4)
-    newcomer.advance()
-    assert len(newcomer.asked) == SCANS_MAX
-    reasons = list(newcomer.transfers.lacking().values())
+def test_concurrent_scans_are_bounded() -> None:
+    joiner = JoiningNode(partitions=4)
+    joiner.advance()
+    assert len(joiner.requests) == SCANS_MAX
+    reasons = list(joiner.transfers.lacking().values())
     assert reasons == ["copies from n1"] * 2 + ["waits for its turn, 2 at a time"] * 2
 
 
 def test_a_full_store_waits() -> None:
-    newcomer = Newcomer()
-    newcomer.store.full = True
-    newcomer.advance()
-    assert newcomer.asked == []
-    assert newcomer.transfers.lacking() == {P0: "the store is full"}
+    joiner = JoiningNode()
+    joiner.store.full = True
+    joiner.advance()
+    assert joiner.requests == []
+    assert joiner.transfers.lacking() == {P0: "the store is full"}
 
 
-def test_a_silent_source_is_asked_again() -> None:
-    newcomer = Newcomer()
-    newcomer.advance()
-    newcomer.advance(SCAN_TIMEOUT_MS + 1)
-    assert len(newcomer.asked) == 2
+def test_scan_times_out() -> None:
+    joiner = JoiningNode()
+    joiner.advance()
+    joiner.advance(SCAN_TIMEOUT_MS + 1)
+    assert len(joiner.requests) == 2
 
 
-def test_what_was_copied_before_a_restart_is_not_copied_again() -> None:
-    newcomer = Newcomer(partitions=3, copied=frozenset({P0, PartitionId(2)}))
-    newcomer.advance()
-    assert [scan.partition for _, scan in newcomer.asked] == [1]
-    assert newcomer.transfers.total == 3
+def test_restart_resumes() -> None:
+    joiner = JoiningNode(partitions=3, copied=frozenset({P0, PartitionId(2)}))
+    joiner.advance()
+    assert [scan.partition for _, scan in joiner.requests] == [1]
+    assert joiner.transfers.total == 3
 
 
 def test_a_rebuilding_source_does_not_count() -> None:
-    newcomer = Newcomer()
-    newcomer.advance()
-    newcomer.page(OLD[0], whole=False)
-    newcomer.page(OLD[1])
-    assert P0 in newcomer.transfers.lacking()
+    joiner = JoiningNode()
+    joiner.advance()
+    joiner.page(OLD[0], whole=False)
+    joiner.page(OLD[1])
+    assert P0 in joiner.transfers.lacking()

@@ -1,4 +1,4 @@
-"""Trees stay those of the store: while they grow, while notes wait, and over damage."""
+"""The Merkle trees match the store during builds, writes and corruption."""
 
 import itertools
 import random
@@ -52,7 +52,7 @@ def trees_over(engine: MemoryEngine) -> Trees:
     return Trees(engine, RING, NodeId("n1"), TABLES)
 
 
-def grown(trees: Trees) -> Trees:
+def build_all(trees: Trees) -> Trees:
     while trees.ungrown():
         trees.grow()
     trees.validate()
@@ -67,18 +67,18 @@ def filled() -> DamagedEngine:
     return engine
 
 
-def test_there_is_a_tree_for_each_partition_and_n_that_the_node_owns() -> None:
+def test_one_tree_per_owned_partition_and_n() -> None:
     names = set(trees_over(MemoryEngine()).names())
     first_two = RING.primaries_of(NodeId("n1"), 2)
     assert names == {(p, 3) for p in range(Q)} | {(p, 2) for p in first_two}
     assert len(names) < 2 * Q
 
 
-def test_trees_grow_from_what_is_there_and_are_not_shown_before() -> None:
+def test_trees_are_hidden_until_built() -> None:
     trees = trees_over(filled())
     assert trees.ungrown() == Q
     assert trees.tree((PartitionId(0), 3)) is None
-    grown(trees)
+    build_all(trees)
     roots = [tree.hash(ROOT) for name in trees.names() if (tree := trees.tree(name))]
     assert len(roots) == len(trees.names())
     assert any(roots)
@@ -88,7 +88,7 @@ def test_an_item_is_in_the_tree_of_its_tables_n() -> None:
     engine = MemoryEngine()
     key = item(Q, b"k", 2)
     engine.put(key, record(1), None)
-    trees = grown(trees_over(engine))
+    trees = build_all(trees_over(engine))
     partition = partition_of_key(key)
     three, two = trees.tree((partition, 3)), trees.tree((partition, 2))
     assert three is not None
@@ -99,8 +99,8 @@ def test_an_item_is_in_the_tree_of_its_tables_n() -> None:
         assert two.hash(ROOT) == fingerprint(key, record(1))
 
 
-def test_puts_are_in_the_trees_at_once() -> None:
-    trees = grown(trees_over(filled()))
+def test_puts_update_the_trees() -> None:
+    trees = build_all(trees_over(filled()))
     for counter in (2, 3):
         for key in KEYS:
             trees.put(item(Q, key), record(counter), None)
@@ -108,8 +108,7 @@ def test_puts_are_in_the_trees_at_once() -> None:
     assert trees.get(item(Q, KEYS[0])) == record(3)
 
 
-def test_puts_between_the_slices_of_a_scan_are_counted_once() -> None:
-    """Whether they come before or behind the cursor, for keys old and new."""
+def test_writes_during_a_build_are_hashed_once() -> None:
     rng = random.Random(7)
     engine = MemoryEngine()
     for number in range(3 * ROWS_MAX):  # one partition of several slices
@@ -127,9 +126,8 @@ def test_puts_between_the_slices_of_a_scan_are_counted_once() -> None:
     trees.validate()
 
 
-def test_removals_are_in_the_trees_at_once() -> None:
-    """Puts after and before them as well."""
-    trees = grown(trees_over(filled()))
+def test_deletes_update_the_trees() -> None:
+    trees = build_all(trees_over(filled()))
     for number, key in enumerate(KEYS):
         if number % 3 == 1:
             trees.put(item(Q, key), record(2), None)
@@ -140,8 +138,8 @@ def test_removals_are_in_the_trees_at_once() -> None:
     trees.validate()
 
 
-def test_a_read_of_one_item_does_not_pass_for_that_of_another() -> None:
-    trees = grown(trees_over(filled()))
+def test_read_cache_is_per_key() -> None:
+    trees = build_all(trees_over(filled()))
     for one, other in itertools.pairwise(KEYS):
         trees.get(item(Q, one))
         trees.put(item(Q, other), record(2), None)
@@ -150,10 +148,10 @@ def test_a_read_of_one_item_does_not_pass_for_that_of_another() -> None:
     trees.validate()
 
 
-def test_what_replaces_a_damaged_record_makes_its_partition_grow_anew() -> None:
+def test_replacing_a_corrupt_record_rebuilds_the_tree() -> None:
     """Its hash cannot be taken out of the tree any more."""
     engine = filled()
-    trees = grown(trees_over(engine))
+    trees = build_all(trees_over(engine))
     key = item(Q, KEYS[0])
     other = next(k for k in (item(Q, k) for k in KEYS[1:]) if k[:2] == key[:2])
     trees.put(other, record(2), None)
@@ -165,29 +163,29 @@ def test_what_replaces_a_damaged_record_makes_its_partition_grow_anew() -> None:
     assert trees.ungrown() == 1
     assert trees.tree((partition_of_key(key), 3)) is None
     trees.put(other, record(3), None)
-    grown(trees)
+    build_all(trees)
 
 
-def test_what_a_removal_finds_damaged_makes_its_partition_grow_anew() -> None:
+def test_deleting_a_corrupt_record_rebuilds_the_tree() -> None:
     engine = filled()
-    trees = grown(trees_over(engine))
+    trees = build_all(trees_over(engine))
     key = item(Q, KEYS[0])
     engine.damaged.add(key)
     trees.delete(key, None)
     assert trees.ungrown() == 1
-    grown(trees)
+    build_all(trees)
 
 
-def test_a_false_mark_is_found() -> None:
+def test_validate_detects_a_wrong_stored_hash() -> None:
     engine = MemoryEngine()
     sound = record(1)
     engine.put(item(Q, KEYS[0]), sound[:MARK_AT] + bytes(8) + sound[MARK_AT + 8 :], None)
-    with pytest.raises(AssertionError, match="a false mark"):
-        grown(trees_over(engine))
+    with pytest.raises(AssertionError, match="wrong stored hash"):
+        build_all(trees_over(engine))
 
 
-def test_a_page_lists_the_items_below_some_leaves() -> None:
-    trees = grown(trees_over(filled()))
+def test_listing_filters_by_leaf_and_range() -> None:
+    trees = build_all(trees_over(filled()))
     name = (PartitionId(3), 3)
     everything, end = trees.listed(name, range(LEAVES), ItemKey(b""), ItemKey(b"\xff" * 9))
     assert end == b"\x00\x04", "the partition's end"
@@ -200,26 +198,26 @@ def test_a_page_lists_the_items_below_some_leaves() -> None:
     assert after == everything[1:3], "after one key, up to and with another"
 
 
-def test_a_page_looks_at_so_many_rows() -> None:
+def test_listing_scans_a_bounded_number_of_rows() -> None:
     engine = MemoryEngine()
     keys = sorted(_in_partition(5, number) for number in range(2 * ROWS_MAX))
     for key in keys:
         engine.put(key, record(1), None)
-    trees = grown(trees_over(engine))
+    trees = build_all(trees_over(engine))
     found, end = trees.listed((PartitionId(5), 3), [leaf_of(keys[-1])], ItemKey(b""), keys[-1])
     assert end == keys[ROWS_MAX - 1]
     assert keys[-1] not in [key for key, _ in found]
 
 
-def test_keys_of_no_partition_or_table_harm_nothing() -> None:
-    trees = grown(trees_over(MemoryEngine()))
+def test_foreign_keys_are_ignored() -> None:
+    trees = build_all(trees_over(MemoryEngine()))
     for key in (b"\xff\xff\x00\x00\x00\x01k\x00\x01", b"\x00\x01\x00\x00\x00\x99k\x00\x01"):
         trees.put(ItemKey(key), record(1), None)
         trees.put(ItemKey(key), record(2), None)
     trees.validate()
 
 
-def test_a_store_is_what_it_was() -> None:
+def test_store_calls_are_forwarded() -> None:
     config = builtin()
     engine = MemoryEngine()
     trees = Trees(engine, RING, NodeId("n1"), config.tables)

@@ -1,4 +1,4 @@
-"""Who is enough, and when a ballot has lost."""
+"""Acceptor rules and vote counting."""
 
 from dynamo.model.types import NodeId
 from dynamo.strong.acceptor import NO_BALLOT, UNTOUCHED, Acceptor, Ballot
@@ -8,25 +8,25 @@ N1, N2, N3, N4 = (NodeId(f"n{number}") for number in range(1, 5))
 LOW, HIGH = Ballot(1, 1, "n1"), Ballot(1, 2, "n2")
 
 
-def test_an_acceptor_takes_nothing_below_its_promise() -> None:
+def test_acceptor_rejects_lower_ballots() -> None:
     promised = UNTOUCHED.promise(HIGH)
     assert promised == Acceptor(HIGH)
     assert promised.promise(LOW) is None
     assert promised.accept(LOW, b"x", 5) is None
 
 
-def test_who_accepts_promises_the_next_ballot_of_the_same_proposer() -> None:
+def test_accept_promises_the_next_ballot() -> None:
     accepted = UNTOUCHED.accept(LOW, b"x", 5)
     assert accepted == Acceptor(Ballot(1, 5, "n1"), LOW, b"x")
     assert accepted.accept(HIGH, b"y", 6) is None
     assert accepted.accept(Ballot(1, 5, "n1"), b"y", 6) is not None
 
 
-def test_what_was_promised_in_an_epoch_binds_nobody_in_the_next() -> None:
+def test_promise_does_not_block_the_next_epoch() -> None:
     assert Acceptor(Ballot(1, 99, "n3")).promise(Ballot(2, 1, "n1")) is not None
 
 
-def test_a_copy_brings_the_newer_value_and_takes_no_promise_back() -> None:
+def test_copy_takes_the_newer_value_and_keeps_the_promise() -> None:
     mine, other = Acceptor(HIGH, NO_BALLOT), Acceptor(LOW, LOW, b"x")
     assert mine.copied(other) == Acceptor(HIGH, LOW, b"x", is_vote=False)
     newer = Acceptor(HIGH, HIGH, b"y")
@@ -34,7 +34,7 @@ def test_a_copy_brings_the_newer_value_and_takes_no_promise_back() -> None:
     assert Acceptor.decoded(newer.encoded()) == newer
 
 
-def test_while_a_partition_moves_both_sides_decide() -> None:
+def test_ring_change_needs_both_majorities() -> None:
     both = VoterSet([(N1, N2, N3), (N1, N2, N4)])
     assert both.nodes == (N1, N2, N3, N4)
     assert not both.is_enough({N1, N3})
@@ -42,7 +42,7 @@ def test_while_a_partition_moves_both_sides_decide() -> None:
     assert both.is_enough({N1, N3, N4})
 
 
-def test_a_round_is_decided_once_and_lost_once() -> None:
+def test_round_reports_each_transition_once() -> None:
     votes = Round(VoterSet([(N1, N2, N3)]), HIGH)
     assert [votes.promised(N1, LOW, b"old"), votes.promised(N1, LOW, b"old")] == [False, False]
     assert votes.promised(N2, NO_BALLOT, b"")
@@ -54,41 +54,41 @@ def test_a_round_is_decided_once_and_lost_once() -> None:
     assert votes.outbid == 7
 
 
-def test_a_read_is_sure_of_what_a_majority_accepted_last() -> None:
-    look = ReadRound(VoterSet([(N1, N2, N3)]))
-    look.knows(LOW, b"old")
-    assert look.shown(N1, LOW, None) is None
-    assert look.shown(N2, HIGH, b"new") is None
-    assert look.is_open()
-    assert look.shown(N3, HIGH, b"new") == b"new"
+def test_read_succeeds_when_a_majority_agrees() -> None:
+    read = ReadRound(VoterSet([(N1, N2, N3)]))
+    read.add_local_value(LOW, b"old")
+    assert read.shown(N1, LOW, None) is None
+    assert read.shown(N2, HIGH, b"new") is None
+    assert read.is_open()
+    assert read.shown(N3, HIGH, b"new") == b"new"
 
 
-def test_a_read_of_what_differs_everywhere_stays_open_to_nobody() -> None:
-    look = ReadRound(VoterSet([(N1, N2, N3)]))
-    look.shown(N1, LOW, b"old")
-    look.shown(N2, HIGH, b"new")
-    look.refused(N3)
-    assert not look.is_open()
+def test_read_ends_when_no_majority_can_agree() -> None:
+    read = ReadRound(VoterSet([(N1, N2, N3)]))
+    read.shown(N1, LOW, b"old")
+    read.shown(N2, HIGH, b"new")
+    read.refused(N3)
+    assert not read.is_open()
 
 
-def test_a_read_waits_for_silent_ones_as_long_as_a_round_would_have_to() -> None:
-    look = ReadRound(VoterSet([(N1, N2, N3)]))
-    look.shown(N1, LOW, b"old")
-    look.refused(N2)
-    assert not look.could_write()
-    assert look.is_open()
+def test_read_waits_without_a_write_quorum() -> None:
+    read = ReadRound(VoterSet([(N1, N2, N3)]))
+    read.shown(N1, LOW, b"old")
+    read.refused(N2)
+    assert not read.could_write()
+    assert read.is_open()
 
 
-def test_who_has_only_copied_shows_nothing_and_would_vote_for_a_new_value() -> None:
-    look = ReadRound(VoterSet([(N1, N2, N3)]))
-    look.shown(N1, LOW, b"old")
-    look.refused(N2, votes=True)
-    assert look.could_write()
-    assert look.is_open()
-    assert not look.is_open(absent={N3})
+def test_copied_register_counts_only_toward_a_write() -> None:
+    read = ReadRound(VoterSet([(N1, N2, N3)]))
+    read.shown(N1, LOW, b"old")
+    read.refused(N2, votes=True)
+    assert read.could_write()
+    assert read.is_open()
+    assert not read.is_open(absent={N3})
 
 
-def test_who_leaves_out_a_value_that_the_reader_does_not_know_has_shown_nothing() -> None:
-    look = ReadRound(VoterSet([(N1,)]))
-    assert look.shown(N1, HIGH, None) is None
-    assert not look.is_open()
+def test_omitted_unknown_value_does_not_count() -> None:
+    read = ReadRound(VoterSet([(N1,)]))
+    assert read.shown(N1, HIGH, None) is None
+    assert not read.is_open()

@@ -1,4 +1,4 @@
-"""What a new owner has copied is no vote of its own: others had promised to refuse it."""
+"""A register copied from another owner is not a vote."""
 
 import pytest
 from brain_cluster import BrainCluster
@@ -21,56 +21,55 @@ def read(cluster: BrainCluster, node: NodeId, key: bytes) -> bytes | None:
     return payload
 
 
-def test_a_value_that_one_owner_accepted_and_another_copied_is_not_decided_by_that() -> None:
+def test_copy_does_not_decide_a_minority_value() -> None:
     cluster, key = BrainCluster(4), KEYS[0]
-    place = item(cluster, key)
+    store_key = item(cluster, key)
     ring = cluster.cores[NodeId("n1")].topology.ring
-    leaving, second, third, newcomer = ring.owners[partition_of_key(place)]
+    leaving, second, third, new_owner = ring.owners[partition_of_key(store_key)]
     left = {
         leaving: Acceptor(TWO),
         second: Acceptor(Ballot(1, 3, "p1"), ONE, encode_register(Register(1, b"one"))),
         third: Acceptor(Ballot(1, 4, "p2"), TWO, encode_register(Register(1, b"two"))),
     }
     for node, state in left.items():
-        cluster.stores[node].put(register_key(place), state.encoded(), None)
-    assert cluster.order(newcomer, "leave", leaving) is not None
+        cluster.stores[node].put(register_key(store_key), state.encoded(), None)
+    assert cluster.order(new_owner, "leave", leaving) is not None
     cluster.pass_ms(3000)
-    assert not cluster.cores[newcomer].topology.is_joint
-    copy = Acceptor.decoded(cluster.stores[newcomer].get(register_key(place)) or b"")
+    assert not cluster.cores[new_owner].topology.is_joint
+    copy = Acceptor.decoded(cluster.stores[new_owner].get(register_key(store_key)) or b"")
     assert (copy.accepted, copy.is_vote) == (ONE, False), "it asked those two owners"
     cluster.stop(leaving)
-    first = read(cluster, newcomer, key)
+    first = read(cluster, new_owner, key)
     cluster.stop(second)
-    assert read(cluster, newcomer, key) == first, "what was read once stays"
+    assert read(cluster, new_owner, key) == first, "what was read once stays"
 
 
-def test_what_a_new_cluster_begins_with_needs_no_vote() -> None:
+def test_restored_value_counts_as_a_vote() -> None:
     value = encode_register(Register(2, b"two", base=ONE[:], steps=(b"one",)))
     restored = UNTOUCHED.copied(Acceptor.decoded(as_first([Acceptor(TWO, ONE, value).encoded()])))
     alone = encode_register(Register(2, b"two"))
     assert restored == Acceptor(FIRST_BALLOT, FIRST_BALLOT, alone), "no ballot means anything there"
 
 
-def test_who_has_no_vote_yet_does_not_stand_for_what_its_former_life_has_accepted(
+def test_non_voter_is_no_source_for_a_new_owner(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The vote of a lost disk was on its way when that was replaced, and decides a value that one
-    other owner alone has."""
+    """A vote in flight from a lost disk decides a value that only one other owner has."""
     cluster, key = BrainCluster(5, 32), KEYS[0]
-    place = item(cluster, key)
+    store_key = item(cluster, key)
     ring = cluster.cores[NodeId("n1")].topology.ring
-    leaving, second, third, newcomer, _ = ring.owners[partition_of_key(place)]
+    leaving, second, third, new_owner, _ = ring.owners[partition_of_key(store_key)]
     cluster.lose_disk(third)
     epochs = cluster.cores[third].reconfiguration._epochs
-    monkeypatch.setattr(epochs, "_unasked", lambda now_ms: [])  # nobody hears that it wants a vote
+    monkeypatch.setattr(epochs, "_unasked", lambda now_ms: [])  # it never requests its vote
     cluster.pass_ms(5000)
     assert not cluster.cores[third].kernel.missing_partitions()
-    scan = ReplicaScan(REPLICA_SCAN, 1, partition_of_key(place), ItemKey(b""))
-    pages = [cluster.cores[third].kernel._replica.scan(to, scan) for to in (second, newcomer)]
+    scan = ReplicaScan(REPLICA_SCAN, 1, partition_of_key(store_key), ItemKey(b""))
+    pages = [cluster.cores[third].kernel._replica.scan(to, scan) for to in (second, new_owner)]
     counts = [page.message.whole for page in pages]  # type: ignore[union-attr]
     assert counts == [True, False], "an owner copies from both others, a newcomer from any two"
     decided = Acceptor(TWO, ONE, encode_register(Register(1, b"decided")))
-    cluster.stores[leaving].put(register_key(place), decided.encoded(), None)
+    cluster.stores[leaving].put(register_key(store_key), decided.encoded(), None)
     cluster.stop(leaving)
     assert cluster.order(second, "leave", leaving) is not None
     cluster.pass_ms(5000)

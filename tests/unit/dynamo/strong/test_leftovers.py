@@ -1,4 +1,4 @@
-"""What is left of strong items where it is not needed: at former owners, and of deleted ones."""
+"""Space used by registers on former owners and by deleted items."""
 
 import pytest
 from brain_cluster import N1, N3, N4, BrainCluster
@@ -23,7 +23,7 @@ def owners(cluster: BrainCluster, key: bytes) -> set[NodeId]:
     return set(ring.preference_list(partition_of_key(item(cluster, key)), 3))
 
 
-def test_former_owners_keep_theirs_until_the_change_has_ended_and_no_longer() -> None:
+def test_former_owner_deletes_registers_after_the_change() -> None:
     cluster = written()
     cluster.add(N4)
     cluster.join(N1, N4)
@@ -41,7 +41,7 @@ def test_former_owners_keep_theirs_until_the_change_has_ended_and_no_longer() ->
 
 
 @pytest.mark.parametrize(("gap_ms", "most"), [(60_000, 300), (1, 1600)])
-def test_what_a_deleted_item_keeps(gap_ms: int, most: int) -> None:
+def test_deleted_item_size_is_bounded(gap_ms: int, most: int) -> None:
     cluster = BrainCluster()
     for number in range(1, DELETES + 1):
         operation = operation_id(1 << 40 | number * gap_ms << 16, 1, number)

@@ -1,4 +1,4 @@
-"""Which items a strong table has: what a majority of the owners knows, and who does not count."""
+"""Listing the keys of a strong table."""
 
 from brain_cluster import N1, N2, N3, BrainCluster
 from test_votes import KEYS, item, written
@@ -17,7 +17,7 @@ def listed(cluster: BrainCluster, node: NodeId, key: bytes) -> object:
     return cluster.ask(node, QueryKeys(QUERY_KEYS, cluster.next_id(), 0, 0, *span, False, 100))
 
 
-def test_a_majority_knows_every_item() -> None:
+def test_majority_lists_every_item() -> None:
     cluster = written()
     for lacking in (N1, N2, N3):
         place = register_key(item(cluster, KEYS[0]))
@@ -31,7 +31,7 @@ def test_a_majority_knows_every_item() -> None:
         cluster.stores[lacking].put(place, register, None)
 
 
-def test_a_new_life_without_a_vote_does_not_count() -> None:
+def test_non_voter_does_not_count() -> None:
     cluster = written()
     cluster.hold(N1)
     cluster.hold(N2)
@@ -45,7 +45,7 @@ def test_a_new_life_without_a_vote_does_not_count() -> None:
     assert N3 in dict(answer.causes)
 
 
-def test_whoever_asks_for_values_is_told_to_ask_otherwise() -> None:
+def test_ordinary_query_is_refused() -> None:
     cluster = written()
     place = item(cluster, KEYS[0])
     span = ItemKey(place[:6]), place

@@ -1,4 +1,4 @@
-"""An owner whose register of an item is damaged: what it says, and how it gets its vote back."""
+"""Refusals and repair of a corrupt register."""
 
 from typing import Any
 
@@ -6,7 +6,7 @@ from brain_cluster import N1, N2, N3, BrainCluster
 from test_votes import KEYS, item, vote, written
 
 from dynamo.messages.kv import REPLICA_REFUSED, REPLICA_SCAN, ReplicaScan
-from dynamo.messages.strong import (
+from dynamo.messages.service import (
     ACCEPT_REQUEST,
     ACCEPTED,
     ACCEPTOR_STATE_RESPONSE,
@@ -17,26 +17,28 @@ from dynamo.model.keys import partition_of_key, register_key
 from dynamo.model.types import Instant, ItemKey
 from dynamo.ports import CORRUPT
 from dynamo.replica.replica import LACKING_PAGES
-from dynamo.strong import service as strong
-from dynamo.strong.acceptor import Acceptor
-from dynamo.strong.acceptor_store import FENCE_STEP
+from dynamo.strong import service
+from dynamo.service.acceptor import Acceptor
+from dynamo.service.acceptor_store import FENCE_STEP
 
 KEY = KEYS[0]
 
 
 def damage(cluster: BrainCluster, node: Any, key: bytes) -> Acceptor:
-    """What the register was."""
-    place, store = register_key(item(cluster, key)), cluster.stores[node]
-    before = Acceptor.decoded(store.get(place) or b"")
-    store._records[place] = b"damaged"
+    """Corrupt a register and return its previous state."""
+    store_key, store = register_key(item(cluster, key)), cluster.stores[node]
+    before = Acceptor.decoded(store.get(store_key) or b"")
+    store._records[store_key] = b"damaged"
     return before
 
 
-def asked_to_accept(cluster: BrainCluster, node: Any, counter: int) -> Any:
+def send_accept(cluster: BrainCluster, node: Any, counter: int) -> Any:
     """The answer of an owner to a ballot of epoch 1, once it is durable."""
-    ask = AcceptRequest(ACCEPT_REQUEST, 1, item(cluster, KEY), (1, counter, "n9"), b"", counter + 1)
+    request = AcceptRequest(
+        ACCEPT_REQUEST, 1, item(cluster, KEY), (1, counter, "n9"), b"", counter + 1
+    )
     core, now = cluster.cores[node], Instant(cluster.now_ms, 0)
-    answers = core.kernel._handlers[AcceptRequest](N1, ask, now)
+    answers = core.kernel._handlers[AcceptRequest](N1, request, now)
     while not answers:
         group = cluster.stores[node].take_group()
         assert group is not None, "a vote is written"
@@ -45,7 +47,7 @@ def asked_to_accept(cluster: BrainCluster, node: Any, counter: int) -> Any:
     return answers[0].message
 
 
-def test_it_shows_nothing_and_is_mended_by_the_others_as_soon_as_somebody_asks() -> None:
+def test_access_is_refused_and_triggers_repair() -> None:
     cluster = written()
     damage(cluster, N3, KEY)
     assert vote(cluster, N3, KEY) == (REPLICA_REFUSED, CORRUPT)
@@ -53,7 +55,7 @@ def test_it_shows_nothing_and_is_mended_by_the_others_as_soon_as_somebody_asks()
     assert vote(cluster, N3, KEY) == (ACCEPTOR_STATE_RESPONSE, vote(cluster, N1, KEY)[1])
 
 
-def test_it_is_mended_once_a_majority_of_the_others_is_there() -> None:
+def test_repair_needs_a_majority_of_the_other_owners() -> None:
     cluster = written()
     cluster.hold(N2)
     damage(cluster, N3, KEY)
@@ -65,47 +67,47 @@ def test_it_is_mended_once_a_majority_of_the_others_is_there() -> None:
     assert vote(cluster, N3, KEY) == (ACCEPTOR_STATE_RESPONSE, vote(cluster, N1, KEY)[1])
 
 
-def test_it_takes_no_ballot_that_it_may_have_promised_to_refuse() -> None:
+def test_ballots_below_the_fence_are_rejected() -> None:
     cluster = written()
     promised = damage(cluster, N3, KEY).promised
-    refused = asked_to_accept(cluster, N3, promised.counter + 1)
+    refused = send_accept(cluster, N3, promised.counter + 1)
     assert refused.kind == BALLOT_REJECTED
     assert refused.counter > promised.counter
     assert refused.counter <= promised.counter + FENCE_STEP
     cluster.stop(N3)
     cluster.start(N3)
     cluster.settle()
-    assert asked_to_accept(cluster, N3, refused.counter - 1).kind == BALLOT_REJECTED, (
+    assert send_accept(cluster, N3, refused.counter - 1).kind == BALLOT_REJECTED, (
         "after a restart too"
     )
-    assert asked_to_accept(cluster, N3, refused.counter).kind == ACCEPTED
+    assert send_accept(cluster, N3, refused.counter).kind == ACCEPTED
 
 
-def test_who_lacks_what_is_damaged_is_no_source_of_a_copy() -> None:
+def test_corrupt_source_declines_legacy_scans() -> None:
     cluster = written()
-    place = item(cluster, KEY)
-    scan = ReplicaScan(REPLICA_SCAN, 1, partition_of_key(place), ItemKey(b""))
+    store_key = item(cluster, KEY)
+    scan = ReplicaScan(REPLICA_SCAN, 1, partition_of_key(store_key), ItemKey(b""))
     replica = cluster.cores[N3].kernel._replica
     assert replica.scan(N1, scan).message.whole  # type: ignore[union-attr]
-    for damaged in (place, register_key(place)):
+    for damaged in (store_key, register_key(store_key)):
         cluster.stores[N3].damaged_keys = {damaged: None}
         assert not replica.scan(N1, scan).message.whole  # type: ignore[union-attr]
         assert replica.damaged.pop() == damaged, "it is to be repaired"
 
 
-def test_what_nobody_can_mend_does_not_hold_up_a_copy_for_ever() -> None:
+def test_legacy_scan_refusals_are_bounded() -> None:
     cluster = written()
-    place = item(cluster, KEY)
-    scan = ReplicaScan(REPLICA_SCAN, 1, partition_of_key(place), ItemKey(b""))
-    cluster.stores[N3].damaged_keys = {place: None}
+    store_key = item(cluster, KEY)
+    scan = ReplicaScan(REPLICA_SCAN, 1, partition_of_key(store_key), ItemKey(b""))
+    cluster.stores[N3].damaged_keys = {store_key: None}
     replica = cluster.cores[N3].kernel._replica
-    told = [replica.scan(N1, scan).message.whole for _ in range(LACKING_PAGES + 1)]  # type: ignore[union-attr]
-    assert told == [False] * LACKING_PAGES + [True]
+    complete = [replica.scan(N1, scan).message.whole for _ in range(LACKING_PAGES + 1)]  # type: ignore[union-attr]
+    assert complete == [False] * LACKING_PAGES + [True]
 
 
-def test_only_so_many_wait_to_be_mended(monkeypatch: Any) -> None:
-    monkeypatch.setattr(strong, "MENDING_MAX", 3)
+def test_pending_repairs_are_bounded(monkeypatch: Any) -> None:
+    monkeypatch.setattr(service, "MENDING_MAX", 3)
     cluster = written()
     for key in KEYS:
         cluster.cores[N3].kernel._strong.mend(item(cluster, key), cluster.now_ms)
-    assert len(cluster.cores[N3].kernel._strong._mending) == 3
+    assert len(cluster.cores[N3].kernel._strong._repairs) == 3

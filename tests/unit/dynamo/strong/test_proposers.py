@@ -1,4 +1,4 @@
-"""What a proposer keeps."""
+"""The proposer's memory use."""
 
 from typing import Any
 
@@ -13,20 +13,20 @@ from dynamo.strong.ballot_round import Round, VoterSet
 from dynamo.strong.requests import Request
 
 
-def test_only_so_many_items_are_remembered(monkeypatch: Any) -> None:
+def test_ballot_cache_is_bounded(monkeypatch: Any) -> None:
     monkeypatch.setattr(proposers, "LED_MAX", 3)
     world = KernelWorld()
     strong = world.kernel._background._by_tag[10]
-    leading = strong._proposers  # type: ignore[attr-defined]
-    electorate = VoterSet([(NodeId("n1"),)])
+    proposer = strong._proposer  # type: ignore[attr-defined]
+    voter_set = VoterSet([(NodeId("n1"),)])
     for number in range(5):
-        item = proposers._Item(ItemKey(b"%d" % number), electorate)
-        item.round = Round(electorate, Ballot(1, number, "n1"))
-        leading._remember(item)
-    assert list(leading._led) == [b"2", b"3", b"4"]
+        item = proposers._ItemQueue(ItemKey(b"%d" % number), voter_set)
+        item.round = Round(voter_set, Ballot(1, number, "n1"))
+        proposer._remember_promise(item)
+    assert list(proposer._prepared) == [b"2", b"3", b"4"]
 
 
-def test_what_was_written_is_not_kept_until_the_deadline_of_its_request() -> None:
+def test_payload_is_released_on_completion() -> None:
     strong = written().cores[N1].kernel._strong
     waiting = [then.args[0] for due in strong._timers._buckets.values() for then in due]  # type: ignore[attr-defined]
     answered = [request for request in waiting if isinstance(request, Request)]

@@ -1,4 +1,4 @@
-"""Who votes on strong items after a disk was lost."""
+"""Voting on strong items after a disk loss."""
 
 from dataclasses import replace
 
@@ -52,12 +52,12 @@ def vote(cluster: BrainCluster, node: str, key: bytes) -> tuple[int, object]:
     """What a node answers to a proposer of its epoch: (kind, why or ballot)."""
     core = cluster.cores[node]  # type: ignore[index]
     epoch = core.topology.epoch
-    ask = AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, 1, item(cluster, key), epoch, (0, 0, ""))
-    (answer,) = core.kernel._handlers[AcceptorStateRequest](N1, ask, Instant(cluster.now_ms, 0))
+    request = AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, 1, item(cluster, key), epoch, (0, 0, ""))
+    (answer,) = core.kernel._handlers[AcceptorStateRequest](N1, request, Instant(cluster.now_ms, 0))
     return answer.message.kind, answer.message[2]
 
 
-def test_a_new_life_has_no_vote_until_an_epoch_names_it_and_all_is_copied_in_that() -> None:
+def test_new_incarnation_votes_only_after_its_epoch_and_rebuild() -> None:
     cluster = written()
     cluster.hold(N1)
     cluster.hold(N2)
@@ -77,7 +77,7 @@ def test_a_new_life_has_no_vote_until_an_epoch_names_it_and_all_is_copied_in_tha
         assert vote(cluster, N3, key) == (REPLICA_REFUSED, ONLY_COPIED)
 
 
-def test_what_was_decided_survives_the_loss_of_all_disks_one_after_the_other() -> None:
+def test_values_survive_sequential_loss_of_all_disks() -> None:
     cluster = written()
     for name in (N1, N2, N3):
         cluster.lose_disk(name)
@@ -89,11 +89,11 @@ def test_what_was_decided_survives_the_loss_of_all_disks_one_after_the_other() -
             assert (answer.version, answer.payload) == (1, b"v")
 
 
-def test_who_syncs_at_intervals_may_forget_a_vote_and_has_none() -> None:
+def test_interval_durability_has_no_vote() -> None:
     usual = builtin()
     nodes = tuple(replace(node, durability="interval") for node in usual.nodes)
     world = KernelWorld(config=replace(usual, nodes=nodes))
     place = item_key(PartitionId(0), LEDGER, b"k", b"")
-    ask = AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, 1, place, 1, (0, 0, ""))
-    (answer,) = sent(world.hear(N2, ask), ReplicaRefused)
+    request = AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, 1, place, 1, (0, 0, ""))
+    (answer,) = sent(world.hear(N2, request), ReplicaRefused)
     assert answer.cause == "does not sync what it promises"
