@@ -10,6 +10,7 @@ import pytest
 from kernel_world import KernelWorld, sent
 
 from dynamo.errors import Code
+from dynamo.messages.events import PeerUp
 from dynamo.messages.kv import (
     REPLICA_GET,
     REPLICA_STORED,
@@ -32,6 +33,11 @@ def started_again(nodes: int = 3) -> tuple[KernelWorld, bytes]:
     return world, next(iter(world.some_keys()))
 
 
+def open_silent_links(world: KernelWorld) -> None:
+    for peer in world.peers:
+        world.feed(PeerUp(peer))
+
+
 def replica_get(world: KernelWorld, key: bytes) -> Any:
     ask = ReplicaGet(REPLICA_GET, 1, world.place(key)[1], None)
     (answer,) = world.hear(CLIENT, ask)
@@ -41,7 +47,7 @@ def replica_get(world: KernelWorld, key: bytes) -> Any:
 def test_it_counts_in_no_read_before_a_peer_has_spoken() -> None:
     world, key = started_again()
     assert isinstance(replica_get(world, key), ReplicaRefused)
-    world.link_all()
+    open_silent_links(world)
     assert isinstance(replica_get(world, key), ReplicaRefused)
     world.hear("n2", A_WORD)
     assert isinstance(replica_get(world, key), ReplicaRecord)
@@ -49,7 +55,7 @@ def test_it_counts_in_no_read_before_a_peer_has_spoken() -> None:
 
 def test_it_makes_no_write_between_a_link_and_the_first_word_on_it() -> None:
     world, key = started_again()
-    world.link_all()
+    open_silent_links(world)
     (refused,) = sent(world.hear(CLIENT, world.put(key)), Failed, CLIENT)
     assert (refused.code, refused.unknown) == (Code.NOT_SERVING, False)
     world.hear("n2", A_WORD)
@@ -60,7 +66,7 @@ def test_it_makes_no_write_between_a_link_and_the_first_word_on_it() -> None:
 
 def test_a_read_that_it_coordinates_asks_the_others() -> None:
     world, key = started_again()
-    world.link_all()
+    open_silent_links(world)
     effects = world.hear(CLIENT, world.get(key))
     assert {node for node in world.peers if sent(effects, ReplicaGet, node)} == {"n2", "n3"}
 

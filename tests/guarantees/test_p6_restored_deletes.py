@@ -4,8 +4,6 @@ The records have the dots of the old cluster's writers, who write no more: as so
 agreed on a partition, every such dot would count as known, and what came later as stale.
 """
 
-import kernel_cluster
-import pytest
 from kernel_cluster import CART, CLIENT, KernelCluster, done
 from test_p6_deletes import DAY_MS, HOUR_MS, KEYS, NODES, long_slices, new_cluster, raw, removed
 
@@ -41,14 +39,13 @@ def say(cluster: KernelCluster, message: BeginRestore | PutRestored | EndRestore
         assert isinstance(cluster.answers[message.id], Restored), cluster.answers
 
 
-def test_a_restore_that_takes_days_loses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_restore_that_takes_days_loses_nothing() -> None:
     old = new_cluster()
     for key in KEYS:
         context = done(old.put("n1", key, b"value"))
         if key in DELETED:
             done(old.put("n2", key, None, context))
-    monkeypatch.setattr(kernel_cluster, "BIRTH_MS", kernel_cluster.BIRTH_MS + 9 * int(DAY_MS))
-    new = new_cluster()
+    new = new_cluster(later_ms=9 * int(DAY_MS))
     say(new, BeginRestore(BEGIN_RESTORE, 4, b"snapshot", ()))
     restore(new, old, DELETED)
     new.pass_ms(DAY_MS)
@@ -64,14 +61,11 @@ def test_a_restore_that_takes_days_loses_nothing(monkeypatch: pytest.MonkeyPatch
     assert all(new.values(node, key) == [b"value"] for key in KEPT for node in NODES)
 
 
-def test_of_what_is_in_no_snapshot_nobody_can_tell_what_became(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_of_what_is_in_no_snapshot_nobody_can_tell_what_became() -> None:
     """Its tombstone may have been removed before: a denial would be false."""
     old = new_cluster()
     before = old.operation()
-    monkeypatch.setattr(kernel_cluster, "BIRTH_MS", kernel_cluster.BIRTH_MS + int(DAY_MS))
-    new = new_cluster()
+    new = new_cluster(later_ms=int(DAY_MS))
     say(new, BeginRestore(BEGIN_RESTORE, 4, b"snapshot", ()))
     say(new, EndRestore(END_RESTORE, 6))
     for node in NODES:
@@ -81,11 +75,10 @@ def test_of_what_is_in_no_snapshot_nobody_can_tell_what_became(
     assert [new.outcome(node, b"k", new.operation()) for node in NODES] == ["not applied"] * 3
 
 
-def test_a_restored_items_next_write_has_a_dot_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_restored_items_next_write_has_a_dot_of_its_own() -> None:
     old = new_cluster()
     done(old.put("n1", b"k", b"old"))
-    monkeypatch.setattr(kernel_cluster, "BIRTH_MS", kernel_cluster.BIRTH_MS + 1)
-    new = new_cluster()
+    new = new_cluster(later_ms=1)
     say(new, BeginRestore(BEGIN_RESTORE, 4, b"snapshot", ()))
     restore(new, old, [b"k"])
     say(new, EndRestore(END_RESTORE, 6))

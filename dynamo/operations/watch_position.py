@@ -1,0 +1,35 @@
+"""A change stream's position in the versions of one strong item (decision 036).
+
+Invariant: delivered version numbers are consecutive. A gap is reported as CURSOR_TOO_OLD.
+"""
+
+from typing import NamedTuple
+
+from dynamo.errors import Code, Failure
+from dynamo.messages.strong import BallotFields
+from dynamo.messages.versions import VersionsResponse
+
+UNKNOWN: BallotFields = (0, 0, "")
+
+
+class WatchPosition(NamedTuple):
+    """The last delivered version and the ballot that decided it; by default, none."""
+
+    number: int = 0
+    upto: BallotFields = UNKNOWN
+
+    def covers(self, mark: BallotFields) -> bool:
+        """Return whether everything up to the ballot `mark` has been delivered."""
+        return UNKNOWN < mark <= self.upto
+
+    def after(
+        self, response: VersionsResponse
+    ) -> "tuple[list[tuple[int, bytes | None]], WatchPosition] | Failure":
+        """Return the undelivered versions in a response and the position after them."""
+        unseen = [
+            (number, payload) for number, payload in response.versions if number > self.number
+        ]
+        if self.number and unseen and unseen[0][0] > self.number + 1:
+            reason = f"version {self.number + 1} of an item is no longer retained"
+            return Failure(Code.CURSOR_TOO_OLD, f"{reason}; start a new watch and reread the table")
+        return unseen, WatchPosition(unseen[-1][0] if unseen else self.number, response.upto)
