@@ -210,7 +210,7 @@ class ReconfigurationManager(Component):
         if change is None:
             waits = list(self._transition.waits_for()) if self._transition else []
             return {"change": None, "tables_wait_for": waits}
-        progress = {"epoch": topology.epoch, "what": topology.change, **change.figures()}
+        progress = {"epoch": topology.epoch, "what": topology.change, **change.progress()}
         return {"change": progress, "tables_wait_for": []}
 
     def _on_paxos_message(self, source: NodeId, message: EpochMessage, now: Instant) -> list[Any]:

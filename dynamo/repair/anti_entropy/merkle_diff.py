@@ -201,7 +201,7 @@ class MerkleDiff(NamedTuple):
             return False
         removed = is_removed(taken, record)
         if removed:
-            self.settled.removes(name, record)
+            self.settled.record_removal(name, record)
             self.settled.behind.add(name)
             self.trees.delete(key, None)
             self.metrics.tombstones_removed += 1

@@ -83,7 +83,7 @@ class RestoreService(Component):
         elif self._phase == TAKING and not resumes:
             reason = "this node has part of another snapshot"
         elif not resumes and self._store.scan(*_ALL_KEYS, 1):
-            reason = "this node already has records"
+            reason = "records are here already"
         elif self._actor in request.writers:  # its dots would collide with the snapshot's
             reason = "this data directory is a copy from the old cluster"
         if reason:
