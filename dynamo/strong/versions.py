@@ -24,7 +24,7 @@ from dynamo.model.cursors import Cursor, decode_cursor, node_of, number_in
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong.acceptor import Ballot
 from dynamo.strong.chain import Asked, Chain, Told
-from dynamo.strong.proposer import Proposers, Timers, out_of_reach
+from dynamo.strong.proposers import Proposers, Timers, out_of_reach
 from dynamo.strong.requests import Clients, Request, Surroundings
 
 ANSWER_MS = 100.0
