@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from dynamo.component import Component, Handler, OnDurable
-from dynamo.errors import IncompatiblePeer, InvalidRequest
+from dynamo.errors import CorruptData, IncompatiblePeer, InvalidRequest
 from dynamo.messages.events import Disconnect, Effect, Send
 from dynamo.messages.membership import PROTOCOL_STATE, ProtocolState
 from dynamo.model.types import Instant, NodeId
@@ -38,7 +38,11 @@ class UpgradeManager(Component):
                 f"the data of {me} uses protocol {self.versions.active}, but this release supports "
                 f"up to {PROTOCOL_MAX}; install the newer release again"
             )
-        self._bootstrapped = {me: min(self._load(BOOTSTRAP_PROTOCOL), PROTOCOL_MAX)}
+        try:
+            bootstrap = self._load(BOOTSTRAP_PROTOCOL)
+        except CorruptData:  # no reason to discard the store: at worst an operator must finalize
+            bootstrap = PROTOCOL_MIN
+        self._bootstrapped = {me: min(bootstrap, PROTOCOL_MAX)}
         self._announced: set[NodeId] = set()
 
     def bootstrap(self) -> None:

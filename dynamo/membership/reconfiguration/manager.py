@@ -375,6 +375,9 @@ class ReconfigurationManager(Component):
         now_ms = now.monotonic_ms
         try:
             if message.action == FINALIZE_UPGRADE:
+                if not self.is_sure:  # its member list may omit a node that runs the old release
+                    reason = f"{self._me.node} is recovering from a disk loss; try again"
+                    raise Failure(Code.NOT_SERVING, reason).error()
                 text = f"protocol {PROTOCOL_MAX} is active"
                 done = AdminResponse(ADMIN_RESPONSE, message.id, "won", self.topology.epoch, text)
                 return self.upgrades.finalize(Send(source, done))

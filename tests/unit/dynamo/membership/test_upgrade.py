@@ -3,8 +3,8 @@
 import pytest
 from brain_cluster import N1, N2, N3, N4, BrainCluster
 
-from dynamo.errors import IncompatiblePeer
-from dynamo.membership.upgrade import ACTIVE_PROTOCOL
+from dynamo.errors import CorruptData, IncompatiblePeer
+from dynamo.membership.upgrade import ACTIVE_PROTOCOL, BOOTSTRAP_PROTOCOL
 from dynamo.messages.events import Disconnect, PeerUp
 from dynamo.messages.membership import FINALIZE_UPGRADE
 from dynamo.model.types import Instant
@@ -80,3 +80,33 @@ def test_data_finalized_by_a_newer_release_is_refused():
     cluster.stores[N1].put_meta(ACTIVE_PROTOCOL, b"%d" % (PROTOCOL_MAX + 1))
     with pytest.raises(IncompatiblePeer):
         cluster.start(N1)
+
+
+def test_node_that_forgot_an_old_release_member_does_not_finalize():
+    cluster = upgraded_cluster(N1, N2, N3)
+    cluster.old_release.add(N4)
+    cluster.add(N4)
+    assert cluster.join(N1, N4).verdict == "won"
+    cluster.pass_ms(2000)
+    cluster.stop(N4)
+    cluster.hold(N3)
+    cluster.lose_disk(N3)
+    cluster.settle()
+    assert N4 not in cluster.cores[N3].topology.members
+    assert cluster.order(N3, FINALIZE_UPGRADE).verdict == "busy"
+    assert active_versions(cluster) == {PROTOCOL_MIN}
+
+
+def test_corrupt_bootstrap_version_does_not_prevent_a_start(monkeypatch):
+    cluster = BrainCluster()
+    cluster.stop(N1)
+    get_meta = cluster.stores[N1].get_meta
+
+    def get_corrupt_meta(name):
+        if name == BOOTSTRAP_PROTOCOL:
+            raise CorruptData("checksum mismatch")
+        return get_meta(name)
+
+    monkeypatch.setattr(cluster.stores[N1], "get_meta", get_corrupt_meta)
+    cluster.start(N1)
+    assert active_versions(cluster) == {PROTOCOL_MAX}
