@@ -55,7 +55,6 @@ class _PendingRead:
 
 
 class StrongCoordinator(Component):
-    serves = frozenset((StrongPut, StrongGet, StrongTouch, StrongVersions))
 
     def __init__(
         self,

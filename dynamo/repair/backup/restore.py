@@ -42,7 +42,6 @@ _ALL_KEYS = ItemKey(b""), ItemKey(b"\xff" * 8)
 
 
 class RestoreService(Component):
-    serves = frozenset((BeginRestore, PutRestored, EndRestore))
 
     def __init__(
         self,

@@ -51,7 +51,6 @@ BEGINNING = "a snapshot begins"
 
 class Snapshots(Component):
     kind = "snapshot"
-    serves = frozenset((BeginSnapshot, ReadSnapshot, DigestsRequest))
 
     def __init__(
         self,

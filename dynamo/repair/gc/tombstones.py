@@ -12,9 +12,9 @@ keeps outcomes available for client retries; safety does not depend on it.
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import Any
 
-from dynamo.component import Component, Handler
+from dynamo.component import Component, Handler, NeedsRepair
 from dynamo.errors import CorruptData
 from dynamo.limits import Timing
 from dynamo.merkle.tree import ROOT
@@ -54,12 +54,6 @@ EMPTY_ROOT = 1
 
 _TOMBSTONE_LAST_BYTES = (0x90, 0xC0)
 """Last byte of an encoded record that has no values, or whose last value is a delete."""
-
-
-class Damaged(NamedTuple):
-    """Asks the kernel to repair an unreadable record from the other owners."""
-
-    key: ItemKey
 
 
 class TombstoneGc(Component):
@@ -110,7 +104,7 @@ class TombstoneGc(Component):
             GcSafetyResponse: self._on_safety_response,
         }
 
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect | Damaged]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect | NeedsRepair]:
         """Run a sweep step or a round of vector exchange, whichever is due."""
         interval_ms = float(self._timing.exchange_interval_ms)
         if self._sweep_ms is None:
@@ -118,7 +112,7 @@ class TombstoneGc(Component):
         if now_ms >= self._sweep_ms:
             self._sweep_ms = now_ms + (self._pause_ms if self._sweep_step(up) else interval_ms)
             damaged = islice(self._trees.damaged_keys, DAMAGED_AT_ONCE_MAX)
-            return [*self._ttl_reaper.take_effects(), *(Damaged(ItemKey(key)) for key in damaged)]
+            return [*self._ttl_reaper.take_effects(), *(NeedsRepair(ItemKey(key)) for key in damaged)]
         if self._round_ms is not None and now_ms >= self._round_ms:
             self._round_ms = now_ms + interval_ms
             return self._start_round(up)
@@ -176,7 +170,7 @@ class TombstoneGc(Component):
     def _count(self) -> int:
         return sum(map(len, self._candidates.values()))
 
-    def _start_round(self, up: set[NodeId]) -> list[Effect | Damaged]:
+    def _start_round(self, up: set[NodeId]) -> list[Effect | NeedsRepair]:
         """Request proofs for the trees with candidates, and remove those already proven."""
         self._round, self._losses = self._round + 1, self._stable.losses
         self._cleared, self._equal = self._safety_check.cleared(), {}
@@ -192,9 +186,9 @@ class TombstoneGc(Component):
 
     def _send_vectors(
         self, names: AbstractSet[TreeName], up: set[NodeId]
-    ) -> list[Effect | Damaged]:
+    ) -> list[Effect | NeedsRepair]:
         """Send each linked co-owner the roots and vectors of the shared trees among `names`."""
-        effects: list[Effect | Damaged] = []
+        effects: list[Effect | NeedsRepair] = []
         for peer in self._in_sync.co_owners():
             if peer in up:
                 claims = [

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Any, NamedTuple
 
-from dynamo.component import Component
+from dynamo.component import Component, Rebuilt
 from dynamo.config import TableConfig
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.kv import REPLICA_PARTIAL_PAGE, REPLICA_SCAN, ReplicaPage, ReplicaScan
@@ -34,12 +34,6 @@ PAUSE_MS = 5.0
 """Pause between pages at full pace. Raising it favours clients on both nodes and slows the copy."""
 MISSING = "missing partitions"
 """Metadata name of the partitions still to rebuild."""
-
-
-class Rebuilt(NamedTuple):
-    """Asks the kernel to log a partition as rebuilt, after its records, and to serve it again."""
-
-    partition: PartitionId
 
 
 class _Scan:

@@ -1,4 +1,4 @@
-"""The epoch barrier rejects senders that have not announced the newest joint epoch."""
+"""The epoch check: replicas refuse senders that have not announced the latest joint epoch."""
 
 import pytest
 from brain_cluster import CLIENT, KEYS, N1, N2, N3, N4, joining_cluster
@@ -23,7 +23,7 @@ from dynamo.repair.handoff.hints import Hint
 
 
 @pytest.mark.parametrize("kind", [REPLICA_GET, REPLICA_PUT])
-def test_unannounced_sender_is_refused(kind: int) -> None:
+def test_a_sender_without_the_joint_epoch_is_refused(kind: int) -> None:
     cluster = joining_cluster()
     _, item = cluster.key_of(KEYS[0])
     record = cluster.stores[N1].get(item)
@@ -36,8 +36,8 @@ def test_unannounced_sender_is_refused(kind: int) -> None:
     assert (answer.kind, answer.cause) == (REPLICA_REFUSED, BEHIND)
 
 
-def test_epoch_is_announced_first_on_a_link() -> None:
-    """Earlier messages, such as hints, would be refused."""
+def test_the_epoch_is_the_first_message_on_a_link() -> None:
+    """Anything sent earlier, such as a hint, would fail the epoch check."""
     cluster = joining_cluster()
     _, item = cluster.key_of(KEYS[0])
     record = cluster.stores[N1].get(item)
@@ -46,27 +46,29 @@ def test_epoch_is_announced_first_on_a_link() -> None:
     cluster.feed(N1, PeerDown(N2, "cut"))
     now = Instant(cluster.now_ms, 0)
     effects = cluster.cores[N1].handle(PeerUp(N2), now)
-    sent = [effect.message for effect in effects if isinstance(effect, Send) and effect.to == N2]
-    assert isinstance(sent[0], EpochMessage)
-    assert any(isinstance(message, ReplicaPut) for message in sent)
+    messages = [
+        effect.message for effect in effects if isinstance(effect, Send) and effect.to == N2
+    ]
+    assert isinstance(messages[0], EpochMessage)
+    assert any(isinstance(message, ReplicaPut) for message in messages)
 
 
-def test_behind_refusals_fail_the_put_with_wrong_ring() -> None:
+def test_stale_epoch_refusals_become_wrong_ring() -> None:
     """The client retries until the newer ring reaches the coordinator."""
     cluster = joining_cluster()
     for name in (N2, N3, N4):
         cluster.hold(name)
     put = cluster.put_message(KEYS[0], b"new")
     cluster.ask(N1, put)
-    request_ids = {to: message[1] for to in (N2, N3, N4) for _, _, message in cluster.held[to]}
-    for name, id in request_ids.items():
+    asked = {to: message[1] for to in (N2, N3, N4) for _, _, message in cluster.held[to]}
+    for name, id in asked.items():
         cluster.feed(N1, Received(name, ((REPLICA_REFUSED, id, BEHIND),)))
     failed = cluster.answers[put.id]
     assert (failed.kind, failed.code, failed.unknown) == (FAILED, Code.WRONG_RING, True)
     assert {(N2, BEHIND), (N3, BEHIND)} <= {*failed.causes}
 
 
-def test_client_reads_replicas_after_announcing_the_epoch() -> None:
+def test_a_client_can_read_replicas_after_announcing_the_epoch() -> None:
     cluster = joining_cluster()
     _, item = cluster.key_of(KEYS[0])
     cluster.feed(N1, Received(CLIENT, (tuple(ClientEpoch(CLIENT_EPOCH, 1)),)))
@@ -75,7 +77,7 @@ def test_client_reads_replicas_after_announcing_the_epoch() -> None:
     assert cluster.ask(N1, ReplicaGet(REPLICA_GET, 99, item, None)).record is not None
 
 
-def test_joint_epoch_passes_the_final_barrier() -> None:
+def test_the_joint_epoch_stays_valid_after_the_change_ends() -> None:
     cluster = joining_cluster()
     _, item = cluster.key_of(KEYS[0])
     cluster.feed(N1, Received(CLIENT, (tuple(ClientEpoch(CLIENT_EPOCH, 2)),)))
@@ -85,8 +87,8 @@ def test_joint_epoch_passes_the_final_barrier() -> None:
 
 
 @pytest.mark.parametrize("was_member", [False, True])
-def test_announcement_before_joining_counts(was_member: bool) -> None:
-    """A joining node may learn its epoch first, and announces it only once."""
+def test_a_non_members_announcement_counts_once_it_joins(was_member: bool) -> None:
+    """It may learn the epoch first, and announces it only once."""
     cluster = joining_cluster()
     core = cluster.cores[N1]
     joining = core.topology
@@ -94,14 +96,14 @@ def test_announcement_before_joining_counts(was_member: bool) -> None:
     without = cancelled(joining, {})
     again = joint(without, joining.target, "join n4 again")
 
-    def deliver(paxos_message: Decided | Holds) -> None:
-        message = EpochMessage(EPOCH_MESSAGE, *as_fields(paxos_message))
+    def deliver(step: Decided | Holds) -> None:
+        message = EpochMessage(EPOCH_MESSAGE, *as_fields(step))
         core.handle(Received(N4, (tuple(message),)), Instant(cluster.now_ms, 0))
 
-    announcements = [Holds(again.epoch), Decided(without.epoch, without.encoded())]
-    for paxos_message in announcements if was_member else reversed(announcements):
-        deliver(paxos_message)
-    assert core.reconfiguration.is_barred(N4), "it is not a member"
+    steps = [Holds(again.epoch), Decided(without.epoch, without.encoded())]
+    for step in steps if was_member else reversed(steps):
+        deliver(step)
+    assert core.reconfiguration.is_barred(N4), "whatever it says, it is no member"
     deliver(Decided(again.epoch, again.encoded()))
     assert core.reconfiguration.holds(N4)
     assert not core.reconfiguration.is_barred(N4)

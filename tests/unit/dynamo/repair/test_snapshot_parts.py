@@ -59,7 +59,7 @@ def fill(world: KernelWorld, item_keys: Iterable[ItemKey], payload: bytes = b"va
 
 
 def snapshot_service(world: KernelWorld) -> Snapshots:
-    (found,) = [p for p in world.kernel._background._parts if isinstance(p, Snapshots)]
+    (found,) = [p for p in world.kernel.components.scheduler.components if isinstance(p, Snapshots)]
     return found
 
 

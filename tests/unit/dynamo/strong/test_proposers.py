@@ -16,7 +16,7 @@ from dynamo.strong.requests import Request
 def test_ballot_cache_is_bounded(monkeypatch: Any) -> None:
     monkeypatch.setattr(proposers, "LED_MAX", 3)
     world = KernelWorld()
-    strong = world.kernel._background._by_tag[10]
+    strong = world.kernel.components.strong
     proposer = strong._proposer  # type: ignore[attr-defined]
     voter_set = VoterSet([(NodeId("n1"),)])
     for number in range(5):
@@ -27,7 +27,7 @@ def test_ballot_cache_is_bounded(monkeypatch: Any) -> None:
 
 
 def test_payload_is_released_on_completion() -> None:
-    strong = written().cores[N1].kernel._strong
+    strong = written().cores[N1].kernel.components.strong
     waiting = [then.args[0] for due in strong._timers._buckets.values() for then in due]  # type: ignore[attr-defined]
     answered = [request for request in waiting if isinstance(request, Request)]
     assert answered
