@@ -13,7 +13,9 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 from dynamo.component import Component
+from dynamo.messages.events import Effect
 from dynamo.metrics import LATENCY_BOUNDS_MS, Histogram
+from dynamo.model.types import NodeId
 
 SLICE_MS = 500.0
 """Sampling interval. Raising it reacts later; lowering it leaves too few samples."""
@@ -59,7 +61,7 @@ class BackgroundThrottle(Component):
         self.baseline_ms: float | None = None
         """The normal p99; None until the first measurement."""
 
-    def advance(self, up: set[Any], now_ms: float) -> list[Any]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         """Measure the p99 and adjust the share, once per interval."""
         if now_ms < self._due_ms:
             return []

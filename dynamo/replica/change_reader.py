@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from dynamo.component import Component, Handler
-from dynamo.messages.events import Send, Source
+from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.stream import CHANGES_RESPONSE, ChangesRequest, ChangesResponse
 from dynamo.messages.strong import BallotFields
 from dynamo.metrics import Metrics
@@ -55,7 +55,7 @@ class ChangeReader(Component):
     def handlers(self) -> dict[type[Any], Handler]:
         return {ChangesRequest: self._on_request}
 
-    def _on_request(self, source: Source, request: ChangesRequest, now: Instant) -> list[Any]:
+    def _on_request(self, source: Source, request: ChangesRequest, now: Instant) -> list[Effect]:
         """Respond at once if there are changes; otherwise start a long poll."""
         previous = self._waiting.pop((source, request.id), None)
         position = request.position if request.actor == self._actor else OF_ANOTHER_LIFE
@@ -69,10 +69,10 @@ class ChangeReader(Component):
         self._waiting[source, request.id] = _LongPoll(request, response.upto, until_ms)
         return []
 
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Any]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         """Check all long polls. Those at the same position share one read."""
         self._poll_ms = now_ms + LOOK_MS
-        effects: list[Any] = []
+        effects: list[Effect] = []
         responses: dict[tuple[TableId, int], ChangesResponse] = {}
         for (source, id), poll in list(self._waiting.items()):
             cursor = poll.request.table, poll.upto
@@ -85,7 +85,7 @@ class ChangeReader(Component):
                 poll.upto = response.upto
         return effects
 
-    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Any]:
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         for poll_id in [poll_id for poll_id in self._waiting if poll_id[0] == node]:
             del self._waiting[poll_id]
         return []

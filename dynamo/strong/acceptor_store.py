@@ -23,7 +23,7 @@ from typing import Any
 
 import msgpack
 
-from dynamo.component import Component, Handler, OnDurable
+from dynamo.component import Component, Decision, Handler, OnDurable
 from dynamo.errors import CorruptData
 from dynamo.messages.events import Send, Source
 from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
@@ -114,7 +114,7 @@ class Acceptors(Component):
             self._damaged.append(store_key)
             return None
 
-    def _on_prepare(self, source: Source, message: PrepareRequest, now: Instant) -> list[Any]:
+    def _on_prepare(self, source: Source, message: PrepareRequest, now: Instant) -> list[Decision]:
         ballot = Ballot(*message.ballot)
         state, refused = self._voting(source, message, ballot.epoch)
         if state is None:
@@ -129,7 +129,7 @@ class Acceptors(Component):
             message.key, after, _send_when_durable(Send(source, response)), is_change=False
         )
 
-    def _on_accept(self, source: Source, message: AcceptRequest, now: Instant) -> list[Any]:
+    def _on_accept(self, source: Source, message: AcceptRequest, now: Instant) -> list[Decision]:
         ballot = Ballot(*message.ballot)
         state, refused = self._voting(source, message, ballot.epoch)
         if state is None:
@@ -141,14 +141,16 @@ class Acceptors(Component):
         on_durable = OnDurable(lambda _: self._acknowledge(source, message.id, message.key, ballot))
         return self._keep(message.key, after, on_durable, is_change=True)
 
-    def _acknowledge(self, source: Source, id: int, key: ItemKey, ballot: Ballot) -> list[Any]:
+    def _acknowledge(self, source: Source, id: int, key: ItemKey, ballot: Ballot) -> list[Decision]:
         """Acknowledge a durable value, unless another replaced it before the sync."""
         if self._unsynced.get(key) != ballot:
             return self._reject_ballot(source, id, self.held(key))
         del self._unsynced[key]
         return _reply(source, Accepted(ACCEPTED, id))
 
-    def _on_read(self, source: Source, message: AcceptorStateRequest, now: Instant) -> list[Any]:
+    def _on_read(
+        self, source: Source, message: AcceptorStateRequest, now: Instant
+    ) -> list[Decision]:
         state, refused = self._voting(source, message, message.epoch, writes=False)
         if state is None:
             return refused
@@ -163,7 +165,7 @@ class Acceptors(Component):
 
     def _on_versions(
         self, source: Source, message: ReplicaVersionsRequest, now: Instant
-    ) -> list[Any]:
+    ) -> list[Decision]:
         state, _ = self._voting(source, message, message.epoch, writes=False)
         state = state or Acceptor()
         held = state.accepted if state.is_vote else NO_BALLOT
@@ -204,15 +206,20 @@ class Acceptors(Component):
             truncated,
         )
 
-    def _once_durable(self, key: ItemKey, answer: OnDurable, now: Instant) -> list[Any]:
+    def _once_durable(self, key: ItemKey, answer: OnDurable, now: Instant) -> list[Decision]:
         if self._store.is_durable(register_key(key)):
             return list(answer.then(now.monotonic_ms))
         self._store.put_meta(BARRIER, b"", answer)
         return []
 
     def _voting(
-        self, source: Source, message: Any, epoch: int, *, writes: bool = True
-    ) -> tuple[Acceptor | None, list[Any]]:
+        self,
+        source: Source,
+        message: PrepareRequest | AcceptRequest | AcceptorStateRequest | ReplicaVersionsRequest,
+        epoch: int,
+        *,
+        writes: bool = True,
+    ) -> tuple[Acceptor | None, list[Decision]]:
         """Return (state, []) if this node may vote, or (None, refusal)."""
         cause = BEHIND if epoch != self._epoch else self.abstains(partition_of_key(message.key))
         if not cause and writes:
@@ -226,12 +233,12 @@ class Acceptors(Component):
             cause = CORRUPT
         return None, _reply(source, ReplicaRefused(REPLICA_REFUSED, message.id, cause))
 
-    def _reject_ballot(self, source: Source, id: int, state: Acceptor) -> list[Any]:
+    def _reject_ballot(self, source: Source, id: int, state: Acceptor) -> list[Decision]:
         return _reply(source, BallotRejected(BALLOT_REJECTED, id, state.promised.counter))
 
     def _keep(
         self, key: ItemKey, after: Acceptor, answer: OnDurable, *, is_change: bool
-    ) -> list[Any]:
+    ) -> list[Decision]:
         """Log the fence if it must rise, then the state, and respond when both are durable."""
         if after.promised >= self._fence:
             self._fence = Ballot(self._epoch, after.promised.counter + FENCE_STEP, "")
@@ -252,5 +259,5 @@ def _send_when_durable(answer: Send) -> OnDurable:
     return OnDurable(lambda _: [answer])
 
 
-def _reply(source: Source, message: Message) -> list[Any]:
+def _reply(source: Source, message: Message) -> list[Decision]:
     return [Send(source, message)]

@@ -13,10 +13,9 @@ and a timeout reports its outcome as unknown.
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 from dynamo.errors import Code, CorruptData, Failure
-from dynamo.messages.events import Broadcast
+from dynamo.messages.events import Broadcast, Effect
 from dynamo.messages.strong import (
     ACCEPT_REQUEST,
     PREPARE_REQUEST,
@@ -51,7 +50,7 @@ more rounds."""
 LED_MAX = 10_000
 """Items whose next ballot is cached. The others need a prepare phase."""
 
-Timers = TimerWheel[Callable[[float], list[Any]]]
+Timers = TimerWheel[Callable[[float], list[Effect]]]
 
 
 class _ItemQueue:
@@ -114,7 +113,7 @@ class Proposers:
         up, me = self._scope.peers.up, self._scope.me
         return tuple(node for node in voter_set.nodes if node in up or node == me)
 
-    def add(self, request: Request, now_ms: float) -> list[Any]:
+    def add(self, request: Request, now_ms: float) -> list[Effect]:
         """Queue a request for its item's next round."""
         item = self._items.get(request.key)
         if item is None:
@@ -124,7 +123,7 @@ class Proposers:
         item.waiting.append(request)
         return []
 
-    def promised(self, node: NodeId, message: AcceptorStateResponse, now_ms: float) -> list[Any]:
+    def promised(self, node: NodeId, message: AcceptorStateResponse, now_ms: float) -> list[Effect]:
         """Count a promise, and start the accept phase at a quorum."""
         item = self._by_request_id.get(message.id)
         if item is None or item.round is None or message.value is None:
@@ -134,21 +133,21 @@ class Proposers:
             return self._propose(item, now_ms)
         return []
 
-    def accepted(self, node: NodeId, id: int, now_ms: float) -> list[Any]:
+    def accepted(self, node: NodeId, id: int, now_ms: float) -> list[Effect]:
         """Count an acceptance. At a quorum, respond and start the next round."""
         item = self._by_request_id.get(id)
         if item is None or item.round is None or not item.round.accepted(node):
             return []
         self._remember_promise(item)
         completed, item.proposed, item.rejections = item.proposed, [], 0
-        effects: list[Any] = []
+        effects: list[Effect] = []
         for request, decided in completed:
             effects += self._requests.complete(request, decided, now_ms)
         return effects + self._start_round(item, now_ms)
 
     def refused(
         self, node: NodeId, id: int, cause: str, now_ms: float, counter: int = 0
-    ) -> list[Any]:
+    ) -> list[Effect]:
         """Count a refusal. `counter` is that of a competing ballot, if any."""
         self._counter = max(self._counter, counter)
         item = self._by_request_id.get(id)
@@ -156,13 +155,13 @@ class Proposers:
             return []
         return self._on_round_lost(item, item.round, now_ms)
 
-    def on_link_lost(self, node: NodeId, now_ms: float) -> list[Any]:
-        effects: list[Any] = []
+    def on_link_lost(self, node: NodeId, now_ms: float) -> list[Effect]:
+        effects: list[Effect] = []
         for id in list(self._by_request_id):
             effects += self.refused(node, id, "link lost", now_ms)
         return effects
 
-    def give_up(self, failure: Failure, now_ms: float) -> list[Any]:
+    def give_up(self, failure: Failure, now_ms: float) -> list[Effect]:
         """Fail all requests."""
         items = list(self._items.values())
         self._items.clear()
@@ -177,7 +176,7 @@ class Proposers:
             )
         assert len(self._prepared) <= LED_MAX, "too many cached ballots"
 
-    def _start_round(self, item: _ItemQueue, now_ms: float) -> list[Any]:
+    def _start_round(self, item: _ItemQueue, now_ms: float) -> list[Effect]:
         """Start a round if any request is waiting."""
         self._end_round(item)
         item.waiting = [request for request in item.waiting if request.is_open]
@@ -209,7 +208,7 @@ class Proposers:
         retried = request.change.retried or request.tried
         return decide(register, request.change._replace(retried=retried), self._window)
 
-    def _propose(self, item: _ItemQueue, now_ms: float) -> list[Any]:
+    def _propose(self, item: _ItemQueue, now_ms: float) -> list[Effect]:
         """Apply the waiting requests and send the result for acceptance."""
         assert item.round is not None, "no round"
         nodes = self.reachable(item.voter_set)
@@ -250,13 +249,13 @@ class Proposers:
                 item.round.refused(node, "unreachable")
         return id
 
-    def _on_timeout(self, item: _ItemQueue, id: int, now_ms: float) -> list[Any]:
+    def _on_timeout(self, item: _ItemQueue, id: int, now_ms: float) -> list[Effect]:
         if item.request_id != id or item.round is None:
             return []
         self._requeue(item)
         return self._start_round(item, now_ms)
 
-    def _on_round_lost(self, item: _ItemQueue, rejected: Round, now_ms: float) -> list[Any]:
+    def _on_round_lost(self, item: _ItemQueue, rejected: Round, now_ms: float) -> list[Effect]:
         """Retry with backoff if the ballot was too low; otherwise fail the requests."""
         self._requeue(item)
         if not rejected.outbid:
@@ -271,7 +270,7 @@ class Proposers:
         self._timers.add(now_ms + pause_ms, partial(self._resume, item))
         return []
 
-    def _resume(self, item: _ItemQueue, now_ms: float) -> list[Any]:
+    def _resume(self, item: _ItemQueue, now_ms: float) -> list[Effect]:
         return self._start_round(item, now_ms) if self._items.get(item.key) is item else []
 
     def _requeue(self, item: _ItemQueue) -> None:
@@ -284,17 +283,17 @@ class Proposers:
 
     def _fail_without_quorum(
         self, item: _ItemQueue, against: dict[NodeId, str], now_ms: float
-    ) -> list[Any]:
+    ) -> list[Effect]:
         nodes, reachable = item.voter_set.nodes, self.reachable(item.voter_set)
         causes = against or {node: "unreachable" for node in nodes if node not in reachable}
         return self._drop(item, out_of_reach(item.voter_set, causes), now_ms)
 
-    def _drop(self, item: _ItemQueue, failure: Failure, now_ms: float) -> list[Any]:
+    def _drop(self, item: _ItemQueue, failure: Failure, now_ms: float) -> list[Effect]:
         self._end_round(item)
         self._items.pop(item.key, None)
         return self._fail(item, failure, now_ms)
 
-    def _fail(self, item: _ItemQueue, failure: Failure, now_ms: float) -> list[Any]:
+    def _fail(self, item: _ItemQueue, failure: Failure, now_ms: float) -> list[Effect]:
         self._requeue(item)
         return [
             effect

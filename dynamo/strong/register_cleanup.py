@@ -5,10 +5,9 @@ each new owner has durably copied a quorum of the old ones. If this node regains
 copies it again before voting.
 """
 
-from typing import Any
-
 from dynamo.component import Component
 from dynamo.config import TableConfig
+from dynamo.messages.events import Effect
 from dynamo.model.keys import register_key, table_bounds
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import MEMORY_FULL, RecordStore
@@ -37,7 +36,7 @@ class RegisterCleanup(Component):
         if rings.never_changed or rings.target is not None:
             self._remaining = []
 
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Any]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         if not self._remaining or now_ms < self._due_ms:
             return []
         self._due_ms = now_ms + PAUSE_MS

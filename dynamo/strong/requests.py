@@ -5,7 +5,7 @@ from typing import Any, Protocol, TypeAlias
 
 from dynamo.config import Limits, TableConfig
 from dynamo.errors import Code, Failure
-from dynamo.messages.events import Send, Source
+from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.kv import failed
 from dynamo.messages.registry import Message
 from dynamo.messages.strong import (
@@ -87,7 +87,7 @@ class Clients:
         self._scope, self._held = scope, held
         self.in_flight = 0
 
-    def enter(self, source: Source, message: Asked, now: Instant) -> Request | list[Any]:
+    def enter(self, source: Source, message: Asked, now: Instant) -> Request | list[Effect]:
         """Return the admitted request, or the effects that reject it."""
         scope = self._scope
         failure = self._validate(message) or scope.gate.enter(source)
@@ -102,7 +102,7 @@ class Clients:
         change = self._to_change(message, now.wall_ms)
         return Request(source, message.id, key, change, now.monotonic_ms)
 
-    def complete(self, request: Request, outcome: Decided, now_ms: float) -> list[Any]:
+    def complete(self, request: Request, outcome: Decided, now_ms: float) -> list[Effect]:
         """Respond with a decided outcome."""
         if outcome.verdict is Verdict.FORGOTTEN:
             failure = refuse_old_write("the operation is too old to deduplicate", outcome.version)
@@ -111,7 +111,7 @@ class Clients:
         response = StrongResponse(STRONG_RESPONSE, request.id, verdict, version, payload, final)
         return self.answer(request, response, now_ms)
 
-    def answer(self, request: Request, response: Message, now_ms: float) -> list[Any]:
+    def answer(self, request: Request, response: Message, now_ms: float) -> list[Effect]:
         """Send a successful response."""
         histogram, _, _ = self._histograms(request.change)
         if not self._close(request):
@@ -119,7 +119,7 @@ class Clients:
         histogram.observe(now_ms - request.started_ms)
         return [Send(request.source, response)]
 
-    def fail(self, request: Request, failure: Failure, now_ms: float) -> list[Any]:
+    def fail(self, request: Request, failure: Failure, now_ms: float) -> list[Effect]:
         """Send a failure, marked unknown if the change may have been applied."""
         change = request.change
         if not self._close(request):

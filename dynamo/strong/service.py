@@ -11,7 +11,7 @@ from typing import Any
 
 from dynamo.component import Component, Handler
 from dynamo.errors import Code, CorruptData, Failure
-from dynamo.messages.events import Broadcast, Source
+from dynamo.messages.events import Broadcast, Effect, Source
 from dynamo.messages.strong import (
     ACCEPTOR_STATE_REQUEST,
     Accepted,
@@ -55,25 +55,24 @@ class _PendingRead:
 
 
 class StrongCoordinator(Component):
-
     def __init__(
         self,
-        around: Surroundings,
+        scope: Surroundings,
         proposer: str,
         held: Callable[[ItemKey], Acceptor],
         tag: int,
         next_id: Callable[[], int],
         below: Callable[[int], int],
         window: RetryWindow,
-        hindmost_ms: Callable[[], int],
+        expiry_clock_ms: Callable[[], int],
     ) -> None:
         """`tag` is that of the ids from `next_id`. The rest is passed to the proposer."""
         self.tag, self._next_id = tag, next_id
-        self._scope, self._held, self._expiry_clock_ms = around, held, hindmost_ms
+        self._scope, self._held, self._expiry_clock_ms = scope, held, expiry_clock_ms
         self._timers: Timers = TimerWheel(GRAIN_MS)
-        self._requests = Clients(around, held)
+        self._requests = Clients(scope, held)
         self._proposer = Proposers(
-            around,
+            scope,
             proposer,
             held,
             self._requests,
@@ -81,10 +80,10 @@ class StrongCoordinator(Component):
             next_id,
             below,
             window,
-            hindmost_ms,
+            expiry_clock_ms,
         )
         self._versions = Versions(
-            around, self._requests, self._proposer, self._timers, next_id, self._propose_noop
+            scope, self._requests, self._proposer, self._timers, next_id, self._propose_noop
         )
         self._reads: dict[int, _PendingRead] = {}
         self._repairs: set[ItemKey] = set()
@@ -103,24 +102,24 @@ class StrongCoordinator(Component):
             ),
         }
 
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Any]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         return [effect for callback in self._timers.due(now_ms) for effect in callback(now_ms)]
 
     def deadline(self) -> float | None:
         return self._timers.deadline()
 
-    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Any]:
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         effects = self._proposer.on_link_lost(node, now_ms) + self._versions.lost(node, now_ms)
         for id in list(self._reads):
             effects += self._on_read_refused(node, id, now_ms)
         return effects
 
-    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Any]:
+    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Effect]:
         if id in self._reads:
             return self._on_read_refused(node, id, now_ms, votes=cause == ONLY_COPIED)
         return self._proposer.refused(node, id, cause, now_ms)
 
-    def give_up(self, now_ms: float) -> list[Any]:
+    def give_up(self, now_ms: float) -> list[Effect]:
         """Fail all requests on a ring change; clients retry against the new ring."""
         changed = Failure(Code.WRONG_RING, "the ring has changed")
         effects = self._proposer.give_up(changed, now_ms) + self._versions.give_up(changed, now_ms)
@@ -135,13 +134,13 @@ class StrongCoordinator(Component):
             self._repairs.add(key)
             self._timers.add(now_ms + MEND_MS, partial(self._run_repair, key))
 
-    def _run_repair(self, key: ItemKey, now_ms: float) -> list[Any]:
+    def _run_repair(self, key: ItemKey, now_ms: float) -> list[Effect]:
         self._repairs.discard(key)
         if table_of_key(key) not in self._scope.tables:
             return []  # the key itself is damaged
         return self._propose_noop(key, now_ms)
 
-    def _propose_noop(self, key: ItemKey, now_ms: float) -> list[Any]:
+    def _propose_noop(self, key: ItemKey, now_ms: float) -> list[Effect]:
         """Have a quorum accept the newest value under a new ballot."""
         request = Request(NOBODY, 0, key, None, now_ms)
         self._timers.add(now_ms + self._scope.timeout_ms(0), partial(self._expire, request))
@@ -155,13 +154,13 @@ class StrongCoordinator(Component):
 
     def _on_change(
         self, source: Source, message: StrongPut | StrongTouch, now: Instant
-    ) -> list[Any]:
+    ) -> list[Effect]:
         request = self._admit(source, message, now)
         if isinstance(request, list):
             return request
         return self._proposer.add(request, now.monotonic_ms)
 
-    def _on_get(self, source: Source, message: StrongGet, now: Instant) -> list[Any]:
+    def _on_get(self, source: Source, message: StrongGet, now: Instant) -> list[Effect]:
         now_ms = now.monotonic_ms
         request = self._admit(source, message, now)
         if isinstance(request, list):
@@ -186,30 +185,30 @@ class StrongCoordinator(Component):
             Broadcast(nodes, AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, id, key, epoch, known[:]))
         ]
 
-    def _on_versions(self, source: Source, message: StrongVersions, now: Instant) -> list[Any]:
+    def _on_versions(self, source: Source, message: StrongVersions, now: Instant) -> list[Effect]:
         request = self._admit(source, message, now)
         if isinstance(request, list):
             return request
         return self._versions.begin(request, message, now.monotonic_ms)
 
-    def _admit(self, source: Source, message: Asked, now: Instant) -> Request | list[Any]:
+    def _admit(self, source: Source, message: Asked, now: Instant) -> Request | list[Effect]:
         request = self._requests.enter(source, message, now)
         if isinstance(request, Request):
             timeout_ms = self._scope.timeout_ms(message.deadline_ms)
             self._timers.add(now.monotonic_ms + timeout_ms, partial(self._expire, request))
         return request
 
-    def _expire(self, request: Request, now_ms: float) -> list[Any]:
+    def _expire(self, request: Request, now_ms: float) -> list[Effect]:
         failure = Failure(Code.DEADLINE_EXCEEDED, "no majority of the owners answered in time")
         return self._requests.fail(request, failure, now_ms)
 
     def _on_acceptor_state(
         self, node: NodeId, message: AcceptorStateResponse, now: Instant
-    ) -> list[Any]:
+    ) -> list[Effect]:
         now_ms, pending = now.monotonic_ms, self._reads.get(message.id)
         if pending is None:
             return self._proposer.promised(node, message, now_ms)
-        value = pending.read_round.shown(node, Ballot(*message.ballot), message.value)
+        value = pending.read_round.add_response(node, Ballot(*message.ballot), message.value)
         if value is None:
             return self._continue_read(message.id, now_ms)
         del self._reads[message.id]
@@ -223,17 +222,19 @@ class StrongCoordinator(Component):
         outcome = read(register.version, register.payload)
         return self._requests.complete(pending.request, outcome, now_ms)
 
-    def _on_ballot_rejected(self, node: NodeId, message: BallotRejected, now: Instant) -> list[Any]:
+    def _on_ballot_rejected(
+        self, node: NodeId, message: BallotRejected, now: Instant
+    ) -> list[Effect]:
         cause, counter = "promised a higher ballot", message.counter
         return self._proposer.refused(node, message.id, cause, now.monotonic_ms, counter)
 
     def _on_read_refused(
         self, node: NodeId, id: int, now_ms: float, *, votes: bool = False
-    ) -> list[Any]:
+    ) -> list[Effect]:
         self._reads[id].read_round.refused(node, votes=votes)
         return self._continue_read(id, now_ms)
 
-    def _continue_read(self, id: int, now_ms: float) -> list[Any]:
+    def _continue_read(self, id: int, now_ms: float) -> list[Effect]:
         """Wait for more responses, or fall back to a write round.
 
         Once a write quorum has responded, wait only briefly, and not for unresponsive owners.
@@ -247,7 +248,7 @@ class StrongCoordinator(Component):
             self._timers.add(now_ms + wait_ms, partial(self._fall_back_to_write, id))
         return []
 
-    def _fall_back_to_write(self, id: int, now_ms: float) -> list[Any]:
+    def _fall_back_to_write(self, id: int, now_ms: float) -> list[Effect]:
         """Complete an inconclusive read by having a quorum accept the newest value."""
         pending = self._reads.pop(id, None)
         if pending is None or not pending.request.is_open:

@@ -6,11 +6,11 @@ apart. The first also waits an interval, so that the peers' clocks are known.
 """
 
 from collections.abc import Callable
-from typing import Any
 
 from dynamo.component import Component
 from dynamo.config import TableConfig
 from dynamo.errors import CorruptData
+from dynamo.messages.events import Effect
 from dynamo.model.keys import item_of_register, register_key, table_bounds
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import RecordStore
@@ -38,10 +38,14 @@ class StrongTtlReaper(Component):
         tables: tuple[TableConfig, ...],
         store: RecordStore,
         interval_ms: float,
-        hindmost_ms: Callable[[], int],
+        expiry_clock_ms: Callable[[], int],
         propose_anew: Callable[[ItemKey, float], None],
     ) -> None:
-        self._store, self._expiry_clock_ms, self._propose_noop = store, hindmost_ms, propose_anew
+        self._store, self._expiry_clock_ms, self._propose_noop = (
+            store,
+            expiry_clock_ms,
+            propose_anew,
+        )
         self._ranges = [
             (frozenset(owners[: owners.index(me)]), PartitionId(partition), table.id)
             for partition in range(rings.ring.partitions)
@@ -57,7 +61,7 @@ class StrongTtlReaper(Component):
         assert 0 < share <= 1, "share out of range"
         self._pause_ms = PAUSE_MS / share
 
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Any]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         if self._due_ms is None:
             self._due_ms = now_ms + self._interval_ms
         if not self._ranges or now_ms < self._due_ms:

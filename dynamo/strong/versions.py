@@ -8,10 +8,9 @@ again.
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 from dynamo.errors import Code, Failure, InvalidRequest
-from dynamo.messages.events import Send
+from dynamo.messages.events import Effect, Send
 from dynamo.messages.versions import (
     REPLICA_VERSIONS_REQUEST,
     VERSIONS_RESPONSE,
@@ -34,7 +33,7 @@ SETTLE_MS = 10.0
 """Initial delay, doubling, between a no-op round and the next query. Raising it delays changes;
 lowering it causes more rounds if an owner is slow."""
 
-Settle = Callable[[ItemKey, float], list[Any]]
+Settle = Callable[[ItemKey, float], list[Effect]]
 
 
 class _PendingQuery:
@@ -64,7 +63,7 @@ class Versions:
         self._open: dict[int, _PendingQuery] = {}
         """Queries by the id of their current request or scheduled retry."""
 
-    def begin(self, request: Request, message: StrongVersions, now_ms: float) -> list[Any]:
+    def begin(self, request: Request, message: StrongVersions, now_ms: float) -> list[Effect]:
         try:
             cursor = decode_cursor(message.cursor)
         except InvalidRequest as error:
@@ -74,7 +73,7 @@ class Versions:
 
     def on_response(
         self, node: NodeId, message: ReplicaVersionsResponse, now_ms: float
-    ) -> list[Any]:
+    ) -> list[Effect]:
         query = self._open.get(message.id)
         if query is None or node not in query.pending:
             return []
@@ -86,15 +85,15 @@ class Versions:
             return self._respond(query, page, now_ms)
         return [] if query.pending else self._settle_or_fail(message.id, now_ms)
 
-    def lost(self, node: NodeId, now_ms: float) -> list[Any]:
-        effects: list[Any] = []
+    def lost(self, node: NodeId, now_ms: float) -> list[Effect]:
+        effects: list[Effect] = []
         for id, query in list(self._open.items()):
             if node in query.pending:
                 query.pending.remove(node)
                 effects += [] if query.pending else self._settle_or_fail(id, now_ms)
         return effects
 
-    def give_up(self, failure: Failure, now_ms: float) -> list[Any]:
+    def give_up(self, failure: Failure, now_ms: float) -> list[Effect]:
         """Fail all queries."""
         queries = list(self._open.values())
         self._open.clear()
@@ -104,7 +103,7 @@ class Versions:
             for effect in self._requests.fail(query.request, failure, now_ms)
         ]
 
-    def _send_query(self, query: _PendingQuery, now_ms: float) -> list[Any]:
+    def _send_query(self, query: _PendingQuery, now_ms: float) -> list[Effect]:
         """Query the owners, and members that may have been owners since the cursor."""
         scope, cursor, message = self._scope, query.cursor, query.message
         if not query.request.is_open:
@@ -138,16 +137,16 @@ class Versions:
             for node in sorted(query.pending)
         ]
 
-    def _retry(self, id: int, now_ms: float) -> list[Any]:
+    def _retry(self, id: int, now_ms: float) -> list[Effect]:
         query = self._open.pop(id, None)
         return [] if query is None else self._send_query(query, now_ms)
 
-    def _respond(self, query: _PendingQuery, page: Told, now_ms: float) -> list[Any]:
+    def _respond(self, query: _PendingQuery, page: Told, now_ms: float) -> list[Effect]:
         versions, upto, left = page
         response = VersionsResponse(VERSIONS_RESPONSE, query.request.id, versions, upto[:], left)
         return self._requests.answer(query.request, response, now_ms)
 
-    def _on_timeout(self, id: int, now_ms: float) -> list[Any]:
+    def _on_timeout(self, id: int, now_ms: float) -> list[Effect]:
         """Stop waiting, unless a needed node is responsive and so probably just distant."""
         query = self._open.get(id)
         if query is None or not query.request.is_open:
@@ -160,7 +159,7 @@ class Versions:
             return []
         return self._settle_or_fail(id, now_ms)
 
-    def _settle_or_fail(self, id: int, now_ms: float) -> list[Any]:
+    def _settle_or_fail(self, id: int, now_ms: float) -> list[Effect]:
         """Handle insufficient responses: retry after a no-op round if that can help, or fail."""
         query = self._open.pop(id, None)
         if query is None:

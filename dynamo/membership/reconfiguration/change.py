@@ -89,7 +89,7 @@ class Change:
             if any(True for _ in self._owner_changes(partition))
         )
 
-    def heard(self, node: NodeId, report: Report) -> None:
+    def record_report(self, node: NodeId, report: Report) -> None:
         """Record a member's report. Only reports for this epoch count as progress."""
         self._reports[node] = report
         self._absent_ms.pop(node, None)
@@ -104,7 +104,7 @@ class Change:
         """Return the partitions whose owners change for at least one table."""
         return self._moving
 
-    def standing(self, partition: PartitionId) -> Standing:
+    def partition_status(self, partition: PartitionId) -> Standing:
         for old, _, quorum in self._owner_changes(partition):
             if (reason := self._barrier_blocker(old, quorum)) is not None:
                 return Standing("holding", reason)
@@ -122,23 +122,23 @@ class Change:
         if any(node in up and not self._has_epoch(node) for node in self._leaving):
             return False
         return not any(self._undelivered_hints()) and all(
-            self.standing(partition).phase == "ready" for partition in self._moving
+            self.partition_status(partition).phase == "ready" for partition in self._moving
         )
 
     def finished(self) -> Topology:
         """Return the final topology. Requires `is_ready`."""
         assert self.is_ready(), "a change was finished before it was ready"
-        return final(self.topology, self.lives())
+        return final(self.topology, self.incarnations())
 
     def forced(self, lost: frozenset[NodeId], proposer: Voter) -> Forced:
         """Build the final topology without waiting, and remove the votes of the `lost` nodes.
 
         Members may disagree about the ring until all of them have adopted it.
         """
-        topology = forced(final(self.topology, self.lives()), lost, proposer)
+        topology = forced(final(self.topology, self.incarnations()), lost, proposer)
         return Forced(topology, tuple(self._describe_losses(lost)))
 
-    def lives(self) -> dict[NodeId, str]:
+    def incarnations(self) -> dict[NodeId, str]:
         """Return the incarnation of each member that has reported."""
         return {node: report.incarnation for node, report in sorted(self._reports.items())}
 
@@ -153,15 +153,15 @@ class Change:
 
     def progress(self) -> dict[str, Any]:
         """Count the partitions that move, that are ready, and that wait for each reason."""
-        statuses = [self.standing(partition) for partition in self._moving]
+        statuses = [self.partition_status(partition) for partition in self._moving]
         waiting: dict[str, int] = {}
-        for standing in statuses:
-            if standing.reason:
-                waiting[standing.reason] = waiting.get(standing.reason, 0) + 1
+        for status in statuses:
+            if status.reason:
+                waiting[status.reason] = waiting.get(status.reason, 0) + 1
         waiting |= {
             f"{node} leaves and hands over its hints": n for node, n in self._undelivered_hints()
         }
-        ready = sum(standing.phase == "ready" for standing in statuses)
+        ready = sum(status.phase == "ready" for status in statuses)
         return {"partitions": len(statuses), "ready": ready, "waiting": waiting}
 
     def _undelivered_hints(self) -> Iterator[tuple[NodeId, int]]:
@@ -201,12 +201,12 @@ class Change:
         return report is not None and report.epoch == self.topology.epoch
 
     def _describe_losses(self, lost: frozenset[NodeId]) -> Iterator[str]:
-        statuses = [self.standing(partition) for partition in self._moving]
+        statuses = [self.partition_status(partition) for partition in self._moving]
         for phase, what in (
             ("holding", "a coordinator that has not heard of the change may still read or write"),
             ("copying", "a new owner lacks what it has not copied; writes may be lost"),
         ):
-            count = sum(standing.phase == phase for standing in statuses)
+            count = sum(status.phase == phase for status in statuses)
             if count:
                 yield f"{count} partitions are {phase}: {what}"
         for node, hints in self._undelivered_hints():

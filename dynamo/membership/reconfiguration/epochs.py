@@ -170,7 +170,7 @@ class Epochs:
         effects = self._on_decided(Decided(topology.epoch, topology.encoded()))
         return [*effects, Told(ticket, "won" if effects else "lost", self.topology)]
 
-    def told(self) -> Decided:
+    def current_decision(self) -> Decided:
         """Return the current epoch as a message for a lagging node."""
         return Decided(self.topology.epoch, self.topology.encoded())
 
@@ -258,7 +258,7 @@ class Epochs:
         if message.epoch > epoch + 1:
             return self._announce_epoch(source)
         if isinstance(message, Accept) and not self._is_valid_successor(message):
-            return [Say(source, self.told())]
+            return [Say(source, self.current_decision())]
         before = self._state.acceptor
         response: Promise | Accepted | BallotRejected
         if isinstance(message, Prepare):
@@ -271,7 +271,7 @@ class Epochs:
         effects: list[Decision] = []
         if self._is_voter and Voter(*message.ballot[1:]) not in self.topology.voters:
             # A new incarnation may not know the current ring.
-            effects.append(Say(source, self.told()))
+            effects.append(Say(source, self.current_decision()))
         if isinstance(response, BallotRejected):
             return [*effects, Say(source, response)]
         return [*effects, Keep(self._state, (Say(source, response),))]

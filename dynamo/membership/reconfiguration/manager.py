@@ -34,12 +34,12 @@ from dynamo.membership.reconfiguration.epochs import (
     Told,
 )
 from dynamo.membership.reconfiguration.member_commands import wanted
-from dynamo.membership.reconfiguration.paxos import Holds, Voter
+from dynamo.membership.reconfiguration.paxos import Holds, PaxosMessage, Voter
 from dynamo.membership.reconfiguration.quorum_transition import QuorumTransition
 from dynamo.membership.reconfiguration.table_commands import TABLE_ORDERS, with_tables
 from dynamo.membership.topology import Topology, with_schema
 from dynamo.membership.upgrade import UpgradeManager
-from dynamo.messages.events import Broadcast, Disconnect, Send, Source
+from dynamo.messages.events import Broadcast, Disconnect, Effect, Send, Source
 from dynamo.messages.membership import (
     ADMIN_RESPONSE,
     EPOCH_MESSAGE,
@@ -158,9 +158,9 @@ class ReconfigurationManager(Component):
 
     def told_of_epoch(self) -> EpochMessage:
         """Return the current epoch as a message for a lagging peer."""
-        return _encode(self._epochs.told())
+        return _encode(self._epochs.current_decision())
 
-    def keep(self, keep: Keep) -> list[Any]:
+    def keep(self, keep: Keep) -> list[Effect]:
         """Persist the Paxos state, then send its messages.
 
         An epoch that is already durable is announced at once, to be first on a new link.
@@ -181,7 +181,7 @@ class ReconfigurationManager(Component):
             TopologyRequest: self._on_topology_request,
         }
 
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Any]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         """Announce the epoch on new links, retry proposals and report progress."""
         fresh, self._up = sorted(up - self._up), set(up)
         effects = [each for node in fresh for each in self._apply(self._epochs.linked(node))]
@@ -190,7 +190,7 @@ class ReconfigurationManager(Component):
             effects += self._report(now_ms)
         return effects
 
-    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Any]:
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         self._up.discard(node)
         self._announced_epochs.pop(node, None)
         self._non_member_epochs.pop(node, None)
@@ -213,7 +213,9 @@ class ReconfigurationManager(Component):
         progress = {"epoch": topology.epoch, "what": topology.change, **change.progress()}
         return {"change": progress, "tables_wait_for": []}
 
-    def _on_paxos_message(self, source: NodeId, message: EpochMessage, now: Instant) -> list[Any]:
+    def _on_paxos_message(
+        self, source: NodeId, message: EpochMessage, now: Instant
+    ) -> list[Effect]:
         try:
             decoded = word_from(message.step, message.fields)
             effects = self._epochs.handle(source, decoded, now.monotonic_ms)
@@ -227,10 +229,10 @@ class ReconfigurationManager(Component):
             epochs[source] = max(decoded.epoch, epochs.get(source, 0))
         return self._apply(effects)
 
-    def _apply(self, decisions: list[Decision]) -> list[Any]:
+    def _apply(self, decisions: list[Decision]) -> list[Effect]:
         """Carry out Paxos effects. An adopted epoch is left in `adopted` for NodeCore."""
         adopts = any(isinstance(decision, Adopted) for decision in decisions)
-        effects: list[Any] = []
+        effects: list[Effect] = []
         for decision in decisions:
             if isinstance(decision, Say):
                 effects.append(_to_send(decision))
@@ -266,7 +268,7 @@ class ReconfigurationManager(Component):
             node: epoch for node, epoch in epochs.items() if node not in members
         }
 
-    def _on_persisted(self, epoch: int, then: tuple[Say, ...], now_ms: float) -> list[Any]:
+    def _on_persisted(self, epoch: int, then: tuple[Say, ...], now_ms: float) -> list[Effect]:
         self._durable_epoch = max(self._durable_epoch, epoch)
         return [_to_send(send) for send in then]
 
@@ -292,13 +294,13 @@ class ReconfigurationManager(Component):
         elif schema.before:
             self._transition = QuorumTransition(topology)
 
-    def _report(self, now_ms: float) -> list[Any]:
+    def _report(self, now_ms: float) -> list[Effect]:
         """Broadcast this node's progress, and finalize if all members are ready."""
         tracker = self._change or self._transition
         assert tracker is not None, "no change in progress"
         self._report_ms = now_ms + REPORT_MS
         incarnation, lacking, hints = self._me.incarnation, self.lacking(), self.hints()
-        tracker.heard(
+        tracker.record_report(
             self._me.node, Report(self._durable_epoch, incarnation, lacking, hints, self._in_sync)
         )
         others = tuple(sorted(self._up & {*self.topology.members} - {self._me.node}))
@@ -328,11 +330,11 @@ class ReconfigurationManager(Component):
                 SYNC_BARRIER, b"", OnDurable(partial(self._on_sync_durable, transition))
             )
 
-    def _on_sync_durable(self, transition: QuorumTransition, now_ms: float) -> list[Any]:
+    def _on_sync_durable(self, transition: QuorumTransition, now_ms: float) -> list[Effect]:
         self._in_sync = transition is self._transition
         return []
 
-    def _on_report(self, source: NodeId, message: EpochReport, now: Instant) -> list[Any]:
+    def _on_report(self, source: NodeId, message: EpochReport, now: Instant) -> list[Effect]:
         tracker = self._change or self._transition
         if tracker is not None:
             lacking = {
@@ -341,10 +343,10 @@ class ReconfigurationManager(Component):
                 for partition in _unpack_partitions(packed)
             }
             _, epoch, incarnation, _, hints, in_sync = message
-            tracker.heard(source, Report(epoch, incarnation, lacking, hints, in_sync))
+            tracker.record_report(source, Report(epoch, incarnation, lacking, hints, in_sync))
         return []
 
-    def _finalize_if_ready(self, now_ms: float) -> list[Any]:
+    def _finalize_if_ready(self, now_ms: float) -> list[Effect]:
         """Propose the final epoch if this node is the first reachable voter."""
         reachable = self._up | {self._me.node}
         first = next((voter.node for voter in self.topology.voters if voter.node in reachable), "")
@@ -359,18 +361,20 @@ class ReconfigurationManager(Component):
             return []
         return self._apply(self._epochs.propose(NOBODY, topology, now_ms + FINISH_MS, now_ms))
 
-    def _on_client_epoch(self, source: Source, message: ClientEpoch, now: Instant) -> list[Any]:
+    def _on_client_epoch(self, source: Source, message: ClientEpoch, now: Instant) -> list[Effect]:
         self._announced_epochs[source] = message.epoch
         return []
 
     def _on_topology_request(
         self, source: Source, message: TopologyRequest, now: Instant
-    ) -> list[Any]:
+    ) -> list[Effect]:
         return [
             Send(source, TopologyResponse(TOPOLOGY_RESPONSE, message.id, self.topology.encoded()))
         ]
 
-    def _on_admin_request(self, source: Source, message: AdminRequest, now: Instant) -> list[Any]:
+    def _on_admin_request(
+        self, source: Source, message: AdminRequest, now: Instant
+    ) -> list[Effect]:
         """Propose or force a change. The response is sent when the outcome is known."""
         now_ms = now.monotonic_ms
         try:
@@ -403,7 +407,7 @@ class ReconfigurationManager(Component):
             raise Failure(Code.NOT_SERVING, reason).error()
         return with_tables(command, self.topology, self._limits)
 
-    def _reply(self, result: Told) -> list[Any]:
+    def _reply(self, result: Told) -> list[Effect]:
         pending = self._pending_commands.pop(result.ticket, None)
         if pending is None:
             return []
@@ -422,7 +426,7 @@ def _to_send(send: Say) -> Send:
     return Send(send.to, _encode(send.word))
 
 
-def _encode(message: Any) -> EpochMessage:
+def _encode(message: PaxosMessage) -> EpochMessage:
     return EpochMessage(EPOCH_MESSAGE, *as_fields(message))
 
 

@@ -46,7 +46,7 @@ def wanted(
     if command.action == "cancel":
         if change is None:
             raise InvalidRequest("no change is under way")
-        return cancelled(topology, change.lives())
+        return cancelled(topology, change.incarnations())
     requested, known = _parse_change(command), dict(addresses)
     if topology.is_joint and not isinstance(requested, Replace):
         raise InvalidRequest(f"a change is under way ({topology.change}); cancel it, or wait")

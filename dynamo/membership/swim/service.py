@@ -9,7 +9,7 @@ from dynamo.membership.swim.detector import Detector
 from dynamo.membership.swim.gossip import Gossip
 from dynamo.membership.swim.member_state import ALIVE, MemberState, MemberStates, first_incarnation
 from dynamo.membership.swim.peer_health import Signs, View
-from dynamo.messages.events import Send
+from dynamo.messages.events import Effect, Send
 from dynamo.messages.gossip import (
     GossipPull,
     GossipPush,
@@ -64,21 +64,21 @@ class SwimService(Component):
             GossipPull: self._on_gossip,
         }
 
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Any]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         """Register new links, then run the checks and gossip that are due."""
         self._now_ms = now_ms
         for node in self._states.members():
             if node in up and node not in self._up:
                 self._up.add(node)
                 self._detector.linked(node, now_ms)
-        effects: list[Any] = list(self._detector.advance(now_ms))
+        effects: list[Effect] = list(self._detector.advance(now_ms))
         peers = self._detector.reachable()
         if self._leaving:
             self._leaving = False
             return effects + self._gossip.push_to_all(now_ms, peers)
         return effects + self._gossip.advance(now_ms, peers)
 
-    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Any]:
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         self._up.discard(node)
         self._detector.lost(node, now_ms)
         self._gossip.lost(node)

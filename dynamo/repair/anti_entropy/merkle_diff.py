@@ -156,7 +156,7 @@ class MerkleDiff(NamedTuple):
         packed = b"".join(leaf.to_bytes(2, "big") for leaf in sorted(leaves))
         after, until = partition_bounds(name[0])
         while after < until:
-            listed, end = self.trees.listed(name, leaves, after, until)
+            listed, end = self.trees.list_items(name, leaves, after, until)
             request = ListItems(LIST_ITEMS, self.next_id(), *name, packed, after, end)
             response: ListItemsResponse = yield Ask(request)
             end = min(end, response.upto)

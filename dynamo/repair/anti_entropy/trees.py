@@ -178,7 +178,7 @@ class Trees:
         if damaged and (len(damaged) >= DAMAGED_KEYS_MAX or any(k[:2] == prefix for k in damaged)):
             self.lost(partition)
 
-    def listed(
+    def list_items(
         self, name: TreeName, leaves: Collection[int], after: ItemKey, upto: ItemKey
     ) -> tuple[list[tuple[ItemKey, int]], ItemKey]:
         """Return the keys and hashes under `leaves` with after < key <= end, and `end`.

@@ -42,7 +42,6 @@ _ALL_KEYS = ItemKey(b""), ItemKey(b"\xff" * 8)
 
 
 class RestoreService(Component):
-
     def __init__(
         self,
         store: RecordStore,

@@ -8,6 +8,7 @@ down during the drop.
 from typing import Any
 
 from dynamo.component import Component
+from dynamo.messages.events import Effect
 from dynamo.model.keys import (
     is_register_key,
     item_of_register,
@@ -56,7 +57,7 @@ class DroppedTableCleanup(Component):
         item = item_of_register(key) if is_register_key(key) else key
         return self._schema.is_dropped(table_of_key(item))
 
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Any]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         if now_ms < self._due_ms or not (self._key_ranges or self._owners):
             return []
         if self._store.refusal() == MEMORY_FULL:  # deletes need memtable space too

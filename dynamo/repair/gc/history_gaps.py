@@ -14,11 +14,10 @@ gaps stay until a later write triggers another check.
 
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
-from typing import Any
 
 from dynamo.component import Component
 from dynamo.config import TableConfig
-from dynamo.messages.events import Broadcast
+from dynamo.messages.events import Broadcast, Effect
 from dynamo.messages.kv import REPLICA_GET, ReplicaGet
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, TableId
@@ -101,7 +100,7 @@ class GapCompaction(Component):
         self._open.pop(id, None)
         return []
 
-    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Any]:
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         """End the checks that need this peer."""
         for id in [id for id, check in self._open.items() if node in check.waiting | check.owners]:
             del self._open[id]

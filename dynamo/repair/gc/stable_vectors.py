@@ -19,13 +19,14 @@ could report an applied write as not applied (decision 034).
 """
 
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 import msgpack
 
 from dynamo.component import OnDurable
 from dynamo.errors import CorruptData
 from dynamo.messages.anti_entropy import Floor
+from dynamo.messages.events import Effect
 from dynamo.model.causal_history import History
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Actor, ItemKey, NodeId, PartitionId, TableId
@@ -203,7 +204,7 @@ class StableVectors:
         """Log the vector after the records that it covers."""
         seen = state.seen
 
-        def durable(_: float) -> list[Any]:
+        def durable(_: float) -> list[Effect]:
             if state.seen is seen:
                 state.durable = seen
                 if seen:

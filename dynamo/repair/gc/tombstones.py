@@ -14,7 +14,7 @@ from collections.abc import Set as AbstractSet
 from itertools import islice
 from typing import Any
 
-from dynamo.component import Component, Handler, NeedsRepair
+from dynamo.component import Component, Decision, Handler, NeedsRepair
 from dynamo.errors import CorruptData
 from dynamo.limits import Timing
 from dynamo.merkle.tree import ROOT
@@ -28,7 +28,7 @@ from dynamo.messages.anti_entropy import (
     StableVectorRequest,
     StableVectorResponse,
 )
-from dynamo.messages.events import Effect, Send
+from dynamo.messages.events import Send
 from dynamo.metrics import Metrics
 from dynamo.model.hlc import stamp_ms
 from dynamo.model.keys import partition_bounds
@@ -104,7 +104,7 @@ class TombstoneGc(Component):
             GcSafetyResponse: self._on_safety_response,
         }
 
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect | NeedsRepair]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Run a sweep step or a round of vector exchange, whichever is due."""
         interval_ms = float(self._timing.exchange_interval_ms)
         if self._sweep_ms is None:
@@ -112,7 +112,10 @@ class TombstoneGc(Component):
         if now_ms >= self._sweep_ms:
             self._sweep_ms = now_ms + (self._pause_ms if self._sweep_step(up) else interval_ms)
             damaged = islice(self._trees.damaged_keys, DAMAGED_AT_ONCE_MAX)
-            return [*self._ttl_reaper.take_effects(), *(NeedsRepair(ItemKey(key)) for key in damaged)]
+            return [
+                *self._ttl_reaper.take_effects(),
+                *(NeedsRepair(ItemKey(key)) for key in damaged),
+            ]
         if self._round_ms is not None and now_ms >= self._round_ms:
             self._round_ms = now_ms + interval_ms
             return self._start_round(up)
@@ -170,7 +173,7 @@ class TombstoneGc(Component):
     def _count(self) -> int:
         return sum(map(len, self._candidates.values()))
 
-    def _start_round(self, up: set[NodeId]) -> list[Effect | NeedsRepair]:
+    def _start_round(self, up: set[NodeId]) -> list[Decision]:
         """Request proofs for the trees with candidates, and remove those already proven."""
         self._round, self._losses = self._round + 1, self._stable.losses
         self._cleared, self._equal = self._safety_check.cleared(), {}
@@ -184,11 +187,9 @@ class TombstoneGc(Component):
         }
         return effects
 
-    def _send_vectors(
-        self, names: AbstractSet[TreeName], up: set[NodeId]
-    ) -> list[Effect | NeedsRepair]:
+    def _send_vectors(self, names: AbstractSet[TreeName], up: set[NodeId]) -> list[Decision]:
         """Send each linked co-owner the roots and vectors of the shared trees among `names`."""
-        effects: list[Effect | NeedsRepair] = []
+        effects: list[Decision] = []
         for peer in self._in_sync.co_owners():
             if peer in up:
                 claims = [
@@ -237,14 +238,14 @@ class TombstoneGc(Component):
 
     def _on_safety_response(
         self, source: NodeId, response: GcSafetyResponse, now: Instant
-    ) -> list[Effect]:
+    ) -> list[Decision]:
         if response.id == self._round:
             self._safety_check.on_response(source, response)
         return []
 
     def _on_vector_request(
         self, source: NodeId, request: StableVectorRequest, now: Instant
-    ) -> list[Effect]:
+    ) -> list[Decision]:
         """Respond with the local vectors, and merge the co-owner's where the roots match."""
         answers: list[Claim] = []
         for partition, n, root, taken, durable in request.claims:
@@ -267,7 +268,7 @@ class TombstoneGc(Component):
 
     def _on_vector_response(
         self, source: NodeId, response: StableVectorResponse, now: Instant
-    ) -> list[Effect]:
+    ) -> list[Decision]:
         """Merge the co-owner's vectors where the roots matched and no record was lost since."""
         for partition, n, root, taken, durable in response.claims:
             name = PartitionId(partition), n

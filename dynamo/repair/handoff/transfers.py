@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
-from dynamo.component import OnDurable
+from dynamo.component import Decision, OnDurable
 from dynamo.config import TableConfig
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ports import RecordStore
@@ -57,7 +57,7 @@ class Transfers(Rebuild):
         self._done = self.gained & copied
         self._up: set[NodeId] = set()
 
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Any]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         self._up = {node for node in up if self._holds_epoch(node)}
         return super().advance(self._up, now_ms)
 
@@ -69,7 +69,7 @@ class Transfers(Rebuild):
     def status(self, now_ms: float) -> dict[str, Any]:
         return {"transfers": {"copied": len(self._done), "of": self.total}}
 
-    def _on_complete(self, partition: PartitionId) -> list[Any]:
+    def _on_complete(self, partition: PartitionId) -> list[Decision]:
         """Log the completion after the partition's records."""
         self._syncing.add(partition)
         listed = tuple(sorted(self._done | self._syncing))
@@ -77,7 +77,7 @@ class Transfers(Rebuild):
         self._store.put_meta(COPIED, value, OnDurable(partial(self._on_durable, partition)))
         return []
 
-    def _on_durable(self, partition: PartitionId, now_ms: float) -> list[Any]:
+    def _on_durable(self, partition: PartitionId, now_ms: float) -> list[Decision]:
         self._syncing.discard(partition)
         self._done |= {partition}
         return []

@@ -16,9 +16,9 @@ from collections.abc import Callable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Any, NamedTuple
 
-from dynamo.component import Component, Rebuilt
+from dynamo.component import Component, Decision, Rebuilt
 from dynamo.config import TableConfig
-from dynamo.messages.events import Effect, Send, Source
+from dynamo.messages.events import Send, Source
 from dynamo.messages.kv import REPLICA_PARTIAL_PAGE, REPLICA_SCAN, ReplicaPage, ReplicaScan
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ring.ring import Ring
@@ -105,13 +105,13 @@ class Rebuild(Component):
     def is_missing(self, partition: PartitionId) -> bool:
         return partition in self._copied
 
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect | Rebuilt]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Drop timed-out scans, resume paused ones, and start new ones up to SCANS_MAX."""
         up = {node for node in up if self._holds_epoch(node)}
         for id, scan in list(self._scans.items()):
             if scan.node not in up or now_ms - scan.sent_ms > SCAN_TIMEOUT_MS:
                 del self._scans[id]
-        effects: list[Effect | Rebuilt] = self._resume_scans(up, now_ms)
+        effects: list[Decision] = self._resume_scans(up, now_ms)
         busy = {scan.partition for scan in self._active_scans()}
         for partition in self._copied:
             if len(self._active_scans()) >= SCANS_MAX or not self._has_room():
@@ -124,7 +124,7 @@ class Rebuild(Component):
         self._retry_ms = now_ms + RETRY_MS
         return effects
 
-    def page(self, node: NodeId, page: ReplicaPage, now_ms: float) -> list[Effect | Rebuilt]:
+    def page(self, node: NodeId, page: ReplicaPage, now_ms: float) -> list[Decision]:
         """After a page was merged, schedule the next one or count the source as copied."""
         if not self.waits_for(node, page.id):
             return []
@@ -162,7 +162,7 @@ class Rebuild(Component):
     def status(self, now_ms: float) -> dict[str, Any]:
         return {"partitions_missing": len(self._copied)}
 
-    def _on_complete(self, partition: PartitionId) -> list[Any]:
+    def _on_complete(self, partition: PartitionId) -> list[Decision]:
         return [Rebuilt(partition)]
 
     def _is_complete(self, partition: PartitionId) -> bool:
@@ -188,10 +188,10 @@ class Rebuild(Component):
     def _active_scans(self) -> list[_Scan | _PausedScan]:
         return [*self._scans.values(), *self._paused]
 
-    def _resume_scans(self, up: set[NodeId], now_ms: float) -> list[Any]:
+    def _resume_scans(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Request the next pages that are due. Drop scans whose source has disconnected."""
         paused, self._paused = self._paused, []
-        effects: list[Any] = []
+        effects: list[Decision] = []
         for scan in paused:
             if scan.due_ms > now_ms:
                 self._paused.append(scan)

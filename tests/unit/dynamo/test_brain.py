@@ -398,7 +398,7 @@ def test_conflicting_commands_are_refused() -> None:
     cluster = joining_cluster()
     for fields, reason in (
         (("join", N5, "", "", 1.0, *place_of(N5)), "a change is under way (join n4"),
-        (("cancel",), "it was planned on epoch 1, but 2 is in force"),
+        (("cancel",), "planned on epoch 1, but 2 is current"),
     ):
         answer = cluster.order(N1, *fields, epoch=1 if fields == ("cancel",) else 0)
         assert answer is not None
@@ -411,13 +411,13 @@ def test_conflicting_commands_are_refused() -> None:
     [
         (("cancel",), "no change is under way"),
         (("force",), "no change is under way"),
-        (("force", "n22"), "no member is called n22; votes have n1, n2, n3"),
-        (("leave", N4), "no member is called n4"),
+        (("force", "n22"), "unknown member n22; the voters are n1, n2, n3"),
+        (("leave", N4), "unknown member n4"),
         (("leave", N1), "leave n1 leaves 2 members that hold data"),
-        (("leave",), "no change is called 'leave' with 0 fields"),
-        (("dance", N1), "no change is called 'dance'"),
-        (("join", N4, "", "", 1.0, "", 0), "a newcomer needs an address and a port"),
-        (("join", N4, "", "", "heavy", "h", 1), "a newcomer is a name, a host, a zone"),
+        (("leave",), "unknown command 'leave' with 0 fields"),
+        (("dance", N1), "unknown command 'dance'"),
+        (("join", N4, "", "", 1.0, "", 0), "a joining node needs an address and a port"),
+        (("join", N4, "", "", "heavy", "h", 1), "a joining node needs a name, a host, a zone"),
         (("join", "", "", "", 1.0, "h", 1), "the newcomer"),
         (("join", N1, "", "", 1.0, "h", 1), "n1 is a member already"),
         (("join", N4, "", "", 1.0, "127.0.0.1", 7401), "127.0.0.1:7401 is where n2 is reached"),

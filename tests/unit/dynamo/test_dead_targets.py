@@ -104,7 +104,7 @@ def test_replacement_with_a_stale_ring_copies_from_later_members() -> None:
 @pytest.mark.parametrize(
     ("dead", "newcomer", "reason"),
     [
-        (N5, NodeId("n6"), "no member is called n5; there are n1, n2, n3, n4"),
+        (N5, NodeId("n6"), "unknown member n5; the members are n1, n2, n3, n4"),
         (N4, N2, "n2 is a member already"),
         (N4, N4, "n4 is a member already"),
     ],

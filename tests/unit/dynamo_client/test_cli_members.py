@@ -57,7 +57,7 @@ def test_a_plan_in_json_lists_every_move(
 
 def test_what_cannot_be_is_wrong_usage(dynamo: Dynamo) -> None:
     for words, reason in (
-        (("leave", "n7"), "no member is called n7"),
+        (("leave", "n7"), "unknown member n7"),
         (("join", "n1"), "n1 is a member already"),
         (("join", "n 9"), "must be 1 to 63 letters"),
     ):

@@ -72,12 +72,12 @@ def test_weight_zero_drains() -> None:
     ("change", "reason"),
     [
         (Join(member("n1")), "a member already"),
-        (Leave(NodeId("n7")), "no member is called n7; there are n1, n2, n3"),
+        (Leave(NodeId("n7")), "unknown member n7; the members are n1, n2, n3"),
         (Leave(NodeId("n1")), "leaves 2 members that hold data, fewer than the 3"),
         (Weight(NodeId("n1"), 0.0), "fewer than the 3"),
         (Weight(NodeId("n1"), 1.0), "the weight 1 already"),
         (Replace(NodeId("n1"), member("n2")), "a member already"),
-        (Replace(NodeId("n7"), member("n8")), "no member is called n7"),
+        (Replace(NodeId("n7"), member("n8")), "unknown member n7"),
         (Join(member("n4", weight=-1.0)), "the weight -1"),
         (Join(member("")), "no name"),
     ],
@@ -135,7 +135,7 @@ def test_old_member_can_be_replaced_during_a_change() -> None:
 @pytest.mark.parametrize(
     ("dead", "newcomer", "reason"),
     [
-        ("n2", "n9", "no member is called n2; there are n1, n3, n4"),
+        ("n2", "n9", "unknown member n2; the members are n1, n3, n4"),
         ("n3", "n2", "n2 is a member already"),
         ("n3", "n4", "n4 is a member already"),
     ],

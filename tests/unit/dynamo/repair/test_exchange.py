@@ -287,7 +287,7 @@ def test_bad_digest_disconnects() -> None:
     world.put("n2", KEYS[0])
     world["n2"].engine.put(world.key(KEYS[0]), b"x" * 40, None)
     linked(world).pass_ms(SOON_MS + 500)
-    assert world.disconnected == ["a record's digest does not fit its bytes"]
+    assert world.disconnected == ["record digest mismatch"]
     assert world.held("n1") == {}
 
 
@@ -308,8 +308,8 @@ def test_keys_outside_the_tree_are_ignored() -> None:
         def __getattr__(self, name: str) -> Any:
             return getattr(self._trees, name)
 
-        def listed(self, *arguments: Any) -> Any:
-            items, end = self._trees.listed(*arguments)
+        def list_items(self, *arguments: Any) -> Any:
+            items, end = self._trees.list_items(*arguments)
             return [*items, (unknown, 5), (foreign, 5)], end
 
     world["n2"].exchange._responder._trees = TreesWithForeignKeys(world["n2"].trees)  # type: ignore[assignment]

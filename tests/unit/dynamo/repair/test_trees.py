@@ -187,14 +187,14 @@ def test_validate_detects_a_wrong_stored_hash() -> None:
 def test_listing_filters_by_leaf_and_range() -> None:
     trees = build_all(trees_over(filled()))
     name = (PartitionId(3), 3)
-    everything, end = trees.listed(name, range(LEAVES), ItemKey(b""), ItemKey(b"\xff" * 9))
+    everything, end = trees.list_items(name, range(LEAVES), ItemKey(b""), ItemKey(b"\xff" * 9))
     assert end == b"\x00\x04", "the partition's end"
     assert [key for key, _ in everything] == sorted(key for key, _ in everything)
     assert all(trees.covers(name, key) for key, _ in everything)
     some = {leaf_of(key) for key, _ in everything[:2]}
-    found, _ = trees.listed(name, some, ItemKey(b""), end)
+    found, _ = trees.list_items(name, some, ItemKey(b""), end)
     assert found == [(key, hash) for key, hash in everything if leaf_of(key) in some]
-    after, _ = trees.listed(name, range(LEAVES), everything[0][0], everything[2][0])
+    after, _ = trees.list_items(name, range(LEAVES), everything[0][0], everything[2][0])
     assert after == everything[1:3], "after one key, up to and with another"
 
 
@@ -204,7 +204,7 @@ def test_listing_scans_a_bounded_number_of_rows() -> None:
     for key in keys:
         engine.put(key, record(1), None)
     trees = build_all(trees_over(engine))
-    found, end = trees.listed((PartitionId(5), 3), [leaf_of(keys[-1])], ItemKey(b""), keys[-1])
+    found, end = trees.list_items((PartitionId(5), 3), [leaf_of(keys[-1])], ItemKey(b""), keys[-1])
     assert end == keys[ROWS_MAX - 1]
     assert keys[-1] not in [key for key, _ in found]
 
