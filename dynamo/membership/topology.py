@@ -194,7 +194,7 @@ def cancelled(before: Topology, incarnations: dict[NodeId, str]) -> Topology:
     return _end_change(before, before.ring, incarnations, f"cancelled: {before.change}")
 
 
-def retargeted(
+def retarget_change(
     before: Topology, target: Ring, change: str, addresses: tuple[tuple[NodeId, str, int], ...] = ()
 ) -> Topology:
     """Return a joint epoch with the same old ring and a new target, to replace a dead node."""
@@ -205,7 +205,7 @@ def retargeted(
     )
 
 
-def follows(before: Topology, after: Topology) -> bool:
+def is_valid_successor(before: Topology, after: Topology) -> bool:
     """Return whether `after` may be the next epoch.
 
     The ring may change only to the target of a joint epoch, and the schema only in an epoch of its

@@ -5,7 +5,7 @@ from typing import NamedTuple, Protocol
 from dynamo.config import TableConfig
 from dynamo.model.types import Actor, NodeId, PartitionId
 from dynamo.ports import RecordStore
-from dynamo.repair.anti_entropy.sync_status import InSync
+from dynamo.repair.anti_entropy.sync_status import SyncStatus
 from dynamo.repair.anti_entropy.trees import Trees
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.ring.ring import Ring
@@ -25,7 +25,7 @@ class RepairState(NamedTuple):
     """The Merkle trees, their last matches with co-owners, and the stable vectors."""
 
     trees: Trees
-    in_sync: InSync
+    in_sync: SyncStatus
     settled: StableVectors
     writer: Writer
 
@@ -43,7 +43,7 @@ def knowledge(
     `missing` partitions were lost with a disk. `former` has the previous epoch's vectors.
     """
     trees = Trees(store, ring, writer.node, tables)
-    in_sync = InSync(writer.node, ring, trees.names())
+    in_sync = SyncStatus(writer.node, ring, trees.names())
     replication_factors = sorted(set(trees.copies.values()))
     names = [(PartitionId(p), n) for p in range(ring.partitions) for n in replication_factors]
     settled = StableVectors(

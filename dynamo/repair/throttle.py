@@ -22,7 +22,7 @@ SLICE_MS = 500.0
 INCREASE = 1 / 16
 """Increase per interval: full pace returns in eight seconds. Raising it overshoots more often;
 lowering it keeps repairs slow for longer."""
-TROUBLE = 2.0
+DEGRADED_RATIO = 2.0
 """Multiple of the baseline that counts as degraded. Raising it lets repairs affect clients more;
 lowering it throttles on noise."""
 NOISE_MS = 5.0
@@ -104,7 +104,9 @@ class BackgroundThrottle(Component):
                 work.pace(self.of(kind))
 
     def _is_degraded(self, p99_ms: float) -> bool:
-        return self.baseline_ms is not None and p99_ms > max(TROUBLE * self.baseline_ms, NOISE_MS)
+        return self.baseline_ms is not None and p99_ms > max(
+            DEGRADED_RATIO * self.baseline_ms, NOISE_MS
+        )
 
     def _update_baseline(self, p99_ms: float) -> None:
         """Ignore a degraded p99 while background work may be its cause."""

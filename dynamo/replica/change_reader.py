@@ -20,11 +20,11 @@ CHANGES_AT_ONCE = 256
 event loop pauses and repeats fewer keys after a consumer fails."""
 PAGES_AT_ONCE = 16
 """Log pages scanned per response, since most writes may belong to other tables."""
-LOOK_MS = 10.0
+POLL_MS = 10.0
 """Raising it delays notifications; lowering it wakes an idle node more often."""
 WAITING_MAX = 1024
 """Pending long polls. Further requests get an empty response at once."""
-OF_ANOTHER_LIFE = -1
+FOREIGN_POSITION = -1
 """Stands for a position of another incarnation, for which the store returns only its log end."""
 
 
@@ -58,20 +58,20 @@ class ChangeReader(Component):
     def _on_request(self, source: Source, request: ChangesRequest, now: Instant) -> list[Effect]:
         """Respond at once if there are changes; otherwise start a long poll."""
         previous = self._waiting.pop((source, request.id), None)
-        position = request.position if request.actor == self._actor else OF_ANOTHER_LIFE
+        position = request.position if request.actor == self._actor else FOREIGN_POSITION
         response = self._read_changes(request, previous.upto if previous else position)
         self._metrics.changes_left.observe(response.left)
         if _should_respond(response) or request.wait_ms <= 0 or len(self._waiting) >= WAITING_MAX:
             return [Send(source, response)]
         if not self._waiting:
-            self._poll_ms = now.monotonic_ms + LOOK_MS
+            self._poll_ms = now.monotonic_ms + POLL_MS
         until_ms = now.monotonic_ms + request.wait_ms
         self._waiting[source, request.id] = _LongPoll(request, response.upto, until_ms)
         return []
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         """Check all long polls. Those at the same position share one read."""
-        self._poll_ms = now_ms + LOOK_MS
+        self._poll_ms = now_ms + POLL_MS
         effects: list[Effect] = []
         responses: dict[tuple[TableId, int], ChangesResponse] = {}
         for (source, id), poll in list(self._waiting.items()):

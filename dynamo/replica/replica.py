@@ -78,12 +78,12 @@ from dynamo.records.record import (
 
 PAGE_ITEMS_MAX: Final = 256
 PAGE_BYTES_MAX: Final = 1 << 20
-LACKING_PAGES: Final = 20
+LEGACY_SCAN_REFUSALS: Final = 20
 """Scans by protocol 9 peers, which cannot read partial pages, that a partition with a corrupt
 record declines. Raising it leaves more time for the repair; lowering it ends their wait sooner."""
 
 
-class Stale(Protocol):
+class StaleFilter(Protocol):
     """Recognizes garbage-collected values (`dynamo.repair.gc.stable_vectors`)."""
 
     @property
@@ -108,7 +108,7 @@ class Replica:
         ready: AbstractSet[PartitionId],
         metrics: Metrics,
         forgetting: Callable[[PartitionId, History], History],
-        stale: Stale,
+        stale: StaleFilter,
         vouches: Callable[[Source, PartitionId], bool] = lambda source, partition: True,
     ) -> None:
         """`ready` is the live set of readable partitions. `forgetting` adds to a history the gap of
@@ -391,7 +391,7 @@ class Replica:
                 self._declined_scans[message.partition] = (
                     self._declined_scans.get(message.partition, 0) + 1
                 )
-                whole = self._declined_scans[message.partition] > LACKING_PAGES
+                whole = self._declined_scans[message.partition] > LEGACY_SCAN_REFUSALS
         whole = whole and self._vouches(source, message.partition)
         floors = self._stale.floors([(message.partition, n) for n in self._replication_factors])
         page = ReplicaPage(kind, message.id, tuple(items), last, whole, floors)

@@ -49,7 +49,7 @@ from dynamo.model.keys import partition_of_key, register_key
 from dynamo.model.types import Actor, Instant, ItemKey, PartitionId
 from dynamo.ports import BARRIER, BEHIND, COPIED, CORRUPT, RecordStore
 from dynamo.strong.acceptor import NO_BALLOT, UNTOUCHED, Acceptor, Ballot
-from dynamo.strong.chain import link_of
+from dynamo.strong.chain import build_link
 
 FENCE = "fence of promises"
 """Metadata name of (epoch, counter), which exceeds every promised ballot."""
@@ -194,7 +194,7 @@ class Acceptors(Component):
                 break
             state = Acceptor.decoded(record)
             if state.is_vote:  # copies cannot be recovered from the log after a restart
-                links.append(link_of(state))
+                links.append(build_link(state))
                 size += len(state.value)
         return ReplicaVersionsResponse(
             REPLICA_VERSIONS_RESPONSE,

@@ -43,7 +43,7 @@ class VoterSet:
                 return False
         return True
 
-    def can_do_without(self, nodes: Collection[NodeId]) -> bool:
+    def has_quorum_without(self, nodes: Collection[NodeId]) -> bool:
         return self.is_enough([node for node in self.nodes if node not in nodes])
 
 
@@ -108,10 +108,10 @@ class Round:
         """Return whether this refusal is the one that makes a quorum impossible."""
         if node in self._votes or node in self.against:
             return False
-        was_possible = self._voter_set.can_do_without(self.against)
+        was_possible = self._voter_set.has_quorum_without(self.against)
         self.against[node] = cause
         self.outbid = max(self.outbid, counter)
-        return was_possible and not self._voter_set.can_do_without(self.against)
+        return was_possible and not self._voter_set.has_quorum_without(self.against)
 
     def _count_vote(self, node: NodeId) -> bool:
         if node in self._votes or self._voter_set.is_enough(self._votes):
@@ -161,7 +161,7 @@ class ReadRound:
         if votes:
             self._voters.add(node)
 
-    def could_write(self) -> bool:
+    def has_write_quorum(self) -> bool:
         """Return whether the responders could decide a write. Until then a write is no faster."""
         return self._voter_set.is_enough(self._voters)
 

@@ -23,7 +23,7 @@ from dynamo.strong.ballot_round import VoterSet
 from dynamo.strong.register import decode_register
 
 
-class Link(NamedTuple):
+class ChainLink(NamedTuple):
     """An accepted value, decoded from `LinkFields`."""
 
     ballot: Ballot
@@ -40,13 +40,13 @@ class Link(NamedTuple):
         return list(enumerate(payloads, self.changes + 1 - len(payloads)))
 
 
-def link_of(state: Acceptor) -> LinkFields:
+def build_link(state: Acceptor) -> LinkFields:
     """Convert an acceptor's value to wire fields. Raises CorruptData."""
     changes, payload, _, _, base, steps, _ = decode_register(state.value)
     return state.accepted[:], changes, payload, steps, base
 
 
-class Told(NamedTuple):
+class VersionPage(NamedTuple):
     """The next versions, the ballot up to which they are complete, and whether more follow."""
 
     versions: tuple[tuple[int, bytes | None], ...]
@@ -54,7 +54,7 @@ class Told(NamedTuple):
     left: bool
 
 
-class Asked(NamedTuple):
+class VersionQuery(NamedTuple):
     """The range of versions to find and the nodes that may have them."""
 
     known: Ballot
@@ -75,10 +75,10 @@ class Asked(NamedTuple):
 class Chain:
     """Combines the responses to one query."""
 
-    def __init__(self, query: Asked) -> None:
+    def __init__(self, query: VersionQuery) -> None:
         self._query = query
         self._nodes = query.former.union(query.voter_set.nodes)
-        self._links: dict[Ballot, Link] = {}
+        self._links: dict[Ballot, ChainLink] = {}
         self._votes: dict[Ballot, set[NodeId]] = {}
         self._answered = set(query.gone)
         self._complete_below: dict[NodeId, Ballot] = {}
@@ -98,20 +98,20 @@ class Chain:
         ballot = NO_BALLOT
         for fields in response.links:
             ballot = Ballot(*fields[0])
-            self._links[ballot] = Link(ballot, *fields[1:4], Ballot(*fields[4]))
+            self._links[ballot] = ChainLink(ballot, *fields[1:4], Ballot(*fields[4]))
         if response.left:
             self._truncated_at = (
                 ballot if self._truncated_at is None else min(ballot, self._truncated_at)
             )
 
-    def resolve(self) -> Told | None:
+    def resolve(self) -> VersionPage | None:
         """Return the proven versions, or None if the responses are insufficient."""
         self._missing, query = None, self._query
         for upto in self._decided_ballots():
             if upto < query.mark if self._truncated_at is None else upto <= query.known:
                 break
             if (versions := self._versions_up_to(upto)) is not None:
-                return Told(versions, upto, self._truncated_at is not None)
+                return VersionPage(versions, upto, self._truncated_at is not None)
         return None
 
     @property
@@ -141,7 +141,7 @@ class Chain:
 
     def _versions_up_to(self, upto: Ballot) -> tuple[tuple[int, bytes | None], ...] | None:
         """Return the undelivered versions up to a ballot, or None if some may be missing."""
-        known, path, at = self._query.known, list[Link](), upto
+        known, path, at = self._query.known, list[ChainLink](), upto
         while at > known and (link := self._links.get(at)) is not None:
             path.append(link)
             at = link.base

@@ -38,13 +38,13 @@ from dynamo.strong.register import (
     encode_register,
     lived_out,
 )
-from dynamo.strong.requests import Clients, Request, Surroundings, read
+from dynamo.strong.requests import CoordinatorScope, RequestTracker, StrongRequest, read
 from dynamo.util.timers import TimerWheel
 
 ROUND_MS = 1000.0
 """Timeout of a round. Raising it lets a lost response block an item longer; lowering it causes
 needless rounds on slow disks."""
-PAUSE_MS, PAUSE_DOUBLINGS = 4.0, 5
+BACKOFF_MS, BACKOFF_DOUBLINGS = 4.0, 5
 """Base of the backoff after a rejected ballot. Raising it slows contended items; lowering it wastes
 more rounds."""
 LED_MAX = 10_000
@@ -60,8 +60,8 @@ class _ItemQueue:
 
     def __init__(self, key: ItemKey, voter_set: VoterSet) -> None:
         self.key, self.voter_set = key, voter_set
-        self.waiting: list[Request] = []
-        self.proposed: list[tuple[Request, Decided]] = []
+        self.waiting: list[StrongRequest] = []
+        self.proposed: list[tuple[StrongRequest, Decided]] = []
         """Requests in the accept phase, with their outcomes if it succeeds."""
         self.round: Round | None = None
         self.request_id = 0
@@ -70,13 +70,13 @@ class _ItemQueue:
         """Consecutive rounds lost to other proposers."""
 
 
-class Proposers:
+class Proposer:
     def __init__(
         self,
-        scope: Surroundings,
+        scope: CoordinatorScope,
         proposer: str,
         held: Callable[[ItemKey], Acceptor],
-        requests: Clients,
+        requests: RequestTracker,
         timers: Timers,
         next_id: Callable[[], int],
         random_below: Callable[[int], int],
@@ -113,7 +113,7 @@ class Proposers:
         up, me = self._scope.peers.up, self._scope.me
         return tuple(node for node in voter_set.nodes if node in up or node == me)
 
-    def add(self, request: Request, now_ms: float) -> list[Effect]:
+    def add(self, request: StrongRequest, now_ms: float) -> list[Effect]:
         """Queue a request for its item's next round."""
         item = self._items.get(request.key)
         if item is None:
@@ -201,7 +201,7 @@ class Proposers:
             Broadcast(nodes, PrepareRequest(PREPARE_REQUEST, id, item.key, item.round.ballot[:]))
         ]
 
-    def _apply(self, register: Register, request: Request) -> tuple[Register, Decided]:
+    def _apply(self, register: Register, request: StrongRequest) -> tuple[Register, Decided]:
         """Return the register after a request, and the request's outcome."""
         if request.change is None:
             return register, read(register.version, register.payload)
@@ -264,7 +264,7 @@ class Proposers:
         item.rejections += 1
         if item.rejections == 1 and not rejected.is_proposed:
             return self._start_round(item, now_ms)  # probably just a stale counter
-        range_ms = PAUSE_MS * (1 << min(item.rejections, PAUSE_DOUBLINGS))
+        range_ms = BACKOFF_MS * (1 << min(item.rejections, BACKOFF_DOUBLINGS))
         pause_ms = range_ms * self._random_below(1000) / 1000
         item.round = rejected
         self._timers.add(now_ms + pause_ms, partial(self._resume, item))
@@ -286,7 +286,7 @@ class Proposers:
     ) -> list[Effect]:
         nodes, reachable = item.voter_set.nodes, self.reachable(item.voter_set)
         causes = against or {node: "unreachable" for node in nodes if node not in reachable}
-        return self._drop(item, out_of_reach(item.voter_set, causes), now_ms)
+        return self._drop(item, quorum_failure(item.voter_set, causes), now_ms)
 
     def _drop(self, item: _ItemQueue, failure: Failure, now_ms: float) -> list[Effect]:
         self._end_round(item)
@@ -311,13 +311,13 @@ class Proposers:
             del self._prepared[next(iter(self._prepared))]
 
 
-def out_of_reach(voter_set: VoterSet, causes: dict[NodeId, str]) -> Failure:
+def quorum_failure(voter_set: VoterSet, causes: dict[NodeId, str]) -> Failure:
     """Describe a missed quorum; WRONG_RING if a voter is on another epoch."""
     code = Code.WRONG_RING if BEHIND in causes.values() else Code.QUORUM_NOT_REACHED
     asked, refusals = len(voter_set.nodes), tuple(causes.items())
     return Failure(code, "", voter_set.needed, asked - len(refusals), asked, refusals)
 
 
-def _batch_order(request: Request) -> bytes:
+def _batch_order(request: StrongRequest) -> bytes:
     """Order changes by operation id, as registers do, and reads last."""
     return b"\xff" * 21 if request.change is None else request.change.operation

@@ -27,14 +27,14 @@ from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.register import NO_OPERATION, Change, Decided, Verdict
 
 OPERATION_BYTES = 20
-NOBODY = -1
+INTERNAL_SOURCE = -1
 """The source of repair and expiry rounds, which have no client."""
 
 
-Asked: TypeAlias = StrongPut | StrongGet | StrongTouch | StrongVersions
+StrongMessage: TypeAlias = StrongPut | StrongGet | StrongTouch | StrongVersions
 
 
-class Surroundings(Protocol):
+class CoordinatorScope(Protocol):
     """The parts of `dynamo.coordination.state` that strong tables use."""
 
     me: NodeId
@@ -64,7 +64,7 @@ class Surroundings(Protocol):
         """Return why a request is invalid, or None."""
 
 
-class Request:
+class StrongRequest:
     """An admitted read or change."""
 
     __slots__ = ("change", "id", "is_open", "key", "source", "started_ms", "tried")
@@ -80,14 +80,16 @@ class Request:
         """Whether an acceptor may have a value that includes this change."""
 
 
-class Clients:
+class RequestTracker:
     """Admits requests and responds to each exactly once."""
 
-    def __init__(self, scope: Surroundings, held: Callable[[ItemKey], Acceptor]) -> None:
+    def __init__(self, scope: CoordinatorScope, held: Callable[[ItemKey], Acceptor]) -> None:
         self._scope, self._held = scope, held
         self.in_flight = 0
 
-    def enter(self, source: Source, message: Asked, now: Instant) -> Request | list[Effect]:
+    def enter(
+        self, source: Source, message: StrongMessage, now: Instant
+    ) -> StrongRequest | list[Effect]:
         """Return the admitted request, or the effects that reject it."""
         scope = self._scope
         failure = self._validate(message) or scope.gate.enter(source)
@@ -100,9 +102,9 @@ class Clients:
         _, key = scope.place(message.table, message.key, message.sort_key)
         self.in_flight += 1
         change = self._to_change(message, now.wall_ms)
-        return Request(source, message.id, key, change, now.monotonic_ms)
+        return StrongRequest(source, message.id, key, change, now.monotonic_ms)
 
-    def complete(self, request: Request, outcome: Decided, now_ms: float) -> list[Effect]:
+    def complete(self, request: StrongRequest, outcome: Decided, now_ms: float) -> list[Effect]:
         """Respond with a decided outcome."""
         if outcome.verdict is Verdict.FORGOTTEN:
             failure = refuse_old_write("the operation is too old to deduplicate", outcome.version)
@@ -111,7 +113,7 @@ class Clients:
         response = StrongResponse(STRONG_RESPONSE, request.id, verdict, version, payload, final)
         return self.answer(request, response, now_ms)
 
-    def answer(self, request: Request, response: Message, now_ms: float) -> list[Effect]:
+    def answer(self, request: StrongRequest, response: Message, now_ms: float) -> list[Effect]:
         """Send a successful response."""
         histogram, _, _ = self._histograms(request.change)
         if not self._close(request):
@@ -119,7 +121,7 @@ class Clients:
         histogram.observe(now_ms - request.started_ms)
         return [Send(request.source, response)]
 
-    def fail(self, request: Request, failure: Failure, now_ms: float) -> list[Effect]:
+    def fail(self, request: StrongRequest, failure: Failure, now_ms: float) -> list[Effect]:
         """Send a failure, marked unknown if the change may have been applied."""
         change = request.change
         if not self._close(request):
@@ -136,7 +138,7 @@ class Clients:
         identity = write_identity(change.operation)
         return identity != NO_OPERATION and identity in self._held(key).value
 
-    def _to_change(self, message: Asked, wall_ms: int) -> Change | None:
+    def _to_change(self, message: StrongMessage, wall_ms: int) -> Change | None:
         """Return the requested change, or None for a read."""
         if isinstance(message, StrongPut):
             has_value = message.payload is not None
@@ -163,7 +165,7 @@ class Clients:
             return metrics.touch_ok, metrics.touch_failed, metrics.touch_unknown
         return metrics.put_ok, metrics.put_failed, metrics.put_unknown
 
-    def _close(self, request: Request) -> bool:
+    def _close(self, request: StrongRequest) -> bool:
         """Close a request and return whether it needs a response.
 
         The payload is released here, because a timer references the request until its deadline.
@@ -171,13 +173,13 @@ class Clients:
         if not request.is_open:
             return False
         request.is_open, request.change = False, None
-        if request.source == NOBODY:
+        if request.source == INTERNAL_SOURCE:
             return False
         self.in_flight -= 1
         self._scope.gate.leave(request.source)
         return True
 
-    def _validate(self, message: Asked) -> Failure | None:
+    def _validate(self, message: StrongMessage) -> Failure | None:
         scope = self._scope
         if message.deadline_ms < 0:
             return Failure(Code.DEADLINE_EXCEEDED, "the deadline passed before the request arrived")

@@ -29,18 +29,25 @@ from dynamo.records.record import RetryWindow
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor, Ballot
 from dynamo.strong.acceptor_store import ONLY_COPIED
 from dynamo.strong.ballot_round import ReadRound
-from dynamo.strong.proposers import ROUND_MS, Proposers, Timers, out_of_reach
+from dynamo.strong.proposers import ROUND_MS, Proposer, Timers, quorum_failure
 from dynamo.strong.register import decode_register, lived_out
-from dynamo.strong.requests import NOBODY, Asked, Clients, Request, Surroundings, read
-from dynamo.strong.versions import Versions
+from dynamo.strong.requests import (
+    INTERNAL_SOURCE,
+    CoordinatorScope,
+    RequestTracker,
+    StrongMessage,
+    StrongRequest,
+    read,
+)
+from dynamo.strong.versions import VersionReader
 from dynamo.util.timers import TimerWheel
 
 GRAIN_MS = 1.0
-LOOK_MS = 10.0
+READ_GRACE_MS = 10.0
 """Minimum wait for the remaining owners when a majority disagrees; a slow read waits its elapsed
 time again. Raising it slows contended reads if an owner hangs; lowering it makes more reads write.
 """
-MEND_MS = 50.0
+REPAIR_DELAY_MS = 50.0
 """Delay before a repair round. Raising it leaves a corrupt register without a vote longer; lowering
 it wastes rounds while there is no quorum."""
 MENDING_MAX = 100
@@ -50,14 +57,14 @@ MENDING_MAX = 100
 class _PendingRead:
     __slots__ = ("read_round", "request")
 
-    def __init__(self, request: Request, read_round: ReadRound) -> None:
+    def __init__(self, request: StrongRequest, read_round: ReadRound) -> None:
         self.request, self.read_round = request, read_round
 
 
 class StrongCoordinator(Component):
     def __init__(
         self,
-        scope: Surroundings,
+        scope: CoordinatorScope,
         proposer: str,
         held: Callable[[ItemKey], Acceptor],
         tag: int,
@@ -70,8 +77,8 @@ class StrongCoordinator(Component):
         self.tag, self._next_id = tag, next_id
         self._scope, self._held, self._expiry_clock_ms = scope, held, expiry_clock_ms
         self._timers: Timers = TimerWheel(GRAIN_MS)
-        self._requests = Clients(scope, held)
-        self._proposer = Proposers(
+        self._requests = RequestTracker(scope, held)
+        self._proposer = Proposer(
             scope,
             proposer,
             held,
@@ -82,7 +89,7 @@ class StrongCoordinator(Component):
             window,
             expiry_clock_ms,
         )
-        self._versions = Versions(
+        self._versions = VersionReader(
             scope, self._requests, self._proposer, self._timers, next_id, self._propose_noop
         )
         self._reads: dict[int, _PendingRead] = {}
@@ -132,7 +139,7 @@ class StrongCoordinator(Component):
         """Schedule a no-op round, which rewrites a corrupt register or deletes an expired value."""
         if key not in self._repairs and len(self._repairs) < MENDING_MAX:
             self._repairs.add(key)
-            self._timers.add(now_ms + MEND_MS, partial(self._run_repair, key))
+            self._timers.add(now_ms + REPAIR_DELAY_MS, partial(self._run_repair, key))
 
     def _run_repair(self, key: ItemKey, now_ms: float) -> list[Effect]:
         self._repairs.discard(key)
@@ -142,7 +149,7 @@ class StrongCoordinator(Component):
 
     def _propose_noop(self, key: ItemKey, now_ms: float) -> list[Effect]:
         """Have a quorum accept the newest value under a new ballot."""
-        request = Request(NOBODY, 0, key, None, now_ms)
+        request = StrongRequest(INTERNAL_SOURCE, 0, key, None, now_ms)
         self._timers.add(now_ms + self._scope.timeout_ms(0), partial(self._expire, request))
         return self._proposer.add(request, now_ms)
 
@@ -169,7 +176,7 @@ class StrongCoordinator(Component):
         nodes = self._proposer.reachable(voter_set)
         if not voter_set.is_enough(nodes):
             absent = {node: "unreachable" for node in voter_set.nodes if node not in nodes}
-            return self._requests.fail(request, out_of_reach(voter_set, absent), now_ms)
+            return self._requests.fail(request, quorum_failure(voter_set, absent), now_ms)
         read_round, known = ReadRound(voter_set), NO_BALLOT
         if self._scope.me in nodes:
             local = self._held(key)
@@ -191,14 +198,16 @@ class StrongCoordinator(Component):
             return request
         return self._versions.begin(request, message, now.monotonic_ms)
 
-    def _admit(self, source: Source, message: Asked, now: Instant) -> Request | list[Effect]:
+    def _admit(
+        self, source: Source, message: StrongMessage, now: Instant
+    ) -> StrongRequest | list[Effect]:
         request = self._requests.enter(source, message, now)
-        if isinstance(request, Request):
+        if isinstance(request, StrongRequest):
             timeout_ms = self._scope.timeout_ms(message.deadline_ms)
             self._timers.add(now.monotonic_ms + timeout_ms, partial(self._expire, request))
         return request
 
-    def _expire(self, request: Request, now_ms: float) -> list[Effect]:
+    def _expire(self, request: StrongRequest, now_ms: float) -> list[Effect]:
         failure = Failure(Code.DEADLINE_EXCEEDED, "no majority of the owners answered in time")
         return self._requests.fail(request, failure, now_ms)
 
@@ -240,11 +249,11 @@ class StrongCoordinator(Component):
         Once a write quorum has responded, wait only briefly, and not for unresponsive owners.
         """
         request, read_round = self._reads[id].request, self._reads[id].read_round
-        could_write = read_round.could_write()
-        if not read_round.is_open(self._scope.peers.silent if could_write else ()):
+        has_write_quorum = read_round.has_write_quorum()
+        if not read_round.is_open(self._scope.peers.silent if has_write_quorum else ()):
             return self._fall_back_to_write(id, now_ms)
-        if could_write:
-            wait_ms = max(LOOK_MS, now_ms - request.started_ms)
+        if has_write_quorum:
+            wait_ms = max(READ_GRACE_MS, now_ms - request.started_ms)
             self._timers.add(now_ms + wait_ms, partial(self._fall_back_to_write, id))
         return []
 

@@ -22,11 +22,11 @@ from dynamo.messages.versions import (
 from dynamo.model.cursors import Cursor, decode_cursor, node_of, number_in
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong.acceptor import Ballot
-from dynamo.strong.chain import Asked, Chain, Told
-from dynamo.strong.proposers import Proposers, Timers, out_of_reach
-from dynamo.strong.requests import Clients, Request, Surroundings
+from dynamo.strong.chain import Chain, VersionPage, VersionQuery
+from dynamo.strong.proposers import Proposer, Timers, quorum_failure
+from dynamo.strong.requests import CoordinatorScope, RequestTracker, StrongRequest
 
-ANSWER_MS = 100.0
+RESPONSE_GRACE_MS = 100.0
 """Wait for owners that are not strictly needed. Raising it delays changes if an owner hangs;
 lowering it repeats more queries."""
 SETTLE_MS = 10.0
@@ -39,7 +39,7 @@ Settle = Callable[[ItemKey, float], list[Effect]]
 class _PendingQuery:
     __slots__ = ("answered", "chain", "cursor", "message", "pause_ms", "pending", "request")
 
-    def __init__(self, request: Request, message: StrongVersions, cursor: Cursor) -> None:
+    def __init__(self, request: StrongRequest, message: StrongVersions, cursor: Cursor) -> None:
         self.request, self.message, self.cursor = request, message, cursor
         self.chain: Chain
         self.pending: set[NodeId] = set()
@@ -47,12 +47,12 @@ class _PendingQuery:
         self.pause_ms = SETTLE_MS
 
 
-class Versions:
+class VersionReader:
     def __init__(
         self,
-        scope: Surroundings,
-        requests: Clients,
-        proposer: Proposers,
+        scope: CoordinatorScope,
+        requests: RequestTracker,
+        proposer: Proposer,
         timers: Timers,
         next_id: Callable[[], int],
         settle: Settle,
@@ -63,7 +63,7 @@ class Versions:
         self._open: dict[int, _PendingQuery] = {}
         """Queries by the id of their current request or scheduled retry."""
 
-    def begin(self, request: Request, message: StrongVersions, now_ms: float) -> list[Effect]:
+    def begin(self, request: StrongRequest, message: StrongVersions, now_ms: float) -> list[Effect]:
         try:
             cursor = decode_cursor(message.cursor)
         except InvalidRequest as error:
@@ -113,7 +113,9 @@ class Versions:
         former = frozenset(map(node_of, cursor.numbers)) if cursor.whole != epoch else frozenset()
         gone = former.difference(scope.rings.members)
         known, mark = Ballot(*message.known), Ballot(*message.mark)
-        query.chain = Chain(Asked(known, mark, epoch, voter_set, former, gone, cursor.whole - 1))
+        query.chain = Chain(
+            VersionQuery(known, mark, epoch, voter_set, former, gone, cursor.whole - 1)
+        )
         nodes = former.union(voter_set.nodes)
         query.pending = {each for each in nodes if each in scope.peers.up}
         if scope.me in nodes:
@@ -121,7 +123,7 @@ class Versions:
         query.answered.clear()
         id = self._next_id()
         self._open[id] = query
-        self._timers.add(now_ms + ANSWER_MS, partial(self._on_timeout, id))
+        self._timers.add(now_ms + RESPONSE_GRACE_MS, partial(self._on_timeout, id))
         return [
             Send(
                 node,
@@ -141,7 +143,7 @@ class Versions:
         query = self._open.pop(id, None)
         return [] if query is None else self._send_query(query, now_ms)
 
-    def _respond(self, query: _PendingQuery, page: Told, now_ms: float) -> list[Effect]:
+    def _respond(self, query: _PendingQuery, page: VersionPage, now_ms: float) -> list[Effect]:
         versions, upto, left = page
         response = VersionsResponse(VERSIONS_RESPONSE, query.request.id, versions, upto[:], left)
         return self._requests.answer(query.request, response, now_ms)
@@ -155,7 +157,7 @@ class Versions:
         voter_set = self._proposer.voter_set(query.request.key)
         is_needed = not (voter_set.is_enough(query.answered) and query.chain.is_open)
         if is_needed and query.pending.difference(self._scope.peers.silent):
-            self._timers.add(now_ms + ANSWER_MS, partial(self._on_timeout, id))
+            self._timers.add(now_ms + RESPONSE_GRACE_MS, partial(self._on_timeout, id))
             return []
         return self._settle_or_fail(id, now_ms)
 
@@ -172,7 +174,7 @@ class Versions:
             self._timers.add(now_ms + query.pause_ms, partial(self._retry, retry_id))
             query.pause_ms *= 2
             return self._settle(query.request.key, now_ms)
-        failure = out_of_reach(voter_set, dict.fromkeys(sorted(query.pending), "is silent"))
+        failure = quorum_failure(voter_set, dict.fromkeys(sorted(query.pending), "is silent"))
         if reachable and query.chain.is_forgotten:
             failure = Failure(
                 Code.CURSOR_TOO_OLD, "versions after the cursor are no longer retained"

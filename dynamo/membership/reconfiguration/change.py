@@ -57,13 +57,13 @@ class Report(NamedTuple):
     """Whether anti-entropy has matched it with all co-owners during the quorum transition."""
 
 
-class Standing(NamedTuple):
+class PartitionProgress(NamedTuple):
     phase: Phase
     reason: str
     """Why it is not ready; empty if it is."""
 
 
-class Forced(NamedTuple):
+class ForcedChange(NamedTuple):
     """A final epoch that skips the safety conditions."""
 
     topology: Topology
@@ -89,12 +89,12 @@ class Change:
             if any(True for _ in self._owner_changes(partition))
         )
 
-    def record_report(self, node: NodeId, report: Report) -> None:
+    def heard(self, node: NodeId, report: Report) -> None:
         """Record a member's report. Only reports for this epoch count as progress."""
         self._reports[node] = report
         self._absent_ms.pop(node, None)
 
-    def give_up_absent(self, up: Collection[NodeId], now_ms: float) -> None:
+    def expire_absent_leavers(self, up: Collection[NodeId], now_ms: float) -> None:
         """Stop waiting for the hints of leaving members that have been unreachable too long."""
         for node in [node for node, _ in self._undelivered_hints() if node not in up]:
             if now_ms - self._absent_ms.setdefault(node, now_ms) >= LEAVER_PATIENCE_MS:
@@ -104,15 +104,15 @@ class Change:
         """Return the partitions whose owners change for at least one table."""
         return self._moving
 
-    def partition_status(self, partition: PartitionId) -> Standing:
+    def partition_status(self, partition: PartitionId) -> PartitionProgress:
         for old, _, quorum in self._owner_changes(partition):
             if (reason := self._barrier_blocker(old, quorum)) is not None:
-                return Standing("holding", reason)
+                return PartitionProgress("holding", reason)
         for old, new, _ in self._owner_changes(partition):
             for node in sorted(new - old):
                 if (reason := self._copy_blocker(node, partition)) is not None:
-                    return Standing("copying", reason)
-        return Standing("ready", "")
+                    return PartitionProgress("copying", reason)
+        return PartitionProgress("ready", "")
 
     def is_ready(self, up: Collection[NodeId] = ()) -> bool:
         """Return whether the final epoch may be proposed.
@@ -128,17 +128,17 @@ class Change:
     def finished(self) -> Topology:
         """Return the final topology. Requires `is_ready`."""
         assert self.is_ready(), "a change was finished before it was ready"
-        return final(self.topology, self.incarnations())
+        return final(self.topology, self.lives())
 
-    def forced(self, lost: frozenset[NodeId], proposer: Voter) -> Forced:
+    def forced(self, lost: frozenset[NodeId], proposer: Voter) -> ForcedChange:
         """Build the final topology without waiting, and remove the votes of the `lost` nodes.
 
         Members may disagree about the ring until all of them have adopted it.
         """
-        topology = forced(final(self.topology, self.incarnations()), lost, proposer)
-        return Forced(topology, tuple(self._describe_losses(lost)))
+        topology = forced(final(self.topology, self.lives()), lost, proposer)
+        return ForcedChange(topology, tuple(self._describe_losses(lost)))
 
-    def incarnations(self) -> dict[NodeId, str]:
+    def lives(self) -> dict[NodeId, str]:
         """Return the incarnation of each member that has reported."""
         return {node: report.incarnation for node, report in sorted(self._reports.items())}
 

@@ -18,7 +18,7 @@ from dynamo.membership.reconfiguration.paxos import (
 from dynamo.model.types import NodeId
 
 
-def word_from(step: int, fields: Any) -> PaxosMessage:
+def decode_message(step: int, fields: Any) -> PaxosMessage:
     """Decode a message. Raises InvalidRequest if it is malformed."""
     if not 0 <= step < len(_DECODERS):
         raise InvalidRequest(f"unknown epoch message type {step}")

@@ -36,7 +36,7 @@ from dynamo.membership.reconfiguration.paxos import (
     Proposer,
     Voter,
 )
-from dynamo.membership.topology import Topology, follows, sworn_in
+from dynamo.membership.topology import Topology, is_valid_successor, sworn_in
 from dynamo.model.types import NodeId
 
 STATE = "epochs"
@@ -44,10 +44,10 @@ STATE = "epochs"
 ATTEMPT_MS = 200.0
 """Timeout of the first voter's first attempt. Raising it makes a lost message cost more time;
 lowering it makes proposers interrupt each other more."""
-CARRY_MS = 2000.0
+RECOVERY_MS = 2000.0
 """Delay before, and duration of, a recovery proposal. Raising it leaves a crashed proposer's change
 undecided longer; lowering it causes more competing proposals."""
-NOBODY = 0
+NO_TICKET = 0
 """The ticket of a proposal that no client waits for."""
 DOUBLINGS = 4
 """An attempt takes at most 2 ** DOUBLINGS times as long as the first."""
@@ -125,7 +125,10 @@ class Epochs:
     """The current topology, the vote on the next one, and at most one local proposal."""
 
     def __init__(
-        self, me: Voter, state: State, may_follow: Callable[[Topology, Topology], bool] = follows
+        self,
+        me: Voter,
+        state: State,
+        may_follow: Callable[[Topology, Topology], bool] = is_valid_successor,
     ) -> None:
         """`may_follow(before, after)` checks that a topology is a valid successor."""
         self._me, self._state, self._may_follow = me, state, may_follow
@@ -150,7 +153,7 @@ class Epochs:
         return bool(self._state.acceptor.value)
 
     @property
-    def is_restless(self) -> bool:
+    def needs_recovery(self) -> bool:
         """Whether this node must propose an undecided accepted value, or its own vote."""
         return self.has_voted or not self._is_voter
 
@@ -178,7 +181,7 @@ class Epochs:
         """Announce the epoch on a new link. A non-voter also retries for its vote at once."""
         if not self._is_voter:
             self._recovery_ms = 0.0
-            if self._proposal is not None and self._proposal.ticket == NOBODY:
+            if self._proposal is not None and self._proposal.ticket == NO_TICKET:
                 self._proposal = self._proposal._replace(retry_ms=0.0)
         return self._announce_epoch(node)
 
@@ -204,19 +207,19 @@ class Epochs:
         """Retry or abandon the proposal, or start a recovery proposal."""
         proposal = self._proposal
         if proposal is None:
-            return self._unasked(now_ms)
+            return self._propose_recovery(now_ms)
         if now_ms < min(proposal.retry_ms, proposal.until_ms):
             return []
         if now_ms >= proposal.until_ms:
             self._proposal = self._proposer = None
-            self._recovery_ms = now_ms + CARRY_MS
+            self._recovery_ms = now_ms + RECOVERY_MS
             return self._report_result(proposal, "open")
         return self._attempt(now_ms)
 
     def deadline(self) -> float | None:
         proposal = self._proposal
         if proposal is None:
-            return self._recovery_ms if self.is_restless else None
+            return self._recovery_ms if self.needs_recovery else None
         return min(proposal.retry_ms, proposal.until_ms)
 
     def validate(self) -> None:
@@ -224,12 +227,12 @@ class Epochs:
         if self._proposer is not None:
             assert self._proposer.epoch == self.topology.epoch + 1, "a proposal is out of date"
 
-    def _unasked(self, now_ms: float) -> list[Decision]:
+    def _propose_recovery(self, now_ms: float) -> list[Decision]:
         """Propose the accepted value to force a decision; without one, propose this node's vote."""
-        if not self.is_restless or now_ms < self._recovery_ms:
+        if not self.needs_recovery or now_ms < self._recovery_ms:
             return []
         value = self._state.acceptor.value or sworn_in(self.topology, self._me).encoded()
-        self._proposal = _Proposal(NOBODY, value, now_ms + CARRY_MS, 0, now_ms)
+        self._proposal = _Proposal(NO_TICKET, value, now_ms + RECOVERY_MS, 0, now_ms)
         return self._attempt(now_ms)
 
     def _attempt(self, now_ms: float) -> list[Decision]:
@@ -265,7 +268,7 @@ class Epochs:
             acceptor, response = before.prepare(message, self._state.lives(self._me))
         else:
             acceptor, response = before.accept(message, self._state.lives(self._me))
-            self._recovery_ms = now_ms + CARRY_MS * (1 + self._rank())
+            self._recovery_ms = now_ms + RECOVERY_MS * (1 + self._rank())
         self._counter = max(self._counter, message.ballot.counter)
         self._state = self._state._replace(acceptor=acceptor)
         effects: list[Decision] = []
@@ -283,7 +286,7 @@ class Epochs:
         if self._proposer is None or message.epoch != self._proposer.epoch:
             return []
         request = self._proposer.promised(message)
-        self.is_sure |= self._proposer.finds_nothing()
+        self.is_sure |= self._proposer.proves_undecided()
         return [] if request is None else self._send_to_voters(request)
 
     def _on_accepted(self, message: Accepted) -> list[Decision]:
@@ -328,7 +331,7 @@ class Epochs:
 
     def _report_result(self, proposal: _Proposal, verdict: Verdict) -> list[Decision]:
         result = Told(proposal.ticket, verdict, self.topology)
-        return [] if proposal.ticket == NOBODY else [result]
+        return [] if proposal.ticket == NO_TICKET else [result]
 
     def _on_holds(self, source: NodeId, epoch: int) -> list[Decision]:
         """Send a lagging peer the topology, or prompt a peer that is ahead to send its own."""

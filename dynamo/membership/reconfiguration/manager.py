@@ -21,9 +21,9 @@ from dynamo.component import Component, Handler, OnDurable
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.change import Change, Quorum, Report
-from dynamo.membership.reconfiguration.codec import as_fields, word_from
+from dynamo.membership.reconfiguration.codec import as_fields, decode_message
 from dynamo.membership.reconfiguration.epochs import (
-    NOBODY,
+    NO_TICKET,
     STATE,
     Adopted,
     Decision,
@@ -36,7 +36,7 @@ from dynamo.membership.reconfiguration.epochs import (
 from dynamo.membership.reconfiguration.member_commands import wanted
 from dynamo.membership.reconfiguration.paxos import Holds, PaxosMessage, Voter
 from dynamo.membership.reconfiguration.quorum_transition import QuorumTransition
-from dynamo.membership.reconfiguration.table_commands import TABLE_ORDERS, with_tables
+from dynamo.membership.reconfiguration.table_commands import TABLE_COMMANDS, plan_table_command
 from dynamo.membership.topology import Topology, with_schema
 from dynamo.membership.upgrade import UpgradeManager
 from dynamo.messages.events import Broadcast, Disconnect, Effect, Send, Source
@@ -102,7 +102,7 @@ class ReconfigurationManager(Component):
         that has not arrived here yet."""
         self._up: set[NodeId] = set()
         self._pending_commands: dict[int, tuple[Source, int]] = {}
-        self._tickets = count(NOBODY + 1)
+        self._tickets = count(NO_TICKET + 1)
         self._change: Change | None = None
         self._transition: QuorumTransition | None = None
         self._start_tracking()
@@ -217,7 +217,7 @@ class ReconfigurationManager(Component):
         self, source: NodeId, message: EpochMessage, now: Instant
     ) -> list[Effect]:
         try:
-            decoded = word_from(message.step, message.fields)
+            decoded = decode_message(message.step, message.fields)
             effects = self._epochs.handle(source, decoded, now.monotonic_ms)
         except InvalidRequest as error:
             return [Disconnect(source, str(error))]
@@ -300,7 +300,7 @@ class ReconfigurationManager(Component):
         assert tracker is not None, "no change in progress"
         self._report_ms = now_ms + REPORT_MS
         incarnation, lacking, hints = self._me.incarnation, self.lacking(), self.hints()
-        tracker.record_report(
+        tracker.heard(
             self._me.node, Report(self._durable_epoch, incarnation, lacking, hints, self._in_sync)
         )
         others = tuple(sorted(self._up & {*self.topology.members} - {self._me.node}))
@@ -313,7 +313,7 @@ class ReconfigurationManager(Component):
             self._in_sync,
         )
         if self._change is not None:
-            self._change.give_up_absent(self._up | {self._me.node}, now_ms)
+            self._change.expire_absent_leavers(self._up | {self._me.node}, now_ms)
         if self._transition is not None and not self._in_sync:
             self._check_in_sync(self._transition, now_ms)
         return [Broadcast(others, report), *self._finalize_if_ready(now_ms)]
@@ -343,7 +343,7 @@ class ReconfigurationManager(Component):
                 for partition in _unpack_partitions(packed)
             }
             _, epoch, incarnation, _, hints, in_sync = message
-            tracker.record_report(source, Report(epoch, incarnation, lacking, hints, in_sync))
+            tracker.heard(source, Report(epoch, incarnation, lacking, hints, in_sync))
         return []
 
     def _finalize_if_ready(self, now_ms: float) -> list[Effect]:
@@ -359,7 +359,7 @@ class ReconfigurationManager(Component):
             topology = with_schema(self.topology, schema, "altered tables are in sync")
         else:
             return []
-        return self._apply(self._epochs.propose(NOBODY, topology, now_ms + FINISH_MS, now_ms))
+        return self._apply(self._epochs.propose(NO_TICKET, topology, now_ms + FINISH_MS, now_ms))
 
     def _on_client_epoch(self, source: Source, message: ClientEpoch, now: Instant) -> list[Effect]:
         self._announced_epochs[source] = message.epoch
@@ -400,12 +400,12 @@ class ReconfigurationManager(Component):
 
     def _plan_command(self, command: AdminRequest) -> Topology:
         """Return the topology to propose. Raises InvalidRequest or Unavailable."""
-        if command.action not in TABLE_ORDERS:
+        if command.action not in TABLE_COMMANDS:
             return wanted(command, self.topology, self._change, self.addresses(), self._me)
         if not self.is_voter:
             reason = f"{self._me.node} has lost its disk and has no vote yet; try again"
             raise Failure(Code.NOT_SERVING, reason).error()
-        return with_tables(command, self.topology, self._limits)
+        return plan_table_command(command, self.topology, self._limits)
 
     def _reply(self, result: Told) -> list[Effect]:
         pending = self._pending_commands.pop(result.ticket, None)

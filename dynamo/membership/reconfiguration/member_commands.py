@@ -18,10 +18,10 @@ from dynamo.membership.reconfiguration.plan import (
     Leave,
     Replace,
     Weight,
+    describe_difference,
     plan_of,
-    sentence_between,
 )
-from dynamo.membership.topology import Topology, cancelled, forced, joint, retargeted
+from dynamo.membership.topology import Topology, cancelled, forced, joint, retarget_change
 from dynamo.messages.membership import AdminRequest
 from dynamo.model.types import NodeId
 from dynamo.ring.ring import Member
@@ -46,7 +46,7 @@ def wanted(
     if command.action == "cancel":
         if change is None:
             raise InvalidRequest("no change is under way")
-        return cancelled(topology, change.incarnations())
+        return cancelled(topology, change.lives())
     requested, known = _parse_change(command), dict(addresses)
     if topology.is_joint and not isinstance(requested, Replace):
         raise InvalidRequest(f"a change is under way ({topology.change}); cancel it, or wait")
@@ -60,8 +60,8 @@ def wanted(
                 )
     listed = tuple((node, *known[node]) for node in sorted(known))
     target = plan_of(requested, topology.ring, topology.target).target
-    build = retargeted if topology.is_joint else joint
-    return build(topology, target, sentence_between(topology.ring, target), listed)
+    build = retarget_change if topology.is_joint else joint
+    return build(topology, target, describe_difference(topology.ring, target), listed)
 
 
 def _plan_forced(

@@ -143,7 +143,7 @@ class Proposer:
             self.value = value
         return Accept(self.epoch, self.ballot, self.value)
 
-    def finds_nothing(self) -> bool:
+    def proves_undecided(self) -> bool:
         """Return whether the epoch was certainly undecided when this attempt began.
 
         That holds if half the voters had accepted nothing: they intersect every majority.

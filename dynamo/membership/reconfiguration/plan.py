@@ -43,7 +43,7 @@ class Weight(NamedTuple):
 Change: TypeAlias = Join | Leave | Replace | Weight
 
 
-class Handover(NamedTuple):
+class PartitionMove(NamedTuple):
     """A partition whose first n_max owners change, in membership or in order."""
 
     partition: PartitionId
@@ -67,7 +67,7 @@ class ChangePlan(NamedTuple):
     change: Change
     before: Ring
     target: Ring
-    moves: tuple[Handover, ...]
+    moves: tuple[PartitionMove, ...]
     """Every partition whose preference list changes."""
     unsatisfied: tuple[str, ...]
     """Placement constraints that could not be met."""
@@ -81,7 +81,7 @@ class ChangePlan(NamedTuple):
         """Format the plan for an operator."""
         slots = len(self.before.owners) * min(self.before.n_max, self.before.holders)
         return [
-            f"{sentence_of(self.change)}: {self.copies} of {slots} copies move, "
+            f"{describe_change(self.change)}: {self.copies} of {slots} copies move, "
             f"in {sum(bool(move.gaining) for move in self.moves)} of {self.before.partitions} "
             "partitions",
             *self._format_shares(),
@@ -113,7 +113,7 @@ def plan_of(change: Change, ring: Ring, target: Ring | None = None) -> ChangePla
     holders = placement.ring.holders
     if holders < ring.n_max <= ring.holders:
         raise InvalidRequest(
-            f"{sentence_of(change)} leaves {holders} members that hold data, "
+            f"{describe_change(change)} leaves {holders} members that hold data, "
             f"fewer than the {ring.n_max} that a table's N needs; add one first"
         )
     return ChangePlan(
@@ -121,20 +121,20 @@ def plan_of(change: Change, ring: Ring, target: Ring | None = None) -> ChangePla
     )
 
 
-def moves_between(before: Ring, after: Ring) -> tuple[Handover, ...]:
+def moves_between(before: Ring, after: Ring) -> tuple[PartitionMove, ...]:
     """Return the partitions whose preference lists differ.
 
     Order matters, because a table with a smaller N uses only a prefix of the list.
     """
     return tuple(
-        Handover(PartitionId(partition), old, new)
+        PartitionMove(PartitionId(partition), old, new)
         for partition in range(before.partitions)
         if (old := before.preference_list(PartitionId(partition), before.n_max))
         != (new := after.preference_list(PartitionId(partition), after.n_max))
     )
 
 
-def sentence_of(change: Change) -> str:
+def describe_change(change: Change) -> str:
     """Return a summary such as `leave n4`."""
     match change:
         case Join(member):
@@ -148,7 +148,7 @@ def sentence_of(change: Change) -> str:
     assert_never(change)
 
 
-def sentence_between(ring: Ring, target: Ring) -> str:
+def describe_difference(ring: Ring, target: Ring) -> str:
     """Summarize the membership changes between two rings."""
     before = {member.node: member for member in ring.members}
     after = {member.node: member for member in target.members}
@@ -162,7 +162,7 @@ def sentence_between(ring: Ring, target: Ring) -> str:
         for node, member in after.items()
         if node in before and before[node].weight != member.weight
     ]
-    return ", ".join(map(sentence_of, changes))
+    return ", ".join(map(describe_change, changes))
 
 
 def _describe_member(member: Member) -> str:

@@ -28,7 +28,7 @@ class QuorumTransition:
         self._hints_delivered: set[NodeId] = set()
         """Members that have reported zero hints at least once in this epoch."""
 
-    def record_report(self, node: NodeId, report: Report) -> None:
+    def heard(self, node: NodeId, report: Report) -> None:
         """Record a member's report if it is for this epoch."""
         if report.epoch == self.topology.epoch:
             self._reports[node] = report

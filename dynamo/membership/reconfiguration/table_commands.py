@@ -14,10 +14,10 @@ from dynamo.membership.topology import Topology, with_schema
 from dynamo.messages.membership import AdminRequest
 from dynamo.model.schema import Options, Schema
 
-TABLE_ORDERS = ("create table", "alter table", "drop table")
+TABLE_COMMANDS = ("create table", "alter table", "drop table")
 
 
-def with_tables(command: AdminRequest, topology: Topology, limits: Limits) -> Topology:
+def plan_table_command(command: AdminRequest, topology: Topology, limits: Limits) -> Topology:
     """Return the next topology. Raises InvalidRequest, or Unavailable during a ring change."""
     if topology.is_joint:
         reason = f"a membership change is under way ({topology.change}); retry when it has finished"

@@ -25,9 +25,9 @@ from dynamo.membership.swim.member_state import (
     SUSPECT,
     MemberState,
     MemberStates,
-    is_claim,
+    is_valid_state,
 )
-from dynamo.membership.swim.peer_health import Signs, View, Watch
+from dynamo.membership.swim.peer_health import PeerHealth, PeerView, Signs
 from dynamo.messages.events import Send
 from dynamo.messages.gossip import (
     PROBE,
@@ -43,9 +43,9 @@ from dynamo.metrics import Metrics
 from dynamo.model.types import NodeId
 from dynamo.util.rng import SeededRng
 
-LOOKS_PER_INTERVAL = 5
+CHECKS_PER_INTERVAL = 5
 """Raising it detects failures sooner; lowering it wakes an idle node less often."""
-QUESTIONS_PER_LOOK = 8
+PROBES_PER_CHECK = 8
 """Idle peers probed per check, longest idle first. In a large idle cluster, raising it probes each
 peer more often; lowering it sends fewer messages."""
 RELAYS = 3
@@ -53,14 +53,14 @@ RELAYS = 3
 lowering it sends fewer messages."""
 ERRANDS_MAX = 256
 """Outstanding probes on behalf of other nodes. At the limit the oldest is dropped."""
-FLAPS_FREE = 2.5
+FLAPS_TOLERATED = 2.5
 """Suspicions within about a minute before a peer counts as flapping. Raising it keeps routing to a
 flapping peer longer; lowering it penalizes a healthy peer for brief stalls."""
-SLEPT_LOOKS = 3.0
+PAUSE_CHECKS = 3.0
 """A check that is this many periods late means that this node was paused."""
 
 
-class Detector:
+class FailureDetector:
     """One node's view of the liveness of its peers."""
 
     def __init__(
@@ -76,9 +76,9 @@ class Detector:
         self._me, self._states, self._signals = me, states, signals
         self._timing, self._rng, self._metrics = timing, rng, metrics
         self._interval_ms = float(timing.probe_interval_ms)
-        self._check_ms = self._interval_ms / LOOKS_PER_INTERVAL
+        self._check_ms = self._interval_ms / CHECKS_PER_INTERVAL
         self._members: list[NodeId] = []
-        self._peers: dict[NodeId, Watch] = {}
+        self._peers: dict[NodeId, PeerHealth] = {}
         self._linked: set[NodeId] = set()
         self._relayed: dict[int, tuple[NodeId, int]] = {}
         self._last_id = first_id
@@ -169,7 +169,7 @@ class Detector:
             return
         if state.status == ALIVE:
             self._states.merge(self._me, state)
-        elif is_claim(*state.refuted()):
+        elif is_valid_state(*state.refuted()):
             self._states.merge(self._me, state.refuted())
             self._metrics.refutations += 1
 
@@ -190,7 +190,7 @@ class Detector:
             return []
         self._sync_members(now_ms)
         late_ms = now_ms - self._due_ms
-        if self._due_ms > 0 and late_ms > SLEPT_LOOKS * self._check_ms:
+        if self._due_ms > 0 and late_ms > PAUSE_CHECKS * self._check_ms:
             for peer in self._peers.values():
                 peer.discount_pause(late_ms)
         self._due_ms = now_ms + self._check_ms
@@ -202,7 +202,7 @@ class Detector:
             if peer.status != LEFT:
                 self._check_peer(node, peer, now_ms, idle, effects)
         self._signals.words.clear()
-        for _, node in nsmallest(QUESTIONS_PER_LOOK, idle):
+        for _, node in nsmallest(PROBES_PER_CHECK, idle):
             self._peers[node].awaited_ms = now_ms
             self._probe(node, self._peers[node], now_ms, effects)
         return effects
@@ -210,7 +210,7 @@ class Detector:
     def deadline(self) -> float | None:
         return self._due_ms if len(self._states) > 1 else None
 
-    def views(self) -> dict[NodeId, View]:
+    def views(self) -> dict[NodeId, PeerView]:
         return {node: peer.view() for node, peer in self._peers.items()}
 
     def reachable(self) -> list[NodeId]:
@@ -246,12 +246,12 @@ class Detector:
             self._signals.silent.discard(node)
             self._signals.held.discard(node)
 
-    def _new_peer(self, node: NodeId, now_ms: float) -> Watch:
+    def _new_peer(self, node: NodeId, now_ms: float) -> PeerHealth:
         timing = self._timing
         timeout = AdaptiveTimeout(timing.patience_ms_min, timing.patience_ms_max)
-        return Watch(timeout, now_ms, node in self._linked)
+        return PeerHealth(timeout, now_ms, node in self._linked)
 
-    def _mark_responsive(self, node: NodeId, peer: Watch, now_ms: float) -> None:
+    def _mark_responsive(self, node: NodeId, peer: PeerHealth, now_ms: float) -> None:
         """Handle a peer that has sent a message since the last check."""
         if peer.status == LEFT:
             return
@@ -270,7 +270,7 @@ class Detector:
     def _check_peer(
         self,
         node: NodeId,
-        peer: Watch,
+        peer: PeerHealth,
         now_ms: float,
         idle: list[tuple[float, NodeId]],
         effects: list[Send],
@@ -288,7 +288,7 @@ class Detector:
         elif now_ms - peer.awaited_ms > peer.timeout.ms():
             self._suspect(node, peer, now_ms, effects)
 
-    def _suspect(self, node: NodeId, peer: Watch, now_ms: float, effects: list[Send]) -> None:
+    def _suspect(self, node: NodeId, peer: PeerHealth, now_ms: float, effects: list[Send]) -> None:
         self._metrics.suspicions += 1
         self._signals.silent.add(node)
         peer.reached = False
@@ -297,7 +297,7 @@ class Detector:
         peer.set_status(SUSPECT, now_ms)
         self._probe(node, peer, now_ms, effects)
 
-    def _escalate(self, node: NodeId, peer: Watch, now_ms: float, effects: list[Send]) -> None:
+    def _escalate(self, node: NodeId, peer: PeerHealth, now_ms: float, effects: list[Send]) -> None:
         """Keep probing an unresponsive peer, and move it toward DEAD."""
         if now_ms - peer.probed_ms >= self._interval_ms:
             self._probe(node, peer, now_ms, effects)
@@ -313,7 +313,7 @@ class Detector:
         elif now_ms - peer.suspected_ms > timeout_ms:
             self._states.merge(node, MemberState(incarnation, SUSPECT))
 
-    def _probe(self, node: NodeId, peer: Watch, now_ms: float, effects: list[Send]) -> None:
+    def _probe(self, node: NodeId, peer: PeerHealth, now_ms: float, effects: list[Send]) -> None:
         """Probe a peer directly and, if it is suspect, through relays."""
         peer.probed_ms = now_ms
         if peer.linked:
@@ -328,13 +328,13 @@ class Detector:
             self._metrics.probes += 1
             effects.append(Send(other, ProbeFor(PROBE_FOR, self._next_id(), node)))
 
-    def _mark_left(self, node: NodeId, peer: Watch, now_ms: float) -> None:
+    def _mark_left(self, node: NodeId, peer: PeerHealth, now_ms: float) -> None:
         peer.set_status(LEFT, now_ms)
         peer.reached = False
         peer.awaited_ms = now_ms
         self._signals.held.add(node)
 
-    def _mark_rejoined(self, node: NodeId, peer: Watch, now_ms: float) -> None:
+    def _mark_rejoined(self, node: NodeId, peer: PeerHealth, now_ms: float) -> None:
         """Revive a peer that had left and has restarted."""
         if peer.status == LEFT:
             peer.set_status(ALIVE, now_ms)
@@ -344,16 +344,16 @@ class Detector:
             if not peer.reached:
                 self._signals.silent.add(node)
 
-    def _mark_indirectly_alive(self, node: NodeId, peer: Watch, now_ms: float) -> None:
+    def _mark_indirectly_alive(self, node: NodeId, peer: PeerHealth, now_ms: float) -> None:
         """Accept second-hand evidence unless there is a message from the peer itself."""
         if not peer.reached and peer.status != LEFT and node not in self._signals.words:
             peer.relayed_ms = now_ms
             peer.set_status(ALIVE, now_ms)
 
-    def _hold_ms(self, peer: Watch, now_ms: float) -> float:
+    def _hold_ms(self, peer: PeerHealth, now_ms: float) -> float:
         """Return how long a returning peer stays suspect; 0 unless it is flapping."""
         score = peer.score(now_ms)
-        if score <= FLAPS_FREE:
+        if score <= FLAPS_TOLERATED:
             return 0.0
         doubled: float = self._interval_ms * 2.0 ** min(score, 16.0)
         return min(doubled, float(self._timing.hold_ms_max))

@@ -18,14 +18,14 @@ from dynamo.util.rng import SeededRng
 NEWS_BYTES_MAX = 1024
 """Bytes of states per message: 13 with the longest names, about 60 with short ones. Raising it
 spreads bursts of updates faster; lowering it shrinks messages."""
-CLAIM_BYTES: Final = 14
+STATE_BYTES: Final = 14
 """Maximum encoded size of a state without its name: framing, 64-bit incarnation and status."""
-TELLINGS_PER_DOUBLING: Final = 3
+RETRANSMIT_MULTIPLIER: Final = 3
 """Transmissions of an update per doubling of the cluster. Raising it leaves fewer members to the
 slower digest comparison; lowering it shrinks messages."""
 
 
-class Heard(NamedTuple):
+class GossipResult(NamedTuple):
     effects: list[Send]
     changed: list[tuple[NodeId, MemberState]]
     """States that the message changed."""
@@ -62,7 +62,7 @@ class Gossip:
 
     def handle(
         self, source: NodeId, message: GossipPush | GossipPull, now_ms: float, wall_ms: int = 0
-    ) -> Heard:
+    ) -> GossipResult:
         """Merge a peer's states. Answer a push with updates and the local wall clock."""
         changed: list[tuple[NodeId, MemberState]] = []
         stale: list[NodeId] = []
@@ -77,16 +77,16 @@ class Gossip:
         self._differs = message.digest != self._states.digest
         if type(message) is GossipPull:
             began_ms = self._pushed.pop(source, None)
-            return Heard([], changed, None if began_ms is None else now_ms - began_ms)
+            return GossipResult([], changed, None if began_ms is None else now_ms - began_ms)
         news = self._select_updates(stale, {node for node, _ in changed})
         pull = GossipPull(GOSSIP_PULL, self.ring_epoch, self._states.digest, news, wall_ms)
-        return Heard([Send(source, pull)], changed, None)
+        return GossipResult([Send(source, pull)], changed, None)
 
     def ring_changed(self, ring_epoch: int) -> None:
         """Prune state after a membership change, which may lower the retransmit limit."""
         self.ring_epoch = ring_epoch
         self.newest = max(self.newest, (ring_epoch, self._me))
-        news, limit = self._states.news, self.tellings()
+        news, limit = self._states.news, self.retransmit_limit()
         for node in [node for node, times in news.items() if times >= limit]:
             del news[node]
         for node in [node for node in self._pushed if node not in self._states]:
@@ -98,12 +98,12 @@ class Gossip:
     def deadline(self) -> float | None:
         return self._due_ms if len(self._states) > 1 else None
 
-    def tellings(self) -> int:
-        return TELLINGS_PER_DOUBLING * len(self._states).bit_length()
+    def retransmit_limit(self) -> int:
+        return RETRANSMIT_MULTIPLIER * len(self._states).bit_length()
 
     def validate(self) -> None:
         assert len(self._pushed) <= len(self._states), "more answers are awaited than peers"
-        limit = self.tellings()
+        limit = self.retransmit_limit()
         assert all(times < limit for times in self._states.news.values()), "retransmitted too often"
 
     def _push(self, peer: NodeId, now_ms: float) -> Send:
@@ -122,7 +122,7 @@ class Gossip:
         for node in (*first, *fresh):
             if node in known or node in chosen:
                 continue
-            free_bytes -= len(node.encode()) + CLAIM_BYTES
+            free_bytes -= len(node.encode()) + STATE_BYTES
             if free_bytes < 0:
                 break
             chosen[node] = None
@@ -136,7 +136,7 @@ class Gossip:
         times = self._states.news.get(node)
         if times is None:
             return
-        if times + 1 < self.tellings():
+        if times + 1 < self.retransmit_limit():
             self._states.news[node] = times + 1
         else:
             del self._states.news[node]
@@ -146,7 +146,7 @@ class Gossip:
         members = self._states.members()
         for _ in members:
             node = members[self._cursor % len(members)]
-            free_bytes -= len(node.encode()) + CLAIM_BYTES
+            free_bytes -= len(node.encode()) + STATE_BYTES
             if free_bytes < 0:
                 return
             self._cursor = (self._cursor + 1) % len(members)

@@ -37,7 +37,7 @@ class MemberState(NamedTuple):
         return MemberState(self.incarnation + 1, ALIVE)
 
 
-UNHEARD_OF: Final = MemberState(0, ALIVE)
+INITIAL_STATE: Final = MemberState(0, ALIVE)
 
 
 def first_incarnation(start: int) -> int:
@@ -45,7 +45,7 @@ def first_incarnation(start: int) -> int:
     return start << REFUTATION_BITS
 
 
-def is_claim(incarnation: int, status: int) -> bool:
+def is_valid_state(incarnation: int, status: int) -> bool:
     """Return whether both fields are within the wire format's range."""
     return 0 <= incarnation < INCARNATION_LIMIT and ALIVE <= status <= LEFT
 
@@ -54,7 +54,7 @@ class MemberStates:
     """The highest state seen for each member. States of non-members are ignored."""
 
     def __init__(self, members: Iterable[NodeId]) -> None:
-        self._states: dict[NodeId, MemberState] = dict.fromkeys(members, UNHEARD_OF)
+        self._states: dict[NodeId, MemberState] = dict.fromkeys(members, INITIAL_STATE)
         self.digest = self.recount()
         """XOR of the hashes of all states; equal on nodes that agree."""
         self.news: dict[NodeId, int] = {}
@@ -67,7 +67,7 @@ class MemberStates:
         return node in self._states
 
     def of(self, node: NodeId) -> MemberState:
-        return self._states.get(node, UNHEARD_OF)
+        return self._states.get(node, INITIAL_STATE)
 
     def items(self) -> Iterable[tuple[NodeId, MemberState]]:
         return self._states.items()
@@ -78,7 +78,7 @@ class MemberStates:
     def merge(self, node: NodeId, state: MemberState) -> bool:
         """Merge a state and return whether it was new. Ignore one that is too high to refute."""
         known = self._states.get(node)
-        if known is None or state <= known or not is_claim(*state.refuted()):
+        if known is None or state <= known or not is_valid_state(*state.refuted()):
             return False
         self._states[node] = state
         self.digest ^= _hash(node, known) ^ _hash(node, state)

@@ -23,7 +23,7 @@ class Signs(NamedTuple):
     """Peers to avoid even if they respond, because they have left or are flapping."""
 
 
-class View(NamedTuple):
+class PeerView(NamedTuple):
     """A peer's state, for status reports."""
 
     state: str
@@ -32,7 +32,7 @@ class View(NamedTuple):
     """Whether it responds to this node. A live peer may be reachable only by others."""
 
 
-class Watch:
+class PeerHealth:
     __slots__ = (
         "_score",
         "_scored_ms",
@@ -69,8 +69,8 @@ class Watch:
         if self.status != status:
             self.status, self.since_ms = status, now_ms
 
-    def view(self) -> View:
-        return View(STATUS_NAMES[self.status], self.since_ms, self.reached)
+    def view(self) -> PeerView:
+        return PeerView(STATUS_NAMES[self.status], self.since_ms, self.reached)
 
     def count_suspicion(self, now_ms: float) -> None:
         self._score, self._scored_ms = self.score(now_ms) + 1, now_ms

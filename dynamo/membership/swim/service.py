@@ -5,10 +5,10 @@ from typing import Any
 
 from dynamo.component import Component, Handler
 from dynamo.limits import Timing
-from dynamo.membership.swim.detector import Detector
+from dynamo.membership.swim.detector import FailureDetector
 from dynamo.membership.swim.gossip import Gossip
 from dynamo.membership.swim.member_state import ALIVE, MemberState, MemberStates, first_incarnation
-from dynamo.membership.swim.peer_health import Signs, View
+from dynamo.membership.swim.peer_health import PeerView, Signs
 from dynamo.messages.events import Effect, Send
 from dynamo.messages.gossip import (
     GossipPull,
@@ -48,7 +48,7 @@ class SwimService(Component):
         states.merge(me, MemberState(first_incarnation(start), ALIVE))
         interval_ms = float(timing.probe_interval_ms)
         self._states = states
-        self._detector = Detector(me, states, signs, timing, rng, metrics, first_id=seed)
+        self._detector = FailureDetector(me, states, signs, timing, rng, metrics, first_id=seed)
         self._gossip = Gossip(me, states, ring_epoch, rng, interval_ms)
         self._up: set[NodeId] = set()
         self._now_ms = 0.0
@@ -104,7 +104,7 @@ class SwimService(Component):
         self._detector.validate()
         self._gossip.validate()
 
-    def views(self) -> dict[NodeId, View]:
+    def views(self) -> dict[NodeId, PeerView]:
         return self._detector.views()
 
     def newest_ring(self) -> tuple[int, NodeId]:

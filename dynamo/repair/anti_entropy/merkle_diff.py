@@ -44,18 +44,18 @@ RECORDS_AT_ONCE = 32
 raising it speeds up repair but raises client p99."""
 PUSH_BYTES_MAX = 1 << 20
 """Bytes pushed per round trip, exceeded by at most one record."""
-NOBODY = 0
+NO_REQUEST_ID = 0
 """Pushes ignore their acknowledgements; the next comparison detects a lost one."""
 
 
-class Ask(NamedTuple):
+class DiffRequest(NamedTuple):
     """Send `pushed`, then `message`, and resume with the response."""
 
     message: CompareNodes | ListItems | ReadItems
     pushed: tuple[ReplicaPut, ...] = ()
 
     @property
-    def response_type(self) -> "type[Answer]":
+    def response_type(self) -> "type[DiffResponse]":
         return _RESPONSE_TYPES[type(self.message)]
 
 
@@ -63,15 +63,15 @@ class Pause(NamedTuple):
     ms: float
 
 
-Answer: TypeAlias = NodesDiffer | ListItemsResponse | ReplicaPage
-_RESPONSE_TYPES: dict[type[Any], type[Answer]] = {
+DiffResponse: TypeAlias = NodesDiffer | ListItemsResponse | ReplicaPage
+_RESPONSE_TYPES: dict[type[Any], type[DiffResponse]] = {
     CompareNodes: NodesDiffer,
     ListItems: ListItemsResponse,
     ReadItems: ReplicaPage,
 }
 Result = TypeVar("Result")
-Story: TypeAlias = Generator[Ask | Pause, Any, Result]
-Place: TypeAlias = tuple[TreeName, int]
+DiffSteps: TypeAlias = Generator[DiffRequest | Pause, Any, Result]
+TreeNode: TypeAlias = tuple[TreeName, int]
 
 
 class MerkleDiff(NamedTuple):
@@ -90,7 +90,7 @@ class MerkleDiff(NamedTuple):
     pause_ms: Callable[[], float]
     """Returns the current pause between pages."""
 
-    def walk(self, names: list[TreeName]) -> Story[bool]:
+    def walk(self, names: list[TreeName]) -> DiffSteps[bool]:
         """Compare and repair these trees, and return whether all were already equal.
 
         Raises CorruptData if the peer sends a malformed record.
@@ -103,7 +103,7 @@ class MerkleDiff(NamedTuple):
             yield from self._repair_trees(differing_trees[first : first + TREES_AT_ONCE])
         return not unequal
 
-    def _repair_trees(self, names: list[TreeName]) -> Story[None]:
+    def _repair_trees(self, names: list[TreeName]) -> DiffSteps[None]:
         """Find the differing leaves and repair their items."""
         tree_nodes = [(name, ROOT) for name in names]
         while tree_nodes and not is_leaf(tree_nodes[0][1]):
@@ -120,9 +120,9 @@ class MerkleDiff(NamedTuple):
             if numbers:
                 yield from self._repair_items(name, numbers)
 
-    def _compare(self, tree_nodes: list[Place]) -> Story[dict[Place, bytes]]:
+    def _compare(self, tree_nodes: list[TreeNode]) -> DiffSteps[dict[TreeNode, bytes]]:
         """Return the nodes whose hashes differ, each with the peer's child hashes."""
-        unequal: dict[Place, bytes] = {}
+        unequal: dict[TreeNode, bytes] = {}
         for first in range(0, len(tree_nodes), NODES_AT_ONCE_MAX):
             nodes = {
                 (name, node): (*name, node, tree.hash(node))
@@ -133,7 +133,7 @@ class MerkleDiff(NamedTuple):
                 continue
             floors = self.settled.floors([name for name, node in nodes if node == ROOT])
             request = CompareNodes(COMPARE_NODES, self.next_id(), tuple(nodes.values()), floors)
-            response: NodesDiffer = yield Ask(request)
+            response: NodesDiffer = yield DiffRequest(request)
             self.settled.learn(response.floors)
             for partition, n, node, children in response.nodes:
                 if ((partition, n), node) in nodes:
@@ -143,7 +143,7 @@ class MerkleDiff(NamedTuple):
                     self.on_equal(name)
         return unequal
 
-    def _differing_children(self, unequal: dict[Place, bytes]) -> list[Place]:
+    def _differing_children(self, unequal: dict[TreeNode, bytes]) -> list[TreeNode]:
         return [
             (name, child)
             for (name, node), children in unequal.items()
@@ -151,14 +151,14 @@ class MerkleDiff(NamedTuple):
             for child in tree.differing(node, children)
         ]
 
-    def _repair_items(self, name: TreeName, leaves: frozenset[int]) -> Story[None]:
+    def _repair_items(self, name: TreeName, leaves: frozenset[int]) -> DiffSteps[None]:
         """Compare and repair the items under these leaves, one page at a time."""
         packed = b"".join(leaf.to_bytes(2, "big") for leaf in sorted(leaves))
         after, until = partition_bounds(name[0])
         while after < until:
             listed, end = self.trees.list_items(name, leaves, after, until)
             request = ListItems(LIST_ITEMS, self.next_id(), *name, packed, after, end)
-            response: ListItemsResponse = yield Ask(request)
+            response: ListItemsResponse = yield DiffRequest(request)
             end = min(end, response.upto)
             if end <= after:
                 return  # the peer's cursor did not advance
@@ -179,12 +179,12 @@ class MerkleDiff(NamedTuple):
             yield Pause(self.pause_ms())
             after = end
 
-    def _repair(self, push: list[ItemKey], read: list[ItemKey]) -> Story[None]:
+    def _repair(self, push: list[ItemKey], read: list[ItemKey]) -> DiffSteps[None]:
         """Exchange records in batches of RECORDS_AT_ONCE."""
         while push or read:
             requested, read = read[:RECORDS_AT_ONCE], read[RECORDS_AT_ONCE:]
             request = ReadItems(READ_ITEMS, self.next_id(), tuple(requested))
-            page: ReplicaPage = yield Ask(request, tuple(self._take_pushes(push)))
+            page: ReplicaPage = yield DiffRequest(request, tuple(self._take_pushes(push)))
             push += self._merge_page(dict(page.items), requested)
             if page.items and not page.last:
                 read = requested[_index_of(requested, page.items[-1][0]) + 1 :] + read
@@ -215,7 +215,7 @@ class MerkleDiff(NamedTuple):
             if (record := self.trees.held(key)) is not None:
                 size += len(record)
                 self.metrics.keys_repaired += 1
-                yield ReplicaPut(REPLICA_PUT, NOBODY, key, record, b"")
+                yield ReplicaPut(REPLICA_PUT, NO_REQUEST_ID, key, record, b"")
         self.metrics.exchange_bytes += size
 
     def _merge_page(
@@ -237,7 +237,7 @@ class MerkleDiff(NamedTuple):
                 yield key
 
 
-def _by_tree(tree_nodes: Iterable[Place]) -> dict[TreeName, frozenset[int]]:
+def _by_tree(tree_nodes: Iterable[TreeNode]) -> dict[TreeName, frozenset[int]]:
     """Group leaf numbers by tree, preserving the order of the trees."""
     found: dict[TreeName, set[int]] = {}
     for name, node in tree_nodes:

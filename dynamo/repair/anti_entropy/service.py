@@ -26,18 +26,24 @@ from dynamo.messages.events import Broadcast, Disconnect, Effect, Send, Source
 from dynamo.messages.kv import STATUS_RESPONSE, ReplicaPage, StatusResponse
 from dynamo.metrics import Metrics
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
-from dynamo.repair.anti_entropy.merkle_diff import NOBODY, Answer, MerkleDiff, Pause, Story
+from dynamo.repair.anti_entropy.merkle_diff import (
+    NO_REQUEST_ID,
+    DiffResponse,
+    DiffSteps,
+    MerkleDiff,
+    Pause,
+)
 from dynamo.repair.anti_entropy.responder import AntiEntropyResponder
 from dynamo.repair.state import RepairState
 
 PAUSE_MS = 5.0
 """Pause between steps at full pace. Raising it favours clients and slows repair."""
-SOON_MS = 1000.0
+FOLLOW_UP_MS = 1000.0
 """Delay of the next session after a link opens or a difference is found. It doubles, up to the
 interval, while differences persist."""
 RETRY_MS = 500.0
 """Delay after a busy peer, a timeout or a full store."""
-ANSWER_TIMEOUT_MS = 5000.0
+RESPONSE_TIMEOUT_MS = 5000.0
 
 
 class _Session:
@@ -45,10 +51,10 @@ class _Session:
 
     __slots__ = ("answered", "began_ms", "peer", "resume_ms", "sent_ms", "steps", "waits_for")
 
-    def __init__(self, peer: NodeId, steps: Story[bool], now_ms: float) -> None:
+    def __init__(self, peer: NodeId, steps: DiffSteps[bool], now_ms: float) -> None:
         self.peer, self.steps, self.began_ms = peer, steps, now_ms
         self.answered = False
-        self.waits_for: tuple[int, type[Answer]] | None = None
+        self.waits_for: tuple[int, type[DiffResponse]] | None = None
         """Id and type of the expected response; None during a pause."""
         self.sent_ms = self.resume_ms = now_ms
 
@@ -76,7 +82,7 @@ class AntiEntropy(Component):
         self._responder = AntiEntropyResponder(known, ready)
         self._due_ms: dict[NodeId, float] = {}
         """When the next session with each linked co-owner is due."""
-        self._follow_up_min_ms = min(SOON_MS, float(timing.exchange_interval_ms))
+        self._follow_up_min_ms = min(FOLLOW_UP_MS, float(timing.exchange_interval_ms))
         self._follow_up_ms = dict.fromkeys(self._in_sync.co_owners(), self._follow_up_min_ms)
         self._session: _Session | None = None
         self._pause_ms = PAUSE_MS
@@ -114,7 +120,7 @@ class AntiEntropy(Component):
             return self._begin(now_ms)
         if session.waits_for is None:
             return self._step(None, now_ms) if now_ms >= session.resume_ms else []
-        if now_ms - session.sent_ms > ANSWER_TIMEOUT_MS:
+        if now_ms - session.sent_ms > RESPONSE_TIMEOUT_MS:
             self._abort(now_ms + RETRY_MS)
         return []
 
@@ -135,13 +141,13 @@ class AntiEntropy(Component):
         elif self._session.waits_for is None:
             deadlines.append(self._session.resume_ms)
         else:
-            deadlines.append(self._session.sent_ms + ANSWER_TIMEOUT_MS + 1)
+            deadlines.append(self._session.sent_ms + RESPONSE_TIMEOUT_MS + 1)
         return min(deadlines, default=None)
 
     def status(self, now_ms: float) -> dict[str, Any]:
         return {
             "trees_growing": self._trees.ungrown(),
-            "in_sync": self._in_sync.since_asked(),
+            "in_sync": self._in_sync.progress_since_request(),
             "in_sync_age_ms": round(self._in_sync.age_ms(now_ms)),
         }
 
@@ -153,7 +159,7 @@ class AntiEntropy(Component):
         if since_ms != self._sync_target_ms:
             self._sync_target_ms = since_ms
             self._due_ms = dict.fromkeys(self._due_ms, since_ms)
-        return self._in_sync.all_since(since_ms)
+        return self._in_sync.all_matched_since(since_ms)
 
     # Initiator
 
@@ -166,7 +172,7 @@ class AntiEntropy(Component):
             and session.waits_for == (id, ReplicaPage)
         )
 
-    def answer(self, source: NodeId, answer: Answer, now: Instant) -> list[Effect]:
+    def answer(self, source: NodeId, answer: DiffResponse, now: Instant) -> list[Effect]:
         """Continue the session with a response. Unexpected responses are dropped."""
         session, now_ms = self._session, now.monotonic_ms
         if session is None or source != session.peer:
@@ -203,7 +209,7 @@ class AntiEntropy(Component):
         self._session = _Session(peer, diff.walk(names), now_ms)
         return self._step(None, now_ms)
 
-    def _step(self, answer: Answer | None, now_ms: float) -> list[Effect]:
+    def _step(self, answer: DiffResponse | None, now_ms: float) -> list[Effect]:
         """Resume the diff and carry out its next step."""
         session = self._session
         assert session is not None, "no session"
@@ -239,7 +245,7 @@ class AntiEntropy(Component):
             delay_ms = self._follow_up_ms[peer]
             self._due_ms[peer] = now_ms + delay_ms
             self._follow_up_ms[peer] = min(2 * delay_ms, interval_ms)
-        return [Send(peer, CompareNodes(COMPARE_NODES, NOBODY, ()))]
+        return [Send(peer, CompareNodes(COMPARE_NODES, NO_REQUEST_ID, ()))]
 
     def _abort(self, due_ms: float) -> None:
         """Abandon the session and retry at `due_ms`."""

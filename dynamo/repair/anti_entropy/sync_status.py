@@ -7,7 +7,7 @@ from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.ring.ring import Ring
 
 
-class InSync:
+class SyncStatus:
     """Match times by co-owner and tree; 0 means never."""
 
     def __init__(self, me: NodeId, ring: Ring, names: Iterable[TreeName]) -> None:
@@ -42,11 +42,11 @@ class InSync:
         if common is not None and name in common:
             common[name] = now_ms
 
-    def with_all(self, name: TreeName) -> bool:
+    def has_matched_all(self, name: TreeName) -> bool:
         """Return whether a tree has matched each co-owner at least once."""
         return all(common.get(name, 1.0) > 0 for common in self._equal_ms.values())
 
-    def all_since(self, since_ms: float) -> bool:
+    def all_matched_since(self, since_ms: float) -> bool:
         """Return whether every tree matched every co-owner after `since_ms`."""
         return all(
             equal_ms > since_ms
@@ -69,7 +69,7 @@ class InSync:
         cutoff_ms = max(since_ms, self._requested_ms)
         return all(equal_ms >= cutoff_ms for equal_ms in self._equal_ms[peer].values())
 
-    def since_asked(self) -> dict[str, dict[str, int]]:
+    def progress_since_request(self) -> dict[str, dict[str, int]]:
         """Count, per co-owner, the shared trees and those matched since the repair request."""
         return {
             peer: {"trees": len(common), "in_sync": self._count_matched(peer)}

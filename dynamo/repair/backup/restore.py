@@ -33,7 +33,7 @@ from dynamo.ports import RecordStore
 
 RESTORING = "restoring"
 """Metadata name of the phase (one byte) followed by the snapshot id."""
-BEGUN, TAKING, WHOLE = b"b", b"t", b"w"
+BEGUN, LOADING, COMPLETE = b"b", b"t", b"w"
 BARRIER = "restored"
 """Metadata name of an empty write: once it is durable, all earlier writes are."""
 RETRY_MS = 100
@@ -63,7 +63,7 @@ class RestoreService(Component):
 
     def is_over(self) -> bool:
         """Return False while a restore is partly loaded."""
-        return self._phase != TAKING
+        return self._phase != LOADING
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {BeginRestore: self._begin, PutRestored: self._put, EndRestore: self._end}
@@ -73,12 +73,12 @@ class RestoreService(Component):
 
     def _begin(self, source: Source, request: BeginRestore, now: Instant) -> list[Effect]:
         resumes = request.snapshot == self._snapshot
-        if resumes and self._phase == WHOLE:
+        if resumes and self._phase == COMPLETE:
             return [Send(source, Restored(RESTORED, request.id, True))]
         reason = ""
         if self._is_changing:
             reason = "members are changing"
-        elif self._phase == TAKING and not resumes:
+        elif self._phase == LOADING and not resumes:
             reason = "this node has part of another snapshot"
         elif not resumes and self._store.scan(*_ALL_KEYS, 1):
             reason = "records are here already"
@@ -94,7 +94,7 @@ class RestoreService(Component):
         return self._reply_when_durable(source, request.id)
 
     def _put(self, source: Source, request: PutRestored, now: Instant) -> list[Effect]:
-        if self._phase not in (BEGUN, TAKING):
+        if self._phase not in (BEGUN, LOADING):
             failure = Failure(Code.INVALID_REQUEST, "no snapshot is being restored")
             return _refuse(source, request.id, failure)
         if request.epoch != self._epoch:
@@ -103,7 +103,7 @@ class RestoreService(Component):
             full = Failure(Code.OVERLOADED, cause, retry_after_ms=RETRY_MS)
             return _refuse(source, request.id, full)
         if self._phase == BEGUN:
-            self._set_phase(TAKING)
+            self._set_phase(LOADING)
         try:
             for key, record in request.items:
                 if not self._owns(key):
@@ -115,7 +115,7 @@ class RestoreService(Component):
 
     def _end(self, source: Source, request: EndRestore, now: Instant) -> list[Effect]:
         if self._phase:
-            self._set_phase(WHOLE)
+            self._set_phase(COMPLETE)
         return self._reply_when_durable(source, request.id)
 
     def _set_phase(self, phase: bytes) -> None:
@@ -124,7 +124,7 @@ class RestoreService(Component):
         self._store.put_meta(RESTORING, phase + self._snapshot)
 
     def _reply_when_durable(self, source: Source, id: int) -> list[Effect]:
-        answer = Send(source, Restored(RESTORED, id, self._phase == WHOLE))
+        answer = Send(source, Restored(RESTORED, id, self._phase == COMPLETE))
         self._store.put_meta(BARRIER, b"", OnDurable(lambda _: [answer]))
         return []
 

@@ -23,7 +23,7 @@ from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.ports import NO_HINT
 from dynamo.records.codec import DIGEST_BYTES
-from dynamo.repair.handoff.hints import Everything
+from dynamo.repair.handoff.hints import LocalCopies
 from dynamo.ring.joint import Rings
 
 OPEN_MAX = 64
@@ -54,7 +54,7 @@ class GapCompaction(Component):
         tag: int,
         next_id: Callable[[], int],
         up: AbstractSet[NodeId],
-        everything: Callable[[ItemKey], Everything],
+        everything: Callable[[ItemKey], LocalCopies],
         make_whole: Callable[[ItemKey, bytes], object],
     ) -> None:
         """`tag` is that of the ids from `next_id`. `up` is the live set of linked peers.

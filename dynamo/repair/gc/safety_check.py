@@ -24,12 +24,12 @@ from dynamo.messages.events import Send
 from dynamo.model.keys import table_bounds
 from dynamo.model.types import Actor, NodeId, PartitionId, TableId
 from dynamo.repair.anti_entropy.trees import TreeName, Trees
-from dynamo.repair.gc.stable_vectors import FOREVER, Taken
+from dynamo.repair.gc.stable_vectors import ALL_DOTS, SeenVector
 from dynamo.repair.handoff.hints import Hints
 from dynamo.repair.state import Writer
 from dynamo.ring.joint import Rings
 
-Confirmations: TypeAlias = dict[NodeId, Taken]
+Confirmations: TypeAlias = dict[NodeId, SeenVector]
 """The dots issued by each member that has confirmed."""
 
 
@@ -94,7 +94,7 @@ class GcSafetyCheck:
             if source in self.of(name):
                 self._confirmations.setdefault(name, {})[source] = dots
 
-    def cleared(self) -> dict[TreeName, Taken]:
+    def cleared(self) -> dict[TreeName, SeenVector]:
         """Return the trees that all members, this one too, confirmed, with non-owners' dots."""
         return {
             name: {actor: at for dots in confirmations.values() for actor, at in dots.items()}
@@ -105,7 +105,7 @@ class GcSafetyCheck:
     def gone(self, writers: Iterable[Actor]) -> dict[Actor, int]:
         """Return a vector that covers all dots of those writers that are no longer members."""
         members = set(self._rings.members)
-        return {writer: FOREVER for writer in writers if node_of(writer) not in members}
+        return {writer: ALL_DOTS for writer in writers if node_of(writer) not in members}
 
     def _owners(self, name: TreeName) -> tuple[NodeId, ...]:
         """Return the owners, or () for an unknown partition or N."""
@@ -114,7 +114,7 @@ class GcSafetyCheck:
         return self._rings.owners(partition, n) if known else ()
 
     def _has_hints(self, name: TreeName) -> bool:
-        return self._hints.misaddressed() or self._hints.keeps_of(name[0])
+        return self._hints.needs_readdressing() or self._hints.has_hints_for(name[0])
 
     def _has_leftovers(self, name: TreeName, owners: tuple[NodeId, ...]) -> bool:
         """Return whether this node has hints or unowned records, including corrupt ones."""
@@ -134,7 +134,7 @@ class GcSafetyCheck:
 
     def _issued_dots(self, name: TreeName, writers: Iterable[Actor]) -> dict[Actor, int]:
         """Cover this incarnation's issued dots and all dots of its predecessors."""
-        former = {writer: FOREVER for writer in writers if node_of(writer) == self._me.node}
+        former = {writer: ALL_DOTS for writer in writers if node_of(writer) == self._me.node}
         return {**former, self._me.actor: self._me.issued(name[0])}
 
 

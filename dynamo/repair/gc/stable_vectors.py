@@ -34,11 +34,11 @@ from dynamo.ports import RecordStore
 from dynamo.records.record import OVERWRITTEN, Record, operation_stamp, reduced
 from dynamo.repair.anti_entropy.trees import TreeName
 
-Taken: TypeAlias = Mapping[Actor, int]
+SeenVector: TypeAlias = Mapping[Actor, int]
 """The highest counter covered, by writer."""
 
-NONE_TAKEN: dict[Actor, int] = {}
-FOREVER = 1 << 62
+EMPTY_VECTOR: dict[Actor, int] = {}
+ALL_DOTS = 1 << 62
 """A counter that covers all dots of a retired writer."""
 
 
@@ -48,10 +48,10 @@ class _TreeState:
     __slots__ = ("durable", "floor", "reports", "seen")
 
     def __init__(self) -> None:
-        self.seen: Taken = NONE_TAKEN
-        self.durable: Taken = NONE_TAKEN
+        self.seen: SeenVector = EMPTY_VECTOR
+        self.durable: SeenVector = EMPTY_VECTOR
         self.floor = 0
-        self.reports: dict[NodeId, Taken] = {}
+        self.reports: dict[NodeId, SeenVector] = {}
 
 
 class StableVectors:
@@ -85,11 +85,11 @@ class StableVectors:
         for name in self._partitions:
             self._load(name, former, trusted=name in mine and name[0] not in void)
 
-    def taken(self, name: TreeName) -> Taken:
+    def taken(self, name: TreeName) -> SeenVector:
         """Return the local seen vector, which may not be durable yet."""
         return self._partitions[name].seen
 
-    def durable(self, name: TreeName) -> Taken:
+    def durable(self, name: TreeName) -> SeenVector:
         """Return the durable local seen vector."""
         return self._partitions[name].durable
 
@@ -121,7 +121,7 @@ class StableVectors:
         """Raise all floors to the stamp at which a restore began."""
         self.learn([(*name, stamp) for name in self._partitions])
 
-    def take(self, name: TreeName, more: Taken) -> None:
+    def take(self, name: TreeName, more: SeenVector) -> None:
         """Add dots to the local seen vector."""
         state = self._partitions[name]
         seen = joined(state.seen, more)
@@ -129,16 +129,16 @@ class StableVectors:
             state.seen = seen
             self._persist(name, state)
 
-    def report(self, name: TreeName, owner: NodeId, durable: Taken) -> None:
+    def report(self, name: TreeName, owner: NodeId, durable: SeenVector) -> None:
         """Record a co-owner's durable seen vector."""
         self._partitions[name].reports[owner] = durable
 
-    def settled(self, name: TreeName, co_owners: Iterable[NodeId]) -> Taken:
+    def settled(self, name: TreeName, co_owners: Iterable[NodeId]) -> SeenVector:
         """Return the stable vector."""
         state = self._partitions[name]
         stable = dict(state.durable)
         for owner in co_owners:
-            reported = state.reports.get(owner, NONE_TAKEN)
+            reported = state.reports.get(owner, EMPTY_VECTOR)
             for actor in list(stable):
                 stable[actor] = min(stable[actor], reported.get(actor, 0))
         return stable
@@ -148,7 +148,7 @@ class StableVectors:
         self.losses += 1
         for name, state in self._partitions.items():
             if name[0] == partition and state.seen:
-                state.seen = state.durable = NONE_TAKEN
+                state.seen = state.durable = EMPTY_VECTOR
                 self._persist(name, state)
         self.known.discard(partition.to_bytes(2, "big"))
 
@@ -168,7 +168,7 @@ class StableVectors:
         state = self._partitions.get(new, _TreeState())
         previous = self._partitions.get(old, state)
         state.floor = max(state.floor, previous.floor)
-        state.seen = state.durable = NONE_TAKEN
+        state.seen = state.durable = EMPTY_VECTOR
         if state.floor or self._read_meta(new):
             self._persist(new, state)
 
@@ -236,14 +236,14 @@ class StableVectors:
         state.seen = state.durable = seen
         if former is not None:
             previous = former._partitions.get(name)
-            state.durable = NONE_TAKEN if previous is None else previous.durable
+            state.durable = EMPTY_VECTOR if previous is None else previous.durable
             if state.durable != seen:
                 self._persist(name, state)
         if state.durable:
             self.known.add(name[0].to_bytes(2, "big"))
 
 
-def covers(seen: Taken, history: History) -> bool:
+def covers(seen: SeenVector, history: History) -> bool:
     """Return whether the vector covers every dot of a history."""
     return all(seen.get(actor, 0) >= counter for actor, counter in history.vector.items())
 
@@ -255,13 +255,13 @@ def newest_operation(record: Record) -> int:
     return max((record.floor, *stamps))
 
 
-def is_removed(seen: Taken, record: Record) -> bool:
+def is_removed(seen: SeenVector, record: Record) -> bool:
     """Return whether an owner that has this vector and lacks the record has collected it."""
     live = any(value.payload is not None for value in record.values)
     return not live and bool(seen) and covers(seen, record.history)
 
 
-def joined(one: Taken, other: Taken) -> Taken:
+def joined(one: SeenVector, other: SeenVector) -> SeenVector:
     """Return the pointwise maximum; `one` itself if it is unchanged."""
     more = {actor: at for actor, at in other.items() if at > one.get(actor, 0)}
     return {**one, **more} if more else one

@@ -38,7 +38,7 @@ from dynamo.records.codec import decode_record
 from dynamo.records.record import Record
 from dynamo.repair.anti_entropy.trees import ROWS_MAX, TreeName
 from dynamo.repair.gc.safety_check import GcSafetyCheck, node_of
-from dynamo.repair.gc.stable_vectors import FOREVER, Taken, covers, newest_operation
+from dynamo.repair.gc.stable_vectors import ALL_DOTS, SeenVector, covers, newest_operation
 from dynamo.repair.gc.ttl_reaper import TtlReaper
 from dynamo.repair.state import RepairState
 
@@ -68,8 +68,8 @@ class TombstoneGc(Component):
         metrics: Metrics,
         removes: Callable[[], bool],
         first_round: int,
-        bystanders: GcSafetyCheck,
-        burials: TtlReaper,
+        safety_check: GcSafetyCheck,
+        ttl_reaper: TtlReaper,
     ) -> None:
         """`removes` returns whether GC is safe: durable writes survive a power loss, and no ring
         change or restore is running. `first_round` exceeds the rounds of earlier epochs and boots.
@@ -77,8 +77,8 @@ class TombstoneGc(Component):
         self._trees, self._in_sync, self._stable, self._writer = known
         self._timing, self._ready = timing, ready
         self._wall_ms, self._metrics, self._is_enabled = wall_ms, metrics, removes
-        self._safety_check, self._ttl_reaper = bystanders, burials
-        self._cleared: dict[TreeName, Taken] = {}
+        self._safety_check, self._ttl_reaper = safety_check, ttl_reaper
+        self._cleared: dict[TreeName, SeenVector] = {}
         """Trees that passed the safety check before the current round."""
         self._equal: dict[TreeName, set[NodeId]] = {}
         """Co-owners whose roots matched in the current round."""
@@ -216,16 +216,16 @@ class TombstoneGc(Component):
         candidates = self._candidates.get(name, {}).values()
         return {actor: 0 for record in candidates for actor in record.history.vector}
 
-    def _add_local_dots(self, name: TreeName, writers: Taken) -> None:
+    def _add_local_dots(self, name: TreeName, writers: SeenVector) -> None:
         """Add the dots of this node's incarnations and of non-owners to the seen vector.
 
         This requires a match with every co-owner since boot. If hints or former owners can exist,
         it also requires a match after the safety check.
         """
-        if name[0] not in self._ready or not self._in_sync.with_all(name):
+        if name[0] not in self._ready or not self._in_sync.has_matched_all(name):
             return
         me = self._writer
-        local = {actor: FOREVER for actor in writers if node_of(actor) == me.node}
+        local = {actor: ALL_DOTS for actor in writers if node_of(actor) == me.node}
         local[me.actor] = me.issued(name[0])
         if self._safety_check.of(name):
             matched = self._equal.get(name, set())

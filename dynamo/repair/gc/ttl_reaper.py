@@ -23,7 +23,7 @@ from dynamo.ports import MEMORY_FULL
 from dynamo.records.codec import DIGEST_BYTES, EXPIRING_FORMAT, decode_record, encode_record
 from dynamo.records.expiry import buried, ended, ending_together
 from dynamo.records.record import RetryWindow, operation_id
-from dynamo.repair.anti_entropy.sync_status import InSync
+from dynamo.repair.anti_entropy.sync_status import SyncStatus
 from dynamo.repair.anti_entropy.trees import TreeName, Trees
 
 NO_REQUEST_ID = 0
@@ -49,7 +49,7 @@ class TtlReaper:
     def __init__(
         self,
         trees: Trees,
-        in_sync: InSync,
+        in_sync: SyncStatus,
         issuer: DotIssuer,
         tables: Mapping[TableId, TableConfig],
         window: RetryWindow,

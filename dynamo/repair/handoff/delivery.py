@@ -23,12 +23,12 @@ WINDOW_MIN, WINDOW_MAX = 4, 64
 lowering them leaves the owner stale longer."""
 WINDOW_BYTES_MAX = 1 << 20
 """Bytes in flight per owner. One hint is always allowed."""
-QUICK_MS = 50.0
+FAST_ACK_MS = 50.0
 """An acknowledgement within this time grows the window; a slower one halves it."""
-SILENCE_MS = 5000.0
+ACK_TIMEOUT_MS = 5000.0
 PAUSE_MS = 1000.0
 """Pause after a refusal or timeout. A full owner needs time for a checkpoint."""
-AGAIN_MS = 200.0
+NEXT_PASS_MS = 200.0
 """Pause between passes. Another pass picks up hints stored behind the cursor."""
 
 READDRESS_MS = 5.0
@@ -74,7 +74,7 @@ class _Delivery:
 
     def adjust_window(self, sent_ms: float, now_ms: float) -> None:
         """Apply AIMD. Hints sent before the last decrease do not cause another."""
-        if now_ms - sent_ms <= QUICK_MS:
+        if now_ms - sent_ms <= FAST_ACK_MS:
             self.window = min(WINDOW_MAX, self.window + 1 / self.window)
         elif sent_ms >= self.cut_ms:
             self.window = max(WINDOW_MIN, self.window / 2)
@@ -116,14 +116,14 @@ class Handoff(Component):
         effects = self._hints.keep(source, message, now.monotonic_ms)
         owner = message.owner
         if owner in self._up and owner in self._hints.kept() and owner not in self._deliveries:
-            self._deliveries[owner] = _Delivery(now.monotonic_ms + AGAIN_MS)
+            self._deliveries[owner] = _Delivery(now.monotonic_ms + NEXT_PASS_MS)
         return effects
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         """Readdress hints if the ring changed; otherwise start and continue deliveries."""
         effects: list[Effect] = []
         self._readdress_ms = None
-        if self._hints.misaddressed():
+        if self._hints.needs_readdressing():
             self._hints.readdress(self._absorb)
             self._readdress_ms = now_ms + READDRESS_MS
             return []
@@ -216,10 +216,10 @@ class Handoff(Component):
 
     def _end_pass(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> None:
         if owner in self._hints.kept() and not self._hints.page(owner, ItemKey(b"")):
-            self._hints.lose_damaged(owner)
+            self._hints.drop_corrupt(owner)
         if owner in self._hints.kept():
             delivery.restart()
-            delivery.resume_ms = now_ms + AGAIN_MS
+            delivery.resume_ms = now_ms + NEXT_PASS_MS
         else:
             del self._deliveries[owner]
 
@@ -237,13 +237,13 @@ class Handoff(Component):
 
 def _has_timed_out(delivery: _Delivery, now_ms: float) -> bool:
     oldest = next(iter(delivery.in_flight.values()), None)
-    return oldest is not None and now_ms - oldest.sent_ms >= SILENCE_MS
+    return oldest is not None and now_ms - oldest.sent_ms >= ACK_TIMEOUT_MS
 
 
 def _due_ms(delivery: _Delivery) -> float:
     """Return the end of the pause, or the timeout of the oldest hint in flight."""
     oldest = next(iter(delivery.in_flight.values()), None)
-    return delivery.resume_ms if oldest is None else oldest.sent_ms + SILENCE_MS
+    return delivery.resume_ms if oldest is None else oldest.sent_ms + ACK_TIMEOUT_MS
 
 
 def _bytes(hints: Iterable[Hint]) -> int:

@@ -37,8 +37,8 @@ PAUSE_MS = 20.0
 """Pause between pages at full pace. Raising it favours clients and frees space later."""
 RETRY_MS = 1000.0
 """Delay after a refusal or timeout, or while an owner is unreachable."""
-SILENCE_MS = 5000.0
-PLACES_AT_ONCE = 16
+RESPONSE_TIMEOUT_MS = 5000.0
+RANGES_AT_ONCE = 16
 """Empty key ranges checked per step."""
 
 TableRange = tuple[PartitionId, TableId]
@@ -99,7 +99,7 @@ class FormerOwnerHandoff(Component):
             return []
         page = self._page
         if page is not None:
-            if now_ms - page.sent_ms > SILENCE_MS:
+            if now_ms - page.sent_ms > RESPONSE_TIMEOUT_MS:
                 self._abort_page(now_ms)
             return []
         return self._next_page(up, now_ms) if now_ms >= self._due_ms else []
@@ -107,7 +107,7 @@ class FormerOwnerHandoff(Component):
     def deadline(self) -> float | None:
         if self._idle:
             return None
-        return self._due_ms if self._page is None else self._page.sent_ms + SILENCE_MS + 1
+        return self._due_ms if self._page is None else self._page.sent_ms + RESPONSE_TIMEOUT_MS + 1
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         if self._page is not None and self._page.owner == node:
@@ -157,7 +157,7 @@ class FormerOwnerHandoff(Component):
         if self._trees.refusal() == MEMORY_FULL:  # deletes need memtable space too
             self._due_ms = now_ms + RETRY_MS
             return []
-        for _ in range(PLACES_AT_ONCE):
+        for _ in range(RANGES_AT_ONCE):
             if not self._remaining:
                 self._begin_pass()
                 self._due_ms = now_ms + self._interval_ms

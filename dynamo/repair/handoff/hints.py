@@ -56,7 +56,7 @@ class Hint(NamedTuple):
     record: bytes
 
 
-class Everything(NamedTuple):
+class LocalCopies(NamedTuple):
     """The merge of a node's record and hints for one item."""
 
     record: bytes | None
@@ -64,14 +64,14 @@ class Everything(NamedTuple):
     """Why the result is unknown, in which case `record` is None."""
 
 
-class Kept(NamedTuple):
+class HintUsage(NamedTuple):
     """The number and size of one owner's hints."""
 
     hints: int
     bytes_held: int
 
 
-NONE_KEPT = Kept(0, 0)
+NO_USAGE = HintUsage(0, 0)
 
 
 class Hints:
@@ -99,7 +99,7 @@ class Hints:
         """Owners whose hints may be for items that they no longer own."""
         self._readdress_after = ItemKey(b"")
 
-    def kept(self) -> dict[NodeId, Kept]:
+    def kept(self) -> dict[NodeId, HintUsage]:
         """Return the usage of each owner that has hints."""
         return self._usage
 
@@ -203,16 +203,16 @@ class Hints:
             return answer
         return _build_response(source, message, everything.record)
 
-    def everything(self, key: ItemKey) -> Everything:
+    def everything(self, key: ItemKey) -> LocalCopies:
         """Merge the item's hints and local record, even one from an earlier ring."""
         owners = self._owners(key)
         assert owners is not None, "unknown table or partition"
         if self._to_readdress:
-            return Everything(None, READDRESSING)
+            return LocalCopies(None, READDRESSING)
         try:
-            return Everything(self.held(key, owners, with_own=True))
+            return LocalCopies(self.held(key, owners, with_own=True))
         except CorruptData:
-            return Everything(None, CORRUPT)
+            return LocalCopies(None, CORRUPT)
 
     def held(
         self, key: ItemKey, owners: tuple[NodeId, ...], *, with_own: bool = False
@@ -239,7 +239,7 @@ class Hints:
             Hint(owner, ItemKey(store_key[len(first) - len(after) :]), r) for store_key, r in found
         ]
 
-    def keeps_of(self, partition: PartitionId) -> bool:
+    def has_hints_for(self, partition: PartitionId) -> bool:
         first, until = partition_bounds(partition)
         return any(
             self._store.scan(hint_key(owner, first), hint_key(owner, until), 1)
@@ -258,12 +258,12 @@ class Hints:
         """Delete a hint of a dropped table."""
         self._remove(hint)
 
-    def lose_damaged(self, owner: NodeId) -> None:
+    def drop_corrupt(self, owner: NodeId) -> None:
         """Delete an owner's corrupt hints. As after a disk loss, the other copies remain."""
         first, damaged = hint_key(owner, ItemKey(b"")), self._store.damaged_keys
         self._delete_corrupt([ItemKey(key) for key in damaged if key.startswith(first)])
 
-    def misaddressed(self) -> bool:
+    def needs_readdressing(self) -> bool:
         return bool(self._to_readdress)
 
     def readdress(self, absorb: Callable[[ItemKey, bytes], object]) -> None:
@@ -338,9 +338,9 @@ class Hints:
         return stored if merged is old else encode_record(merged)
 
     def _adjust_usage(self, owner: NodeId, hints: int, size: int) -> None:
-        usage = self._usage.pop(owner, NONE_KEPT)
+        usage = self._usage.pop(owner, NO_USAGE)
         if usage.hints + hints:
-            self._usage[owner] = Kept(usage.hints + hints, usage.bytes_held + size)
+            self._usage[owner] = HintUsage(usage.hints + hints, usage.bytes_held + size)
 
     def _remove(self, hint: Hint) -> None:
         store_key = hint_key(hint.owner, hint.key)
@@ -368,12 +368,12 @@ def is_hint_key(key: bytes) -> bool:
     return key.startswith(PREFIX)
 
 
-def _measure_usage(store: RecordStore) -> dict[NodeId, Kept]:
-    usage: dict[NodeId, Kept] = {}
+def _measure_usage(store: RecordStore) -> dict[NodeId, HintUsage]:
+    usage: dict[NodeId, HintUsage] = {}
     for store_key, record in _scan_hints(store):
         owner, _ = parse_hint_key(store_key)
-        count, size = usage.get(owner, NONE_KEPT)
-        usage[owner] = Kept(count + 1, size + len(store_key) + len(record))
+        count, size = usage.get(owner, NO_USAGE)
+        usage[owner] = HintUsage(count + 1, size + len(store_key) + len(record))
     return usage
 
 

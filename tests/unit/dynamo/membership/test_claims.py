@@ -3,13 +3,13 @@
 from dynamo.membership.swim.member_state import (
     ALIVE,
     DEAD,
+    INITIAL_STATE,
     LEFT,
     STATUS_NAMES,
-    UNHEARD_OF,
     MemberState,
     MemberStates,
     first_incarnation,
-    is_claim,
+    is_valid_state,
 )
 from dynamo.model.types import NodeId
 
@@ -24,7 +24,7 @@ def test_status_names() -> None:
 def test_non_member_state_is_ignored() -> None:
     states = MemberStates([N1, N2])
     assert not states.merge(N3, MemberState(9, DEAD))
-    assert states.of(N3) == UNHEARD_OF
+    assert states.of(N3) == INITIAL_STATE
     assert len(states) == 2
     assert N3 not in states
 
@@ -35,7 +35,7 @@ def test_membership_change_updates_the_table() -> None:
     states.merge(N2, MemberState(1, DEAD))
     states.keep([N2, N3])
     states.validate()
-    assert dict(states.items()) == {N2: MemberState(1, DEAD), N3: UNHEARD_OF}
+    assert dict(states.items()) == {N2: MemberState(1, DEAD), N3: INITIAL_STATE}
     assert list(states.news) == [N2]
 
 
@@ -47,7 +47,7 @@ def test_new_boot_overrides_all_earlier_states() -> None:
 
 
 def test_out_of_range_states_are_invalid() -> None:
-    assert is_claim(0, ALIVE)
-    assert not is_claim(-1, ALIVE)
-    assert not is_claim(1 << 62, ALIVE)
-    assert not is_claim(0, 4)
+    assert is_valid_state(0, ALIVE)
+    assert not is_valid_state(-1, ALIVE)
+    assert not is_valid_state(1 << 62, ALIVE)
+    assert not is_valid_state(0, 4)

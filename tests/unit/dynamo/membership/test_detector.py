@@ -1,7 +1,7 @@
 """Probing, suspicion, refutation and flap damping in the failure detector."""
 
 from dynamo.limits import Timing
-from dynamo.membership.swim.detector import ERRANDS_MAX, QUESTIONS_PER_LOOK, RELAYS, Detector
+from dynamo.membership.swim.detector import ERRANDS_MAX, PROBES_PER_CHECK, RELAYS, FailureDetector
 from dynamo.membership.swim.member_state import (
     ALIVE,
     DEAD,
@@ -44,7 +44,7 @@ class DetectorHarness:
         self.states = MemberStates([N1, *PEERS])
         self.signals = Signs(set(), set(), set())
         self.metrics = Metrics()
-        self.detector = Detector(
+        self.detector = FailureDetector(
             N1, self.states, self.signals, TIMING, SeededRng(1), self.metrics, 100
         )
         self.quiet = {quiet}
@@ -186,7 +186,7 @@ def test_probe_response_refutes_suspicion() -> None:
     subject_states = MemberStates([N1, N2])
     metrics = Metrics()
     signals = Signs(set(), set(), set())
-    subject = Detector(N2, subject_states, signals, TIMING, SeededRng(2), metrics)
+    subject = FailureDetector(N2, subject_states, signals, TIMING, SeededRng(2), metrics)
     (answer,) = subject.on_probe(N1, probe)
     assert metrics.refutations == 1
     assert isinstance(answer.message, ProbeResponse)
@@ -233,7 +233,9 @@ def test_never_linked_peer_gets_a_grace_period() -> None:
     node.detector.lost(N2, node.now_ms)
     node.pass_ms(200)
     fresh = DetectorHarness()
-    fresh.detector = Detector(N1, fresh.states, fresh.signals, TIMING, SeededRng(1), fresh.metrics)
+    fresh.detector = FailureDetector(
+        N1, fresh.states, fresh.signals, TIMING, SeededRng(1), fresh.metrics
+    )
     fresh.signals.words.clear()
     fresh.quiet = {N2}
     fresh.pass_ms(200)
@@ -381,7 +383,7 @@ def test_flapping_peer_is_held_with_bounded_backoff() -> None:
 
 def test_single_node_has_no_deadline() -> None:
     states, signals = MemberStates([N1]), Signs(set(), set(), set())
-    alone = Detector(N1, states, signals, TIMING, SeededRng(1), Metrics())
+    alone = FailureDetector(N1, states, signals, TIMING, SeededRng(1), Metrics())
     assert alone.deadline() is None
     assert alone.advance(5.0) == []
 
@@ -402,8 +404,8 @@ def test_membership_change_updates_the_peers() -> None:
 
 
 def test_large_cluster_probes_longest_idle_first() -> None:
-    peers = [NodeId(f"p{number:02}") for number in range(3 * QUESTIONS_PER_LOOK)]
-    detector = Detector(
+    peers = [NodeId(f"p{number:02}") for number in range(3 * PROBES_PER_CHECK)]
+    detector = FailureDetector(
         N1, MemberStates([N1, *peers]), Signs(set(), set(), set()), TIMING, SeededRng(1), Metrics()
     )
     for peer in peers:
@@ -413,6 +415,6 @@ def test_large_cluster_probes_longest_idle_first() -> None:
     targets: list[NodeId] = []
     for check in range(4):
         probes = detector.advance(1100.0 + check * CHECK_MS)
-        assert len(probes) == (QUESTIONS_PER_LOOK if check < 3 else 0)
+        assert len(probes) == (PROBES_PER_CHECK if check < 3 else 0)
         targets += [NodeId(str(probe.to)) for probe in probes]
     assert targets == peers

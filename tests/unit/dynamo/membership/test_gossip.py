@@ -96,7 +96,7 @@ def test_updates_are_sent_least_transmitted_first() -> None:
     transmissions = 1
     while push(gossip, N2, transmissions * 100.0).news:
         transmissions += 1
-    assert transmissions == gossip.tellings() == 6
+    assert transmissions == gossip.retransmit_limit() == 6
     gossip.validate()
 
 

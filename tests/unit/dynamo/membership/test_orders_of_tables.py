@@ -4,7 +4,7 @@ import pytest
 
 from dynamo.errors import InvalidRequest
 from dynamo.limits import Limits
-from dynamo.membership.reconfiguration.table_commands import with_tables
+from dynamo.membership.reconfiguration.table_commands import plan_table_command
 from dynamo.membership.topology import Topology, founding
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
 from dynamo.model.schema import founding_schema
@@ -21,7 +21,7 @@ def build_topology(nodes: tuple[NodeId, ...] = THREE) -> Topology:
 
 
 def apply_command(topology: Topology, action: str, *fields: object) -> Topology:
-    return with_tables(
+    return plan_table_command(
         AdminRequest(ADMIN_REQUEST, 1, f"{action} table", 0, fields), topology, Limits()
     )
 

@@ -7,15 +7,15 @@ import pytest
 from dynamo.errors import InvalidRequest
 from dynamo.membership.reconfiguration.plan import (
     Change,
-    Handover,
     Join,
     Leave,
+    PartitionMove,
     Replace,
     Weight,
+    describe_change,
+    describe_difference,
     moves_between,
     plan_of,
-    sentence_between,
-    sentence_of,
 )
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.placement import plan, slots_of
@@ -81,7 +81,7 @@ def test_weight_zero_drains() -> None:
         (Join(member("n4", weight=-1.0)), "the weight -1"),
         (Join(member("")), "no name"),
     ],
-    ids=lambda value: value if isinstance(value, str) else sentence_of(value),
+    ids=lambda value: value if isinstance(value, str) else describe_change(value),
 )
 def test_invalid_change_is_refused(change: Change, reason: str) -> None:
     with pytest.raises(InvalidRequest, match=reason):
@@ -109,7 +109,7 @@ def test_reordering_is_a_move_without_copies() -> None:
     first, second, *rest = THREE.owners[0]
     swapped = replace(THREE, owners=((second, first, *rest), *THREE.owners[1:]))
     (move,) = moves_between(THREE, swapped)
-    assert move == Handover(PartitionId(0), (first, second, *rest), (second, first, *rest))
+    assert move == PartitionMove(PartitionId(0), (first, second, *rest), (second, first, *rest))
     assert move.gaining == move.losing == ()
 
 
@@ -156,14 +156,14 @@ def test_invalid_replacement_during_a_change_is_refused(
         Replace(NodeId("n2"), member("n9", weight=2)),
         Weight(NodeId("n3"), 0.5),
     ],
-    ids=sentence_of,
+    ids=describe_change,
 )
 def test_ring_difference_describes_the_change(change: Change) -> None:
-    assert sentence_between(FOUR, plan_of(change, FOUR).target) == sentence_of(change)
+    assert describe_difference(FOUR, plan_of(change, FOUR).target) == describe_change(change)
 
 
 def test_ring_difference_lists_several_changes() -> None:
     after = ring_of("n1", "n5", "n6")
-    assert sentence_between(ring_of("n1", "n2", "n3"), after) == (
+    assert describe_difference(ring_of("n1", "n2", "n3"), after) == (
         "replace n2 by n5 (host n5, weight 1), replace n3 by n6 (host n6, weight 1)"
     )

@@ -14,11 +14,11 @@ from dynamo.membership.topology import (
     Topology,
     cancelled,
     final,
-    follows,
     forced,
     founding,
+    is_valid_successor,
     joint,
-    retargeted,
+    retarget_change,
     sworn_in,
     with_schema,
 )
@@ -74,7 +74,7 @@ def test_a_cancelled_change_is_the_old_ring_under_a_new_epoch() -> None:
 
 def test_retarget_keeps_the_old_ring() -> None:
     other = plan_of(Join(member("n5")), FIRST.ring)
-    again = retargeted(JOINT, other.target, "join n5 instead of n4")
+    again = retarget_change(JOINT, other.target, "join n5 instead of n4")
     assert again.epoch == 3
     assert again.ring == FIRST.ring.at(3)
     assert again.members == ("n1", "n2", "n3", "n5")
@@ -158,11 +158,11 @@ def test_n_max_follows_the_schema() -> None:
 def test_schema_changes_only_in_its_own_epoch() -> None:
     edited = founding(FIRST.ring)._replace(schema=founding_schema([replace(CART, r=1)]))
     current = FIRST._replace(schema=founding_schema([CART]))
-    assert not follows(current, sworn_in(edited, Voter(N1, "b")))
-    assert follows(current, sworn_in(current, Voter(N1, "b")))
+    assert not is_valid_successor(current, sworn_in(edited, Voter(N1, "b")))
+    assert is_valid_successor(current, sworn_in(current, Voter(N1, "b")))
     altered = with_schema(current, edited.schema, "alter table cart")
-    assert follows(current, altered)
-    assert not follows(
+    assert is_valid_successor(current, altered)
+    assert not is_valid_successor(
         joint(current, JOIN.target, "join n4"), altered._replace(ring=FIRST.ring.at(3))
     )
 
@@ -175,9 +175,10 @@ def test_join_epoch_is_recorded() -> None:
     assert (member_now.epoch, member_now.since(N4)) == (3, 2)
     target = plan_of(Join(member("n5")), member_now.ring).target
     assert joint(member_now, target, "join n5").entered == ((N4, 2), (NodeId("n5"), 4))
-    assert retargeted(joint(member_now, target, "join n5"), target, "again").since(N4) == 2
+    assert retarget_change(joint(member_now, target, "join n5"), target, "again").since(N4) == 2
     assert (
-        retargeted(joint(member_now, target, "join n5"), target, "again").since(NodeId("n5")) == 4
+        retarget_change(joint(member_now, target, "join n5"), target, "again").since(NodeId("n5"))
+        == 4
     )
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from dynamo.errors import InvalidRequest
-from dynamo.membership.reconfiguration.codec import as_fields, word_from
+from dynamo.membership.reconfiguration.codec import as_fields, decode_message
 from dynamo.membership.reconfiguration.paxos import (
     NO_BALLOT,
     Accept,
@@ -34,7 +34,7 @@ MESSAGES: list[PaxosMessage] = [
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
 def test_round_trip(message: PaxosMessage) -> None:
-    assert word_from(*as_fields(message)) == message
+    assert decode_message(*as_fields(message)) == message
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
@@ -43,14 +43,14 @@ def test_malformed_fields_are_refused(message: PaxosMessage) -> None:
     for index in range(len(fields)):
         broken = (*fields[:index], 1.5, *fields[index + 1 :])
         with pytest.raises(InvalidRequest):
-            word_from(number, broken)
+            decode_message(number, broken)
     with pytest.raises(InvalidRequest):
-        word_from(number, (*fields, 1))
+        decode_message(number, (*fields, 1))
     with pytest.raises(InvalidRequest):
-        word_from(number, fields[:-1])
+        decode_message(number, fields[:-1])
 
 
 def test_unknown_type_is_refused() -> None:
     for number in (-1, len(MESSAGES)):
         with pytest.raises(InvalidRequest):
-            word_from(number, (2,))
+            decode_message(number, (2,))

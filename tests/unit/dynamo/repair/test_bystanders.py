@@ -20,7 +20,7 @@ from dynamo.model.types import Actor, NodeId, PartitionId
 from dynamo.records.record import RetryWindow
 from dynamo.repair.anti_entropy.trees import Trees
 from dynamo.repair.gc.safety_check import GcSafetyCheck
-from dynamo.repair.gc.stable_vectors import FOREVER
+from dynamo.repair.gc.stable_vectors import ALL_DOTS
 from dynamo.repair.handoff.hints import Hint, Hints
 from dynamo.ring.joint import Rings
 from dynamo.storage.memory.engine import MemoryEngine
@@ -63,7 +63,7 @@ def test_empty_non_owner_confirms_with_its_dots() -> None:
     world = World(N3)
     issued = world.identity.next_dot(P).counter
     assert world.respond(3, NAME, "n3/a", "n1/a").places == (
-        (*NAME, {"n3/a": FOREVER, "n3/b": issued}),
+        (*NAME, {"n3/a": ALL_DOTS, "n3/b": issued}),
     )
 
 
@@ -135,7 +135,7 @@ def test_first_ring_checks_only_sloppy_tables(sloppy: bool, others: list[NodeId]
 
 def test_all_dots_of_removed_members_are_covered() -> None:
     writers = [Actor("n9/a"), Actor("n1/a"), Actor("n10/old")]
-    assert World(N1).check.gone(writers) == {"n9/a": FOREVER}
+    assert World(N1).check.gone(writers) == {"n9/a": ALL_DOTS}
 
 
 def test_owner_confirms_only_its_hints() -> None:

@@ -10,7 +10,7 @@ from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.ports import NO_HINT
 from dynamo.records.codec import DIGEST_BYTES
 from dynamo.repair.gc.history_gaps import OPEN_MAX, GapCompaction
-from dynamo.repair.handoff.hints import READDRESSING, Everything
+from dynamo.repair.handoff.hints import READDRESSING, LocalCopies
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Member, Ring
 
@@ -38,7 +38,7 @@ class World:
             CLOSING,
             RequestIds(CLOSING, 0).next,
             self.up,
-            lambda key: Everything(self.local_copy),
+            lambda key: LocalCopies(self.local_copy),
             lambda key, record: self.closed.append(key),
         )
 

@@ -24,9 +24,8 @@ from dynamo.messages.events import Broadcast
 from dynamo.messages.kv import ReplicaPage, ReplicaPut, StatusResponse
 from dynamo.model.keys import partition_bounds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
-from dynamo.repair.anti_entropy import merkle_diff
-from dynamo.repair.anti_entropy import responder
-from dynamo.repair.anti_entropy.service import ANSWER_TIMEOUT_MS, PAUSE_MS, RETRY_MS, SOON_MS
+from dynamo.repair.anti_entropy import merkle_diff, responder
+from dynamo.repair.anti_entropy.service import FOLLOW_UP_MS, PAUSE_MS, RESPONSE_TIMEOUT_MS, RETRY_MS
 from dynamo.repair.anti_entropy.trees import Trees
 
 KEYS = [b"key-%d" % number for number in range(300)]
@@ -165,13 +164,13 @@ def test_unaligned_pages_cover_the_partition() -> None:
 def test_a_pair_is_compared_once_per_interval_and_soon_after_a_repair() -> None:
     world = ExchangeWorld()
     world.put_everywhere(KEYS)
-    linked(world).pass_ms(SOON_MS + 100)
+    linked(world).pass_ms(FOLLOW_UP_MS + 100)
     assert sum(owner.metrics.exchanges for owner in world.owners.values()) == 1
     world.pass_ms(3 * TIMING.exchange_interval_ms)
     begun = sum(owner.metrics.exchanges for owner in world.owners.values())
     assert 3 <= begun <= 5
     world.put("n1", KEYS[0], 2)
-    world.pass_ms(TIMING.exchange_interval_ms + SOON_MS + 500)
+    world.pass_ms(TIMING.exchange_interval_ms + FOLLOW_UP_MS + 500)
     assert sum(owner.metrics.exchanges for owner in world.owners.values()) >= begun + 2
 
 
@@ -190,9 +189,9 @@ def test_persistent_differences_back_off() -> None:
 def test_sessions_wait_for_built_trees() -> None:
     world = ExchangeWorld()
     world.put_everywhere(KEYS)
-    world["n2"].exchange.pace(PAUSE_MS / (4 * SOON_MS))
+    world["n2"].exchange.pace(PAUSE_MS / (4 * FOLLOW_UP_MS))
     world.link()
-    world.pass_ms(3 * SOON_MS)
+    world.pass_ms(3 * FOLLOW_UP_MS)
     assert world["n1"].trees.ungrown() == 0
     assert world["n2"].exchange.status(world.now_ms)["trees_growing"] > 0
     assert not world["n2"].metrics.exchanges
@@ -266,7 +265,7 @@ def test_session_times_out() -> None:
     world.put("n1", KEYS[0], 2)
     linked(world)
     world.silent.add(world["n2"].name)
-    world.pass_ms(SOON_MS + ANSWER_TIMEOUT_MS + RETRY_MS + 100)
+    world.pass_ms(FOLLOW_UP_MS + RESPONSE_TIMEOUT_MS + RETRY_MS + 100)
     assert world["n1"].metrics.exchanges == 0
     assert world.sent["CompareNodes"] >= 2, "and tried again"
     world.silent.clear()
@@ -286,7 +285,7 @@ def test_bad_digest_disconnects() -> None:
     world = ExchangeWorld()
     world.put("n2", KEYS[0])
     world["n2"].engine.put(world.key(KEYS[0]), b"x" * 40, None)
-    linked(world).pass_ms(SOON_MS + 500)
+    linked(world).pass_ms(FOLLOW_UP_MS + 500)
     assert world.disconnected == ["record digest mismatch"]
     assert world.held("n1") == {}
 
@@ -371,7 +370,7 @@ def test_match_is_dated_by_the_request() -> None:
 def test_sync_age_grows_during_a_partition() -> None:
     world = ExchangeWorld()
     linked(world).pass_until_in_sync()
-    assert world["n1"].exchange.status(world.now_ms)["in_sync_age_ms"] < 3 * SOON_MS
+    assert world["n1"].exchange.status(world.now_ms)["in_sync_age_ms"] < 3 * FOLLOW_UP_MS
     world.cut("n1", "n2")
     world.pass_ms(20_000)
     assert world["n1"].exchange.status(world.now_ms)["in_sync_age_ms"] >= 20_000

@@ -10,10 +10,10 @@ from dynamo.messages.events import Send
 from dynamo.messages.kv import HINT_PUT, HintPut, ReplicaPut
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.repair.handoff.delivery import (
-    AGAIN_MS,
+    ACK_TIMEOUT_MS,
+    FAST_ACK_MS,
+    NEXT_PASS_MS,
     PAUSE_MS,
-    QUICK_MS,
-    SILENCE_MS,
     WINDOW_BYTES_MAX,
     WINDOW_MAX,
     WINDOW_MIN,
@@ -73,7 +73,7 @@ class DeliveryHarness:
 
     def readdress_all(self) -> None:
         self.advance()
-        while self.kept.hints.misaddressed():
+        while self.kept.hints.needs_readdressing():
             due = self.handoff.deadline()
             assert due is not None
             self.advance(due - self.now_ms)
@@ -113,7 +113,7 @@ def test_window_follows_aimd() -> None:
         world.acknowledge(ms=0.1)
     wide = world.handoff.in_flight()
     assert WINDOW_MIN < wide <= WINDOW_MAX
-    world.now_ms += QUICK_MS
+    world.now_ms += FAST_ACK_MS
     for _ in range(wide):
         world.acknowledge(ms=0.1)
     assert world.handoff.in_flight() == wide // 2, "one cut for all that were under way"
@@ -186,8 +186,8 @@ def test_timeout_resends() -> None:
     world = DeliveryHarness(hints=3)
     world.connect(N1)
     world.sent.clear()
-    assert world.handoff.deadline() == 1000.0 + SILENCE_MS
-    assert world.advance(SILENCE_MS) == 0
+    assert world.handoff.deadline() == 1000.0 + ACK_TIMEOUT_MS
+    assert world.advance(ACK_TIMEOUT_MS) == 0
     assert world.advance(PAUSE_MS) == 3
 
 
@@ -196,8 +196,8 @@ def test_hint_for_a_linked_owner_is_delivered_soon() -> None:
     world.connect(N1)
     hint = HintPut(HINT_PUT, 4, key_of(b"a"), record_of("a1", 1), b"", N1)
     assert world.handoff.keep(N2, hint, NOW) == []
-    assert world.handoff.deadline() == NOW.monotonic_ms + AGAIN_MS
-    assert world.advance(AGAIN_MS) == 1
+    assert world.handoff.deadline() == NOW.monotonic_ms + NEXT_PASS_MS
+    assert world.advance(NEXT_PASS_MS) == 1
 
 
 def test_hint_changed_in_flight_is_sent_again() -> None:
@@ -207,7 +207,7 @@ def test_hint_changed_in_flight_is_sent_again() -> None:
     world.acknowledge()
     world.acknowledge()
     assert world.left == 1, "more was merged into it while it was under way"
-    assert world.advance(AGAIN_MS) == 1
+    assert world.advance(NEXT_PASS_MS) == 1
     world.acknowledge()
     assert world.left == 0
 

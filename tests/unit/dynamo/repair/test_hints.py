@@ -26,9 +26,9 @@ from dynamo.records.codec import DIGEST_BYTES, decode_record
 from dynamo.repair.handoff.hints import (
     HINTS_FULL,
     READDRESSING,
-    Everything,
     Hint,
-    Kept,
+    HintUsage,
+    LocalCopies,
     hint_key,
     is_hint_key,
     parse_hint_key,
@@ -189,7 +189,7 @@ def test_usage_counts_keys_and_records() -> None:
     world, key = HintsWorld(), key_of(b"a")
     record = record_of("a1", 1)
     world.keep(N1, key, record)
-    assert world.hints.kept() == {N1: Kept(1, len(hint_key(N1, key)) + len(record))}
+    assert world.hints.kept() == {N1: HintUsage(1, len(hint_key(N1, key)) + len(record))}
 
 
 AS_REPLICA = Send(N10, ReplicaRecord(REPLICA_RECORD, 6, b"as a replica"))
@@ -244,7 +244,7 @@ def test_corrupt_copy_refuses_get_all(damaged: bytes) -> None:
     world.keep(N1, key, record_of("x", 1))
     world.store.put(key, record_of("y", 1), None)
     world.damage(damaged)
-    assert world.hints.everything(key) == Everything(None, CORRUPT)
+    assert world.hints.everything(key) == LocalCopies(None, CORRUPT)
     assert get_all(world, key) == ReplicaRefused(REPLICA_REFUSED, 6, CORRUPT)
 
 
@@ -268,11 +268,11 @@ def test_corrupt_hints_are_dropped(noticed_before_the_start: bool) -> None:
     world.damage(hint_key(N1, key))
     if noticed_before_the_start:
         world.hints = world.opened()
-    world.hints.lose_damaged(N1)
+    world.hints.drop_corrupt(N1)
     world.validate()
     assert set(world.hints.kept()) == {N2}
     assert not world.store.damaged_keys
-    assert world.hints.everything(key) == Everything(record_of("x", 1))
+    assert world.hints.everything(key) == LocalCopies(record_of("x", 1))
 
 
 def test_get_all_is_refused_while_readdressing() -> None:
@@ -281,8 +281,8 @@ def test_get_all_is_refused_while_readdressing() -> None:
     world.rings = Rings(RING, moved=True)
     world.hints = world.opened()
     assert get_all(world, key_of(b"b")) == ReplicaRefused(REPLICA_REFUSED, 6, READDRESSING)
-    assert world.hints.everything(key_of(b"b")) == Everything(None, READDRESSING)
-    while world.hints.misaddressed():
+    assert world.hints.everything(key_of(b"b")) == LocalCopies(None, READDRESSING)
+    while world.hints.needs_readdressing():
         world.hints.readdress(lambda key, record: None)
     assert get_all(world, key_of(b"b")) == ReplicaRefused(REPLICA_REFUSED, 6, NO_HINT)
 
@@ -308,7 +308,7 @@ def test_deleted_hints_are_reported() -> None:
     world.hints.delivered(Hint(N1, key, record_of("x", 1)))
     world.keep(N2, key, record_of("x", 1))
     world.damage(hint_key(N2, key))
-    world.hints.lose_damaged(N2)
+    world.hints.drop_corrupt(N2)
     assert world.dropped == [3, 3]
 
 

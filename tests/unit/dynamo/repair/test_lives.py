@@ -5,9 +5,9 @@ from dynamo.repair.recovery.rollback_detection import (
     Lives,
     decode_lives,
     encode_lives,
+    met,
     start_number,
 )
-from dynamo.repair.recovery.rollback_detection import met
 
 NOW_MS = 1_700_000_000_000
 

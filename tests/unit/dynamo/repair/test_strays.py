@@ -18,8 +18,8 @@ from dynamo.repair.handoff import former_owner
 from dynamo.repair.handoff.former_owner import (
     PAGE_ROWS_MAX,
     PAUSE_MS,
+    RESPONSE_TIMEOUT_MS,
     RETRY_MS,
-    SILENCE_MS,
     FormerOwnerHandoff,
 )
 from dynamo.repair.recovery.boot import FORGOT
@@ -186,7 +186,7 @@ def test_failed_page_is_retried(how: str) -> None:
     elif how == "lost":
         world.handoff.lost(N1, "killed", world.now_ms)
     else:
-        world.advance(SILENCE_MS + 1)
+        world.advance(RESPONSE_TIMEOUT_MS + 1)
     world.same(sent[1])
     assert world.holds(A, B) == [True, True]
     assert world.advance(RETRY_MS / 2) == []

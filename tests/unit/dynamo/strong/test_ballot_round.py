@@ -75,7 +75,7 @@ def test_read_waits_without_a_write_quorum() -> None:
     read = ReadRound(VoterSet([(N1, N2, N3)]))
     read.add_response(N1, LOW, b"old")
     read.refused(N2)
-    assert not read.could_write()
+    assert not read.has_write_quorum()
     assert read.is_open()
 
 
@@ -83,7 +83,7 @@ def test_copied_register_counts_only_toward_a_write() -> None:
     read = ReadRound(VoterSet([(N1, N2, N3)]))
     read.add_response(N1, LOW, b"old")
     read.refused(N2, votes=True)
-    assert read.could_write()
+    assert read.has_write_quorum()
     assert read.is_open()
     assert not read.is_open(absent={N3})
 

@@ -61,7 +61,9 @@ def test_non_voter_is_no_source_for_a_new_owner(
     leaving, second, third, new_owner, _ = ring.owners[partition_of_key(store_key)]
     cluster.lose_disk(third)
     epochs = cluster.cores[third].reconfiguration._epochs
-    monkeypatch.setattr(epochs, "_unasked", lambda now_ms: [])  # it never requests its vote
+    monkeypatch.setattr(
+        epochs, "_propose_recovery", lambda now_ms: []
+    )  # it never requests its vote
     cluster.pass_ms(5000)
     assert not cluster.cores[third].kernel.missing_partitions()
     scan = ReplicaScan(REPLICA_SCAN, 1, partition_of_key(store_key), ItemKey(b""))

@@ -3,9 +3,6 @@
 from typing import Any
 
 from brain_cluster import N1, N2, N3, BrainCluster
-from test_votes import KEYS, item, vote, written
-
-from dynamo.messages.kv import REPLICA_REFUSED, REPLICA_SCAN, ReplicaScan
 from dynamo.messages.service import (
     ACCEPT_REQUEST,
     ACCEPTED,
@@ -13,13 +10,16 @@ from dynamo.messages.service import (
     BALLOT_REJECTED,
     AcceptRequest,
 )
+from dynamo.service.acceptor import Acceptor
+from dynamo.service.acceptor_store import FENCE_STEP
+from test_votes import KEYS, item, vote, written
+
+from dynamo.messages.kv import REPLICA_REFUSED, REPLICA_SCAN, ReplicaScan
 from dynamo.model.keys import partition_of_key, register_key
 from dynamo.model.types import Instant, ItemKey
 from dynamo.ports import CORRUPT
-from dynamo.replica.replica import LACKING_PAGES
+from dynamo.replica.replica import LEGACY_SCAN_REFUSALS
 from dynamo.strong import service
-from dynamo.service.acceptor import Acceptor
-from dynamo.service.acceptor_store import FENCE_STEP
 
 KEY = KEYS[0]
 
@@ -101,8 +101,8 @@ def test_legacy_scan_refusals_are_bounded() -> None:
     scan = ReplicaScan(REPLICA_SCAN, 1, partition_of_key(store_key), ItemKey(b""))
     cluster.stores[N3].damaged_keys = {store_key: None}
     replica = cluster.cores[N3].kernel._replica
-    complete = [replica.scan(N1, scan).message.whole for _ in range(LACKING_PAGES + 1)]  # type: ignore[union-attr]
-    assert complete == [False] * LACKING_PAGES + [True]
+    complete = [replica.scan(N1, scan).message.whole for _ in range(LEGACY_SCAN_REFUSALS + 1)]  # type: ignore[union-attr]
+    assert complete == [False] * LEGACY_SCAN_REFUSALS + [True]
 
 
 def test_pending_repairs_are_bounded(monkeypatch: Any) -> None:

@@ -10,7 +10,7 @@ from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong import proposers
 from dynamo.strong.acceptor import Ballot
 from dynamo.strong.ballot_round import Round, VoterSet
-from dynamo.strong.requests import Request
+from dynamo.strong.requests import StrongRequest
 
 
 def test_ballot_cache_is_bounded(monkeypatch: Any) -> None:
@@ -29,6 +29,6 @@ def test_ballot_cache_is_bounded(monkeypatch: Any) -> None:
 def test_payload_is_released_on_completion() -> None:
     strong = written().cores[N1].kernel.components.strong
     waiting = [then.args[0] for due in strong._timers._buckets.values() for then in due]  # type: ignore[attr-defined]
-    answered = [request for request in waiting if isinstance(request, Request)]
+    answered = [request for request in waiting if isinstance(request, StrongRequest)]
     assert answered
     assert not any(request.is_open or request.change for request in answered)

@@ -22,8 +22,7 @@ from dynamo.messages.versions import STRONG_VERSIONS, StrongVersions, VersionsRe
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, TableId
 from dynamo.storage.memory import register_writes
 from dynamo.storage.memory.engine import MemoryEngine
-from dynamo.strong import acceptor_store
-from dynamo.strong import register
+from dynamo.strong import acceptor_store, register
 from dynamo.strong.acceptor_store import Acceptors
 from dynamo.strong.register import ANY_VERSION, encode_register
 
