@@ -84,7 +84,7 @@ def test_a_removed_member_is_dropped_from_the_flapping_set() -> None:
     for name in (N1, N3, N4):
         kernel = cluster.cores[name].kernel
         kernel.scope.peers.held.add(N2)
-        kernel.swim._detector._watches[N2].held_until_ms = float("inf")
+        kernel.swim._detector._peers[N2].held_until_ms = float("inf")
     cluster.pass_ms(2000)
     assert set(cluster.epochs().values()) == {5}
     for name in (N1, N3, N4):
@@ -421,7 +421,7 @@ def test_conflicting_commands_are_refused() -> None:
         (("join", "", "", "", 1.0, "h", 1), "the joining node"),
         (("join", N1, "", "", 1.0, "h", 1), "n1 is a member already"),
         (("join", N4, "", "", 1.0, "127.0.0.1", 7401), "n2 already uses 127.0.0.1:7401"),
-        (("replace", N3, N4, "", "", 1.0, "127.0.0.1", 7401), "127.0.0.1:7401 is where n2 is"),
+        (("replace", N3, N4, "", "", 1.0, "127.0.0.1", 7401), "n2 already uses 127.0.0.1:7401"),
         (("weight", N1, 1.0), "n1 has the weight 1 already"),
     ],
     ids=str,

@@ -133,7 +133,7 @@ def test_old_member_can_be_replaced_during_a_change() -> None:
 
 
 @pytest.mark.parametrize(
-    ("dead", "newcomer", "reason"),
+    ("dead", "replacement", "reason"),
     [
         ("n2", "n9", "unknown member n2; the members are n1, n3, n4"),
         ("n3", "n2", "n2 is a member already"),

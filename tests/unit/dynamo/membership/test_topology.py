@@ -104,7 +104,7 @@ GOOD = list(msgpack.unpackb(JOINT.encoded()))
 
 
 @pytest.mark.parametrize(
-    ("place", "value"),
+    ("index", "value"),
     [
         (0, 6),
         (7, None),

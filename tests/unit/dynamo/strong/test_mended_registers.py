@@ -3,23 +3,23 @@
 from typing import Any
 
 from brain_cluster import N1, N2, N3, BrainCluster
-from dynamo.messages.service import (
+from test_votes import KEYS, item, vote, written
+
+from dynamo.messages.kv import REPLICA_REFUSED, REPLICA_SCAN, ReplicaScan
+from dynamo.messages.strong import (
     ACCEPT_REQUEST,
     ACCEPTED,
     ACCEPTOR_STATE_RESPONSE,
     BALLOT_REJECTED,
     AcceptRequest,
 )
-from dynamo.service.acceptor import Acceptor
-from dynamo.service.acceptor_store import FENCE_STEP
-from test_votes import KEYS, item, vote, written
-
-from dynamo.messages.kv import REPLICA_REFUSED, REPLICA_SCAN, ReplicaScan
 from dynamo.model.keys import partition_of_key, register_key
 from dynamo.model.types import Instant, ItemKey
 from dynamo.ports import CORRUPT
 from dynamo.replica.replica import LEGACY_SCAN_REFUSALS
 from dynamo.strong import service
+from dynamo.strong.acceptor import Acceptor
+from dynamo.strong.acceptor_store import FENCE_STEP
 
 KEY = KEYS[0]
 
