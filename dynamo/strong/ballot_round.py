@@ -141,7 +141,7 @@ class ReadRound:
         """Supply the coordinator's own value, which the other owners may then omit."""
         self._values[accepted] = value
 
-    def add_response(self, node: NodeId, accepted: Ballot, value: bytes | None) -> bytes | None:
+    def shown(self, node: NodeId, accepted: Ballot, value: bytes | None) -> bytes | None:
         """Count a response, and return the value if a quorum now agrees on it."""
         if node not in self.silent:
             return None

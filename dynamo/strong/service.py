@@ -217,7 +217,7 @@ class StrongCoordinator(Component):
         now_ms, pending = now.monotonic_ms, self._reads.get(message.id)
         if pending is None:
             return self._proposer.promised(node, message, now_ms)
-        value = pending.read_round.add_response(node, Ballot(*message.ballot), message.value)
+        value = pending.read_round.shown(node, Ballot(*message.ballot), message.value)
         if value is None:
             return self._continue_read(message.id, now_ms)
         del self._reads[message.id]

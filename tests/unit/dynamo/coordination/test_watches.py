@@ -199,7 +199,7 @@ def test_polls_at_one_position_share_a_log_read(monkeypatch: pytest.MonkeyPatch)
     cluster = KernelCluster()
     follower = Follower(cluster)
     ids = [follower.begin("n1", 1000) for _ in range(20)]
-    asked, answer = [], change_reader.ChangeReader._answer
+    asked, answer = [], change_reader.ChangeReader._read_changes
     look = change_reader.ChangeReader
     monkeypatch.setattr(look, "_answer", lambda *a: asked.append(a) or answer(*a))
     cluster.pass_ms(100)
