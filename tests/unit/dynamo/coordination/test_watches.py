@@ -201,7 +201,7 @@ def test_polls_at_one_position_share_a_log_read(monkeypatch: pytest.MonkeyPatch)
     ids = [follower.begin("n1", 1000) for _ in range(20)]
     asked, answer = [], change_reader.ChangeReader._read_changes
     look = change_reader.ChangeReader
-    monkeypatch.setattr(look, "_answer", lambda *a: asked.append(a) or answer(*a))
+    monkeypatch.setattr(look, "_read_changes", lambda *a: asked.append(a) or answer(*a))
     cluster.pass_ms(100)
     assert 0 < len(asked) <= 3 * 10  # Once per node per 10 ms.
     put(cluster, "n3", b"a")
