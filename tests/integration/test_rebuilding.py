@@ -152,11 +152,11 @@ async def test_force_recovers_from_too_many_disk_losses(tmp_path: Path) -> None:
             shutil.rmtree(cluster.data / name)
         await cluster.run_by_hand("n2", "n3")
         await _check_few(cluster.seeds, found_by_one=True)
-        arguments = ("--seeds", cluster.seeds, "member", "force", "n2", "n3")
-        warned = Program(*CLIENT_COMMAND, *arguments)
+        words = ("--seeds", cluster.seeds, "member", "force", "n2", "n3")
+        warned = Program(*CLIENT_COMMAND, *words)
         assert await warned.ended() == 1
         assert "n3 loses its vote; what only its disk held is given up" in warned.told()
-        assert await Program(*CLIENT_COMMAND, *arguments, "--yes").ended() == 0
+        assert await Program(*CLIENT_COMMAND, *words, "--yes").ended() == 0
         await serves_all(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:
             for number in range(0, FEW, 2):

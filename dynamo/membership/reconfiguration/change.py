@@ -212,4 +212,4 @@ class Change:
         for node, hints in self._undelivered_hints():
             yield f"{node} leaves and keeps {hints} hints: writes may have fewer than W copies"
         for node in sorted(lost):
-            yield f"{node} loses its vote; what only its disk held is given up"
+            yield f"{node} loses its vote; data that only it stored is lost"

@@ -133,7 +133,7 @@ def test_force_lists_losses_and_skips_epochs() -> None:
     assert forced.losses == (
         "12 partitions are holding: a coordinator that has not heard of the change may still "
         "read or write",
-        "n3 loses its vote; what only its disk held is given up",
+        "n3 loses its vote; data that only it stored is lost",
     )
 
 
