@@ -1,23 +1,21 @@
-"""One request, one coordinator after another: what each answer means, without IO.
+"""The I/O-free retry policy for a request that is sent to one coordinator after another.
 
-    answer                        not tried elsewhere      tried everywhere
-    ----------------------------  -----------------------  --------------------------------
-    wrong ring                    ELSEWHERE, new ring      LATER
-    overloaded, not serving       ELSEWHERE (budget, or    LATER (budget)
-                                  of a write: somebody
-                                  who did not just refuse)
-    a replica's memtable is full  LATER                    LATER
-    corrupt data                  ELSEWHERE (budget)       END
-    link lost                     ELSEWHERE                ELSEWHERE: whoever comes back
-    silence                       ELSEWHERE (budget)       WAIT
-    quorum not reached            ELSEWHERE if the other one is linked here but was not
-                                  reachable there, else END at once
-    anything else                 END
+    response                  untried owners remain        all owners tried
+    ------------------------  ---------------------------  -----------------------
+    wrong ring                ELSEWHERE, on the new ring   LATER
+    overloaded, not serving   ELSEWHERE                    LATER
+    replica memtable full     LATER                        LATER
+    corrupt data              ELSEWHERE                    END
+    connection lost           ELSEWHERE                    ELSEWHERE, on reconnect
+    quorum not reached        ELSEWHERE if the failure     END
+                              names one of them, else END
+    anything else             END                          END
 
-A write is sent again as it was, under one operation id, so that two attempts are one write; that an
-earlier one may have been applied is all that is said besides.
-Its fate is *open* from the moment when an attempt may have reached a node and was not answered
-with a sure `not applied`. END becomes WAIT while another attempt is still unanswered.
+END becomes WAIT while another attempt is pending. Hedging, backoff and the retry budget are the
+caller's job.
+
+Every attempt of a write carries the same operation id. The write's outcome is *open* once an
+attempt may have reached a node without being definitely rejected.
 """
 
 from enum import IntEnum
@@ -28,7 +26,7 @@ from dynamo.model.types import NodeId
 
 
 class RetryStep(IntEnum):
-    """What to do now."""
+    """Retry on another node, retry after a pause, wait for a pending attempt, or fail."""
 
     ELSEWHERE = 1
     LATER = 2
@@ -36,25 +34,25 @@ class RetryStep(IntEnum):
     END = 4
 
 
-_ROUNDS = (Code.WRONG_RING, Code.OVERLOADED, Code.NOT_SERVING)
-_ELSEWHERE = (*_ROUNDS, Code.CORRUPT_DATA)
+_RETRY_LATER = (Code.WRONG_RING, Code.OVERLOADED, Code.NOT_SERVING)
+_RETRY_ELSEWHERE = (*_RETRY_LATER, Code.CORRUPT_DATA)
 
 
 class Attempts:
-    """The attempts of one request."""
+    """The retry state of one request."""
 
     __slots__ = ("_open", "causes", "failure", "is_write", "pending", "tried")
 
     def __init__(self, is_write: bool, is_open: bool = False) -> None:
         self.is_write = is_write
         self.pending: list[NodeId] = []
-        """Asked and not yet answered."""
+        """Nodes that have not responded yet."""
         self.tried: list[NodeId] = []
-        """Asked in this round."""
+        """Nodes tried in the current round."""
         self.causes: list[tuple[str, str]] = []
-        """Nodes that were lost or were silent."""
+        """(node, reason) for each lost attempt."""
         self.failure: Failure | None = None
-        """The newest answer that was no success."""
+        """The most recent failure response."""
         self._open = is_open
 
     @property
@@ -63,19 +61,19 @@ class Attempts:
         return self.is_write and (self._open or bool(self.pending))
 
     def is_only(self, node: NodeId) -> bool:
-        """Whether no attempt but the one at this node can have been applied, or be yet."""
+        """Return whether the attempt at `node` is the only one that can take effect."""
         return not self._open and self.pending == [node]
 
     def sent(self, node: NodeId) -> None:
-        """The request went to this node."""
-        if node in self.pending:  # its first answer and its second cannot be told apart
+        """Record an attempt."""
+        if node in self.pending:  # the two responses will be indistinguishable
             self._open = True
         else:
             self.pending.append(node)
         self.tried.append(node)
 
     def refused(self, node: NodeId, failure: Failure, others: list[NodeId]) -> RetryStep:
-        """The node answered with a failure; `others` are linked and were not tried."""
+        """Record a failure response. `others` are the connected owners not yet tried."""
         if node in self.pending:
             self.pending.remove(node)
         self.failure = failure
@@ -86,28 +84,28 @@ class Attempts:
                 return RetryStep.LATER
             unreachable = {name for name, _ in failure.causes}
             return self._elsewhere_or_end(any(other in unreachable for other in others))
-        if code in _ROUNDS and not others:
+        if code in _RETRY_LATER and not others:
             return RetryStep.LATER
-        return self._elsewhere_or_end(code in _ELSEWHERE and bool(others))
+        return self._elsewhere_or_end(code in _RETRY_ELSEWHERE and bool(others))
 
     def lost(self, node: NodeId, reason: str) -> RetryStep:
-        """The link to the node is gone; what it was asked will not be answered."""
+        """Record that the connection to `node` was lost with its pending attempt."""
         if node not in self.pending:
             return RetryStep.WAIT
         self.pending.remove(node)
-        if node in self.tried:  # else it was asked in an earlier round
+        if node in self.tried:  # otherwise the attempt is from an earlier round
             self.tried.remove(node)
         self.causes.append((node, reason))
         self._open = True
         return RetryStep.ELSEWHERE
 
     def verdict(self, failure: Failure | None) -> Failure:
-        """The failure to tell, true about a write's fate. None: the newest answer."""
+        """Return the failure to report (default: the latest), with `unknown` set for open writes."""
         failure = failure or self.failure
         if failure is None:
             failure = Failure(Code.NOT_SERVING, "no coordinator answered")
-        told = {node for node, _ in failure.causes}
-        causes = (*failure.causes, *(cause for cause in self.causes if cause[0] not in told))
+        listed = {node for node, _ in failure.causes}
+        causes = (*failure.causes, *(cause for cause in self.causes if cause[0] not in listed))
         return failure._replace(causes=causes, unknown=self.is_write and self.is_open)
 
     def _elsewhere_or_end(self, elsewhere: bool) -> RetryStep:
@@ -117,10 +115,10 @@ class Attempts:
 
 
 def late_after(late: Failure, before: Failure | None) -> Failure:
-    """The time ran out, with the reason why it was still being tried."""
+    """Add the message and causes of the last failure to a deadline failure."""
     if before is None:
         return late
-    told = {node for node, _ in late.causes}
-    causes = late.causes + tuple(cause for cause in before.causes if cause[0] not in told)
+    listed = {node for node, _ in late.causes}
+    causes = late.causes + tuple(cause for cause in before.causes if cause[0] not in listed)
     reason = f"; before that: {before.message}" if before.message else ""
     return late._replace(message=late.message + reason, causes=causes)

@@ -1,9 +1,8 @@
-"""What a failure detector trades: `python -m dynamo.testing.detection`.
+"""Measure failure detector accuracy against speed: `python -m dynamo.testing.detection`.
 
-First the estimators alone, over the same answer times of a busy node on a network that loses: how
-often each is wrong in an hour of one question per interval, and how long it would wait for a node
-that has just stopped. Then the whole detector among five nodes: suspicions of nodes that are well,
-how many of them were told to others, and how long until a stopped node is suspect.
+The first table compares timeout estimators on the same response times: false timeouts per hour and
+mean timeout. The second runs SWIM on five nodes: false suspicions, refutations, and the time to
+suspect a stopped node.
 """
 
 from collections import deque
@@ -22,22 +21,24 @@ from dynamo.testing.cluster.swim import RESEND_MS, Neighbourhood
 HOUR_MS = 3_600_000.0
 LAN = PRESETS["lan"]
 STALL_SHARE, STALL_MS = 0.002, 60.0
-"""So many answers are held up by a pause of the node, of this mean length."""
+"""The fraction of responses that a stall delays, and the mean stall."""
 
 
 class Estimator(Protocol):
-    """Whatever says how long to wait."""
+    """An adaptive timeout."""
 
     def learn(self, took_ms: float) -> None:
-        """An answer took so long."""
+        """Record a response time."""
 
     def ms(self) -> float:
-        """How long to wait."""
+        """Return the current timeout."""
 
 
 class PhiAccrual:
-    """Hayashibara and others, 2004: wait until the chance that an answer is just late, normally
-    distributed as the last hundred were, is 10^-phi. For comparison only."""
+    """The phi accrual detector (Hayashibara et al., 2004), for comparison only.
+
+    It fits a normal distribution to 100 samples and times out at a tail probability of 10^-phi.
+    """
 
     def __init__(self, phi: float, least_ms: float, most_ms: float) -> None:
         self._bounds = least_ms, most_ms
@@ -45,11 +46,9 @@ class PhiAccrual:
         self._window: deque[float] = deque(maxlen=100)
 
     def learn(self, took_ms: float) -> None:
-        """An answer took so long."""
         self._window.append(min(took_ms, self._bounds[1]))
 
     def ms(self) -> float:
-        """How long to wait."""
         size = len(self._window)
         if not size:
             return self._bounds[1]
@@ -58,16 +57,16 @@ class PhiAccrual:
         return min(max(mean + self._deviations * deviation, self._bounds[0]), self._bounds[1])
 
 
-class Trial(NamedTuple):
-    """What an estimator did in a simulated hour."""
+class EstimatorResult(NamedTuple):
+    """Measurements over one simulated hour."""
 
-    wrong: int
+    false_timeouts: int
     waited_ms: float
-    """Its patience on the average."""
+    """The mean timeout."""
 
 
-def answer_ms(rng: Random, loss: float) -> float:
-    """How long the next answer takes: a round trip, sometimes a pause, sometimes sent again."""
+def draw_latency_ms(rng: Random, loss: float) -> float:
+    """Draw a round-trip time, including stalls and retransmissions."""
     took_ms = rng.lognormvariate(-0.5, 0.5)
     if rng.random() < STALL_SHARE:
         took_ms += rng.expovariate(1 / STALL_MS)
@@ -78,54 +77,52 @@ def answer_ms(rng: Random, loss: float) -> float:
     return took_ms
 
 
-def trial(estimator: Estimator, loss: float, seed: int) -> Trial:
-    """One question per interval for an hour."""
+def measure_estimator(estimator: Estimator, loss: float, seed: int) -> EstimatorResult:
+    """Simulate one probe per interval for an hour."""
     rng = Random(seed)
-    questions = int(HOUR_MS / LAN.probe_interval_ms)
-    wrong, waited_ms = 0, 0.0
-    for _ in range(questions):
+    probes = int(HOUR_MS / LAN.probe_interval_ms)
+    false_timeouts, waited_ms = 0, 0.0
+    for _ in range(probes):
         patience_ms = estimator.ms()
-        took_ms = answer_ms(rng, loss)
-        wrong += took_ms > patience_ms
+        took_ms = draw_latency_ms(rng, loss)
+        false_timeouts += took_ms > patience_ms
         waited_ms += patience_ms
         estimator.learn(took_ms)
-    return Trial(wrong, waited_ms / questions)
+    return EstimatorResult(false_timeouts, waited_ms / probes)
 
 
-class Figures(NamedTuple):
-    """What five whole detectors did."""
-
+class DetectorResult(NamedTuple):
     suspicions_per_hour: float
-    """Of nodes that were well, per node."""
-    told_per_hour: float
-    """Of these, refuted by their subject: they had been told around."""
+    """False suspicions per node."""
+    refutations_per_hour: float
+    """False suspicions that were gossiped and then refuted."""
     detection_ms: tuple[float, float]
-    """Until a stopped node was suspect to another, the median and the worst."""
+    """The median and maximum time to suspect a stopped node."""
 
 
-def whole(loss: float, hours: float, seed: int = 0) -> Figures:
-    """Five nodes, of which none and then one is stopped."""
-    calm = Neighbourhood(5, seed=seed, loss=loss)
-    calm.run(hours * HOUR_MS)
-    metrics = [node.metrics for node in calm.nodes.values()]
-    taken: list[float] = []
+def measure_detector(loss: float, hours: float, seed: int = 0) -> DetectorResult:
+    """Run five healthy nodes, then twenty trials that each stop one."""
+    healthy = Neighbourhood(5, seed=seed, loss=loss)
+    healthy.run(hours * HOUR_MS)
+    metrics = [node.metrics for node in healthy.nodes.values()]
+    delays_ms: list[float] = []
     for run in range(20):
-        town = Neighbourhood(5, seed=seed + run, loss=loss)
-        town.run(20_000 + 37 * run)
-        already = {name for name in town.names if "n5" in town.suspects(name)}
-        town.pause("n5")
-        began_ms = town.now_ms
-        waiting = set(town.names[:4]) - already
-        while waiting and town.now_ms < began_ms + 10_000:
-            town.run(10)
-            seen = {name for name in waiting if "n5" in town.suspects(name)}
-            taken += [town.now_ms - began_ms] * len(seen)
+        cluster = Neighbourhood(5, seed=seed + run, loss=loss)
+        cluster.run(20_000 + 37 * run)
+        already = {name for name in cluster.names if "n5" in cluster.suspects(name)}
+        cluster.pause("n5")
+        began_ms = cluster.now_ms
+        waiting = set(cluster.names[:4]) - already
+        while waiting and cluster.now_ms < began_ms + 10_000:
+            cluster.run(10)
+            seen = {name for name in waiting if "n5" in cluster.suspects(name)}
+            delays_ms += [cluster.now_ms - began_ms] * len(seen)
             waiting -= seen
-    taken.sort()
-    return Figures(
+    delays_ms.sort()
+    return DetectorResult(
         sum(each.suspicions for each in metrics) / len(metrics) / hours,
         sum(each.refutations for each in metrics) / len(metrics) / hours,
-        (taken[len(taken) // 2], taken[-1]),
+        (delays_ms[len(delays_ms) // 2], delays_ms[-1]),
     )
 
 
@@ -142,16 +139,16 @@ def report() -> None:
     for loss in (0.0, 0.001, 0.01, 0.05):
         for floor_ms in (1.0, float(LAN.patience_ms_min)):
             for name, make in ESTIMATORS.items():
-                done = trial(make(floor_ms, float(LAN.patience_ms_max)), loss, 1)
-                line = f"{loss:5.1%} {name:20} {floor_ms:5.0f}  {done.wrong:10}"
-                typer.echo(f"{line}  {done.waited_ms:11.1f}")
+                result = measure_estimator(make(floor_ms, float(LAN.patience_ms_max)), loss, 1)
+                line = f"{loss:5.1%} {name:20} {floor_ms:5.0f}  {result.false_timeouts:10}"
+                typer.echo(f"{line}  {result.waited_ms:11.1f}")
     typer.echo("")
     typer.echo("loss   suspicions/node/hour  refuted/node/hour  detected ms, median (worst)")
     for loss in (0.0, 0.001, 0.01, 0.05):
-        figures = whole(loss, 0.25)
+        figures = measure_detector(loss, 0.25)
         median, worst = figures.detection_ms
         typer.echo(
-            f"{loss:5.1%}  {figures.suspicions_per_hour:20.1f}  {figures.told_per_hour:17.1f}"
+            f"{loss:5.1%}  {figures.suspicions_per_hour:20.1f}  {figures.refutations_per_hour:17.1f}"
             f"  {median:6.0f} ({worst:.0f})"
         )
 

@@ -1,9 +1,7 @@
-"""How fast a change gets around, and what it costs: `python -m dynamo.testing.gossip`.
+"""Measure gossip convergence and traffic: `python -m dynamo.testing.gossip`.
 
-One member of n changes its incarnation; each round every member talks to one other, push and pull,
-as `dynamo.membership.swim.gossip` does it. Counted: rounds until all know, and the bytes that a member
-sends in a round, both directions of its exchanges, packed as on the wire; then a whole zone dies at
-once and as many claims change as there is room for and more.
+In each round, every member does one push-pull exchange. The cases are one incarnation change, and
+the simultaneous failure of a fifth of the members, which can exceed one message.
 """
 
 from random import Random
@@ -20,14 +18,12 @@ from dynamo.util.rng import SeededRng
 ROUNDS_MAX = 500
 
 
-class Spread(NamedTuple):
-    """What one change took."""
-
+class ConvergenceResult(NamedTuple):
     members: int
     changes: int
     rounds: int
     bytes_per_member_round: float
-    """Sent, on the average of the rounds until all knew."""
+    """Mean wire bytes sent, until convergence."""
     message_bytes_max: int
 
 
@@ -50,49 +46,51 @@ class Crowd:
         self.bytes = self.message_bytes_max = 0
 
     def pass_round(self) -> None:
-        """Everybody talks to somebody, in any order."""
+        """Run one exchange per member, in random order."""
         self.round += 1
         self._rng.shuffle(self._order)
         for name in self._order:
             gossip = self.gossips[name]
             for push in gossip.advance(float(self.round), self._others[name]):
                 peer = NodeId(str(push.to))
-                heard = self.gossips[peer].handle(name, self._carried(push.message), self.round)
-                for pull in heard.effects:
-                    gossip.handle(peer, self._carried(pull.message), self.round)
+                result = self.gossips[peer].handle(
+                    name, self._count_bytes(push.message), self.round
+                )
+                for pull in result.effects:
+                    gossip.handle(peer, self._count_bytes(pull.message), self.round)
 
     def agree(self) -> bool:
-        """Whether all believe the same."""
+        """Return whether all members hold the same member states."""
         return len({claims.digest for claims in self.claims.values()}) == 1
 
-    def _carried(self, message: Any) -> Any:
+    def _count_bytes(self, message: Any) -> Any:
         size = len(packb(message))
         self.bytes += size
         self.message_bytes_max = max(self.message_bytes_max, size)
         return message
 
 
-def spread(members: int, changes: int, seed: int) -> Spread:
-    """So many claims change at one member; until all know."""
-    crowd = Crowd(members, seed)
-    origin = crowd.claims[crowd.names[0]]
-    for name in crowd.names[:changes]:
+def spread(members: int, changes: int, seed: int) -> ConvergenceResult:
+    """Change `changes` member states on one node and gossip until convergence."""
+    cluster = Crowd(members, seed)
+    origin = cluster.claims[cluster.names[0]]
+    for name in cluster.names[:changes]:
         origin.merge(name, MemberState(1 << 24, ALIVE if changes == 1 else DEAD))
-    while not crowd.agree() and crowd.round < ROUNDS_MAX:
-        crowd.pass_round()
-    sent = crowd.bytes / members / max(crowd.round, 1)
-    return Spread(members, changes, crowd.round, sent, crowd.message_bytes_max)
+    while not cluster.agree() and cluster.round < ROUNDS_MAX:
+        cluster.pass_round()
+    sent = cluster.bytes / members / max(cluster.round, 1)
+    return ConvergenceResult(members, changes, cluster.round, sent, cluster.message_bytes_max)
 
 
 def quiet_bytes(members: int, seed: int) -> float:
-    """What a member sends in a round when there is nothing new."""
-    crowd = Crowd(members, seed)
+    """Return the bytes sent per member and round when nothing changes."""
+    cluster = Crowd(members, seed)
     for _ in range(5):
-        crowd.pass_round()
-    return crowd.bytes / members / 5
+        cluster.pass_round()
+    return cluster.bytes / members / 5
 
 
-def report(seeds: Annotated[int, typer.Option(help="Runs of each line.")] = 5) -> None:
+def report(seeds: Annotated[int, typer.Option(help="Runs per table row.")] = 5) -> None:
     """Print rounds and bytes for 10, 100 and 1,000 members."""
     typer.echo("members  changes  rounds (worst)  bytes/member/round  longest message  quiet bytes")
     for members in (10, 100, 1000):

@@ -1,11 +1,10 @@
-"""Adds up what the simulated runs saw, and says it at the end of the test run."""
+"""Print the fault and operation totals of `test_seeds` after the test run."""
 
 from collections import Counter
 from typing import Any
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
-    """One line of faults and one of operations, over all runs of `test_seeds`."""
     totals: dict[str, Counter[str]] = {}
     for report in terminalreporter.stats.get("passed", []):
         for name, counts in getattr(report, "user_properties", []):

@@ -15,22 +15,21 @@ ROOT = Path(__file__).parents[2]
 
 TRACE = """
 from hashlib import blake2b
-from dynamo.testing.runner.scenario import Scenario, Shape
+from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 digest = blake2b()
-Scenario({seed}, Shape(operations=500), lambda line: digest.update(line.encode())).run()
+Scenario({seed}, ScenarioConfig(operations=500), lambda line: digest.update(line.encode())).run()
 print(digest.hexdigest())
 """
 
 
-def digest_of(seed: int) -> str:
+def hash_trace(seed: int) -> str:
     digest = blake2b()
     result = Scenario(seed, SHAPE, lambda line: digest.update(line.encode())).run()
     assert not result.violation
     return digest.hexdigest()
 
 
-def digest_elsewhere(seed: int, hash_seed: str) -> str:
-    """The same in another process, where strings hash differently."""
+def hash_trace_in_subprocess(seed: int, hash_seed: str) -> str:
     run = subprocess.run(
         [sys.executable, "-c", TRACE.format(seed=seed)],
         env={**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(ROOT)},
@@ -44,12 +43,12 @@ def digest_elsewhere(seed: int, hash_seed: str) -> str:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [2])
 def test_a_seed_repeats_its_run_exactly(seed: int) -> None:
-    once = digest_of(seed)
-    assert digest_of(seed) == once
-    assert digest_elsewhere(seed, "1") == once
-    assert digest_elsewhere(seed, "4242") == once
+    once = hash_trace(seed)
+    assert hash_trace(seed) == once
+    assert hash_trace_in_subprocess(seed, "1") == once
+    assert hash_trace_in_subprocess(seed, "4242") == once
 
 
 @pytest.mark.slow
-def test_another_seed_is_another_run() -> None:
-    assert digest_of(1) != digest_of(2)
+def test_different_seeds_give_different_runs() -> None:
+    assert hash_trace(1) != hash_trace(2)

@@ -12,13 +12,13 @@ SEEDS, CHUNK = 10, 5
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
-def test_what_was_acknowledged_outlives_a_damaged_value(first: int) -> None:
+def test_acknowledged_writes_survive_corruption(first: int) -> None:
     damages = 0
     for seed in range(first, first + CHUNK):
         result = Scenario(seed, SHAPE).run()
         assert not result.violation, f"seed {seed}: {result.violation}"
         damages += result.faults.get("damaged value", 0)
-    assert damages, "some values were damaged"
+    assert damages, "no record was corrupted"
 
 
 ROLLBACKS = ScenarioConfig(

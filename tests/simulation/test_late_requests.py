@@ -1,4 +1,4 @@
-"""A coordinator that stood still goes on with what waited for it (decision 017)."""
+"""A paused coordinator resumes with stale requests in its queue (decision 017)."""
 
 import math
 
@@ -26,7 +26,7 @@ SHAPE = ScenarioConfig(
     ("ages_are_used", "retries_are_marked", "comes_back"),
     [(True, False, False), (False, True, False), (False, False, True)],
 )
-def test_a_replaced_value_does_not_come_back_by_an_attempt_that_waited(
+def test_deadline_check_or_retry_mark_prevents_resurrection(
     ages_are_used: bool,
     retries_are_marked: bool,
     comes_back: bool,

@@ -1,17 +1,25 @@
-"""The simulator finds every planted bug within 200 seeds, and nothing once it is taken out."""
+"""A checker detects each mutation at its pinned seed, and that seed passes without the mutation."""
 
 import pytest
-from mutations.catalog import BUGS, planted
+from mutations import catalog, strong
+from mutations.mutation import Mutation, planted
 
-from dynamo.testing.runner.scenario import Scenario
+from dynamo.testing.cluster.store import Store
+from dynamo.testing.runner.scenario import DEFAULT, Result, Scenario
+from dynamo.testing.runner.strong_scenario import StrongResult, StrongScenario
 
-SEEDS_MAX = 200
+BUGS = catalog.BUGS | strong.BUGS
+QUICK = [*catalog.BUGS][::3] + [*strong.BUGS]
+SEARCH_SEEDS = 200
 LIMIT_MS = 40_000.0
-"""Twice of what a healthy run takes: a cluster that never heals need not be watched for longer."""
+"""Twice the virtual time of a healthy run."""
 
 
-QUICK = [*BUGS][::3]
-"""Those that `make test` plants; `make test-all` plants all."""
+def run_scenario(name: str, seed: int) -> Result | StrongResult:
+    config = BUGS[name].shape
+    if name in strong.BUGS:
+        return StrongScenario(seed, None if config == DEFAULT else config).run()
+    return Scenario(seed, config._replace(limit_ms=LIMIT_MS)).run()
 
 
 @pytest.mark.slow
@@ -19,31 +27,31 @@ QUICK = [*BUGS][::3]
     "name",
     [name if name in QUICK else pytest.param(name, marks=pytest.mark.long) for name in BUGS],
 )
-def test_a_planted_bug_is_found(name: str) -> None:
+def test_mutation_is_detected(name: str) -> None:
     bug = BUGS[name]
-    shape = bug.shape._replace(limit_ms=LIMIT_MS)
     with planted(bug):
-        for seed in (bug.seed, *range(SEEDS_MAX)):
-            violation = Scenario(seed, shape).run().violation
-            if violation:
+        for seed in (bug.seed, *range(SEARCH_SEEDS)):
+            result = run_scenario(name, seed)
+            if result.violation:
                 break
         else:
-            pytest.fail(f"{SEEDS_MAX} seeds did not find: {bug.story}")
-    clean = Scenario(seed, shape).run().violation
-    assert not clean, f"seed {seed} fails without the bug as well: {clean}"
+            pytest.fail(f"{SEARCH_SEEDS} seeds did not detect: {bug.effect}")
+    assert not result.crashed, f"the patch no longer fits the code: {result.violation}"
+    assert "the cluster never" not in result.violation, "the patch only stalls the cluster"
+    assert not run_scenario(name, seed).violation, f"seed {seed} fails without the mutation too"
+    assert seed == bug.seed, f"seed {bug.seed} no longer detects {name!r}; set seed={seed}"
 
 
-def test_a_search_begins_within_its_bounds() -> None:
-    assert all(0 <= bug.seed < SEEDS_MAX for bug in BUGS.values())
+def test_stale_patch_is_reported_as_a_crash() -> None:
+    stale = Mutation("Uses a missing attribute.", ((Store, "kick", lambda self: self.missing),))
+    with planted(stale):
+        assert Scenario(0).run().crashed
+        assert StrongScenario(0).run().crashed
 
 
-def test_there_are_enough_of_them() -> None:
-    assert len(BUGS) >= 10
-
-
-def test_a_planted_bug_is_taken_out_again() -> None:
-    for bug in BUGS.values():
-        before = [getattr(place, name) for place, name, _ in bug.patches]
+def test_patch_targets_exist_and_are_restored() -> None:
+    for bug in (BUGS | catalog.RARE).values():
+        before = [getattr(target, name) for target, name, _ in bug.patches]
         with planted(bug):
             pass
-        assert [getattr(place, name) for place, name, _ in bug.patches] == before
+        assert [getattr(target, name) for target, name, _ in bug.patches] == before

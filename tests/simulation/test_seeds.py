@@ -1,8 +1,4 @@
-"""P1, P3, P4, P5 and P8 in 150 simulated clusters under overlapping faults.
-
-Each seed draws its own shape (`dynamo.testing.runner.swarm`) and has at least 2,000 client operations.
-`make sim SEEDS=5000` runs more, `make sim SEED=n` repeats one.
-"""
+"""The guarantees hold in 150 simulated clusters; `make test` runs the first 40."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -11,17 +7,23 @@ import pytest
 
 from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.faults.scheduler import KINDS
-from dynamo.testing.runner.runs import Summary, run_seed, run_seeds
+from dynamo.testing.runner.runs import Summary, run_seeds
 from dynamo.testing.runner.swarm import drawn
+from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
+from dynamo.operations.retries import RetryStep
 
-SEEDS, CHUNK = 150, 10
+SEEDS, QUICK_SEEDS, CHUNK = 150, 40, 10
+CHUNKS = [
+    pytest.param(first, marks=[pytest.mark.long] if first >= QUICK_SEEDS else [])
+    for first in range(0, SEEDS, CHUNK)
+]
 OPERATIONS_MIN = 2000
 FAULTS_AT_ONCE_MIN = 3
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
-def test_every_promise_holds(first: int, record_property: Callable[[str, object], None]) -> None:
+@pytest.mark.parametrize("first", CHUNKS)
+def test_guarantees_hold(first: int, record_property: Callable[[str, object], None]) -> None:
     summary = Summary()
     for result in run_seeds(range(first, first + CHUNK), jobs=1):
         summary.add(result)
@@ -33,7 +35,7 @@ def test_every_promise_holds(first: int, record_property: Callable[[str, object]
     shapes = map(drawn, range(first, first + CHUNK))
     drawn_kinds = {kind for shape in shapes for kind in shape.kinds}
     drawn_kinds -= set(DiskFaults.SILENT)  # their preconditions are rare; see test_disks.py
-    assert {kind for kind in KINDS if summary.faults[kind]} >= drawn_kinds, "what is drawn occurs"
+    assert {kind for kind in KINDS if summary.faults[kind]} >= drawn_kinds
 
 
 def test_every_kind_of_fault_is_drawn_often() -> None:
@@ -43,6 +45,9 @@ def test_every_kind_of_fault_is_drawn_often() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [347, 698, 746, 3122])
-def test_seeds_that_once_failed(seed: int) -> None:
-    assert not run_seed(seed).violation
+def test_policy_clients_reach_every_retry_step() -> None:
+    config = ScenarioConfig(operations=600, policy_clients=12, kinds=("partition", "pause", "loss"))
+    result = Scenario(0, config).run()
+    assert not result.violation
+    assert {f"retry step {step.name.lower()}" for step in RetryStep} <= set(result.outcomes)
+    assert any(drawn(seed).policy_clients for seed in range(QUICK_SEEDS))

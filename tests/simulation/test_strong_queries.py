@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from dynamo.coordination.reads import query as queries
+from dynamo.coordination.reads import query
 from dynamo.coordination.reads.pages import tally_votes
 from dynamo.testing.workloads.strong_queries import StrongQueryScenario
 
@@ -24,7 +24,7 @@ def test_queried_items_are_linearizable(seeds: range) -> None:
 @pytest.mark.slow
 def test_the_checker_finds_a_page_that_trusts_one_replica(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        queries, "tally_votes", lambda answers, _, **order: tally_votes(answers[:1], 1, **order)
+        query, "tally_votes", lambda answers, _, **order: tally_votes(answers[:1], 1, **order)
     )
     violations = (StrongQueryScenario(seed).run().violation for seed in range(20))
     assert any("not linearizable" in violation for violation in violations)

@@ -1,4 +1,4 @@
-"""Do the owners of every item agree by themselves, with no read to bring them together (P3)?"""
+"""Check that replicas converge without read repair (P3)."""
 
 from collections.abc import Iterable, Iterator
 
@@ -10,18 +10,18 @@ from dynamo.testing.cluster.store import Violation
 
 
 def agree(cluster: Cluster, items: Iterable[ItemKey]) -> bool:
-    """Whether the owners of each item hold one record, whatever form of it."""
-    return all(len(set(hashes)) == 1 for hashes in _hashes(cluster, items))
+    """Return whether all owners of each item hold records with the same fingerprint."""
+    return all(len(set(hashes)) == 1 for hashes in _read_fingerprints(cluster, items))
 
 
 def damaged(cluster: Cluster) -> list[tuple[NodeId, ItemKey]]:
-    """The values that were damaged on a disk and not written again since."""
+    """List the corrupt records that have not been repaired."""
     machines = cluster.machines.items()
     return [(name, key) for name, machine in machines for key in machine.disk.damaged]
 
 
 def check_trees(cluster: Cluster) -> None:
-    """Raise Violation unless every node's hash trees are those of its store."""
+    """Raise Violation unless every node's Merkle trees match its store."""
     for name, machine in cluster.machines.items():
         if machine.is_dead:
             continue
@@ -34,7 +34,7 @@ def check_trees(cluster: Cluster) -> None:
             raise Violation(f"{name}: {error}") from error
 
 
-def _hashes(cluster: Cluster, items: Iterable[ItemKey]) -> Iterator[list[int]]:
+def _read_fingerprints(cluster: Cluster, items: Iterable[ItemKey]) -> Iterator[list[int]]:
     for item in items:
         n = cluster.table(table_of_key(item)).n
         owners = cluster.topology.ring.preference_list(partition_of_key(item), n)

@@ -1,7 +1,7 @@
-"""The last questions, when all is healed: every unknown write settled, every owner alike.
+"""The checks that run after the cluster has healed.
 
-what became of each unknown write? ─▶ every key read of all N owners ─▶ repairs ─▶
-every key read by every node ─▶ owners' records compared, bounds checked
+Clients resolve every unknown write, read every key with R = N, wait for read repair, and read every
+key through every node. Then the owners' records are compared and their sizes checked.
 """
 
 from collections import deque
@@ -16,27 +16,24 @@ from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.workloads.client import Client
 
-QUESTIONS_MAX = 3
-"""How often an unknown write is asked about before it counts as unanswerable."""
+OUTCOME_REQUESTS_MAX = 3
 READS_MAX = 3
-"""How often a last read is tried: the client or a node may first find that a link had broken."""
+"""A first read may only discover a broken connection."""
 RETRY_MS = 200.0
-"""Between two tries of a read or a question: by then a broken link is dialed again, and a store
-that was full has seen that it has room."""
+"""Long enough to reconnect, and for a full store to notice free space."""
 CLIENTS_MAX = 3
-"""So many ask at once: no node of any shape refuses as few as these."""
+"""Low enough to pass admission control in every configuration."""
 BEYOND_WINDOW = "back beyond the window"
-"""Counted: replaced values of repeated writes, shown again once their operations were forgotten."""
+"""Counts replaced values that a repeated write restored after the deduplication window."""
 REPAIR_MS = 100.0
-"""What reads have begun to repair is durable so long after the delay of repairs."""
+"""Time for a read repair to become durable, in addition to `repair_delay_ms`."""
 
 Next = Callable[[], None]
-Step = Callable[[Client, Next], None]
-"""Something that one client does."""
+ClientStep = Callable[[Client, Next], None]
 
 
 class FinalChecks:
-    """Asks one stage of questions after the other; `check` is for when all were answered."""
+    """Call `start`, run the world until `done`, then call `check`."""
 
     def __init__(
         self, cluster: Cluster, clients: list[Client], histories: list[KeyHistory]
@@ -44,66 +41,65 @@ class FinalChecks:
         self._cluster, self._histories = cluster, histories
         self._clients = clients[:CLIENTS_MAX]
         self._world = cluster.world
-        self._unanswered: list[Write] = []
+        self._unresolved: list[Write] = []
         self._stages = self._all_stages()
         self.done = False
 
     def begin(self) -> None:
-        """Ask, one stage after the other."""
         for client in self._clients:
             client.learn_ring(newest=True)
         self._begin_stage()
 
     def _begin_stage(self) -> None:
-        """All clients share the steps of a stage; the last to find none left begins the next."""
+        """Share a stage's steps among the clients; the last client to finish starts the next."""
         stage = next(self._stages, None)
         if stage is None:
             self.done = True
             return
         left, working = deque(stage), len(self._clients)
 
-        def go_on(client: Client) -> None:
+        def run_next(client: Client) -> None:
             nonlocal working
             if left:
-                left.popleft()(client, lambda: go_on(client))
+                left.popleft()(client, lambda: run_next(client))
                 return
             working -= 1
             if not working:
                 self._begin_stage()
 
         for client in self._clients:
-            go_on(client)
+            run_next(client)
 
     def check(self, item: Callable[[KeyHistory], ItemKey]) -> None:
-        """All owners alike, the maximal set everywhere, records bounded. Raises Violation."""
+        """Raise Violation unless all owners hold the same, correct and bounded records."""
         for history in self._histories:
             records = self.records(history, item(history))
-            self._check_alike(history, records)
+            self._check_converged(history, records)
             for node, record in records.items():
                 read = history.begin_read(self._world.now)
                 found = check_record(history, read, record, f"{node} at the end")
-                back = check_final(history, found, record)
-                self._clients[0].counts[BEYOND_WINDOW] += back
+                resurrected = check_final(history, found, record)
+                self._clients[0].counts[BEYOND_WINDOW] += resurrected
                 self._check_bounds(history, record)
-            for write in self._unanswered:
+            for write in self._unresolved:
                 if write.key is history:
-                    nothings = self._nothings(history, item(history))
-                    self._check_forgotten(write, [*records.values(), *nothings])
+                    empty = self._empty_records(history, item(history))
+                    self._check_forgotten(write, [*records.values(), *empty])
 
-    def _all_stages(self) -> Iterator[list[Step]]:
-        for attempt in range(QUESTIONS_MAX):
+    def _all_stages(self) -> Iterator[list[ClientStep]]:
+        for attempt in range(OUTCOME_REQUESTS_MAX):
             if attempt and self._unknown():
-                yield [_wait(RETRY_MS)]
-            yield [_question(write) for write in self._unknown()]
-        self._unanswered = self._unknown()
+                yield [_wait_step(RETRY_MS)]
+            yield [_outcome_step(write) for write in self._unknown()]
+        self._unresolved = self._unknown()
         for _ in range(2):
             yield [
-                self._reading(history, self._cluster.table(history.table).n, None)
+                self._read_step(history, self._cluster.table(history.table).n, None)
                 for history in self._histories
             ]
-            yield [_wait(self._cluster.config.timing.repair_delay_ms + REPAIR_MS)]
+            yield [_wait_step(self._cluster.config.timing.repair_delay_ms + REPAIR_MS)]
         yield [
-            self._reading(history, 0, node)
+            self._read_step(history, 0, node)
             for node in self._cluster.topology.members
             for history in self._histories
         ]
@@ -111,16 +107,16 @@ class FinalChecks:
     def _unknown(self) -> list[Write]:
         return [w for h in self._histories for w in h.writes if w.status == "unknown"]
 
-    def _reading(self, history: KeyHistory, r: int, node: NodeId | None) -> Step:
+    def _read_step(self, history: KeyHistory, r: int, node: NodeId | None) -> ClientStep:
         def step(client: Client, then: Next) -> None:
-            patience = READS_MAX
+            attempts_left = READS_MAX
 
             def answered(context: object) -> None:
-                nonlocal patience
-                patience -= 1
+                nonlocal attempts_left
+                attempts_left -= 1
                 if context is not None:
                     then()
-                elif patience:
+                elif attempts_left:
                     self._world.at(RETRY_MS, client.read, history, answered, r, node)
                 else:
                     raise Violation(f"a healed cluster does not answer a read of {history.name}")
@@ -130,7 +126,7 @@ class FinalChecks:
         return step
 
     def records(self, history: KeyHistory, item: ItemKey) -> dict[NodeId, Record]:
-        """What each owner holds."""
+        """Return each owner's record."""
         records = {}
         for node in self._clients[0].owners(history):
             process = self._cluster.machines[node].process
@@ -139,7 +135,7 @@ class FinalChecks:
             records[node] = NOTHING if data is None else decode_record(data)
         return records
 
-    def _check_alike(self, history: KeyHistory, records: dict[NodeId, Record]) -> None:
+    def _check_converged(self, history: KeyHistory, records: dict[NodeId, Record]) -> None:
         (first, one), *others = records.items()
         for node, other in others:
             if not (alike(one, other) or _is_removed(one, other)):
@@ -153,8 +149,8 @@ class FinalChecks:
         if remembered > self._cluster.config.limits.operations_max:
             raise Violation(f"{history.name} remembers {remembered} operations")
 
-    def _nothings(self, history: KeyHistory, item: ItemKey) -> Iterator[Record]:
-        """What the owners would take the item for if they held nothing of it."""
+    def _empty_records(self, history: KeyHistory, item: ItemKey) -> Iterator[Record]:
+        """Yield the record that each owner assumes for the item when it stores none."""
         for node in self._clients[0].owners(history):
             process = self._cluster.machines[node].process
             assert process is not None, "every node is up"
@@ -162,20 +158,20 @@ class FinalChecks:
             yield process.kernel.nothing(item)
 
     def _check_forgotten(self, write: Write, records: list[Record]) -> None:
-        """Only a write that the records may have forgotten stays without an answer."""
+        """Allow an unresolved outcome only if a record may have forgotten the operation."""
         if not any(may_be_forgotten(record, write.operation) for record in records):
-            raise Violation(f"nobody tells what became of {write}")
+            raise Violation(f"the outcome of {write} is never resolved")
 
 
-def _question(write: Write) -> Step:
+def _outcome_step(write: Write) -> ClientStep:
     return lambda client, then: client.ask_outcome(write, then)
 
 
-def _wait(wait_ms: float) -> Step:
+def _wait_step(wait_ms: float) -> ClientStep:
     return lambda client, then: client.world.at(wait_ms, then)
 
 
 def _is_removed(one: Record, other: Record) -> bool:
-    """Whether one holds nothing where the other still holds a tombstone."""
+    """Return whether the records differ only by a garbage-collected tombstone."""
     values = (*one.values, *other.values)
     return NOTHING in (one, other) and all(value.payload is None for value in values)

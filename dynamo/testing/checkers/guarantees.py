@@ -1,25 +1,23 @@
-"""The promises as checks on the history, at every answer and at the end.
+"""The guarantees, as checks against the client history.
 
-    a read returned V, having begun when A was acknowledged
-      regular (P5)   every write of A is in V, or was replaced by V's writes or by some delete
-      exact (P4)     no write of V was replaced by another of V, or by an acknowledged one, or was
-                     denied, or stands there twice
-      atomic         what a read with blocking repair returned counts as acknowledged from then
-                     on, and what it saw replaced as replaced
-    an acknowledgement (P1)   W disks hold the operation durably at that moment
-    a denial (P8)             all N disks hold a fence against it, and no member's holds it
-    at the end (P1, P3, P4)   the same of every replica's record, and all replicas are alike
+For a read that returned the writes V and began after the writes A were acknowledged:
 
-Under `lww` a later write replaces as a context does (`Write.place`). One softening: a write of
-several uncertain attempts may have several dots; a context that covers one of them meets the other
-by itself only when the replicas have exchanged what they know, so until then it may show up beside
-its successor. If that successor was read, and replaced by its readers, before a crash took it from
-the only memory that it was in, nobody is left who knows, and the other dot stays: so for such a
-write only successors count at the end whose authors were told by a replica that they are durable
-(seed 59: an outcome alone said `applied`, for others had replaced it). And a retry that a partition
-hides may come back if the first attempt was replaced by somebody who did not know of the retry, and
-more ids than a record remembers came since: then nothing tells it from a new write (decision 018;
-`check_final` counts them, and the other way round, which is the common one, forgives nothing).
+    regular (P5)   each write in A is in V, or was replaced by a write in V or by a delete
+    exact (P4)     no write in V appears twice, was reported as not applied, or was replaced by
+                   a write in V or A
+    atomic         what a read with blocking repair returned or saw replaced binds later reads
+
+An acknowledged write is durable on W disks (P1). A write reported as not applied is fenced on all N
+owners and stored by no member (P8). At the end, the replicas are equal (P3) and each record passes
+the read checks. Under `lww`, a later write (`Write.lww_order`) replaces earlier ones.
+
+A write with several uncertain attempts may have several dots, so three exceptions apply to it:
+
+1. It may appear beside its successor until the replicas have merged.
+2. At the end, only successors whose put was acknowledged directly must have replaced it. Any
+   other may have been read, replaced and lost in a crash without meeting the second dot.
+3. A retry hidden by a partition may restore it, if it was replaced without knowledge of the
+   retry and the record has since forgotten the id (decision 018). `check_final` counts these.
 """
 
 from collections.abc import Iterable
@@ -41,22 +39,21 @@ from dynamo.testing.checkers.history import KeyHistory, Read, Write, found_chang
 from dynamo.testing.cluster.store import Violation
 
 HISTORY_BYTES_MAX = 1024
-"""Of a context, for its history: 22 bytes for each life of a disk that wrote the item, and some 30
-for a crash whose gap is not closed yet; so for twenty lives of which each crashed."""
+"""A context's history takes 22 bytes per incarnation that wrote the item and about 30 per open
+crash gap. This allows twenty of each."""
 OPERATION_BYTES = 22
-"""Of a context, for each value that it covers, a sibling or an entry of a document: its operation's
-id. Nothing but the limit on siblings bounds how many there are."""
+"""Context bytes per sibling or document entry, for its operation id."""
 
 
 def check_read(
     history: KeyHistory, read: Read, payloads: tuple[bytes, ...], stamp: int, where: str
 ) -> int:
-    """The set of writes that a read returned. Raises Violation."""
+    """Check a read and return the set of writes that it returned. Raises Violation."""
     found = found_writes(history, payloads, where)
     check_exact(history, read, found, where)
     missing = read.acknowledged & ~(found | history.replaced_by(found) | history.deleted)
     if missing and history.rule == "lww":
-        missing = _not_outdone(history, missing, found, stamp)
+        missing = _select_newer(history, missing, found, stamp)
     if missing:
         raise Violation(
             f"{where} does not show acknowledged {history.describe(missing)}; "
@@ -66,7 +63,7 @@ def check_read(
 
 
 def found_writes(history: KeyHistory, payloads: tuple[bytes, ...], where: str) -> int:
-    """Payloads as a set of writes. Raises Violation for an unknown or repeated one."""
+    """Map payloads to a set of writes. Raises Violation for an unknown or repeated payload."""
     found = 0
     if history.rule == "crdt":
         payloads = tuple(found_changes(payloads))
@@ -83,7 +80,7 @@ def found_writes(history: KeyHistory, payloads: tuple[bytes, ...], where: str) -
 
 
 def check_exact(history: KeyHistory, read: Read, found: int, where: str) -> None:
-    """Nothing false is shown."""
+    """Raise Violation if a read returned a replaced write or one reported as not applied."""
     if denied := found & read.denied:
         raise Violation(f"{where} shows {history.describe(denied)}, told not to be applied")
     for number in numbers(found):
@@ -102,104 +99,106 @@ def check_exact(history: KeyHistory, read: Read, found: int, where: str) -> None
 def check_durable(
     history: KeyHistory, operation: OperationId, disks: Iterable[list[bytes]], w: int, where: str
 ) -> None:
-    """At least W disks hold a record that knows of the operation."""
-    knowing = 0
+    """Raise Violation unless `w` disks hold a record that covers the operation."""
+    holders = 0
     for records in disks:
-        knowing += any(_knows(record, operation) for record in records)
-        if knowing >= w:
+        holders += any(_knows(record, operation) for record in records)
+        if holders >= w:
             return
     raise Violation(
-        f"{where} acknowledges a write of {history.name} that {knowing} disks hold, not {w}"
+        f"{where} acknowledges a write of {history.name} that {holders} disks hold, not {w}"
     )
 
 
 def check_fenced(
     history: KeyHistory, operation: OperationId, disks: list[list[bytes]], where: str
 ) -> None:
-    """Every owner's disk holds a fence against the operation."""
+    """Raise Violation unless every owner's disk holds a fence against the operation."""
     fenced = sum(any(_knows(record, operation) for record in records) for records in disks)
     if fenced < len(disks):
-        raise Violation(f"{where} denies a write of {history.name} with {fenced} disks fenced off")
+        raise Violation(f"{where} reports not applied for {history.name} with only {fenced} fences")
 
 
 def check_gone(
     history: KeyHistory, operation: OperationId, disks: list[list[bytes]], where: str
 ) -> None:
-    """No disk of a member keeps the operation, for itself or another."""
+    """Raise Violation if any disk stores the operation, in a record or a hint."""
     for records in disks:
         for record in records:
-            if _fate(_decoded(record), operation) in (0, OVERWRITTEN):
-                raise Violation(f"{where} denies a write of {history.name} that a disk holds")
+            if _look_up_outcome(_decoded(record), operation) in (0, OVERWRITTEN):
+                raise Violation(f"{where} reports a stored write of {history.name} as not applied")
 
 
 def check_record(history: KeyHistory, read: Read, record: Record, where: str) -> int:
-    """A replica's record at the end, as if it were a read."""
+    """Check a replica's final record as if a read had returned it."""
     payloads = payloads_of(record, history.rule)
     stamp = max((value.stamp for value in record.values), default=0)
     return check_read(history, read, payloads, stamp, where)
 
 
 def alike(one: Record, other: Record) -> bool:
-    """Whether two replicas know and hold the same."""
+    """Return whether two records have the same history and values."""
     return supersedes(one, other) and supersedes(other, one) and one.values == other.values
 
 
 def check_final(history: KeyHistory, found: int, record: Record | None = None) -> int:
-    """The maximal set, exactly: also writes of many attempts are shown only if nothing replaced
-    them, now that all replicas know everything. How many are back although they were replaced,
-    because an attempt of theirs came late: it is counted. Without a `record` none may be."""
-    back = 0
+    """Raise Violation if a converged replica holds a replaced write.
+
+    Return the number of writes excused as late retries; without `record`, none is excused.
+    """
+    resurrected = 0
     for number in numbers(found):
         write = history.writes[number]
         forbidden = history.forbidden if write.uncertain < 2 else history.durably_replaced()
         if write.bit & (forbidden | history.replaced_by(found)):
-            if record is None or not _came_late(record, write):
+            if record is None or not _is_late_retry(record, write):
                 raise Violation(f"at the end {write} is back, beside {history.describe(found)}")
-            back += 1
-    return back
+            resurrected += 1
+    return resurrected
 
 
 def check_context(history: KeyHistory, record: Record) -> None:
-    """What a reader carries is bounded by lives and siblings, not by writes (P4)."""
+    """Check that context size depends on incarnations and siblings, not on writes (P4)."""
     context = encode_context(ItemKey(b""), seen_by_reader(record))
     if len(context) > HISTORY_BYTES_MAX + OPERATION_BYTES * len(record.values):
         raise Violation(f"the context of {history.name} has {len(context)} bytes")
 
 
-def _came_late(record: Record, write: Write) -> bool:
-    """Whether this is a retry that a partition hid until its operation was forgotten, which was
-    replaced where nobody knew of the retry."""
+def _is_late_retry(record: Record, write: Write) -> bool:
+    """Return whether the write was repeated and the record has forgotten its operation id."""
     is_repeated = write.duplicated or write.operation in record.retried
     return is_repeated and forgotten(record, write.operation)
 
 
-def _not_outdone(history: KeyHistory, missing: int, found: int, stamp: int) -> int:
-    """Those of the missing that come later than the value shown (or the delete behind it, which
-    may have been removed since)."""
-    places = [history.writes[number].place for number in numbers(found)]
-    if not places and not stamp:
-        places = [
-            w.place for w in history.writes if w.payload is None and w.status != "not applied"
+def _select_newer(history: KeyHistory, missing: int, found: int, stamp: int) -> int:
+    """Return the missing writes that are newer under `lww` than the returned value or delete.
+
+    The delete's tombstone may already have been collected.
+    """
+    orders = [history.writes[number].lww_order for number in numbers(found)]
+    if not orders and not stamp:
+        orders = [
+            w.lww_order for w in history.writes if w.payload is None and w.status != "not applied"
         ]
-    shown = max(places, default=(stamp, OperationId(b"\xff" * 20)))
+    shown = max(orders, default=(stamp, OperationId(b"\xff" * 20)))
     if shown >= history.latest:
         return 0
-    left = 0
+    newer = 0
     for number in numbers(missing):
-        if history.writes[number].place > shown:
-            left |= 1 << number
-    return left
+        if history.writes[number].lww_order > shown:
+            newer |= 1 << number
+    return newer
 
 
 _decoded = lru_cache(maxsize=256)(decode_record)
-"""Replicas hold the same bytes, and are looked at again and again."""
+"""The same record bytes are checked many times."""
 
 
-def _fate(record: Record, operation: OperationId) -> int | None:
+def _look_up_outcome(record: Record, operation: OperationId) -> int | None:
     return fate(record, resolve_operation(record, operation))
 
 
 def _knows(record: bytes, operation: OperationId) -> bool:
     decoded = _decoded(record)
-    known = _fate(decoded, operation)
+    known = _look_up_outcome(decoded, operation)
     return known in (0, OVERWRITTEN, VOID) or forgotten(decoded, operation)

@@ -1,14 +1,12 @@
-"""What clients did and were told: per key, every write and read with its times.
+"""The per-key history of client operations.
 
-Causality is followed by the clients' own knowledge, not by the store's vectors. Each write of a key
-has a number; a set of writes is an integer with that many bits. A context is worth the set of
-writes that its holder has seen, directly or through what they replaced:
+Causality is derived from what clients observed, independently of the store's version vectors.
+Writes are numbered per key, and a set of writes is an integer bit mask. A context covers:
 
-    read that returned V       V, all that the writes in V replaced, and every write acknowledged
-                               before the read began (what it did not return, it saw replaced)
-    put by a holder of S       S and the put itself
+    after a read that returned V   V, what V replaced, and every write acknowledged before the read
+    after a put with context S     S and the put
 
-So `write.replaces` is the set that a write's context was worth, and it is transitively closed.
+`Write.replaces` is the set that its context covered, so it is transitively closed.
 """
 
 from collections.abc import Iterable
@@ -25,7 +23,7 @@ Status = Literal["open", "acknowledged", "not applied", "unknown"]
 
 
 class Context(NamedTuple):
-    """What a client holds after a read or a put: the store's token and its worth."""
+    """The store's context token and the set of writes that it covers."""
 
     token: bytes | None
     seen: int
@@ -48,11 +46,11 @@ class Write:
         "number",
         "operation",
         "payload",
-        "place",
+        "lww_order",
         "removes",
         "replaces",
         "returned_ms",
-        "shown",
+        "visible_payload",
         "status",
         "uncertain",
     )
@@ -67,8 +65,8 @@ class Write:
         now: float,
     ) -> None:
         self.key, self.number, self.operation, self.payload = key, number, operation, payload
-        self.shown, self.removes = _read_as(key.rule, payload)
-        """How a read finds it, None if it leaves nothing; whether it takes out what it replaces."""
+        self.visible_payload, self.removes = _parse_effect(key.rule, payload)
+        """The payload as reads return it, or None; and whether the write deletes anything."""
         self.replaces = context.seen
         self.invoked_ms = now
         self.returned_ms: float | None = None
@@ -77,11 +75,11 @@ class Write:
         self.duplicated = False
         """Whether a copy was sent that is not marked as a retry."""
         self.heard = False
-        """Whether its author got a context for it."""
+        """Whether the client received a put response, as opposed to only an outcome."""
         self.uncertain = 0
         """Attempts that a replica may hold."""
-        self.place = max(operation_stamp(operation), context.stamp + 1), operation
-        """In the order of `lww`: above its client's stamps and all that it replaces."""
+        self.lww_order = max(operation_stamp(operation), context.stamp + 1), operation
+        """Later than the client's own stamps and every write that this one replaces."""
 
     @property
     def bit(self) -> int:
@@ -96,7 +94,7 @@ class Write:
 
 
 class Read(NamedTuple):
-    """A read under way: what was known when it began."""
+    """The constraints on a read, fixed when it begins."""
 
     began_ms: float
     acknowledged: int
@@ -104,11 +102,11 @@ class Read(NamedTuple):
     forbidden: int
     """Writes that it must not return: an acknowledged write had replaced them."""
     denied: int
-    """Writes that were told to be not applied."""
+    """Writes reported as not applied."""
     shown: int
-    """Of `acknowledged`: what a read with blocking repair had returned."""
+    """The subset of `acknowledged` that reads with blocking repair returned."""
     gone: int
-    """Of `forbidden`: what such a read had seen replaced."""
+    """The subset of `forbidden` that those reads saw replaced."""
 
 
 class KeyHistory:
@@ -123,7 +121,7 @@ class KeyHistory:
         *,
         sloppy: bool = False,
     ) -> None:
-        """`sloppy`: a read promises nothing before the end, once a hint of the item was kept."""
+        """On a `sloppy` table, reads may be stale once a hint has been stored for the item."""
         self.table, self.rule, self.key, self.sloppy = table, rule, key, sloppy
         self.sort_key = sort_key
         self.name = "/".join([str(table), key.decode(), *([sort_key.decode()] if sort_key else [])])
@@ -131,37 +129,37 @@ class KeyHistory:
         self.by_payload: dict[bytes, Write] = {}
         self.acknowledged = self.forbidden = self.denied = self.shown = self.gone = 0
         self.deleted = 0
-        """What deletes replaced, if they were applied."""
+        """Writes replaced by any delete, whether or not it was applied."""
         self.latest = (0, b"")
-        """The place of the latest acknowledged write."""
+        """The highest `lww_order` of an acknowledged write."""
 
     def invoke(
         self, operation: OperationId, payload: bytes | None, context: Context, now: float
     ) -> Write:
-        """A client begins a write."""
+        """Record the start of a write."""
         write = Write(self, len(self.writes), operation, payload, context, now)
         self.writes.append(write)
         if write.removes:
             self.deleted |= write.replaces
-        if write.shown is not None:
-            self.by_payload[write.shown] = write
+        if write.visible_payload is not None:
+            self.by_payload[write.visible_payload] = write
         return write
 
     def acknowledge(self, write: Write, now: float) -> None:
-        """The write was told to be applied."""
+        """Record that the write was reported as applied."""
         write.status, write.returned_ms = "acknowledged", now
-        self.latest = max(self.latest, write.place)
+        self.latest = max(self.latest, write.lww_order)
         self.forbidden |= write.replaces
-        if write.shown is not None:
+        if write.visible_payload is not None:
             self.acknowledged |= write.bit
 
     def deny(self, write: Write, now: float) -> None:
-        """The write was told to be not applied, and never to be."""
+        """Record that the write was reported as not applied."""
         write.status, write.returned_ms = "not applied", now
         self.denied |= write.bit
 
     def doubt(self, write: Write, now: float) -> None:
-        """Nobody could tell what became of the write."""
+        """Record that the write's outcome is unknown."""
         write.status, write.returned_ms = "unknown", now
 
     def begin_read(self, now: float) -> Read:
@@ -170,11 +168,10 @@ class KeyHistory:
         return Read(now, acknowledged, forbidden, self.denied, self.shown, self.gone)
 
     def show(self, read: Read, found: int) -> None:
-        """A read with blocking repair has returned this: none that begins later shows less, nor
-        what this one saw replaced, whatever became of the writes themselves (atomic reads)."""
+        """Record a read with blocking repair. Later reads must be at least as new."""
         self.shown |= found
         self.gone |= self.replaced_by(found) | (read.acknowledged & ~found)
-        self.latest = max([self.latest, *(self.writes[n].place for n in numbers(found))])
+        self.latest = max([self.latest, *(self.writes[n].lww_order for n in numbers(found))])
 
     def replaced_by(self, writes: int) -> int:
         """Everything that any of these writes replaced."""
@@ -184,7 +181,7 @@ class KeyHistory:
         return replaced
 
     def durably_replaced(self) -> int:
-        """What writes replaced whose authors got a context: W disks held these themselves."""
+        """Return the writes replaced by directly acknowledged writes, which W disks stored."""
         replaced = 0
         for write in self.writes:
             if write.heard:
@@ -192,17 +189,16 @@ class KeyHistory:
         return replaced
 
     def context_of_read(self, token: bytes, found: int, read: Read, stamp: int) -> Context:
-        """The worth of a read's context."""
         seen = found | self.replaced_by(found) | read.acknowledged
         return Context(token, seen, stamp)
 
     def describe(self, writes: int) -> str:
-        """The writes of a set, for people."""
+        """Format a set of writes for a message."""
         return ", ".join(repr(self.writes[number]) for number in numbers(writes))
 
 
 def numbers(writes: int) -> list[int]:
-    """The members of a set, ascending."""
+    """Return the write numbers in a bit mask, ascending."""
     found = []
     while writes:
         low = writes & -writes
@@ -212,8 +208,10 @@ def numbers(writes: int) -> list[int]:
 
 
 def found_changes(payloads: Iterable[bytes]) -> list[bytes]:
-    """The changes that a document shows, as their authors sent them: a counter has a bit for each
-    (dynamo.testing.workloads.documents). One that is shown by half is none that anybody sent."""
+    """Reconstruct the changes in a CRDT document; each counter bit is one increment.
+
+    A partly applied compound change yields a payload that matches no write.
+    """
     found: list[list[Entry]] = []
     document = plain(map(decode_shown, payloads), (), bytes) or {}
     for name, value in document.items():
@@ -222,20 +220,20 @@ def found_changes(payloads: Iterable[bytes]) -> list[bytes]:
             continue
         other = document.get(TWIN + name, 0)
         value &= ~document.get(name.removeprefix(TWIN), 0) if name.startswith(TWIN) else -1
-        for bit in [1 << place for place in range(value.bit_length()) if value >> place & 1]:
+        for bit in [1 << index for index in range(value.bit_length()) if value >> index & 1]:
             counts = [(name,), (TWIN + name,)] if other & bit else [(name,)]
             found.append([Entry(path, Kind.COUNTER, bit) for path in counts])
     return list(map(packed_as_one, found))
 
 
 TWIN = "twin "
-"""Before the name of a counter: another one, which some changes count in as well."""
+"""The name prefix of the second counter in a compound change."""
 
 
-def _read_as(rule: ConflictRule, payload: bytes | None) -> tuple[bytes | None, bool]:
+def _parse_effect(rule: ConflictRule, payload: bytes | None) -> tuple[bytes | None, bool]:
     if payload is None or rule != "crdt":
         return payload, payload is None
     changes = changes_of(payload)
-    comes = [change for change in changes if isinstance(change, Entry)]
+    added = [change for change in changes if isinstance(change, Entry)]
     removes = any(isinstance(change, Removal) for change in changes)
-    return (packed_as_one(comes) if comes else None), removes
+    return (packed_as_one(added) if added else None), removes

@@ -1,14 +1,10 @@
-"""Is a history of calls on one item one that a single thread could have made?
+"""A linearizability checker for the history of one item.
 
-    c1  ├── put 1 ──┤      ├─ get: 2 ─┤         put 1, put 2, get: 2      an order that explains it
-    c2        ├──── put 2 ────┤
+This is Wing and Gong's search (1993) with Lowe's memoization (2017): try each call that began
+before any remaining call ended, backtrack on a wrong result, and skip visited (calls, state) pairs.
+Linearizability is local (Herlihy and Wing, 1990), so items are checked separately.
 
-Wing and Gong's search (1993) with the memory of Lowe's (2017): take in turn each call that began
-before any other one had to be over, go back where an answer does not fit, and never look twice at
-the same calls done with the same value. Items are looked at one by one, for a history is
-linearizable exactly when it is for each item (Herlihy and Wing, 1990).
-
-A call of which nobody knows what became may have happened at any time since it began, or never.
+A call with an unknown outcome may take effect at any time after it began, or never.
 """
 
 from collections.abc import Callable, Hashable, Sequence
@@ -16,59 +12,61 @@ from math import inf
 from typing import Generic, NamedTuple, TypeVar
 
 State = TypeVar("State", bound=Hashable)
-Asked = TypeVar("Asked")
-Told = TypeVar("Told")
+RequestT = TypeVar("RequestT")
+ResultT = TypeVar("ResultT")
 
-LOOKS_MAX = 2_000_000
-"""So many steps are tried, some ten seconds; a history that needs more counts as none."""
+STATES_MAX = 2_000_000
+"""The search limit, about ten seconds of work."""
 
 
 class Undecided(AssertionError):
-    """The search gave up: that is no answer, and fails whoever asked."""
+    """The search reached its limit, which fails the test."""
 
 
-class Call(NamedTuple, Generic[Asked, Told]):
-    """What one client did."""
+class Call(NamedTuple, Generic[RequestT, ResultT]):
+    """One client call with its start and end times."""
 
     began: float
     ended: float
-    """Infinite if nobody knows what became of it."""
-    asked: Asked
-    told: Told | None
-    """None if nobody knows."""
+    """Infinite if the outcome is unknown."""
+    asked: RequestT
+    told: ResultT | None
+    """None if the outcome is unknown."""
 
 
 def is_linearizable(
-    calls: Sequence[Call[Asked, Told]],
-    first: State,
-    step: Callable[[State, Call[Asked, Told]], State | None],
-    looks_max: int = LOOKS_MAX,
+    calls: Sequence[Call[RequestT, ResultT]],
+    initial: State,
+    step: Callable[[State, Call[RequestT, ResultT]], State | None],
+    states_max: int = STATES_MAX,
 ) -> bool:
-    """Whether some order of the calls explains all answers. Raises Undecided.
+    """Return whether some order of the calls explains every result. Raises Undecided.
 
-    `step(state, call)` is the state after the call, None if its answer does not fit; of a call
-    without an answer, the state after it if it happened.
+    `step(state, call)` returns the next state, or None if the result is impossible. It treats a
+    call without a result as applied.
     """
     order = sorted(calls, key=lambda call: call.began)
-    by_end = sorted(range(len(order)), key=lambda at: order[at].ended)
-    answered = sum(1 << at for at, call in enumerate(order) if call.ended < inf)
-    waiting: list[tuple[int, State]] = [(0, first)]
-    seen = {(0, first)}
-    while waiting:
-        done, state = waiting.pop()
-        if done & answered == answered:
+    by_end = sorted(range(len(order)), key=lambda i: order[i].ended)
+    completed = sum(1 << i for i, call in enumerate(order) if call.ended < inf)
+    stack: list[tuple[int, State]] = [(0, initial)]
+    seen = {(0, initial)}
+    while stack:
+        done, state = stack.pop()
+        if done & completed == completed:
             return True
-        latest = next(order[at].ended for at in by_end if not done >> at & 1)
-        # Whoever had to be over first is tried first: what is pushed last.
-        able = [at for at, call in enumerate(order) if call.began <= latest and not done >> at & 1]
-        for at in sorted(able, key=lambda at: order[at].ended, reverse=True):
-            after = step(state, order[at])
-            if after is None or (after == state and order[at].ended == inf):
+        latest = next(order[i].ended for i in by_end if not done >> i & 1)
+        # The call that ended first is pushed last, so it is tried first.
+        candidates = [
+            i for i, call in enumerate(order) if call.began <= latest and not done >> i & 1
+        ]
+        for i in sorted(candidates, key=lambda i: order[i].ended, reverse=True):
+            after = step(state, order[i])
+            if after is None or (after == state and order[i].ended == inf):
                 continue
-            found = (done | 1 << at, after)
-            if found not in seen:
-                seen.add(found)
-                waiting.append(found)
-        if len(seen) > looks_max:
-            raise Undecided(f"{len(calls)} calls are too many to say in {looks_max:,} looks")
+            successor = (done | 1 << i, after)
+            if successor not in seen:
+                seen.add(successor)
+                stack.append(successor)
+        if len(seen) > states_max:
+            raise Undecided(f"{len(calls)} calls need over {states_max:,} states; use fewer calls")
     return False

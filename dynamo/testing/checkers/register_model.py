@@ -1,4 +1,4 @@
-"""What a strong item must look like to its clients: a register that changes one call at a time."""
+"""The sequential specification of a strong item: a versioned compare-and-set register."""
 
 from typing import NamedTuple
 
@@ -13,29 +13,24 @@ class Asked(NamedTuple):
     expected: int = ANY_VERSION
     is_read: bool = False
     touches: bool = False
-    """The value is to live on."""
+    """Whether the call only extends the TTL."""
     ends: bool = False
-    """Nobody asked: this payload has a time to live, which may be over by the clock of some node at
-    any moment, or never."""
+    """Marks a pseudo-call: the payload's TTL may expire at any moment, or never."""
 
 
 class Told(NamedTuple):
-    """What its client heard."""
-
     verdict: Verdict
     version: int
     payload: bytes | None = None
 
 
 class Shown(NamedTuple):
-    """The register between two calls."""
-
     changes: int
     payload: bytes | None
 
     @property
     def version(self) -> int:
-        """As readers are told: 0 where there is no value."""
+        """The version that readers see: 0 if there is no value."""
         return 0 if self.payload is None else self.changes
 
 
@@ -44,18 +39,18 @@ NEVER_CHANGED = Shown(0, None)
 RegisterCall = Call[Asked, Told]
 
 
-def step(shown: Shown, call: RegisterCall) -> Shown | None:
-    """The register after the call, None if its answer is wrong (dynamo.testing.checkers.linearizability)."""
+def step(state: Shown, call: RegisterCall) -> Shown | None:
+    """Return the state after the call, or None if its result is impossible."""
     asked, told = call.asked, call.told
-    there = (shown.version, shown.payload)
+    current = (state.version, state.payload)
     if asked.ends:
-        return Shown(shown.changes + 1, None) if shown.payload == asked.payload else None
+        return Shown(state.changes + 1, None) if state.payload == asked.payload else None
     if asked.is_read:
-        return shown if told is None or told[1:] == there else None
+        return state if told is None or told[1:] == current else None
     if asked.touches:
-        return shown if told is None or told.version == shown.version else None
-    if asked.expected not in (ANY_VERSION, shown.version):
-        return shown if told is None or told == (Verdict.CONFLICT, *there) else None
-    after = Shown(shown.changes + 1, asked.payload)
+        return state if told is None or told.version == state.version else None
+    if asked.expected not in (ANY_VERSION, state.version):
+        return state if told is None or told == (Verdict.CONFLICT, *current) else None
+    after = Shown(state.changes + 1, asked.payload)
     fits = told is None or told[:2] == (Verdict.APPLIED, after.changes)
     return after if fits else None

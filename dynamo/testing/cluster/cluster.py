@@ -1,8 +1,4 @@
-"""The machines of a simulated cluster: what outlives a process, and everything that may befall it.
-
-start ─▶ running ─▶ kill · power loss · failed sync · clean stop ─▶ down ─▶ start ...
-            └─▶ paused ─▶ running            the disk may be lost while down
-"""
+"""Simulated machines, whose disks and clocks outlive the node processes that run on them."""
 
 from functools import lru_cache
 from random import Random
@@ -23,17 +19,17 @@ from dynamo.storage.files import DiskFull
 from dynamo.storage.port import EngineOptions
 from dynamo.testing.cluster.disk import PowerLost
 from dynamo.testing.cluster.network import DIALER, Network
-from dynamo.testing.cluster.node import JOINS_ANEW, Process, Watcher
+from dynamo.testing.cluster.node import JOINS_ANEW, Process, OutcomeChecker
 from dynamo.testing.cluster.store import OPTIONS, Disk, Image, Violation
 from dynamo.testing.cluster.world import WallClock, World
 
 START_MS = 20.0
 KILL_NOTICE_MS = 5.0
-"""A killed process's connections are reset by its kernel."""
-SUPERVISOR_MS = (50.0, 500.0)
-"""A process that ended by itself is started again after so long."""
+"""Time until peers see the connection resets of a killed process."""
+RESTART_DELAY_MS = (50.0, 500.0)
+"""The range of delays before a process that exited is restarted."""
 START_CALLS_MAX = 12
-"""A power loss during a start happens at one of its first so many disk calls."""
+"""A power loss during startup hits one of this many first disk calls."""
 
 
 class Machine:
@@ -46,26 +42,21 @@ class Machine:
         self.process: Process | None = None
         self._rng: Random = cluster.world.rng(f"machine {name}")
         self._bootstrapped = False
-        self.starts = 0
-        self.unclean_starts = 0
-        self.ends: list[str] = []
-        """Why each process ended."""
         self.is_dead = False
         """Whether it will never start again."""
 
     def start(self) -> None:
-        """Start the daemon; it serves a little later."""
+        """Start the node; it serves after a short delay."""
         if self.process is not None or self.is_dead:
             return
-        self.starts += 1
         self.cluster.world.note(f"{self.name} starts")
-        self.process = Process(self.cluster, self.name, self.disk, self.clock, self._ended)
+        self.process = Process(self.cluster, self.name, self.disk, self.clock, self._on_exit)
         delay = START_MS * (0.5 + self._rng.random())
         self.cluster.world.at(delay, self._serve, self.process)
 
     def kill(self) -> None:
-        """kill -9: what was written is still in the kernel's cache."""
-        self._end("killed", (KILL_NOTICE_MS, KILL_NOTICE_MS))
+        """SIGKILL: unsynced writes survive in the page cache."""
+        self._terminate("killed", (KILL_NOTICE_MS, KILL_NOTICE_MS))
         self.disk.files.process_crash()
 
     def crash_loop(self, starts: int) -> None:
@@ -77,10 +68,10 @@ class Machine:
             self.kill()
 
     def lose_power(self) -> None:
-        """The power fails, in the middle of whatever the disk does; peers find out by silence."""
+        """Cut the power during any disk job in progress. Peers notice by timeout."""
         process = self.process
         silence = self.cluster.config.timing.idle_timeout_ms * self._rng.random()
-        self._end("lost power", (silence, silence))
+        self._terminate("lost power", (silence, silence))
         if process is not None:
             if process.kernel is None:
                 self._fail_while_starting(process)
@@ -89,43 +80,42 @@ class Machine:
         self.disk.files.power_loss(self._rng)
 
     def owners(self, key: ItemKey) -> tuple[NodeId, ...]:
-        """Those of an item by the ring that its process goes by."""
+        """Return an item's owners according to this node's ring."""
         kernel = None if self.process is None else self.process.kernel
         assert kernel is not None, "only a process that runs removes hints"
         table = kernel.scope.tables.get(table_of_key(key))
         return () if table is None else kernel.scope.owners(partition_of_key(key), table)
 
-    def knows_as_dropped(self, key: ItemKey) -> bool:
-        """Whether its process, which removes something of an item, knows that the table is gone."""
+    def is_table_dropped(self, key: ItemKey) -> bool:
+        """Return whether this node knows that the item's table was dropped."""
         process = self.process
         assert process is not None, "only a process that runs removes anything"
-        assert process.core is not None, "it has started"
+        assert process.core is not None, "the node has not started"
         return process.core.topology.schema.is_dropped(table_of_key(key))
 
     def lose_disk(self, image: Image | None = None) -> None:
-        """The machine fails with its disk; an empty one, or an old image of it, stands there."""
+        """Cut the power and replace the disk with `image`, or with an empty one."""
         self.lose_power()
-        self.ends[-1:] = ["lost disk"]
         self.disk.replace(image)
 
     def die(self) -> None:
-        """The machine is gone for good, with its disk."""
+        """Destroy the machine and its disk permanently."""
         self.lose_disk()
         self.is_dead = True
 
     def pause(self) -> None:
-        """SIGSTOP: nothing runs, everything waits; peers may give up on it meanwhile."""
+        """SIGSTOP. Peer links time out if the pause lasts long enough."""
         process = self.process
         if process is not None and not process.paused:
             process.paused = True
             self.cluster.world.note(f"{self.name} is paused")
             idle = self.cluster.config.timing.idle_timeout_ms
-            self.cluster.world.at(idle, self._given_up, process)
+            self.cluster.world.at(idle, self._time_out_links, process)
 
     def resume(self) -> None:
         """SIGCONT."""
         if self.process is not None and self.process.paused:
-            self.cluster.world.note(f"{self.name} goes on")
+            self.cluster.world.note(f"{self.name} resumes")
             self.process.resume()
 
     def stop(self) -> None:
@@ -134,8 +124,10 @@ class Machine:
             self.process.drain()
 
     def is_whole(self) -> bool:
-        """Whether this disk durably holds all it should: it is not being rebuilt, nor old, nor
-        damaged, and knows the newest ring, by which it votes."""
+        """Return whether the disk is intact and the node is a voter of the newest epoch.
+
+        A disk that is being rebuilt, rolled back or corrupt is not intact.
+        """
         disk = self.disk
         state = disk.promised.get(STATE)
         if IDENTITY not in disk.promised or disk.promised.get(MISSING) or state is None:
@@ -144,7 +136,7 @@ class Machine:
             return False
         known, voters = State.decoded(state), self.cluster.topology.voters
         me = Voter(self.name, decode_identity(disk.promised[IDENTITY])[0])
-        votes = any(life in voters for life in known.lives(me))
+        votes = any(voter in voters for voter in known.lives(me))
         return votes and known.topology.epoch == self.cluster.topology.epoch
 
     def is_serving(self) -> bool:
@@ -165,12 +157,11 @@ class Machine:
         try:
             process.start(bootstrap=not self._bootstrapped)
         except DiskFull:
-            self._ended(process, "found its disk full")
+            self._on_exit(process, "found its disk full")
             return
         self._bootstrapped = True
         boot = process.boot
-        assert boot is not None, "a started node knows who it is"
-        self.unclean_starts += boot.unclean_epoch == boot.epoch
+        assert boot is not None, "the node has not started"
         self.cluster.world.note(f"{self.name} serves as {boot.incarnation} epoch {boot.epoch}")
 
     def _fail_while_starting(self, process: Process) -> None:
@@ -184,15 +175,12 @@ class Machine:
         process.alive = False
         process.store.stop()
 
-    def _given_up(self, process: Process) -> None:
-        """Peers have heard nothing from a paused process for too long."""
+    def _time_out_links(self, process: Process) -> None:
         if process.paused and process.alive:
             self.cluster.break_links(self.name, "silent for too long", (0.0, 0.0))
 
-    def _end(self, reason: str, notice_ms: tuple[float, float]) -> None:
-        """The process is gone without a word."""
+    def _terminate(self, reason: str, notice_ms: tuple[float, float]) -> None:
         process, self.process = self.process, None
-        self.ends.append(reason)
         self.cluster.world.note(f"{self.name} {reason}")
         if process is not None:
             process.alive = False
@@ -200,14 +188,14 @@ class Machine:
         for connection in self.cluster.network.of(self.name):
             connection.break_(reason, notice_ms)
 
-    def _ended(self, process: Process, reason: str) -> None:
-        """The process ended by itself: a clean stop, or a sync that failed."""
+    def _on_exit(self, process: Process, reason: str) -> None:
+        """Schedule a restart after the process exited by itself."""
         if self.process is process:
-            self._end(reason, (KILL_NOTICE_MS, KILL_NOTICE_MS))
+            self._terminate(reason, (KILL_NOTICE_MS, KILL_NOTICE_MS))
             self.disk.files.process_crash()
             if reason == JOINS_ANEW:
                 self.disk.replace()
-            self.cluster.world.at(self._rng.uniform(*SUPERVISOR_MS), self.start)
+            self.cluster.world.at(self._rng.uniform(*RESTART_DELAY_MS), self.start)
 
 
 class Cluster:
@@ -217,31 +205,36 @@ class Cluster:
         self,
         world: World,
         config: ClusterConfig,
-        watcher: Watcher,
+        outcome_checker: OutcomeChecker,
         options: EngineOptions = OPTIONS,
         spares: int = 0,
     ) -> None:
-        """`spares`: so many of the nodes, the last ones, are no members at first."""
-        self.world, self.config, self.watcher, self.options = world, config, watcher, options
+        """The last `spares` nodes start outside the ring."""
+        self.world, self.config, self.outcome_checker, self.options = (
+            world,
+            config,
+            outcome_checker,
+            options,
+        )
         self.network = Network(world, base_ms=0.3)
-        self.ring = _ring(
+        self.ring = _build_ring(
             len(config.nodes) - spares,
             config.partitions,
             max(table.n for table in config.tables),
         )
-        """That of the founders."""
+        """The initial ring."""
         self.topology = build_initial_topology(self.ring, config)
-        """The newest that any node has adopted."""
+        """The newest topology that any node has adopted."""
         self._decided = {1: self.topology.encoded()}
         self.machines = {node.name: Machine(self, node.name) for node in config.nodes}
         disks: dict[str, Disk] = {name: machine.disk for name, machine in self.machines.items()}
         for machine in self.machines.values():
             machine.disk.others = disks
             machine.disk.owners = machine.owners
-            machine.disk.is_dropped = machine.knows_as_dropped
+            machine.disk.is_dropped = machine.is_table_dropped
 
     def adopted(self, topology: Topology) -> None:
-        """A node has adopted an epoch: P10 says that all others have the same of it."""
+        """Record a topology that a node adopted, and check that its epoch has no other (P10)."""
         encoded = topology.encoded()
         if self._decided.setdefault(topology.epoch, encoded) != encoded:
             raise Violation(f"there are two rings of epoch {topology.epoch}")
@@ -253,62 +246,61 @@ class Cluster:
         return [self.machines[name] for name in self.topology.members]
 
     def accepting(self, name: NodeId) -> Process | None:
-        """The process on that machine that takes connections now, if any."""
+        """Return the machine's process if it is accepting connections."""
         process = self.machines[name].process
         return process if process is not None and process.accepts() else None
 
     def table(self, id: int) -> TableConfig:
-        """The table with that number, as the newest epoch has it."""
+        """Return a table's settings in the newest epoch."""
         found = [table for table in self.topology.schema.in_force() if table.id == id]
-        assert found, "histories are of tables that there are"
+        assert found, f"unknown table id {id}"
         return found[0]
 
     def is_dropped(self, key: ItemKey) -> bool:
-        """Whether an item's table is gone."""
+        """Return whether the item's table was dropped."""
         return self.topology.schema.is_dropped(table_of_key(key))
 
     def item(self, table: TableId, key: bytes, sort_key: bytes = b"") -> ItemKey:
-        """Under which key nodes hold an item."""
-        return _item(self.ring.partitions, table, key, sort_key)
+        """Return an item's storage key."""
+        return _build_item_key(self.ring.partitions, table, key, sort_key)
 
     def keeps_hints(self) -> bool:
-        """Whether any disk keeps a hint."""
         return any(machine.disk.hints() for machine in self.machines.values())
 
     def was_hinted(self, item: ItemKey) -> bool:
-        """Whether a hint of the item was ever kept anywhere."""
+        """Return whether any node ever stored a hint for the item."""
         return any(item in machine.disk.hinted for machine in self.machines.values())
 
     def break_links(self, name: NodeId, reason: str, notice_ms: tuple[float, float]) -> None:
-        """Every link of a node to its peers breaks (its clients hold on)."""
+        """Break a node's peer links, but not its client connections."""
         for connection in self.network.of(name):
             if connection.names[DIALER] in self.machines:
                 connection.break_(reason, notice_ms)
 
     def is_quiet(self) -> bool:
-        """Whether every member serves and nothing is under way."""
+        """Return whether every member is serving and idle."""
         return not self.topology.is_joint and all(
-            machine.is_serving() and _rests(machine) for machine in self.members()
+            machine.is_serving() and _is_idle(machine) for machine in self.members()
         )
 
 
-def _rests(machine: Machine) -> bool:
+def _is_idle(machine: Machine) -> bool:
     process = machine.process
     if process is None or process.kernel is None:
         return False
     if process.core is None or process.core.reconfiguration.deadline() is not None:
-        return False  # it still proposes an epoch, or watches a change
+        return False  # a reconfiguration is in progress
     status = process.kernel.status()
     idle = not status["operations_in_flight"] and not status["repairs_queued"]
     return idle and not status["hints"]
 
 
 @lru_cache
-def _ring(nodes: int, partitions: int, n_max: int) -> Ring:
+def _build_ring(nodes: int, partitions: int, n_max: int) -> Ring:
     members = tuple(Member(NodeId(f"n{i + 1}"), f"n{i + 1}", "", 1.0) for i in range(nodes))
     return plan(members, partitions, n_max).ring
 
 
-@lru_cache(maxsize=1024)  # clients ask of the same few items all the time
-def _item(partitions: int, table: TableId, key: bytes, sort_key: bytes) -> ItemKey:
+@lru_cache(maxsize=1024)  # workloads use few keys
+def _build_item_key(partitions: int, table: TableId, key: bytes, sort_key: bytes) -> ItemKey:
     return item_key(partition_of(token_of(table, key), partitions), table, key, sort_key)

@@ -1,11 +1,9 @@
-"""A disk in memory that forgets like a real one: what was not synced may be lost, torn or kept.
+"""An in-memory file system that can lose or tear unsynced data.
 
-Writes lie in a cache by sector until `fdatasync`, names until `sync_directory`. A power loss then
-decides for each unsynced sector on its own whether it is kept, dropped, or torn (its first bytes
-new, the rest old), and keeps a random first part of the unsynced renames, creates and removals, as
-a journaling file system does. A crash of the process alone loses nothing, but leaves it unsynced.
-
-All chance comes from the caller's generator, so that a seed repeats a run exactly.
+Writes stay cached by sector until `fdatasync`, and names until `sync_directory`. A power loss
+keeps, drops or tears (new prefix, old suffix) each unsynced sector independently. Like a journaling
+file system, it keeps a random prefix of the unsynced creates, renames and removals. A process crash
+loses nothing and syncs nothing.
 """
 
 from collections.abc import Callable
@@ -16,11 +14,11 @@ from dynamo.storage.files import SECTOR_BYTES, DiskFull
 
 
 class PowerLost(Exception):
-    """The call during which the power failed; whoever sees it is no more."""
+    """Raised by the disk call during which the power fails."""
 
 
 class _File:
-    """The bytes on the platter, and what is still on its way there."""
+    """Durable bytes plus unsynced sectors."""
 
     def __init__(self, size: int) -> None:
         self.durable = bytearray(size)
@@ -28,16 +26,16 @@ class _File:
 
     def visible(self) -> bytes:
         data = bytearray(self.durable)
-        _lay(self.unsynced, data)
+        _overlay(self.unsynced, data)
         return bytes(data)
 
     def write(self, data: bytes, offset: int) -> None:
-        assert offset + len(data) <= len(self.durable), "writes stay inside the file"
+        assert offset + len(data) <= len(self.durable), "write past the end of the file"
         first = offset // SECTOR_BYTES
         end = -(-(offset + len(data)) // SECTOR_BYTES)
         content = self.durable[first * SECTOR_BYTES : end * SECTOR_BYTES]
         older = {s - first: self.unsynced[s] for s in range(first, end) if s in self.unsynced}
-        _lay(older, content)
+        _overlay(older, content)
         within = offset - first * SECTOR_BYTES
         content[within : within + len(data)] = data
         for sector in range(first, end):
@@ -45,7 +43,7 @@ class _File:
             self.unsynced[sector] = bytes(content[start : start + SECTOR_BYTES])
 
     def sync(self) -> None:
-        _lay(self.unsynced, self.durable)
+        _overlay(self.unsynced, self.durable)
         self.unsynced.clear()
 
     def lose_power(self, rng: Random) -> None:
@@ -56,7 +54,7 @@ class _File:
         self.unsynced.clear()
 
 
-def _lay(sectors: dict[int, bytes], data: bytearray) -> None:
+def _overlay(sectors: dict[int, bytes], data: bytearray) -> None:
     for sector, content in sectors.items():
         start = sector * SECTOR_BYTES
         data[start : start + len(content)] = content
@@ -74,7 +72,7 @@ class SimulatedFiles:
         self.capacity_bytes = capacity_bytes
         """Lower it to fill the disk."""
         self.calls = 0
-        """Calls so far that change something; `power_fails_at` counts the same."""
+        """The number of mutating calls so far."""
         self.power_fails_at: int | None = None
         """The call (counted from 1) that raises PowerLost instead of returning."""
         self.sync_ms = 0.0
@@ -90,7 +88,7 @@ class SimulatedFiles:
     # Faults
 
     def power_loss(self, rng: Random) -> None:
-        """Decide what is left of all that was not synced; the process is gone."""
+        """Decide which unsynced data survives, and crash the process."""
         kept = rng.randint(0, len(self._unsynced_names))
         for change in self._unsynced_names[:kept]:
             change(self._durable_names)
@@ -101,7 +99,7 @@ class SimulatedFiles:
         self.process_crash()
 
     def process_crash(self) -> None:
-        """The process is gone; the kernel still has everything, unsynced as it was."""
+        """Drop the handles and pending faults; the page cache survives."""
         self._handles.clear()
         self._failing.clear()
         self.power_fails_at = None
@@ -111,21 +109,21 @@ class SimulatedFiles:
         self._failing.append(verb)
 
     def flip(self, name: str, offset: int, mask: int = 1) -> None:
-        """Flip bits of a byte that is on the platter."""
+        """Flip bits of a durable byte."""
         self._names[name].durable[offset] ^= mask
 
     def cut(self, name: str, size: int) -> None:
-        """The end of a file is gone from the platter."""
+        """Truncate a file's durable bytes."""
         del self._names[name].durable[size:]
 
     def wipe(self) -> None:
-        """An empty disk in its place."""
+        """Erase the disk."""
         self._names, self._durable_names = {}, {}
         self._unsynced_names.clear()
         self.process_crash()
 
     def image(self) -> "SimulatedFiles":
-        """A copy of the disk as the machine sees it now, all of it synced."""
+        """Return a fully synced copy of the visible contents."""
         copy = SimulatedFiles(self.capacity_bytes)
         for name, file in self._names.items():
             twin = copy._names[name] = _File(0)
@@ -134,19 +132,18 @@ class SimulatedFiles:
         return copy
 
     def take_delay_ms(self) -> float:
-        """How long the calls since the last asking took, for the simulator to schedule."""
+        """Return and reset the time spent in syncs."""
         delay_ms, self._delay_ms = self._delay_ms, 0.0
         return delay_ms
 
     # Files
 
     def list(self) -> list[str]:
-        """The visible names, sorted."""
         return sorted(self._names)
 
     def create(self, name: str, size: int, *, written: bool = True) -> None:
-        """Zeros, synced but for the name; a power loss in the middle may leave a part of it."""
-        assert name not in self._names, "a new file has a new name"
+        """Create a zero-filled file whose name is unsynced. A power loss may leave it short."""
+        assert name not in self._names, f"{name} already exists"
         if size > self.free_bytes():
             raise DiskFull(f"cannot create {name}: no space left on the simulated disk")
         try:
@@ -158,17 +155,15 @@ class SimulatedFiles:
         self._change_names(lambda names: names.update({name: file}))
 
     def open(self, name: str) -> int:
-        """A handle, never given twice."""
         self._next_handle += 1
         self._handles[self._next_handle] = self._names[name]
         return self._next_handle
 
     def close(self, handle: int) -> None:
-        """Let go of a handle."""
         del self._handles[handle]
 
     def pwrite(self, handle: int, data: bytes, offset: int) -> None:
-        """Into the cache; a power loss during the call may find any part of it there."""
+        """Write to the cache, even if the power fails during the call."""
         file = self._handles[handle]
         try:
             self._call("pwrite")
@@ -178,7 +173,7 @@ class SimulatedFiles:
         file.write(data, offset)
 
     def fdatasync(self, handle: int) -> None:
-        """To the platter; a failure drops what was cached, as kernels do."""
+        """Sync a file. A failure drops its dirty sectors, as real kernels do."""
         file = self._handles[handle]
         self._delay_ms += self.sync_ms
         try:
@@ -189,14 +184,13 @@ class SimulatedFiles:
         file.sync()
 
     def uncache(self, handle: int, offset: int, size: int) -> None:
-        """Nothing is cached here but what is not synced."""
+        """Do nothing: only unsynced data is cached."""
 
     def read(self, name: str) -> bytes:
-        """The whole file, with what is not synced yet."""
+        """Return the whole file, including unsynced writes."""
         return self._names[name].visible()
 
     def size(self, name: str) -> int:
-        """The file's length in bytes."""
         return len(self._names[name].durable)
 
     def rename(self, old: str, new: str) -> None:
@@ -218,15 +212,14 @@ class SimulatedFiles:
         self._unsynced_names.clear()
 
     def free_bytes(self) -> int:
-        """The capacity less the files."""
         return self.capacity_bytes - sum(len(file.durable) for file in self._names.values())
 
     def release(self) -> None:
-        """Handles end with the process that held them."""
+        """Close all handles."""
         self._handles.clear()
 
     def tick(self, verb: str) -> None:
-        """Count a call of something else on the same power supply, such as a table."""
+        """Count a call by another component, such as the table, as a possible failure point."""
         self._call(verb)
 
     def _call(self, verb: str) -> None:

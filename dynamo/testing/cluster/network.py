@@ -1,16 +1,11 @@
-"""The simulated network: connections as TCP gives them, over routes as a data centre gives them.
+"""The simulated network: TCP-like connections over routes with injectable faults.
 
-    dialer ──connect, hello──▶ acceptor      open at both ends, FIFO each way
-           ══ messages ═════▶                each delayed by its route
-           ──── break ─────▶ ✗               what is in flight vanishes; each end notices later
+Connections are FIFO in each direction, and messages pass through msgpack. A break loses a suffix of
+what each side sent, and each side notices after its own delay. A silent route buffers messages.
+Unlike TCP, faults can also duplicate and reorder messages within a connection.
 
-A connection that breaks loses an unknown last part of what each side sent, which is all that TCP
-loses. While one of its ways is silent, what is sent that way waits. Stronger than TCP, for the sake
-of the machines: while a fault asks for it, a message arrives twice, or overtakes those before it on
-the same connection. What arrives went through the bytes of the wire.
-
-A client's put never arrives twice, also where a node passes it on: that a refused one is `not
-applied` rests on TCP, for nobody keeps a refusal (seed 3122).
+The network never duplicates a Put, even a forwarded one. Nodes do not store refusals, so reporting
+a refused put as not applied relies on at-most-once delivery.
 """
 
 from collections import Counter
@@ -28,41 +23,41 @@ Messages = tuple[Any, ...]
 DIALER, ACCEPTOR = 0, 1
 
 _pack = Packer().pack
-"""One for all: making a packer takes longer than packing a message."""
+"""Shared, because creating a packer costs more than packing a message."""
 
 
-class End(Protocol):
-    """Whoever holds one end of a connection."""
+class Endpoint(Protocol):
+    """One end of a connection."""
 
     def received(self, connection: "Connection", messages: Messages, sent_ms: float) -> None:
-        """What one tick of the other side sent, in order, as decoded arrays; and when."""
+        """Receive the decoded messages of one send, in order."""
 
     def lost(self, connection: "Connection", reason: str) -> None:
-        """The connection ended; said once, and nothing arrives after it."""
+        """Called once when the connection ends; nothing arrives afterwards."""
 
 
 class Route:
-    """How it is to send from one machine to another, now."""
+    """The current conditions from one machine to another."""
 
     __slots__ = ("blocked", "delay_ms", "duplicate", "reorder", "rng", "silent")
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
         self.delay_ms = 0.0
-        """Extra delay, on the average."""
+        """Mean extra delay."""
         self.duplicate = self.reorder = 0.0
         """Probabilities per message."""
         self.blocked = 0
-        """How many faults cut this route: nobody connects."""
+        """The number of active faults that prevent new connections."""
         self.silent = 0
-        """How many faults swallow what is sent here; it is sent again when none does any more."""
+        """The number of active faults that hold messages back."""
 
 
 class Network:
     """All routes and connections between machines, clients included."""
 
     def __init__(self, world: World, base_ms: float) -> None:
-        """`base_ms`: how long a message takes on a quiet network, on the average."""
+        """`base_ms` is the mean one-way latency without faults."""
         self.world, self._base_ms = world, base_ms
         self._routes: dict[tuple[str, str], Route] = {}
         self.connections: dict[Connection, None] = {}
@@ -84,29 +79,29 @@ class Network:
         return not (there.blocked or back.blocked)
 
     def silence(self, sender: str, receiver: str) -> None:
-        """Nothing passes this way any more; what is sent waits, and nobody connects."""
+        """Buffer messages in this direction and prevent new connections."""
         route = self.route(sender, receiver)
         route.blocked += 1
         route.silent += 1
 
     def unsilence(self, sender: str, receiver: str) -> None:
-        """One reason less for this silence; after the last, what has waited arrives."""
+        """Undo one `silence`; after the last, deliver the buffered messages."""
         route = self.route(sender, receiver)
         route.blocked -= 1
         route.silent -= 1
         if not route.silent:
             for connection in self.between(sender, receiver):
-                connection.send_again()
+                connection.retransmit()
 
     def latency_ms(self, route: Route) -> float:
-        """How long the next message takes."""
-        chance = route.rng.random()
+        """Draw the latency of one message."""
+        jitter = route.rng.random()
         if route.delay_ms:
-            return self._base_ms * (0.5 + chance) + route.delay_ms * 2 * route.rng.random()
-        return self._base_ms * (0.5 + chance)
+            return self._base_ms * (0.5 + jitter) + route.delay_ms * 2 * route.rng.random()
+        return self._base_ms * (0.5 + jitter)
 
-    def connect(self, names: tuple[str, str], ends: tuple[End, End]) -> "Connection":
-        """A connection that is open at both ends (handshakes are their owners' business)."""
+    def connect(self, names: tuple[str, str], ends: tuple[Endpoint, Endpoint]) -> "Connection":
+        """Open a connection. Any handshake is up to the endpoints."""
         connection = Connection(self, names, ends)
         self.connections[connection] = None
         return connection
@@ -127,55 +122,57 @@ class Connection:
     __slots__ = (
         "_broken",
         "_ends",
-        "_last",
+        "_last_due_ms",
         "_network",
         "_open",
         "_routes",
-        "_waiting",
+        "_buffered",
         "names",
     )
 
-    def __init__(self, network: Network, names: tuple[str, str], ends: tuple[End, End]) -> None:
+    def __init__(
+        self, network: Network, names: tuple[str, str], ends: tuple[Endpoint, Endpoint]
+    ) -> None:
         self._network, self.names, self._ends = network, names, ends
         self._routes = (network.route(*names), network.route(names[1], names[0]))
         self._open = [True, True]
-        self._last = [0.0, 0.0]
+        self._last_due_ms = [0.0, 0.0]
         self._broken = False
-        self._waiting: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
-        """What arrives only when its route is silent no more."""
+        self._buffered: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
+        """Deliveries held back by a silent route."""
 
     def send(self, side: int, messages: Messages, *, exactly: bool = False) -> None:
-        """Send from that side; silently nothing when it has ended, as on a network.
+        """Send from `side`; do nothing if the connection has ended.
 
-        `exactly`: as TCP does it, whatever faults ask for (what opens a connection).
+        `reliable` exempts a handshake from duplication and reordering.
         """
         if not self._open[side] or self._broken:
             return
         messages = unpackb(_pack(messages), use_list=False, strict_map_key=False)
         network, route, world = self._network, self._routes[side], self._network.world
-        due = max(world.now + network.latency_ms(route), self._last[side])
+        due = max(world.now + network.latency_ms(route), self._last_due_ms[side])
         if route.reorder and not exactly and route.rng.random() < route.reorder:
             network.counts["reordered"] += 1
             due += network.latency_ms(route) * 4
         else:
-            self._last[side] = due
+            self._last_due_ms[side] = due
         world.at(due - world.now, self._arrive, 1 - side, messages, world.now)
         if route.duplicate and not exactly and route.rng.random() < route.duplicate:
             network.counts["duplicated"] += 1
             later = due - world.now + network.latency_ms(route)
-            if again := tuple(message for message in messages if message[0] != PUT):
-                world.at(later, self._arrive, 1 - side, again, world.now)
+            if duplicates := tuple(message for message in messages if message[0] != PUT):
+                world.at(later, self._arrive, 1 - side, duplicates, world.now)
 
     def close(self, side: int, reason: str) -> None:
-        """End it from one side: what was sent before still arrives, then the news."""
+        """Close gracefully: the other side receives earlier messages first."""
         if self._open[side]:
             self._open[side] = False
-            world, due = self._network.world, self._last[side]
+            world, due = self._network.world, self._last_due_ms[side]
             latency = self._network.latency_ms(self._routes[side])
             world.at(max(due - world.now, 0.0) + latency, self._end, 1 - side, reason)
 
     def break_(self, reason: str, notice_ms: tuple[float, float]) -> None:
-        """It breaks now: what is in flight is lost; each side notices after its own delay."""
+        """Drop the messages in flight, and notify each side after its delay."""
         if self._broken:
             return
         self._broken = True
@@ -185,22 +182,22 @@ class Connection:
                 self._network.world.at(notice_ms[side], self._end, side, reason)
 
     def abort(self, side: int) -> None:
-        """This side lets go at once and hears nothing more; the other notices soon."""
+        """Reset the connection; only the other side is notified."""
         self._open[side] = False
         latency = self._network.latency_ms(self._routes[side])
         self.break_("reset by the other side", (latency, latency))
 
-    def send_again(self) -> None:
-        """Routes are silent no more: TCP sends again what has not arrived, in its order."""
-        waiting, self._waiting = self._waiting, []
+    def retransmit(self) -> None:
+        """Deliver the buffered messages in order."""
+        waiting, self._buffered = self._buffered, []
         for call, arguments in waiting:
             call(*arguments)
 
     def give_up_if_silent(self, after_ms: float) -> None:
-        """Break it if one of its ways is silent so much later: nothing was heard for too long."""
-        self._network.world.at(after_ms, self._give_up)
+        """Break the connection if either direction is silent `after_ms` from now."""
+        self._network.world.at(after_ms, self._time_out)
 
-    def _give_up(self) -> None:
+    def _time_out(self) -> None:
         if any(route.silent for route in self._routes):
             latencies = [self._network.latency_ms(route) for route in self._routes]
             self.break_("silent for too long", (latencies[0], latencies[1]))
@@ -209,14 +206,14 @@ class Connection:
         if self._broken:
             self._network.counts["lost"] += 1
         elif self._routes[1 - side].silent:
-            self._waiting.append((self._arrive, (side, messages, sent_ms)))
+            self._buffered.append((self._arrive, (side, messages, sent_ms)))
         elif self._open[side]:
             self._ends[side].received(self, messages, sent_ms)
 
     def _end(self, side: int, reason: str) -> None:
-        """One side learns of the end."""
+        """Notify one side that the connection ended."""
         if self._routes[1 - side].silent and not self._broken:
-            self._waiting.append((self._end, (side, reason)))
+            self._buffered.append((self._end, (side, reason)))
             return
         self._network.connections.pop(self, None)
         if self._open[side]:

@@ -1,13 +1,11 @@
-"""One start of a simulated node: the real kernel and engine in a shell of simulated time.
+"""A simulated node process: the production core and storage engine, driven in virtual time.
 
-    connection ─ messages ─▶ kernel.handle ─▶ effects ─▶ connections
-                                  ▲ │
-                        Persisted │ ▼ writes
-                                 store
+    connection ─ messages ─▶ core.handle ─▶ effects ─▶ connections
+                                ▲ │
+                      Persisted │ ▼ writes
+                               store
 
-It mirrors the daemon: one link per pair of nodes, dialed by the lower name; a new link takes the
-place of the old one, from which nothing arrives any more; the start's number is checked at the
-handshake; who it is (dynamo.repair.recovery.boot) is durable before it says a word.
+As in the daemon, the node's identity is durable before it sends anything.
 """
 
 from collections.abc import Callable
@@ -71,47 +69,45 @@ from dynamo.testing.workloads.batches import puts_of
 
 TICK_MS = 5.0
 VALIDATED_EVERY, BACKGROUND_VALIDATED_EVERY = 6, 24
-"""Of so many events one is followed by a look at the kernel's invariants: what breaks one leaves it
-broken, and looking each time would be a tenth of a run."""
-JOINS_ANEW = "joins anew"
-"""Why a process ended whose disk is from a membership that ended."""
-ANSWERS = frozenset((PUT_RESPONSE, OUTCOME_RESPONSE, FAILED))
-PART_AFTER_MS = 2000.0
-"""How long links to who is no member any more are kept."""
+"""Events between invariant checks. Violations persist, and checking every event would cost 10%."""
+JOINS_ANEW = "must rejoin"
+"""Exit reason: the disk belongs to a membership that has ended."""
+OUTCOME_KINDS = frozenset((PUT_RESPONSE, OUTCOME_RESPONSE, FAILED))
+FORMER_MEMBER_GRACE_MS = 2000.0
+"""How long links to former members stay open."""
 
 
-class Watcher(Protocol):
-    """Who is told when a node says what became of a write."""
+class OutcomeChecker(Protocol):
+    """Observes every write outcome that a node reports."""
 
-    def told(self, scope: CoordinatorState, asked: Put | OutcomeRequest, applied: bool) -> None:
-        """Raise Violation unless enough disks hold durably what makes it true, by the rings and
-        tables of `scope`, which the node went by."""
+    def told(self, scope: CoordinatorState, request: Put | OutcomeRequest, applied: bool) -> None:
+        """Raise Violation unless the disks support the outcome under the node's `scope`."""
 
 
-class Surroundings(Neighbours, Protocol):
-    """What a process needs of the cluster around it."""
+class ProcessEnvironment(Neighbours, Protocol):
+    """The part of the cluster that a process needs."""
 
     ring: Ring
-    watcher: Watcher
+    outcome_checker: OutcomeChecker
 
     def adopted(self, topology: Topology) -> None:
-        """A node has adopted an epoch. Raise Violation if another has it otherwise."""
+        """Raise Violation if another node adopted a different topology for this epoch."""
 
 
 class Process:
-    """The daemon from one start to its end."""
+    """One run of the node daemon, from start to exit."""
 
     def __init__(
         self,
-        around: Surroundings,
+        around: ProcessEnvironment,
         name: NodeId,
         disk: Disk,
         clock: WallClock,
-        ended: Callable[["Process", str], None],
+        on_exit: Callable[["Process", str], None],
     ) -> None:
         self.around, self.name, self.disk, self.clock = around, name, disk, clock
         self.world = around.world
-        self._ended = ended
+        self._on_exit = on_exit
         self.alive = True
         self.draining = False
         self.paused = False
@@ -121,36 +117,36 @@ class Process:
         """None until the node has started."""
         self._epoch = 0
         self._scope: CoordinatorState | None = None
-        """What it went by when it decided what it says now."""
+        """The coordinator state under which the current responses were decided."""
         self.boot: Boot | None = None
         self.links = Links(around, self, self.world.rng(f"links {name} {self.world.now}"))
-        self._asked: dict[tuple[Source, int, int], Put | OutcomeRequest] = {}
-        """By who asked, the message's id, and where in a batch it stands."""
+        self._requests: dict[tuple[Source, int, int], Put | OutcomeRequest] = {}
+        """Unanswered requests by (source, request id, index in the batch)."""
         self._ticking = False
         self._alarm_ms: float | None = None
         self._events = 0
 
     @property
     def kernel(self) -> Kernel | None:
-        """That of the present epoch."""
+        """The current epoch's kernel."""
         return None if self.core is None else self.core.kernel
 
     def knows(self, name: NodeId) -> bool:
-        """Whether another is a member, as far as this node knows."""
+        """Return whether `name` is a member in this node's topology."""
         return self.core is not None and name in self.core.topology.members
 
     def admits(self, name: NodeId, epoch: int) -> bool:
-        """Whether another that holds that epoch may have a link."""
+        """Return whether a peer at `epoch` may connect."""
         return self.core is not None and self.core.admits(name, epoch)
 
-    # life
+    # lifecycle
 
     def start(self, bootstrap: bool) -> None:
-        """Recover, decide who starts, make that durable, and serve."""
+        """Recover the store, persist the identity for this boot, and start serving."""
         around, engine = self.around, self.store.engine
         recovery = self.store.open()
-        self._check_promises()
-        found = DiskState(
+        self._check_recovery()
+        disk_state = DiskState(
             recovery.fresh,
             recovery.clean and not engine.get_meta(FORGOT),
             recovery.damaged,
@@ -159,18 +155,20 @@ class Process:
             bool(engine.get_meta(ROLLED_BACK)),
             read_boot_history(engine.get_meta),
         )
-        lost = found.damaged or found.rolled_back
+        lost = disk_state.damaged or disk_state.rolled_back
         first = build_initial_topology(around.ring, around.config)
-        known = load_membership(engine.get_meta, first, bootstrap or not (found.fresh or lost))
-        ring = known.state.topology.ring
-        mine = ring.primaries_of(self.name, ring.n_max)
-        self.boot = decided = boot(found, mine, bootstrap, self.clock.wall_ms())
+        membership = load_membership(
+            engine.get_meta, first, bootstrap or not (disk_state.fresh or lost)
+        )
+        ring = membership.state.topology.ring
+        partitions = ring.primaries_of(self.name, ring.n_max)
+        self.boot = decided = boot(disk_state, partitions, bootstrap, self.clock.wall_ms())
         if lost:
-            known = known.in_another_life()
-        for name, value in {**decided.meta(), STATE: known.state.encoded()}.items():
+            membership = membership.in_another_life()
+        for name, value in {**decided.meta(), STATE: membership.state.encoded()}.items():
             engine.put_meta(name, value)
         self.store.write_through()
-        self.disk.is_old &= not found.rolled_back
+        self.disk.is_old &= not disk_state.rolled_back
         identity = Identity(
             self.name,
             decided.incarnation,
@@ -179,8 +177,10 @@ class Process:
             around.ring.partitions,
             decided.wall_ms,
         )
-        self.core = NodeCore(around.config, identity, engine, Metrics(), known, decided.missing)
-        self._look_at_ring()
+        self.core = NodeCore(
+            around.config, identity, engine, Metrics(), membership, decided.missing
+        )
+        self._adopt_epoch()
 
     def post(self, call: Callable[..., None], *arguments: Any) -> None:
         """Run a call in this process's loop: later if it is paused, never if it is gone."""
@@ -190,7 +190,7 @@ class Process:
             call(*arguments)
 
     def resume(self) -> None:
-        """Go on after a pause, with everything that has waited."""
+        """End a pause and run the queued calls."""
         self.paused = False
         backlog, self._backlog = self._backlog, []
         for call, arguments in backlog:
@@ -199,18 +199,18 @@ class Process:
     def drain(self) -> None:
         """SIGTERM: take no new connections, finish what runs, then stop cleanly."""
         self.draining = True
-        self._drained(self.world.now + self.around.config.timing.drain_timeout_ms)
+        self._poll_drain(self.world.now + self.around.config.timing.drain_timeout_ms)
 
-    def _drained(self, latest_ms: float) -> None:
+    def _poll_drain(self, latest_ms: float) -> None:
         busy = self.kernel is not None and self.kernel.in_flight() > 0
         if busy and self.world.now < latest_ms:
-            self.world.at(TICK_MS, self.post, self._drained, latest_ms)
+            self.world.at(TICK_MS, self.post, self._poll_drain, latest_ms)
             return
         self.links.close(f"{self.name} is stopping")
         self._close_store()
 
     def _close_store(self) -> None:
-        """When the jobs under way are done: a last checkpoint."""
+        """Wait for running storage jobs, then write a final checkpoint."""
         if not self.store.idle():
             self.world.at(TICK_MS, self.post, self._close_store)
             return
@@ -218,28 +218,28 @@ class Process:
             self.store.write_through()
             self.store.engine.real.close_clean()
         except DiskFull:
-            self._ended(self, "stopped with a full disk")
+            self._on_exit(self, "stopped with a full disk")
             return
         except StorageFailed as error:
             self._storage_failed(str(error))
             return
-        self._ended(self, "stopped")
+        self._on_exit(self, "stopped")
 
     def _storage_failed(self, reason: str) -> None:
-        self._ended(self, f"failed sync: {reason}")
+        self._on_exit(self, f"failed sync: {reason}")
 
-    def _check_promises(self) -> None:
-        """What the disk had promised must be there; what else is there counts from now on."""
+    def _check_recovery(self) -> None:
+        """Check that every durable record was recovered; treat other survivors as durable too."""
         engine, promised = self.store.engine, self.disk.promised
         for key, record in promised.items():
             if isinstance(key, str) or record is None:
                 continue
-            found = engine.get(ItemKey(key))
-            if found == record or key in self.disk.dropping:
+            recovered = engine.get(ItemKey(key))
+            if recovered == record or key in self.disk.dropping:
                 continue
-            if found is None and self.disk.removing.get(key) == record:
+            if recovered is None and self.disk.removing.get(key) == record:
                 continue
-            if found is None or not _knows_all(ItemKey(key), found, record):
+            if recovered is None or not _covers(ItemKey(key), recovered, record):
                 raise Violation(f"{self.name}: a durable record of {key!r} was lost in a crash")
         for key in self.disk.dropping:
             promised[key] = engine.get(key)
@@ -258,14 +258,12 @@ class Process:
         return self.alive and not self.paused and not self.draining and self.kernel is not None
 
     def received(self, connection: Connection, messages: Messages, sent_ms: float) -> None:
-        """From a link or a client."""
         if self.alive and not self.paused:
             self._received(connection, messages, sent_ms)
         else:
             self.post(self._received, connection, messages, sent_ms)
 
     def lost(self, connection: Connection, reason: str) -> None:
-        """A link or a client is gone."""
         self.post(self.links.lost, connection, reason)
 
     def _received(self, connection: Connection, messages: Messages, sent_ms: float) -> None:
@@ -275,31 +273,31 @@ class Process:
             return
         for message in messages:
             if message[0] == PUT:
-                self._asked[source, message[1], 0] = Put._make(message)
+                self._requests[source, message[1], 0] = Put._make(message)
             elif message[0] == OUTCOME_REQUEST:
-                self._asked[source, message[1], 0] = OutcomeRequest._make(message)
+                self._requests[source, message[1], 0] = OutcomeRequest._make(message)
             elif message[0] == BATCH_PUT:
-                for place, put in enumerate(puts_of(message)):
-                    self._asked[source, message[1], place] = put
+                for index, put in enumerate(puts_of(message)):
+                    self._requests[source, message[1], index] = put
         self.feed(Received(source, messages, self.world.now - sent_ms))
 
     # events and effects
 
     def feed(self, event: Event) -> None:
-        """Hand an event to the kernel and perform what it wants."""
+        """Pass an event to the core and perform its effects."""
         core = self.core
         assert core is not None, "events come to started nodes"
         self.world.note(self.name, "<-", event)
         try:
             effects = core.handle(event, self.clock.instant())
         except RejoinRequired:
-            self._ended(self, JOINS_ANEW)
+            self._on_exit(self, JOINS_ANEW)
             return
         if effects:
             self._perform(effects)
         if core.epoch != self._epoch:
-            self._look_at_ring()
-            self.world.at(PART_AFTER_MS, self.post, self.links.part_with_strangers)
+            self._adopt_epoch()
+            self.world.at(FORMER_MEMBER_GRACE_MS, self.post, self.links.part_with_strangers)
         self._events += 1
         if self._events % VALIDATED_EVERY == 0:
             core.kernel.validate()
@@ -310,8 +308,7 @@ class Process:
             self._ticking = True
             self.world.at(TICK_MS, self.post, self._tick)
 
-    def _look_at_ring(self) -> None:
-        """Another epoch is in force."""
+    def _adopt_epoch(self) -> None:
         assert self.core is not None, "a started node"
         self._epoch, self._scope = self.core.topology.epoch, self.core.kernel.scope
         self.world.note(f"{self.name} holds epoch {self._epoch}: {self.core.topology.change}")
@@ -322,7 +319,7 @@ class Process:
         self.feed(Persisted(tokens))
 
     def _tick(self) -> None:
-        """Time passes, as long as somebody waits for it; an idle node sleeps until then."""
+        """Send a Tick if a deadline is due, or sleep until the next one."""
         assert self.kernel is not None, "ticks come to started nodes"
         self._ticking = False
         deadline = self.kernel.deadline()
@@ -332,24 +329,24 @@ class Process:
             self.feed(Tick())
         elif self._alarm_ms is None or deadline < self._alarm_ms:
             self._alarm_ms = deadline
-            self.world.at(max(TICK_MS, deadline - self.world.now), self.post, self._woken)
+            self.world.at(max(TICK_MS, deadline - self.world.now), self.post, self._on_alarm)
 
-    def _woken(self) -> None:
+    def _on_alarm(self) -> None:
         self._alarm_ms = None
         if not self._ticking:
             self._tick()
 
     def _perform(self, effects: list[Effect]) -> None:
-        """What goes to one link in one tick travels together."""
+        """Send the effects, grouping the messages for each link."""
         outbox: dict[Source, list[Any]] = {}
         for effect in effects:
             if type(effect) is Send:
                 message = effect.message
-                if message[0] in ANSWERS:
-                    self._check_answer(effect.to, message, message[1])
+                if message[0] in OUTCOME_KINDS:
+                    self._check_response(effect.to, message, message[1])
                 elif isinstance(message, BatchResponse):
-                    for place, answer in enumerate(message.answers):
-                        self._check_answer(effect.to, answer, message.id, place)
+                    for index, answer in enumerate(message.answers):
+                        self._check_response(effect.to, answer, message.id, index)
                 if effect.to in outbox:
                     outbox[effect.to].append(message)
                 else:
@@ -359,22 +356,22 @@ class Process:
                     outbox.setdefault(peer, []).append(effect.message)
             else:
                 assert type(effect) is Disconnect, f"an unknown effect {effect}"
-                raise Violation(f"{self.name} cuts {effect.to} off: {effect.reason}")
+                raise RuntimeError(f"{self.name} disconnected {effect.to}: {effect.reason}")
         for to, messages in outbox.items():
             self.links.send(to, tuple(messages))
 
-    def _check_answer(self, to: Source, answer: Any, id: Any, place: int = 0) -> None:
-        asked = self._asked.pop((to, id, place), None)
-        if asked is None or answer.kind == FAILED:
+    def _check_response(self, to: Source, answer: Any, id: Any, index: int = 0) -> None:
+        request = self._requests.pop((to, id, index), None)
+        if request is None or answer.kind == FAILED:
             return
         applied = answer.kind == PUT_RESPONSE or answer.state == APPLIED
         if applied or answer.state == NOT_APPLIED:
             assert self._scope is not None, "only a started node answers"
-            self.around.watcher.told(self._scope, asked, applied)
+            self.around.outcome_checker.told(self._scope, request, applied)
 
 
-def _knows_all(key: ItemKey, found: bytes, promised: bytes) -> bool:
-    """Whether what is there goes at least as far as what was promised."""
+def _covers(key: ItemKey, recovered: bytes, promised: bytes) -> bool:
+    """Return whether the recovered record is at least as new as the durable one."""
     if is_register_key(key):
-        return Acceptor.decoded(found)[:2] >= Acceptor.decoded(promised)[:2]
-    return supersedes(decode_record(found), decode_record(promised))
+        return Acceptor.decoded(recovered)[:2] >= Acceptor.decoded(promised)[:2]
+    return supersedes(decode_record(recovered), decode_record(promised))

@@ -1,13 +1,10 @@
-"""A simulated node's disk, and the real engine over it, its jobs run in simulated time.
+"""A simulated disk under the production storage engine, whose jobs run in virtual time.
 
-    put ─▶ engine ─▶ take_group ··· sync takes a while ··· run ─▶ promised ─▶ Persisted
-                     checkpoint slices, one by one, beside it
+    put ─▶ engine ─▶ take_group ··· sync delay ··· run ─▶ durable ─▶ Persisted
 
-`promised` is what this disk has sworn to remember: the writes of every group whose `run` returned
-(under the durability `interval` as long as the power does not fail).
-After any start the engine must hold at least that, and every acknowledgement counts only promises.
-A hint may be removed only when its owner's disk has promised all that it holds.
-A power loss in the middle of a job runs the job into a call that never returns.
+`Disk.durable` is the checkers' record of every group whose `run` returned (with `interval`
+durability, provided the power does not fail). Recovery must restore all of it, and only it counts
+towards an acknowledgement. A hint may be removed only once its contents are durable on the owner.
 """
 
 from collections import deque
@@ -39,23 +36,23 @@ OPTIONS = EngineOptions(
 )
 """Small, so that a short run sees many segments, checkpoints and slices."""
 
-Promised = dict[ItemKey | str, bytes | None]
+DurableRecords = dict[ItemKey | str, bytes | None]
 
 SYNC_MS = 1.0
 INTERVAL_MS = 40.0
-"""Between two syncs under the durability `interval`."""
+"""The sync period with `interval` durability."""
 SLICE_MS = 2.0
 DISK_BYTES = 64 << 20
 DISK_CHECK_MS = 100.0
-"""Between two looks at how much room is left."""
+"""The period of free-space checks."""
 DISK_FULL_RETRY_MS = 50.0
-"""A group that finds the disk full waits so long; nothing of it was acknowledged."""
-MIDDLE_CALLS_MAX = 4
-"""A power loss in the middle of a job happens at one of its first so many calls."""
+"""The delay before a group that found the disk full is retried."""
+JOB_CALLS_MAX = 4
+"""A power loss during a job hits one of this many first disk calls."""
 
 
 class Violation(AssertionError):
-    """The system under test broke a promise; the text says which, where and how."""
+    """The system under test violated a guarantee."""
 
 
 class Table(MemoryTable):
@@ -66,13 +63,13 @@ class Table(MemoryTable):
         self._files = files
 
     def write(self, items: Items, meta: dict[str, bytes]) -> None:
-        """Set and remove, if there is any room. Raises DiskFull."""
+        """Apply puts and deletes. Raises DiskFull."""
         if items and self._files.free_bytes() <= 0:
             raise DiskFull("no space left on the simulated disk")
         super().write(items, meta)
 
     def image(self, files: SimulatedFiles) -> "Table":
-        """A copy, on a copy of the disk."""
+        """Copy the table onto `files`."""
         copy = Table(files)
         # Skip the free-space check: a full disk can be imaged too.
         super(Table, copy).write(sorted(self.values.items()), dict(self.meta))
@@ -80,19 +77,19 @@ class Table(MemoryTable):
 
 
 class Image(NamedTuple):
-    """A disk at some time."""
+    """A point-in-time copy of a disk."""
 
     files: SimulatedFiles
     table: Table
-    promised: Promised
+    promised: DurableRecords
 
     def identity(self) -> tuple[str, int, int]:
-        """Who it was: incarnation, epoch, unclean epoch."""
+        """Return (incarnation, boot count, last unclean boot)."""
         return decode_identity(self.promised[IDENTITY])
 
 
 class Disk:
-    """What outlives a process: files, the checkpoint table, and what was promised of them."""
+    """Log files and the checkpoint table, plus the checkers' record of what is durable."""
 
     def __init__(self, world: World, name: str, options: EngineOptions = OPTIONS) -> None:
         self.options = options
@@ -103,36 +100,33 @@ class Disk:
         self.next_sync_fails = False
         self.files = SimulatedFiles(DISK_BYTES)
         self.table = Table(self.files)
-        self.promised: Promised = {}
-        self.lost: list[tuple[float, Promised]] = []
-        """Promises that went with a lost disk or a damaged value, and when."""
+        self.promised: DurableRecords = {}
+        self.lost: list[tuple[float, DurableRecords]] = []
+        """Records destroyed by disk loss or corruption, with the time of the loss."""
         self.removing: dict[ItemKey, bytes] = {}
-        """Tombstones whose removal was begun; it may be durable before anybody hears of it."""
+        """Tombstones being removed; a crash may or may not preserve the removal."""
         self.removed: dict[ItemKey, bytes] = {}
-        """The last tombstone of each key that was removed: what its operations were is known."""
+        """Each key's last removed tombstone, kept as evidence of its operations."""
         self.damaged: dict[ItemKey, None] = {}
-        """Records that were damaged and not written again since."""
+        """Corrupt records that have not been rewritten."""
         self.is_old = False
-        """Whether an old image stands here that nobody has found out yet."""
+        """Whether the disk was rolled back and the node has not detected it yet."""
         self.others: dict[str, Disk] = {}
-        """All disks of the cluster by their node's name, this one as well."""
+        """All disks of the cluster by node name, including this one."""
         self.owners: Callable[[ItemKey], Collection[str]] = lambda key: self.others.keys()
-        """Who owns an item now."""
         self.is_dropped: Callable[[ItemKey], bool] = lambda _: False
-        """Whether an item's table is gone."""
         self.dropping: set[ItemKey] = set()
         """Hints whose removal is not durable yet: after a crash they may be there or not."""
         self.hinted: set[ItemKey] = set()
-        """Items of which a hint was ever kept here."""
+        """Items for which this disk ever stored a hint."""
 
     def image(self) -> Image:
-        """What is on the disk now."""
         files = self.files.image()
         return Image(files, self.table.image(files), dict(self.promised))
 
     def replace(self, image: Image | None = None) -> None:
-        """The disk is gone; an empty one, or one of some time ago, stands in its place."""
-        held: Promised = dict(self.removed.items())
+        """Replace the disk with `image`, or with an empty one."""
+        held: DurableRecords = dict(self.removed.items())
         held |= {key: record for key, record in self.promised.items() if record is not None}
         self.lost.append((self.world.now, held))
         self.removing, self.removed = {}, {}
@@ -145,12 +139,12 @@ class Disk:
         self.damaged = {}
 
     def lose_record(self, key: ItemKey) -> None:
-        """A record was damaged."""
+        """Note that a record was corrupted."""
         self.lost.append((self.world.now, {key: self.promised.pop(key)}))
         self.damaged[key] = None
 
     def records_since(self, key: ItemKey, since_ms: float) -> list[bytes]:
-        """What this disk holds durably, and what it held until it was lost since then."""
+        """Return the key's durable record, removed tombstone and records lost since `since_ms`."""
         held = [lost.get(key) for lost_ms, lost in self.lost if lost_ms >= since_ms]
         held.append(self.removed.get(key))
         return [record for record in (self.promised.get(key), *held) if record is not None]
@@ -158,45 +152,52 @@ class Disk:
     def copies_since(
         self, key: ItemKey, owners: tuple[NodeId, ...], since_ms: float
     ) -> list[bytes]:
-        """The same, of an owner's own record and of what is kept here for owners."""
-        places = [hint_key(owner, key) for owner in owners] if key in self.hinted else []
+        """Like `records_since`, for the copies that count towards W: owned records and hints."""
+        storage_keys = [hint_key(owner, key) for owner in owners] if key in self.hinted else []
         if self.name in owners:
-            places.append(key)
-        return [record for place in places for record in self.records_since(place, since_ms)]
+            storage_keys.append(key)
+        return [
+            record
+            for storage_key in storage_keys
+            for record in self.records_since(storage_key, since_ms)
+        ]
 
     def kept(self, key: ItemKey, owners: tuple[NodeId, ...]) -> list[bytes]:
-        """What this disk holds of an item now: its own record, and hints for owners."""
-        places = [hint_key(owner, key) for owner in owners] if key in self.hinted else []
-        held = [self.promised.get(place) for place in (key, *places)]
+        """Return the item's durable record and hints."""
+        storage_keys = [hint_key(owner, key) for owner in owners] if key in self.hinted else []
+        held = [self.promised.get(storage_key) for storage_key in (key, *storage_keys)]
         return [record for record in held if record is not None]
 
     def hints(self) -> int:
-        """How many hints this disk has promised to keep."""
+        """Count the durable hints."""
         return sum(
             isinstance(key, bytes) and is_hint_key(key) and record is not None
             for key, record in self.promised.items()
         )
 
-    def check_delivered(self, place: ItemKey, record: bytes | None, elsewhere: list[bytes]) -> None:
-        """Raise Violation unless the owner's disk has had all dots that the hint knows of, or what
-        is `elsewhere` on this one, if it is no owner any more."""
-        owner, key = parse_hint_key(place)
+    def check_delivered(
+        self, storage_key: ItemKey, record: bytes | None, other_copies: list[bytes]
+    ) -> None:
+        """Raise Violation unless the hint's target has durably stored all of its dots.
+
+        If the target is no longer an owner, `other_copies` on this disk count as well.
+        """
+        owner, key = parse_hint_key(storage_key)
         hinted = decode_record(record or b"").history
         held = self.others[owner].records_since(key, 0.0)
         if owner not in self.owners(key):
-            held += elsewhere
-        told = [decode_record(data).history for data in held]
-        if not any(history.descends(hinted) for history in told):
+            held += other_copies
+        histories = [decode_record(data).history for data in held]
+        if not any(history.descends(hinted) for history in histories):
             raise Violation(f"{self.name} drops a hint of {key!r} that {owner} does not have")
 
     def sync_ms(self) -> float:
-        """How long the next sync takes."""
+        """Draw the duration of one sync."""
         return SYNC_MS * self.slowness * (0.5 + self.rng.random())
 
 
-class Engine:
-    """The real engine, which may be compiled, behind one that keeps its writes in order until their
-    group is durable."""
+class TrackedEngine:
+    """Tracks which writes are durable. It wraps the engine, because that may be compiled."""
 
     def __init__(self, disk: Disk) -> None:
         self.real = real = LogEngine(disk.files, disk.table, disk.options)
@@ -211,47 +212,45 @@ class Engine:
         self.is_durable, self.pinned = real.is_durable, real.pinned
         self.changed, self.written = real.changed, real.written
         self._disk = disk
-        self._unpromised: deque[tuple[ItemKey | str, bytes | None]] = deque()
+        self._unsynced: deque[tuple[ItemKey | str, bytes | None]] = deque()
 
     def put(self, key: ItemKey, record: bytes, token: Hashable) -> None:
-        """As always."""
-        self._unpromised.append((key, record))
+        self._unsynced.append((key, record))
         if is_hint_key(key):
             self._disk.hinted.add(parse_hint_key(key)[1])
         self.real.put(key, record, token)
 
     def delete(self, key: ItemKey, token: Hashable) -> None:
-        """As always. A hint is removed only when it is delivered, or its table gone."""
+        """Delete a record, checking that a hint was delivered unless its table was dropped."""
         try:
             record = self.get(key)
         except CorruptData:
             record = None
         if record is not None and is_hint_key(key):
             if not self._disk.is_dropped(parse_hint_key(key)[1]):
-                self._disk.check_delivered(key, record, self._elsewhere(key))
+                self._disk.check_delivered(key, record, self._read_other_copies(key))
             self._disk.dropping.add(key)
         elif record is not None:
             self._disk.removing[key] = record
-        self._unpromised.append((key, None))
+        self._unsynced.append((key, None))
         self.real.delete(key, token)
 
     def put_meta(self, name: str, value: bytes, token: Hashable | None = None) -> None:
-        """As always."""
-        self._unpromised.append((name, value))
+        self._unsynced.append((name, value))
         self.real.put_meta(name, value, token)
 
-    def _elsewhere(self, place: ItemKey) -> list[bytes]:
-        """What else is here of a hint's item."""
-        owner, key = parse_hint_key(place)
+    def _read_other_copies(self, storage_key: ItemKey) -> list[bytes]:
+        """Return the local record and the other hints of a hint's item."""
+        owner, key = parse_hint_key(storage_key)
         others = [hint_key(NodeId(name), key) for name in self._disk.others if name != owner]
         found = [self.get(other) for other in (key, *others)]
         return [record for record in found if record is not None]
 
-    def promise(self, group: WriteGroup) -> None:
-        """The group is on the disk: its writes, as many as it has tokens, are promises now."""
-        promised, unpromised = self._disk.promised, self._unpromised
+    def mark_durable(self, group: WriteGroup) -> None:
+        """Record a synced group's writes; it has one token per write."""
+        promised, unsynced = self._disk.promised, self._unsynced
         for _ in group.tokens:  # type: ignore[attr-defined]
-            key, record = unpromised.popleft()
+            key, record = unsynced.popleft()
             promised[key] = record
             if record is None and isinstance(key, bytes):
                 self._disk.dropping.discard(key)
@@ -261,7 +260,7 @@ class Engine:
 
 
 class Store:
-    """The jobs of one process's engine."""
+    """Schedules one process's log syncs and checkpoints."""
 
     def __init__(
         self,
@@ -271,7 +270,7 @@ class Store:
         failed: Callable[[str], None],
     ) -> None:
         """`post` runs a call in the process's loop, unless the process is gone by then."""
-        self.disk, self.engine = disk, Engine(disk)
+        self.disk, self.engine = disk, TrackedEngine(disk)
         self._post, self._persisted, self._failed = post, persisted, failed
         self._group: WriteGroup | None = None
         self._syncing: WriteGroup | None = None
@@ -283,48 +282,47 @@ class Store:
         disk.world.at(DISK_CHECK_MS, self._check_disk)
 
     def open(self) -> Recovery:
-        """Open the engine. Raises Violation if it does not keep what its disk has promised."""
+        """Open the engine. Raises Violation if recovery mistakes a crash for corruption."""
         recovery = self.engine.real.open()
         if recovery.damaged:
             raise Violation(f"{self.disk.name}: a crash looks like damage to recovery")
         return recovery
 
     def write_through(self) -> None:
-        """Make everything that waits durable now."""
+        """Sync all pending writes immediately."""
         while (group := self.engine.real.take_group()) is not None:
             group.run()
-            self.engine.promise(group)
+            self.engine.mark_durable(group)
             self.engine.real.sync()
             self.engine.real.synced(group)
 
     def kick(self) -> None:
-        """There may be writes waiting: start a group unless one is under way."""
+        """Start syncing the pending writes, unless a sync is running."""
         if self._group is None and (group := self.engine.real.take_group()) is not None:
             self._group = self._syncing = group
             self.disk.world.at(self.disk.sync_ms(), self._sync, group)
 
     def idle(self) -> bool:
-        """Whether no job is under way."""
         return self._group is None and not self._checkpointing
 
     def stop_mid_job(self, rng: Random) -> None:
-        """The power fails: a job under way gets as far as one of its calls."""
+        """Run each active job up to a random disk call, at which the power fails."""
         self._stopped = True
         files = self.disk.files
         for job in (self._syncing.run if self._syncing else None, self._slice):
             if job is None:
                 continue
-            files.power_fails_at = files.calls + rng.randint(1, MIDDLE_CALLS_MAX)
+            files.power_fails_at = files.calls + rng.randint(1, JOB_CALLS_MAX)
             with suppress(PowerLost, StorageFailed, DiskFull):
                 job()
             files.power_fails_at = None
 
     def stop(self) -> None:
-        """The process is gone; its jobs come to nothing."""
+        """Cancel all jobs."""
         self._stopped = True
 
     def _sync(self, group: WriteGroup) -> None:
-        """The log thread: it blocks in the kernel, so a stopped process does not stop it."""
+        """Sync a group. This models a system call, so it completes even during a pause."""
         if self._stopped:
             return
         self._syncing = None
@@ -341,11 +339,11 @@ class Store:
             self._stopped = True
             self._post(self._failed, str(error))
             return
-        self.engine.promise(group)
+        self.engine.mark_durable(group)
         self._post(self._synced, group)
 
     def _check_disk(self) -> None:
-        """Look how much room is left. A checkpoint that found none before is begun from here."""
+        """Refresh the free space, and retry a checkpoint that found the disk full."""
         if self._stopped:
             return
         self._post(self.engine.real.check_disk)
@@ -353,7 +351,6 @@ class Store:
         self.disk.world.at(DISK_CHECK_MS, self._check_disk)
 
     def _sync_interval(self) -> None:
-        """What was appended is made durable every so often; until then the kernel has it."""
         if self._stopped:
             return
         try:

@@ -1,11 +1,7 @@
-"""A few lookouts joined by links that lose and pauses that befall them, in simulated time.
+"""A cluster that runs only the SWIM failure detector, in virtual time.
 
-    lookout n1 ══ messages ══▶ lookout n2      FIFO each way; a lost segment is sent again after
-               ══ ✗ cut ══▶                    200 ms, 400 ms, …, and holds up all behind it, as in
-    pause · resume · unlink · link · leave     TCP; what is sent on a cut way is never heard of
-
-No records, no disks, no clients: only who believes what of whom, and since when. `story` has every
-change of mind.
+Links are FIFO. As in TCP, a lost segment is retransmitted with exponential backoff and delays
+everything behind it. `story` logs every change in a node's view of another.
 """
 
 from collections.abc import Callable
@@ -22,12 +18,10 @@ from dynamo.metrics import Metrics
 from dynamo.model.types import Instant, NodeId
 
 RESEND_MS = 200.0
-"""The least timer of a TCP that misses an acknowledgement; it doubles."""
+"""TCP's minimum retransmission timeout."""
 
 
-class Neighbour:
-    """One node."""
-
+class SwimNode:
     def __init__(self, name: NodeId, members: list[NodeId], timing: Timing, start: int) -> None:
         self.name = name
         self.signs = Signs(set(), set(), set())
@@ -38,12 +32,11 @@ class Neighbour:
         self.handlers = self.swim.handlers()
         self.paused = False
         self.backlog: list[Callable[[], None]] = []
-        self.told: dict[NodeId, str] = {}
-        """What the story last told of its opinions."""
+        self.logged_states: dict[NodeId, str] = {}
 
 
 class Neighbourhood:
-    """All nodes, linked to each other."""
+    """Fully connected SWIM nodes."""
 
     def __init__(
         self,
@@ -59,18 +52,18 @@ class Neighbourhood:
         self.now_ms = 0.0
         self.story: list[str] = []
         self.cut: set[tuple[NodeId, NodeId]] = set()
-        """(from, to): what is sent that way is never heard of, and the links stay."""
+        """(sender, receiver) pairs whose messages are dropped while the link stays open."""
         self._rng = Random(seed)
         self._numbers = count()
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._arrived: dict[tuple[NodeId, NodeId], float] = {}
-        self.nodes = {name: Neighbour(name, self.names, timing, 1) for name in self.names}
+        self.nodes = {name: SwimNode(name, self.names, timing, 1) for name in self.names}
         for node in self.nodes.values():
             node.up.update(name for name in self.names if name != node.name)
             self.at(self._rng.random() * timing.probe_interval_ms, node, self._wake)
 
     def run(self, ms: float) -> None:
-        """Let time pass."""
+        """Advance virtual time by `ms`."""
         until = self.now_ms + ms
         while self._events and self._events[0][0] <= until:
             self.now_ms, _, call = heappop(self._events)
@@ -78,23 +71,23 @@ class Neighbourhood:
         self.now_ms = until
 
     def views(self, name: str) -> dict[NodeId, str]:
-        """What one node thinks of each other one."""
+        """Return each peer's state as seen by `name`."""
         views = self.nodes[NodeId(name)].swim.views()
         return {node: view.state for node, view in views.items()}
 
     def suspects(self, name: str) -> set[NodeId]:
-        """Whom one node asks last."""
+        """Return the peers that `name` tries last."""
         signs = self.nodes[NodeId(name)].signs
         return signs.silent | signs.held
 
     def pause(self, name: str) -> None:
-        """SIGSTOP: everything waits."""
-        self._say(f"{name} is stopped")
+        """SIGSTOP."""
+        self._log(f"{name} is stopped")
         self.nodes[NodeId(name)].paused = True
 
     def resume(self, name: str) -> None:
-        """SIGCONT: everything that waited comes at once."""
-        self._say(f"{name} goes on")
+        """SIGCONT: run all queued events."""
+        self._log(f"{name} goes on")
         node = self.nodes[NodeId(name)]
         node.paused = False
         backlog, node.backlog = node.backlog, []
@@ -102,22 +95,22 @@ class Neighbourhood:
             call()
 
     def unlink(self, one: str, other: str) -> None:
-        """Both ends learn that their link is lost."""
+        """Close a link at both ends."""
         for mine, theirs in ((one, other), (other, one)):
             node = self.nodes[NodeId(mine)]
             node.up.discard(NodeId(theirs))
             node.swim.lost(NodeId(theirs), "lost", self.now_ms)
 
     def link(self, one: str, other: str) -> None:
-        """They have found each other again."""
+        """Open a link at both ends."""
         for mine, theirs in ((one, other), (other, one)):
             node = self.nodes[NodeId(mine)]
             node.up.add(NodeId(theirs))
             self._advance(node)
 
     def leave(self, name: str) -> None:
-        """A clean stop: its last words, then its links are gone."""
-        self._say(f"{name} leaves")
+        """Stop a node gracefully: announce its departure, then close its links."""
+        self._log(f"{name} leaves")
         node = self.nodes[NodeId(name)]
         node.swim.leave()
         self._advance(node)
@@ -129,15 +122,15 @@ class Neighbourhood:
 
     def start(self, name: str, start: int) -> None:
         """Start a node again, and link it to all."""
-        self._say(f"{name} starts")
-        node = self.nodes[NodeId(name)] = Neighbour(NodeId(name), self.names, self.timing, start)
+        self._log(f"{name} starts")
+        node = self.nodes[NodeId(name)] = SwimNode(NodeId(name), self.names, self.timing, start)
         self._wake(node)
         for other in self.names:
             if other != name:
                 self.link(name, other)
 
-    def at(self, delay_ms: float, node: Neighbour, call: Callable[[Neighbour], None]) -> None:
-        """Later, unless the node has ended by then; when it goes on, if it is stopped."""
+    def at(self, delay_ms: float, node: SwimNode, call: Callable[[SwimNode], None]) -> None:
+        """Schedule a call on a node. A pause defers it, and a restart discards it."""
 
         def do() -> None:
             if node.paused:
@@ -147,23 +140,23 @@ class Neighbourhood:
 
         heappush(self._events, (self.now_ms + delay_ms, next(self._numbers), do))
 
-    def _wake(self, node: Neighbour) -> None:
+    def _wake(self, node: SwimNode) -> None:
         self._advance(node)
         due_ms = node.swim.deadline()
-        assert due_ms is not None, "a node with peers looks after them"
+        assert due_ms is not None, "a node with peers always has a probe scheduled"
         self.at(max(due_ms - self.now_ms, 1.0), node, self._wake)
 
-    def _advance(self, node: Neighbour) -> None:
+    def _advance(self, node: SwimNode) -> None:
         effects = node.swim.advance(node.up, self.now_ms)
         node.swim.validate()
         self._perform(node, effects)
 
-    def _perform(self, node: Neighbour, effects: list[Send]) -> None:
+    def _perform(self, node: SwimNode, effects: list[Send]) -> None:
         for effect in effects:
             to = NodeId(str(effect.to))
             if to in node.up and (node.name, to) not in self.cut:
                 self._send(node.name, to, effect.message)
-        self._tell(node)
+        self._log_view_changes(node)
 
     def _send(self, source: NodeId, to: NodeId, message: Any) -> None:
         delay_ms, resend_ms = self.latency_ms * (0.5 + self._rng.random()), RESEND_MS
@@ -174,7 +167,7 @@ class Neighbourhood:
         receiver = self.nodes[to]
         self.at(due_ms - self.now_ms, receiver, lambda node: self._arrive(source, node, message))
 
-    def _arrive(self, source: NodeId, node: Neighbour, message: Any) -> None:
+    def _arrive(self, source: NodeId, node: SwimNode, message: Any) -> None:
         if source not in node.up:
             return
         node.signs.words.add(source)
@@ -183,16 +176,16 @@ class Neighbourhood:
         self._perform(node, handler(source, message, Instant(self.now_ms, 0)))
         node.swim.validate()
 
-    def _tell(self, node: Neighbour) -> None:
+    def _log_view_changes(self, node: SwimNode) -> None:
         for other, view in node.swim.views().items():
-            told = view.state
+            state = view.state
             if view.state == "alive" and not view.reached:
-                told = "alive, by hearsay"
+                state = "alive, by hearsay"
             elif view.state == "suspect" and view.reached:
-                told = "not trusted, for it comes and goes"
-            if node.told.get(other, "alive") != told:
-                node.told[other] = told
-                self._say(f"{node.name}: {other} is {told}")
+                state = "not trusted, for it comes and goes"
+            if node.logged_states.get(other, "alive") != state:
+                node.logged_states[other] = state
+                self._log(f"{node.name}: {other} is {state}")
 
-    def _say(self, line: str) -> None:
+    def _log(self, line: str) -> None:
         self.story.append(f"{self.now_ms:7.0f} {line}")

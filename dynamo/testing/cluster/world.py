@@ -1,11 +1,7 @@
-"""The simulated world: one heap of events in virtual time, all chance from one seed.
+"""The virtual-time event loop. Events run earliest first, with ties in scheduling order.
 
-    at(2 ms) ─┐
-    at(5 ms) ─┼─▶ heap ─▶ earliest first, ties in the order of their making ─▶ call
-    at(9 ms) ─┘
-
-Law: a seed and the same code give the same run, event by event. So nothing here looks at a real
-clock, every part draws from a generator of its own (`rng`), and nothing depends on hash order.
+Invariant: the same seed and code produce the same events. So nothing in the simulator reads a real
+clock or depends on hash order, and each component draws from its own RNG stream.
 """
 
 from collections.abc import Callable
@@ -16,14 +12,13 @@ from typing import Any
 from dynamo.model.types import Instant
 from dynamo.util.tuples import made
 
-BIRTH_MS = 1_700_000_000_000
-"""The wall time at which every simulated world begins."""
+START_WALL_MS = 1_700_000_000_000
 
 Trace = Callable[[str], None]
 
 
 class World:
-    """Virtual time and what is going to happen in it."""
+    """The virtual clock and its event queue."""
 
     def __init__(self, seed: int, trace: Trace | None = None) -> None:
         self.seed = seed
@@ -32,19 +27,19 @@ class World:
         self.events = 0
         self.trace = trace
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
-        self._made = 0
+        self._sequence = 0
 
     def rng(self, purpose: str) -> Random:
-        """A generator of its own for each purpose: one part's draws never move another's."""
+        """Return an independent RNG stream, determined by the seed and `purpose`."""
         return Random(f"{self.seed} {purpose}")
 
     def at(self, delay_ms: float, call: Callable[..., None], *arguments: Any) -> None:
-        """Call after so many virtual milliseconds."""
-        self._made += 1
-        heappush(self._heap, (self.now + delay_ms, self._made, call, arguments))
+        """Schedule a call `delay_ms` from now."""
+        self._sequence += 1
+        heappush(self._heap, (self.now + delay_ms, self._sequence, call, arguments))
 
     def run_until(self, time_ms: float) -> None:
-        """Let everything happen that is due up to then."""
+        """Run every event that is due by `time_ms`."""
         heap = self._heap
         while heap and heap[0][0] <= time_ms:
             self.now, _, call, arguments = heappop(heap)
@@ -52,27 +47,27 @@ class World:
             call(*arguments)
         self.now = max(self.now, time_ms)
 
-    def note(self, *words: object) -> None:
-        """One line for whoever follows this run; nothing is put into words for nobody."""
+    def note(self, *parts: object) -> None:
+        """Write a trace line. The parts are formatted only when tracing is on."""
         if self.trace is not None:
-            self.trace(f"{self.now:11.3f} {' '.join(map(str, words))}")
+            self.trace(f"{self.now:11.3f} {' '.join(map(str, parts))}")
 
 
 class WallClock:
-    """A machine's idea of the date: wrong by an offset, which may jump."""
+    """A machine's wall clock, with an adjustable offset."""
 
     rate = 1.0
-    """How much faster than time it runs."""
+    """Speed relative to virtual time."""
 
     def __init__(self, world: World, offset_ms: float = 0.0) -> None:
         self._world = world
         self.offset_ms = offset_ms
 
     def wall_ms(self) -> int:
-        """Milliseconds since 1970, as this machine believes."""
-        return BIRTH_MS + int(self._world.now * self.rate + self.offset_ms)
+        """Return this machine's Unix time in ms."""
+        return START_WALL_MS + int(self._world.now * self.rate + self.offset_ms)
 
     def instant(self) -> Instant:
-        """Both clocks, read at once."""
+        """Read the monotonic and wall clocks together."""
         now = self._world.now
-        return made(Instant, (now, BIRTH_MS + int(now * self.rate + self.offset_ms)))
+        return made(Instant, (now, START_WALL_MS + int(now * self.rate + self.offset_ms)))

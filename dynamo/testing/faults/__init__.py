@@ -1,0 +1,1 @@
+"""Fault injection: one module per fault domain, and the scheduler."""

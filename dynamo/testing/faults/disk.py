@@ -1,10 +1,11 @@
-"""What befalls a disk: it is slow, full, fails a sync, forgets a value, is lost, comes back old.
+"""Disk faults: slow, full, failed fsync, corrupt record, lost, rolled back.
 
-One loss at a time, because P1 speaks of W-1 disks: a disk is lost, set back to an old image, or has
-a value damaged only while all that any disk should hold is whole. An old image is one from before
-the node's last start, of which every peer knows: what was written since an image was taken, with no
-start in between, looks like a crash that lost nothing. A disk that was rebuilt is whole, but lacks
-what only a stand-in keeps: a loss beside hints is the last of its run.
+They stay within the conditions of the durability guarantee (P1):
+
+- Data is lost only while all disks are intact.
+- A restored image predates a boot that every peer remembers. A rollback within one boot is
+  indistinguishable from a crash.
+- A loss while hints exist is the last of its run, because a rebuild does not copy hints.
 """
 
 from random import Random
@@ -23,20 +24,17 @@ from dynamo.testing.faults.machine import DOWN_MS
 from dynamo.testing.faults.network import EPISODE_MS, Episode
 
 LOW_BYTES = (1 << 18, 1 << 19)
-"""Free room on a disk that is nearly full: below the reserve, so that only deletes go on."""
+"""Free space on a nearly full disk: below the reserve, so only deletes succeed."""
 VALUES_TRIED = 5
 ISOLATED_STARTS = (0, 1, 5)
 """How often a rolled-back node starts and crashes before it can reach a peer."""
 LOSES_DISKS = ("lost disk", "old image", "damaged value")
-"""What happens only while all disks are whole."""
+"""Faults that require all disks to be intact."""
 NEEDS_FSYNC = ("failed fsync",)
-"""What takes acknowledged writes along unless every group is synced before it counts. Without that
-no power fails either."""
+"""Faults that, like power loss, are injected only with `fsync` durability."""
 
 
 class DiskFaults:
-    """Episodes of one disk."""
-
     KINDS: ClassVar = (
         "slow disk",
         "failed fsync",
@@ -51,26 +49,23 @@ class DiskFaults:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.rng: Random = cluster.world.rng("disk faults")
-        """Of the episode that begins."""
         self._machines = list(cluster.machines.values())
         self._images: dict[str, Image] = {}
-        self._lost_beside_hints = False
+        self._lost_with_hints = False
 
     def heal(self) -> None:
-        """Let no disk ail any more."""
         for machine in self._machines:
             machine.disk.slowness = 1.0
             machine.disk.next_sync_fails = False
             machine.disk.files.capacity_bytes = DISK_BYTES
 
     def slow_disk(self) -> Episode:
-        """Every sync takes many times as long."""
         disk = self._machine().disk
         disk.slowness = self.rng.choice((5.0, 30.0, 150.0))
         return self._lasting(), lambda: setattr(disk, "slowness", 1.0)
 
     def failed_fsync(self) -> Episode | None:
-        """The next sync fails, which ends the process."""
+        """Fail the next sync, which makes the process exit."""
         machine = self._machine()
         runs = machine.process is not None and machine.process.accepts()
         if not runs:
@@ -84,33 +79,33 @@ class DiskFaults:
         return self._down() + 100.0, heal
 
     def full_disk(self) -> Episode:
-        """Somebody else fills a disk: nearly, or to the last byte."""
+        """Fill a disk nearly or completely."""
         files = self._machine().disk.files
         left = self.rng.choice((0, 0, *LOW_BYTES))
         files.capacity_bytes -= max(0, files.free_bytes() - left)
         return self._lasting(), lambda: setattr(files, "capacity_bytes", DISK_BYTES)
 
     def damaged_value(self) -> Episode | None:
-        """A value on a disk is no longer what was written there, and nothing newer hides it."""
+        """Flip a bit in a checkpointed record that no newer write shadows."""
         machine = self._machine()
         process, disk = machine.process, machine.disk
         if process is None or not process.accepts() or not self.may_lose():
             return None
         keys = [key for key in sorted(disk.table.values) if self._owns(machine, ItemKey(key))]
         for key in self.rng.sample(keys, min(len(keys), VALUES_TRIED)):
-            sound = disk.table.values[key]
-            disk.table.values[key] = bytes([sound[0] ^ 1]) + sound[1:]
+            original = disk.table.values[key]
+            disk.table.values[key] = bytes([original[0] ^ 1]) + original[1:]
             try:
                 process.store.engine.get(ItemKey(key))
             except CorruptData:
                 self.loses()
                 disk.lose_record(ItemKey(key))
                 return self._lasting(), lambda: None
-            disk.table.values[key] = sound
+            disk.table.values[key] = original
         return None
 
     def lost_disk(self) -> Episode | None:
-        """A disk is gone, an empty one stands in its place."""
+        """Replace a disk with an empty one."""
         machine = self._machine()
         if not self.may_lose():
             return None
@@ -119,12 +114,12 @@ class DiskFaults:
         return self._down(), machine.start
 
     def old_image(self) -> Episode | None:
-        """A disk is what it was some time ago."""
+        """Roll a disk back to an earlier image, or take an image for later."""
         machine = self._machine()
         image = self._images.get(machine.name)
         if not self.may_lose() or IDENTITY not in machine.disk.promised:
             return None
-        if image is None or not self._is_known_as_old(machine, image):
+        if image is None or not self._is_rollback_detectable(machine, image):
             self._images.setdefault(machine.name, machine.disk.image())
             return None
         self.loses()
@@ -133,18 +128,18 @@ class DiskFaults:
         return self._down(), machine.start
 
     def may_lose(self, while_changing: bool = False) -> bool:
-        """Whether all disks are whole; those of newcomers need not be, `while_changing`."""
+        """Return whether a disk may lose data now. `while_changing` allows it in a ring change."""
         topology, machines = self._cluster.topology, self._cluster.machines
-        if self._lost_beside_hints or (topology.is_joint and not while_changing):
+        if self._lost_with_hints or (topology.is_joint and not while_changing):
             return False
         return all(machines[member.node].is_whole() for member in topology.ring.members)
 
     def loses(self) -> None:
-        """A disk is about to go."""
-        self._lost_beside_hints = self._cluster.keeps_hints()
+        """Call before destroying data."""
+        self._lost_with_hints = self._cluster.keeps_hints()
 
     def _owns(self, machine: Machine, key: ItemKey) -> bool:
-        """A node may also hold what it owned before."""
+        """Exclude hints, dropped tables and records left over from an earlier ring."""
         if is_hint_key(key):
             return False
         if is_register_key(key):
@@ -154,7 +149,7 @@ class DiskFaults:
         n = self._cluster.table(table_of_key(key)).n
         return machine.name in self._cluster.topology.ring.preference_list(partition_of_key(key), n)
 
-    def _is_known_as_old(self, machine: Machine, image: Image) -> bool:
+    def _is_rollback_detectable(self, machine: Machine, image: Image) -> bool:
         """Whether every peer durably remembers that the node has started again since."""
         incarnation, epoch, _ = image.identity()
         start = start_number(epoch + 1, 0)

@@ -1,4 +1,4 @@
-"""What befalls a machine: its process and its clock."""
+"""Process and clock faults."""
 
 from random import Random
 from typing import ClassVar
@@ -9,22 +9,19 @@ from dynamo.testing.faults.network import EPISODE_MS, Episode
 PAUSE_MS = (20.0, 900.0)
 DOWN_MS = (5.0, 600.0)
 SKEW_MS = 1500.0
-"""Jumps of a wall clock, well above the bound on skew."""
+"""The largest clock jump, well above the configured skew bound."""
 
 
 class MachineFaults:
-    """Episodes of one or several machines."""
-
     KINDS: ClassVar = ("pause", "crash", "restart", "clock skew")
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.rng: Random = cluster.world.rng("machine faults")
-        """Of the episode that begins."""
         self._machines = list(cluster.machines.values())
 
     def heal(self) -> None:
-        """Start what is down, and let nothing ail any more."""
+        """Resume or start every node, and reset the clocks."""
         for machine in self._machines:
             machine.resume()
             machine.clock.offset_ms = 0.0
@@ -39,8 +36,7 @@ class MachineFaults:
         return self.rng.uniform(*PAUSE_MS), machine.resume
 
     def crash(self) -> Episode:
-        """kill -9 or power loss; often of several machines at once. Power is lost only where
-        every group is synced before it counts."""
+        """Kill one or more nodes, or cut their power if durability is `fsync`."""
         rng = self.rng
         chosen = [machine for machine in self._machines if rng.random() < 0.25]
         if rng.random() < 0.1:

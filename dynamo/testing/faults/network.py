@@ -1,10 +1,4 @@
-"""What goes wrong between machines: bad routes, breaks, partitions, links that come and go.
-
-partition   n1 c1 c4 ║ n2 n3 c2 c3      nothing passes, nobody connects
-one-way     n1 ──✗──▶ n2, n1 ◀── n2     what n1 sends waits, as TCP does, until the way is
-                                        open again or one side gives the connection up
-flapping    n1 ── n2 ✗ n1 ── n2 ✗ ...   one link, broken as soon as it has come back
-"""
+"""Network faults between machines, including clients."""
 
 from collections.abc import Callable
 from random import Random
@@ -19,12 +13,10 @@ FLAP_MS = (15.0, 120.0)
 
 Heal = Callable[[], None]
 Episode = tuple[float, Heal]
-"""How long it lasts, and how it ends."""
+"""An active fault: its duration in ms and the function that ends it."""
 
 
 class NetworkFaults:
-    """Episodes on routes between machines, clients included."""
-
     KINDS: ClassVar = (
         "delay",
         "loss",
@@ -38,27 +30,23 @@ class NetworkFaults:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster, self._world, self._network = cluster, cluster.world, cluster.network
         self.rng: Random = self._world.rng("network faults")
-        """Of the episode that begins."""
         self._machines: list[str] = list(cluster.machines)
         self.clients: list[str] = []
 
     def delay(self) -> Episode:
-        """Slow routes."""
         extra = self.rng.choice((2.0, 10.0, 50.0))
         return self._on_routes(lambda route, on: setattr(route, "delay_ms", extra * on))
 
     def duplication(self) -> Episode:
-        """Messages that arrive twice."""
         return self._on_routes(
             lambda route, on: setattr(route, "duplicate", 0.2 * on), clients=False
         )
 
     def reordering(self) -> Episode:
-        """Messages that overtake each other."""
         return self._on_routes(lambda route, on: setattr(route, "reorder", 0.3 * on))
 
     def loss(self) -> Episode:
-        """Connections break; for some the way is cut until the end of the episode."""
+        """Break some of a machine's connections, and block some of those routes."""
         rng, network = self.rng, self._network
         machine = self._machine()
         cut = []
@@ -80,18 +68,18 @@ class NetworkFaults:
         return self._lasting(), heal
 
     def partition(self) -> Episode:
-        """Two groups of machines, each with its clients; either may hold the majority."""
-        return self._lasting(), self._cut(self._divided(), self.rng)
+        """Split machines and clients into two groups."""
+        return self._lasting(), self._cut(self._draw_partition(), self.rng)
 
     def one_way(self) -> Episode:
-        """The same, but only what the first group sends gets lost."""
-        pairs = self._divided()
+        """Hold back one group's messages until the fault ends or the connection times out."""
+        pairs = self._draw_partition()
         network = self._network
         for sender, receiver in pairs:
             network.silence(sender, receiver)
-            patient = sender not in self._machines or receiver not in self._machines
-            if patient and self.rng.random() < 0.5:
-                continue  # a client's connection has nobody who would give it up
+            is_client = sender not in self._machines or receiver not in self._machines
+            if is_client and self.rng.random() < 0.5:
+                continue  # a client connection may have no idle timeout
             for connection in network.between(sender, receiver):
                 connection.give_up_if_silent(self._idle_ms() * self.rng.uniform(1.0, 1.3))
 
@@ -102,30 +90,30 @@ class NetworkFaults:
         return self._lasting(), heal
 
     def flapping(self) -> Episode:
-        """One link between two machines, down and up again until the episode ends."""
+        """Repeatedly break and restore one link."""
         rng = self.rng
         one, other = rng.sample(self._machines, 2)
-        mend: Heal | None = None
+        restore: Heal | None = None
         ended = False
 
-        def turn() -> None:
-            nonlocal mend
+        def toggle() -> None:
+            nonlocal restore
             if ended:
                 return
-            if mend is None:
-                mend = self._cut([(one, other)], rng)
+            if restore is None:
+                restore = self._cut([(one, other)], rng)
             else:
-                mend()
-                mend = None
-            self._world.at(rng.uniform(*FLAP_MS), turn)
+                restore()
+                restore = None
+            self._world.at(rng.uniform(*FLAP_MS), toggle)
 
         def heal() -> None:
             nonlocal ended
             ended = True
-            if mend is not None:
-                mend()
+            if restore is not None:
+                restore()
 
-        turn()
+        toggle()
         return self._lasting(), heal
 
     def _on_routes(self, change: Callable[[Route, int], None], *, clients: bool = True) -> Episode:
@@ -147,18 +135,18 @@ class NetworkFaults:
 
         return self._lasting(), heal
 
-    def _divided(self) -> list[tuple[str, str]]:
-        """Every pair of one on this side and one on the other side of a division."""
+    def _draw_partition(self) -> list[tuple[str, str]]:
+        """Draw two groups and return every pair that crosses them."""
         rng, machines = self.rng, self._machines
         alone = set(rng.sample(machines, rng.randrange(1, len(machines))))
         near = {client for client in self.clients if rng.random() < 0.5}
-        everybody = (*machines, *self.clients)
-        here = [name for name in everybody if name in alone or name in near]
-        there = [name for name in everybody if name not in here]
+        names = (*machines, *self.clients)
+        here = [name for name in names if name in alone or name in near]
+        there = [name for name in names if name not in here]
         return [(one, other) for one in here for other in there]
 
     def _cut(self, pairs: list[tuple[str, str]], rng: Random) -> Heal:
-        """Break what joins these pairs, and let nobody connect until healed."""
+        """Break the pairs' connections and block new ones until healed."""
         routes = [self._network.route(*pair) for pair in pairs]
         for pair in pairs:
             notice = self._notice_ms(rng)
@@ -174,7 +162,7 @@ class NetworkFaults:
         return heal
 
     def _notice_ms(self, draw: Random) -> tuple[float, float]:
-        """How late each side learns of a break: soon by a reset, or by silence."""
+        """Draw each side's delay in noticing a break: short for a reset, long for a timeout."""
         idle = self._idle_ms()
         one, other = (draw.random() * draw.choice((2.0, 50.0, idle)) for _ in range(2))
         return one, other

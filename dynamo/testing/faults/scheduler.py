@@ -1,11 +1,12 @@
-"""What goes wrong and when, drawn from the seed: three faults or more at any time.
+"""Schedule overlapping faults.
 
     track 1   ██ pause n2 ██   ████ delay n1-n3 ████   █ crash n3 █ ...
     track 2      ███ slow disk n1 ███  ██ partition n1 | n2 n3 ██ ...
     track 3   ████ skew n2 ████   ██ duplication ██   █ lost disk n1 █ ...
 
-Each track is a chain of episodes with hardly a pause between them. At the end everything is healed.
-What an episode of each kind does is told in `network_faults`, `machine_faults`, `disk_faults`.
+Each track is a sequence of episodes. A fault kind names a method of an injector, which returns an
+`Episode`, or None if the fault is impossible right now. The scheduler gives the injector a fresh
+`rng` before each episode, so that episodes can be replayed independently.
 """
 
 import re
@@ -28,12 +29,12 @@ KINDS: tuple[str, ...] = (
 )
 GAP_MS = 60.0
 DEATH_MS = 1500.0
-"""A node dies within so long after the last one that did, or later if disks are not whole."""
-Part = NetworkFaults | MachineFaults | DiskFaults | MemberFaults | DeadNodes
+"""The longest delay before the next permanent node loss, if all disks are intact."""
+Injector = NetworkFaults | MachineFaults | DiskFaults | MemberFaults | DeadNodes
 
 
 class Faults:
-    """Draws episodes until told to stop, or follows a script, and counts those that occurred."""
+    """Injects random or scripted faults until stopped, and counts them."""
 
     def __init__(
         self,
@@ -43,37 +44,41 @@ class Faults:
         gap_ms: float = GAP_MS,
         deaths: int = 0,
     ) -> None:
-        """`gap_ms`: how long a track pauses at most between its episodes; `deaths`: how many nodes
-        die for good, one after the other."""
+        """`gap_ms` is the longest pause within a track; `deaths` counts permanent node losses."""
         self._world, self._rng = cluster.world, cluster.world.rng("faults")
         self._network, self._machines = NetworkFaults(cluster), MachineFaults(cluster)
         self._disks = DiskFaults(cluster)
         self._kinds, self._tracks, self._gap_ms = kinds, tracks, gap_ms
-        self._deaths, self._fate = deaths, cluster.world.rng("deaths")
+        self._deaths, self._death_rng = deaths, cluster.world.rng("deaths")
         members = MemberFaults(cluster)
         dead = DeadNodes(cluster, self._disks, members)
-        parts: tuple[Part, ...] = (self._network, self._machines, self._disks, members, dead)
-        self._parts = {kind: part for part in parts for kind in part.KINDS}
+        injectors: tuple[Injector, ...] = (
+            self._network,
+            self._machines,
+            self._disks,
+            members,
+            dead,
+        )
+        self._injectors = {kind: injector for injector in injectors for kind in injector.KINDS}
         self._running: dict[int, tuple[str, Heal]] = {}
         self._number = 0
         self._stopped = False
         self.begun: list[PlannedFault] = []
         self.counts: Counter[str] = Counter()
         self.overlapping_max = 0
-        """The most faults that were going on at one time."""
 
     def begin(self, clients: list[str], script: tuple[PlannedFault, ...] | None = None) -> None:
-        """Start all tracks, or only what the script has."""
+        """Start all tracks, or replay `script`."""
         self._network.clients = clients
         if script is None:
             for _ in range(self._tracks):
                 self._world.at(self._rng.random() * self._gap_ms, self._next)
-            self._await_death()
+            self._schedule_death()
         for planned in script or ():
-            self._world.at(planned.at_ms - self._world.now, self._follow, planned)
+            self._world.at(planned.at_ms - self._world.now, self._replay, planned)
 
     def stop(self) -> None:
-        """End every episode, heal everything, start what is down."""
+        """End every episode and restart stopped nodes."""
         self._stopped = True
         for number in list(self._running):
             self._end(number)
@@ -81,50 +86,49 @@ class Faults:
         self._machines.heal()
 
     def _next(self) -> None:
-        """One episode, and after it the next of this track."""
         if self._stopped:
             return
         self._number += 1
-        lasts_ms = self._begin(self._number, self._rng.choice(self._kinds))
-        if lasts_ms is None:
+        duration_ms = self._begin(self._number, self._rng.choice(self._kinds))
+        if duration_ms is None:
             self._world.at(1.0, self._next)
             return
-        self._world.at(lasts_ms + self._rng.random() * self._gap_ms, self._next)
+        self._world.at(duration_ms + self._rng.random() * self._gap_ms, self._next)
 
-    def _await_death(self) -> None:
+    def _schedule_death(self) -> None:
         if self._deaths:
-            self._world.at(self._fate.random() * DEATH_MS, self._die)
+            self._world.at(self._death_rng.random() * DEATH_MS, self._die)
 
     def _die(self) -> None:
-        """The next death; its number is one that no other episode has."""
+        """Destroy a node. Negative episode numbers keep these apart from the tracks."""
         if self._stopped:
             return
         if self._begin(-self._deaths, *DeadNodes.KINDS) is None:
             self._world.at(GAP_MS, self._die)
             return
         self._deaths -= 1
-        self._await_death()
+        self._schedule_death()
 
-    def _follow(self, planned: PlannedFault) -> None:
+    def _replay(self, planned: PlannedFault) -> None:
         if not self._stopped:
             self._begin(planned.number, planned.kind)
 
     def _begin(self, number: int, kind: str) -> float | None:
-        """Begin an episode; how long it lasts, or None if it cannot be now."""
-        part = self._parts[kind]
-        part.rng = self._world.rng(f"fault {number}")
-        begin: Callable[[], Episode | None] = getattr(part, re.sub(r"\W", "_", kind))
-        begun = begin()
-        if begun is None:
+        """Start an episode and return its duration in ms, or None if it is impossible now."""
+        injector = self._injectors[kind]
+        injector.rng = self._world.rng(f"fault {number}")
+        begin: Callable[[], Episode | None] = getattr(injector, re.sub(r"\W", "_", kind))
+        episode = begin()
+        if episode is None:
             return None
-        lasts_ms, heal = begun
+        duration_ms, heal = episode
         self.begun.append(PlannedFault(number, kind, self._world.now))
         self._running[number] = (kind, heal)
         self.counts[kind] += 1
         self.overlapping_max = max(self.overlapping_max, len(self._running))
-        self._world.note(f"fault {kind} for {lasts_ms:.0f} ms")
-        self._world.at(lasts_ms, self._end, number)
-        return lasts_ms
+        self._world.note(f"fault {kind} for {duration_ms:.0f} ms")
+        self._world.at(duration_ms, self._end, number)
+        return duration_ms
 
     def _end(self, number: int) -> None:
         found = self._running.pop(number, None)

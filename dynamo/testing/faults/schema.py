@@ -1,11 +1,8 @@
-"""An operator who changes tables while clients work and faults go on.
+"""Schema changes under load.
 
-    alter   N, R and W of a table that clients use, which keeps its promises all the while
-    create  one more table; a few items are put there
-    drop    such a table: at the end no disk holds anything of it
-
-When and what is drawn from a generator of its own: a seed without such orders has the run that it
-had before there were any.
+alter   change N, R and W of a table in use; the guarantees must hold throughout
+create  add a table, and later write a few items to it
+drop    drop such a table; at the end no member may store any of its records
 """
 
 from collections.abc import Sequence
@@ -22,34 +19,32 @@ from dynamo.testing.cluster.node import Process
 from dynamo.testing.faults.membership import OPERATOR, MemberFaults
 
 PAUSES_MS = ((10.0, 250.0), (10.0, 250.0), (500.0, 1500.0))
-"""Some alterations have time to settle, others are altered again before."""
-FILLED_WITH = 12
+"""Some quorum transitions have time to finish; others are interrupted by the next."""
+FILL_ITEMS = 12
 SESSION = 60_000
-"""Of the operator as a writer; no client has it."""
+"""A session number that no client uses."""
 Quorums = Sequence[tuple[int, int, int]]
 """N, R and W."""
 
 
 class TableOrders:
-    """So many orders, one after the other; nobody waits for their answers."""
+    """Sends `count` commands in sequence and ignores the responses."""
 
     def __init__(
-        self, cluster: Cluster, orders: int, tables: tuple[TableConfig, ...], quorums: Quorums
+        self, cluster: Cluster, count: int, tables: tuple[TableConfig, ...], quorums: Quorums
     ) -> None:
-        """`tables`: those that clients use; `quorums`: what they may become."""
-        self._cluster, self._left = cluster, orders
+        """`tables` are the tables in use, and `quorums` the settings that they may get."""
+        self._cluster, self._left = cluster, count
         self._tables, self._quorums = tables, quorums
         self._rng: Random = cluster.world.rng("table orders")
         self._operator = MemberFaults(cluster)
-        self._made = self._puts = 0
+        self._created = self._puts = 0
 
     def begin(self) -> None:
-        """The first order comes soon."""
         if self._left:
             self._cluster.world.at(self._pause_ms(), self._next)
 
     def stop(self) -> None:
-        """No more orders."""
         self._left = 0
 
     def _next(self) -> None:
@@ -72,20 +67,19 @@ class TableOrders:
         self._operator.order(operator, "alter table", name, {"n": n, "r": r, "w": w})
 
     def _create(self, operator: Process) -> None:
-        self._made += 1
-        self._operator.order(operator, "create table", f"extra-{self._made}", {})
+        self._created += 1
+        self._operator.order(operator, "create table", f"extra-{self._created}", {})
 
     def _drop(self, operator: Process) -> None:
-        if (extra := self._extra()) is not None:
+        if (extra := self._choose_extra_table()) is not None:
             self._operator.order(operator, "drop table", extra.name)
 
     def _fill(self, operator: Process) -> None:
-        """Put some items; whether they are acknowledged nobody asks."""
-        extra = self._extra()
+        extra = self._choose_extra_table()
         if extra is None:
             return
         puts = []
-        for _ in range(FILLED_WITH):
+        for _ in range(FILL_ITEMS):
             self._puts += 1
             operation = operation_id(operator.clock.wall_ms() << 16, SESSION, self._puts)
             key = b"extra-%d" % self._puts
@@ -93,15 +87,14 @@ class TableOrders:
             puts.append(tuple(put))
         operator.post(operator.feed, Received(OPERATOR, tuple(puts)))
 
-    def _extra(self) -> TableConfig | None:
-        """Some table that no client uses."""
+    def _choose_extra_table(self) -> TableConfig | None:
         used = {table.id for table in self._cluster.config.tables}
         extras = [t for t in self._cluster.topology.schema.tables if t.id not in used]
         return self._rng.choice(extras) if extras else None
 
 
 def holds_dropped(cluster: Cluster) -> bool:
-    """Whether any disk still holds something of a table that is gone."""
+    """Return whether any member still stores a record or hint of a dropped table."""
     schema = cluster.topology.schema
     if not schema.dropped:
         return False

@@ -1,0 +1,1 @@
+"""Scenario configuration, execution, shrinking and the command line."""

@@ -1,7 +1,6 @@
-"""`python -m dynamo.testing`: many seeds, or one with everything that happened in it, or only with
-what its failure needs.
+"""`python -m dynamo.testing`: run many seeds, or trace or shrink one.
 
-0 every promise held · 1 a promise was broken · 2 wrong usage
+Exit status: 0 no violation, 1 a guarantee was violated, 2 usage error.
 """
 
 from typing import Annotated
@@ -18,16 +17,16 @@ app = typer.Typer(add_completion=False, help=__doc__)
 
 @app.command()
 def simulate(
-    seeds: Annotated[int, typer.Option(help="How many seeds to run.")] = 150,
-    first: Annotated[int, typer.Option(help="The first of them.")] = 0,
-    jobs: Annotated[int, typer.Option(help="Processes to run them in.")] = 2,
-    seed: Annotated[int | None, typer.Option(help="Repeat this one seed only.")] = None,
-    trace: Annotated[bool, typer.Option(help="Print every event of that seed.")] = False,
+    seeds: Annotated[int, typer.Option(help="Number of seeds to run.")] = 150,
+    first: Annotated[int, typer.Option(help="First seed.")] = 0,
+    jobs: Annotated[int, typer.Option(help="Number of worker processes.")] = 2,
+    seed: Annotated[int | None, typer.Option(help="Run only this seed.")] = None,
+    trace: Annotated[bool, typer.Option(help="With --seed, print every event.")] = False,
     shortest: Annotated[
-        bool, typer.Option("--shrink", help="Print the shortest run of that seed that still fails.")
+        bool, typer.Option("--shrink", help="With --seed, minimize a failing run and print it.")
     ] = False,
 ) -> None:
-    """Run whole clusters under faults, and check what their clients saw."""
+    """Simulate clusters under faults and check the guarantees."""
     summary = Summary()
     if seed is not None and shortest:
         _print_shortest(seed)

@@ -1,4 +1,4 @@
-"""Many seeds, in as many processes as there are cores, and what they saw together."""
+"""Run seeds in parallel and summarize the results."""
 
 import gc
 from collections import Counter
@@ -10,29 +10,25 @@ from dynamo.testing.faults.scheduler import KINDS
 from dynamo.testing.runner.scenario import Result, Scenario
 from dynamo.testing.runner.swarm import drawn
 
-WORLDS_KEPT = 8
-"""So many runs leave their worlds, 20 MB each, before they are looked for."""
+RUNS_PER_GC = 8
+"""Each finished run leaves about 20 MB of cyclic garbage."""
 _runs = count(1)
 COMMAND = "python -m dynamo.testing --seed {seed}"
 
 
 def run_seed(seed: int) -> Result:
-    """One run of the shape that the seed draws. What nobody expected is a finding as well.
-
-    A run makes hardly any cycles; looking for them all the time would be a sixth of its time. But a
-    whole world is one when its run is over.
-    """
+    """Run one seed with the garbage collector off, which saves a sixth of the time."""
     gc.disable()
     try:
         return Scenario(seed, drawn(seed)).run()
     finally:
         gc.enable()
-        if next(_runs) % WORLDS_KEPT == 0:
+        if next(_runs) % RUNS_PER_GC == 0:
             gc.collect()
 
 
 def run_seeds(seeds: Iterable[int], jobs: int) -> Iterator[Result]:
-    """All runs, as they end."""
+    """Yield results in completion order."""
     if jobs == 1:
         yield from map(run_seed, seeds)
         return
@@ -41,7 +37,7 @@ def run_seeds(seeds: Iterable[int], jobs: int) -> Iterator[Result]:
 
 
 class Summary:
-    """What all runs saw, added up."""
+    """Totals over many runs."""
 
     def __init__(self) -> None:
         self.seeds = self.operations = self.events = 0
@@ -51,7 +47,6 @@ class Summary:
         self.failed: list[Result] = []
 
     def add(self, result: Result) -> None:
-        """Take one run in."""
         overlapping = result.overlapping_max
         self.overlapping_min = min(self.overlapping_min, overlapping) if self.seeds else overlapping
         self.seeds += 1
@@ -63,11 +58,11 @@ class Summary:
             self.failed.append(result)
 
     def lines(self) -> Iterator[str]:
-        """The summary for people."""
+        """Yield the lines of the report."""
         yield f"{self.seeds} seeds, {self.operations:,} operations, {self.events:,} events"
-        yield f"at least {self.overlapping_min} faults at one time in each"
-        yield "faults      " + _counted(self.faults)
-        yield "operations  " + _counted(self.outcomes)
+        yield f"at least {self.overlapping_min} overlapping faults in each"
+        yield "faults      " + _format_counts(self.faults)
+        yield "operations  " + _format_counts(self.outcomes)
         for result in sorted(self.failed):
             yield f"FAILED seed {result.seed}: {result.violation}"
             command = COMMAND.format(seed=result.seed)
@@ -76,13 +71,10 @@ class Summary:
         yield self.verdict()
 
     def verdict(self) -> str:
-        """All of it in one sentence."""
+        """Return the last line of the report."""
         faults = sum(self.faults.values())
-        broken = "no promise was broken"
-        if self.failed:
-            broken = f"promises were broken in {len(self.failed)} of them"
-        return f"In {self.seeds} simulated clusters with {faults:,} faults {broken}."
+        return f"{self.seeds} simulated clusters, {faults:,} faults, {len(self.failed)} failed."
 
 
-def _counted(counts: "Counter[str]") -> str:
+def _format_counts(counts: "Counter[str]") -> str:
     return ", ".join(f"{name} {counts[name]:,}" for name in sorted(counts))

@@ -1,11 +1,7 @@
-"""One whole run from one seed: a cluster, clients, faults, healing, and the last questions.
+"""One simulated run, determined by a seed and a `ScenarioConfig`.
 
-    clients work under faults ─▶ all healed ─▶ owners agree by themselves ─▶ what became of the
-      unknown? ─▶ every key read of all its owners ─▶ repaired ─▶ owners alike, the maximal set
-      everywhere, records bounded
-
-A run is decided by its seed and its `ScenarioConfig`; `dynamo.testing.runner.swarm` draws the latter from the seed
-as well.
+Clients work under faults. Then the cluster heals, replicas must converge without reads, and the
+final checks run.
 """
 
 from collections import Counter
@@ -36,6 +32,7 @@ from dynamo.testing.workloads.document_ttl import LIFE_PAGE, PageKeeper
 from dynamo.testing.workloads.documents import Documents
 from dynamo.testing.workloads.queries import SHELF_ITEMS, Browser
 from dynamo.testing.workloads.replays import Replays
+from dynamo.testing.workloads.retry_policy import RetryPolicyClient
 from dynamo.testing.workloads.ttl import LIFE, Keeper, Lives
 from dynamo.testing.workloads.watch import Watcher
 from dynamo.testing.workloads.workload import DEFAULT_MIX, Mix, Workload
@@ -63,24 +60,25 @@ TABLES = (
     TableConfig("visit", TableId(4), 3, 2, 2, "lww", sloppy=True),
 )
 QUORUMS = ((3, 2, 2), (3, 2, 2), (3, 1, 3), (3, 2, 3), (3, 3, 2), (2, 1, 2), (4, 3, 2), (5, 3, 3))
-"""N, R, W with R + W > N, so that reads see every acknowledged write; W > 1, so that a disk may be
-lost."""
+"""(N, R, W) with R + W > N, so reads see acknowledged writes, and W > 1, so a disk may be lost."""
 LIMIT_MS = 120_000.0
-"""No run takes longer in virtual time; else something never ends."""
 STEP_MS = 50.0
 
 
 class ScenarioConfig(NamedTuple):
-    """The size of a run."""
+    """The cluster, workloads and faults of a run."""
 
     operations: int = 2000
     clients: int = 12
+    policy_clients: int = 0
+    """How many of the clients use the production retry policy."""
     keys: int = 20
     nodes: int = 0
-    """0: 3 to 5, from the seed."""
+    """Initial members; 0 draws 3 to 5 from the seed."""
     tracks: int = 3
+    """Number of concurrent fault sequences."""
     hasty: float = 0.05
-    """How often a client asks what became of a write that is still on its way."""
+    """The fraction of writes whose outcome is requested while they are still in flight."""
     kinds: tuple[str, ...] = KINDS
     mix: Mix = DEFAULT_MIX
     gap_ms: float = GAP_MS
@@ -91,44 +89,44 @@ class ScenarioConfig(NamedTuple):
     timing: Timing = TIMING
     options: EngineOptions = OPTIONS
     deaths: int = 0
-    """So many nodes die for good, one after the other, and are replaced; at most `spares`."""
+    """Nodes that die permanently and are replaced, one at a time; at most `spares`."""
     spares: int = 2
-    """Nodes that are no members at first."""
+    """Nodes that start outside the ring."""
     lives: int = 0
-    """Items whose values end and are touched, each in the hands of one client more."""
+    """Clients that each write and touch one expiring item."""
     ends: int = 2
-    """So many values of each, one after the other."""
+    """Expiries that each TTL client waits for."""
     pages: int = 0
-    """The same of documents (dynamo.testing.workloads.document_ttl)."""
+    """Clients that each update one expiring CRDT document."""
     script: Script | None = None
-    """What is done and befalls, instead of what the seed would draw."""
+    """Faults and operations to replay instead of drawing them."""
     browsers: int = 0
-    """Clients who read items in order (dynamo.testing.workloads.queries)."""
+    """Clients that run range queries."""
     documents: int = 0
-    """So many clients more, which count and collect in documents (dynamo.testing.workloads.documents)."""
+    """Clients that update CRDT counters and sets."""
     document_operations: int = 80
-    """Of each of them."""
+    """Operations per CRDT client."""
     watchers: int = 0
-    """Clients who follow the changes of the first table (dynamo.testing.workloads.watch)."""
+    """Change stream consumers on the first table."""
     table_orders: int = 0
-    """Orders of an operator who alters, creates and drops tables (dynamo.testing.faults.schema)."""
+    """Admin commands that alter, create or drop tables."""
     duplicates: float = 0.0
     """The fraction of writes that clients send twice, without marking the copy as a retry."""
     replays: bool = False
-    """Whether writes reported as not applied are delivered again (dynamo.testing.workloads.replays)."""
+    """Whether writes reported as not applied are delivered again."""
     limit_ms: float = LIMIT_MS
-    """Virtual time after which a cluster that has not healed never will."""
+    """Virtual time after which an unfinished run fails."""
 
 
 DEFAULT = ScenarioConfig()
 
 
 class Result(NamedTuple):
-    """What a run was like."""
+    """The outcome and statistics of a run."""
 
     seed: int
     violation: str
-    """Empty when every promise held."""
+    """Empty if the run passed."""
     operations: int
     faults: dict[str, int]
     overlapping_max: int
@@ -136,11 +134,13 @@ class Result(NamedTuple):
     events: int
     virtual_ms: float
     check: str = ""
-    """Which function found the violation."""
+    """The name of the function that raised."""
+    crashed: bool = False
+    """Whether the run ended with an unexpected exception rather than a failed check."""
 
 
 class Scenario:
-    """A seed's run."""
+    """A run against eventually consistent tables."""
 
     def __init__(
         self, seed: int, shape: ScenarioConfig = DEFAULT, trace: Trace | None = None
@@ -149,8 +149,8 @@ class Scenario:
         self.world = World(seed, trace)
         rng = self.world.rng("shape")
         nodes = shape.nodes or rng.choice((3, 3, 4, 5))
-        config = config_of(shape, nodes + shape.spares)
-        self.cluster = Cluster(self.world, config, self, shape.options, shape.spares)
+        cluster_config = config_of(shape, nodes + shape.spares)
+        self.cluster = Cluster(self.world, cluster_config, self, shape.options, shape.spares)
         self.counts: Counter[str] = Counter()
         self.histories = [
             KeyHistory(
@@ -162,16 +162,20 @@ class Scenario:
             for i in range(shape.keys)
             for table in (shape.tables[i % len(shape.tables)],)
         ]
-        self.shelf = _shelf(shape.tables[0]) if shape.browsers else []
+        self.query_histories = _build_query_histories(shape.tables[0]) if shape.browsers else []
         documents = shape.documents, shape.document_operations, shape.duplicates
         self.documents = Documents(self.cluster, self.counts, *documents)
-        everything = (*self.histories, *self.shelf, *self.documents.histories)
-        self._by_key = {(each.table, each.key, each.sort_key): each for each in everything}
-        self.lives = Lives(self.cluster, _keepers(self.cluster, shape, self.counts))
-        self.clients = [
-            Client(self.cluster, i + 1, self.counts, shape.hasty, shape.duplicates)
-            for i in range(shape.clients)
-        ]
+        histories = (*self.histories, *self.query_histories, *self.documents.histories)
+        self._by_key = {(each.table, each.key, each.sort_key): each for each in histories}
+        self.ttl_workload = Lives(
+            self.cluster, _build_ttl_clients(self.cluster, shape, self.counts)
+        )
+        self.clients: list[Client] = []
+        for i in range(shape.clients):
+            kind = RetryPolicyClient if i < shape.policy_clients else Client
+            self.clients.append(
+                kind(self.cluster, i + 1, self.counts, shape.hasty, shape.duplicates)
+            )
         script = shape.script
         self.workload = Workload(
             self.clients,
@@ -183,12 +187,12 @@ class Scenario:
         self.browsers = [
             Browser(
                 Client(self.cluster, shape.clients + i + 1, self.counts),
-                self.shelf,
+                self.query_histories,
                 lambda: self.workload.done,
             )
             for i in range(shape.browsers)
         ]
-        first = [history for history in everything if history.table == shape.tables[0].id]
+        first = [history for history in histories if history.table == shape.tables[0].id]
         self.watchers = [
             Watcher(
                 Client(self.cluster, shape.clients + shape.browsers + i + 1, self.counts),
@@ -198,45 +202,48 @@ class Scenario:
             for i in range(shape.watchers)
         ]
         quorums = [each for each in QUORUMS if not shape.deaths or min(each[1:]) > 1]
-        self.orders = TableOrders(self.cluster, shape.table_orders, shape.tables, quorums)
+        self.schema_changes = TableOrders(self.cluster, shape.table_orders, shape.tables, quorums)
         unwatched = shape.tables[1:] if shape.watchers else shape.tables
         self.replays = Replays(self.cluster, unwatched, self.counts)
         self.faults = Faults(self.cluster, shape.tracks, shape.kinds, shape.gap_ms, shape.deaths)
 
     def script(self) -> Script:
-        """All that was begun so far, written down."""
+        """Return the faults and operations started so far."""
         return Script(tuple(self.faults.begun), tuple(self.workload.planned))
 
     def run(self) -> Result:
-        """Everything, from the first start to the last check."""
+        """Run to completion or to the first violation."""
         violation = check = ""
+        crashed = False
         try:
             self._run()
-        except Exception as error:  # whatever a node raises ends it, which no fault asked for
+        except Exception as error:
+            crashed = not isinstance(error, AssertionError)
             kind = "" if isinstance(error, Violation) else f"{type(error).__name__}: "
             violation = f"at {self.world.now:.1f} ms: {kind}{error}"
-            check = _raiser(error)
+            check = _find_raiser(error)
         return Result(
-            self.seed,
-            violation,
-            self.workload.begun,
-            dict(self.faults.counts),
-            self.faults.overlapping_max,
-            dict(self.counts),
-            self.world.events,
-            self.world.now,
-            check,
+            seed=self.seed,
+            violation=violation,
+            operations=self.workload.begun,
+            faults=dict(self.faults.counts),
+            overlapping_max=self.faults.overlapping_max,
+            outcomes=dict(self.counts),
+            events=self.world.events,
+            virtual_ms=self.world.now,
+            check=check,
+            crashed=crashed,
         )
 
-    def told(self, scope: CoordinatorState, asked: Put | OutcomeRequest, applied: bool) -> None:
-        """A node says what became of a write: are there as many disks that would remember?"""
-        history = self._by_key.get((asked.table, asked.key, asked.sort_key))
+    def told(self, scope: CoordinatorState, request: Put | OutcomeRequest, applied: bool) -> None:
+        """Check a write outcome against the disks at the moment a node reports it."""
+        history = self._by_key.get((request.table, request.key, request.sort_key))
         if history is None:
-            return  # a life, or the operator's, in a table that no client uses
-        identity = write_identity(asked.operation)
+            return  # the TTL, replay and schema workloads keep no history
+        identity = write_identity(request.operation)
         write = next(w for w in reversed(history.writes) if w.operation.endswith(identity))
         key, machines = self.item(history), self.cluster.machines
-        node, table, partition = scope.me, scope.tables[asked.table], partition_of_key(key)
+        node, table, partition = scope.me, scope.tables[request.table], partition_of_key(key)
         for ring in scope.rings.both:
             owners = ring.preference_list(partition, table.n)
             if applied:
@@ -265,52 +272,54 @@ class Scenario:
         for browser in self.browsers:
             browser.begin()
         self.documents.begin()
-        self.lives.begin()
+        self.ttl_workload.begin()
         for watcher in self.watchers:
             watcher.begin()
-        self.orders.begin()
+        self.schema_changes.begin()
         if self.shape.replays:
             self.replays.run()
         self._until(lambda: self.workload.done and self.documents.done, "the clients never finish")
-        self._until(lambda: all(each.done for each in self.browsers), "a browser never finishes")
-        self._until(lambda: all(each.done for each in self.watchers), "a watcher never rests")
-        self._until(lambda: self.lives.done, "some lives never end")
-        self.orders.stop()
+        self._until(lambda: all(each.done for each in self.browsers), "queries never finish")
+        self._until(lambda: all(each.done for each in self.watchers), "a watcher never stops")
+        self._until(lambda: self.ttl_workload.done, "the TTL clients never finish")
+        self.schema_changes.stop()
         self.replays.stop()
         self.faults.stop()
         self._until(self.cluster.is_quiet, "the cluster never heals")
-        self._until(self._mended, "a damaged value is never repaired")
-        histories = [*self.histories, *self.shelf, *self.documents.histories]
+        self._until(self._probe_corruption, "a damaged value is never repaired")
+        histories = [*self.histories, *self.query_histories, *self.documents.histories]
         items = [self.item(history) for history in histories]
         self._until(lambda: agree(self.cluster, items), "the owners never agree")
         written = [history for history in histories if history.writes]
-        self._until(self.lives.are_over, "what has ended is never deleted")
-        finale = FinalChecks(self.cluster, self.clients, written)
-        finale.begin()
-        self._until(lambda: finale.done, "the last questions are never answered")
-        self._until(self.cluster.is_quiet, "the cluster never rests")
-        dropped = "something of a dropped table is never removed"
+        self._until(self.ttl_workload.are_over, "expired values are never deleted")
+        final_checks = FinalChecks(self.cluster, self.clients, written)
+        final_checks.begin()
+        self._until(lambda: final_checks.done, "the final requests never complete")
+        self._until(self.cluster.is_quiet, "the cluster never becomes idle")
+        dropped = "a dropped table's records are never removed"
         self._until(lambda: not holds_dropped(self.cluster), dropped)
-        finale.check(self.item)
+        final_checks.check(self.item)
         check_trees(self.cluster)
         for watcher in self.watchers:
             watcher.end()
-        self._until(lambda: all(each.done for each in self.watchers), "changes never end")
+        self._until(lambda: all(each.done for each in self.watchers), "a watcher never catches up")
         for watcher in self.watchers:
             for history in written:
                 item = self.item(history)
-                watcher.check(history, item, finale.records(history, item))
+                watcher.check(history, item, final_checks.records(history, item))
 
-    def _mended(self) -> bool:
-        """Whether no damaged value is left. A sweep comes round too late: a client looks, again and
-        again, for it may find its connection broken."""
+    def _probe_corruption(self) -> bool:
+        """Read every corrupt record to trigger its repair; return True once none is left.
+
+        Runs are too short for the background sweep to find them.
+        """
         left = damaged(self.cluster)
         for node, key in left:
             self.clients[0].look_at(node, key)
         return not left
 
     def item(self, history: KeyHistory) -> ItemKey:
-        """Under which key nodes hold an item."""
+        """Return the item's storage key."""
         return self.cluster.item(TableId(history.table), history.key, history.sort_key)
 
     def _until(self, happened: Callable[[], bool], else_: str) -> None:
@@ -320,8 +329,8 @@ class Scenario:
             self.world.run_until(self.world.now + STEP_MS)
 
 
-def _shelf(table: TableConfig) -> list[KeyHistory]:
-    """Items of one partition key, in their order."""
+def _build_query_histories(table: TableConfig) -> list[KeyHistory]:
+    """Return histories for the items of one partition key, in sort key order."""
     names = [b"%02d" % number for number in range(SHELF_ITEMS)]
     return [
         KeyHistory(table.id, table.conflict_rule, b"shelf", name, sloppy=table.sloppy)
@@ -329,21 +338,21 @@ def _shelf(table: TableConfig) -> list[KeyHistory]:
     ]
 
 
-def _raiser(error: Exception) -> str:
-    """The function that raised."""
+def _find_raiser(error: Exception) -> str:
     *_, (frame, _) = walk_tb(error.__traceback__)
     return frame.f_code.co_name
 
 
-def _keepers(cluster: Cluster, shape: ScenarioConfig, counts: "Counter[str]") -> list[Keeper]:
-    """Who has an item each that ends."""
-    made = cluster, counts, shape.ends
-    pages = [PageKeeper(number, *made) for number in range(shape.pages)]
-    return [*[Keeper(number, *made) for number in range(shape.lives)], *pages]
+def _build_ttl_clients(
+    cluster: Cluster, shape: ScenarioConfig, counts: "Counter[str]"
+) -> list[Keeper]:
+    values = [Keeper(i, cluster, counts, shape.ends) for i in range(shape.lives)]
+    crdts = [PageKeeper(i, cluster, counts, shape.ends) for i in range(shape.pages)]
+    return [*values, *crdts]
 
 
 def config_of(shape: ScenarioConfig, nodes: int) -> ClusterConfig:
-    """That of a run with so many machines."""
+    """Build the cluster configuration for `nodes` machines, including spares."""
     members = tuple(
         NodeConfig(
             NodeId(f"n{i + 1}"),

@@ -1,23 +1,20 @@
-"""A run written down: which fault began when, and which client did what when.
+"""A recording of the faults and operations of a run.
 
-Every episode and every operation draws from a generator of its own, named by its number, so that
-any of them can be left out and the others stay what they were, at the times at which they were.
-That is what lets a failing run be shortened (`dynamo.testing.runner.shrink`).
+Each fault and operation draws from its own RNG stream, keyed by its number. Removing one leaves the
+others unchanged, which makes shrinking possible.
 """
 
 from typing import NamedTuple
 
 
 class PlannedFault(NamedTuple):
-    """The episode of that number."""
-
     number: int
     kind: str
     at_ms: float
 
 
 class PlannedOperation(NamedTuple):
-    """A client's operation of that number; it begins no sooner, and after its last one ended."""
+    """Starts at `at_ms`, or when the client's previous operation ends if that is later."""
 
     client: int
     number: int
@@ -25,7 +22,5 @@ class PlannedOperation(NamedTuple):
 
 
 class Script(NamedTuple):
-    """All that happens to a cluster from outside."""
-
     faults: tuple[PlannedFault, ...] = ()
     operations: tuple[PlannedOperation, ...] = ()

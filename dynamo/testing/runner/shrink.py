@@ -1,11 +1,7 @@
-"""Shortens a failing run: which clients, operations and faults does the failure need?
-
-    the whole run, written down ─▶ without half of the clients? ─▶ without some operations, faults?
-      ─▶ ... as long as the same check fails ─▶ nothing can be left out any more, or no patience
+"""Minimize a failing run by removing clients, operations and faults.
 
 This is delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input",
-2002): parts of a list are left out, larger ones first. A shorter run is another run, in which what
-is left happens at the same times; it counts only if it fails in the same check.
+2002). Remaining events keep their times, and a shorter run counts only if the same check fails.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -16,37 +12,34 @@ from dynamo.testing.runner.scenario import DEFAULT, Result, Scenario, ScenarioCo
 from dynamo.testing.runner.script import PlannedFault, PlannedOperation, Script
 
 RUNS_MAX = 400
-"""How many shorter runs are tried."""
 
-UNREMARKABLE = ("Tick()", "Persisted(tokens=[])")
+HIDDEN_EVENTS = ("Tick()", "Persisted(tokens=[])")
 """Events that a transcript leaves out."""
 
 Item = TypeVar("Item")
 
 
-class Shrunk(NamedTuple):
+class ShrinkResult(NamedTuple):
     """The shortest run found that still fails."""
 
     shape: ScenarioConfig
     script: Script
     result: Result
     runs: int
-    """Tried on the way."""
 
 
 class Shrinker:
-    """One failing seed, and the shortest script of it that is known to fail."""
+    """Tracks the shortest script known to fail for one seed."""
 
     def __init__(self, seed: int, shape: ScenarioConfig, runs_max: int) -> None:
-        self._seed, self._shape, self._left = seed, shape, runs_max
+        self._seed, self._shape, self._runs_left = seed, shape, runs_max
         self.runs = 0
-        whole = self._run(shape)
-        self.result, self.script = whole
+        self.result, self.script = self._run(shape)
 
     def shrink(self) -> None:
-        """Leave out what can be, until nothing can or patience ends."""
+        """Shrink until nothing can be removed or the run budget is spent."""
         before = None
-        while before != self.script and self._left > 0:
+        while before != self.script and self._runs_left > 0:
             before = self.script
             self._drop_clients()
             self._drop(self.script.faults, self._with_faults)
@@ -60,9 +53,9 @@ class Shrinker:
 
     def _still_fails(self, script: Script) -> bool:
         """Try a shorter script, and keep it if the same check fails."""
-        if self._left <= 0:
+        if self._runs_left <= 0:
             return False
-        self._left -= 1
+        self._runs_left -= 1
         result, begun = self._run(self._shape._replace(script=script))
         if result.check != self.result.check:
             return False
@@ -87,11 +80,11 @@ class Shrinker:
         return self.script._replace(operations=tuple(kept))
 
     def _drop(self, items: Sequence[Item], script_of: Callable[[Sequence[Item]], Script]) -> None:
-        """Leave out parts of a list, halves first, then smaller and smaller ones."""
+        """Try removing chunks of `items`, halving the chunk size after each pass."""
         kept = list(items)
         size = max(1, len(kept) // 2)
         while kept:
-            for part in _parts(kept, size):
+            for part in _split_from_end(kept, size):
                 fewer = [item for item in kept if item not in part]
                 if self._still_fails(script_of(fewer)):
                     kept = fewer
@@ -100,30 +93,32 @@ class Shrinker:
             size = max(1, size // 2)
 
 
-def shrink(seed: int, shape: ScenarioConfig = DEFAULT, runs_max: int = RUNS_MAX) -> Shrunk | None:
-    """The shortest failing run of a seed that was found; None if the seed does not fail."""
+def shrink(
+    seed: int, shape: ScenarioConfig = DEFAULT, runs_max: int = RUNS_MAX
+) -> ShrinkResult | None:
+    """Return the shortest failing run found, or None if the seed passes."""
     shrinker = Shrinker(seed, shape, runs_max)
     if not shrinker.result.violation:
         return None
     shrinker.shrink()
     script = shrinker.script
-    return Shrunk(shape._replace(script=script), script, shrinker.result, shrinker.runs)
+    return ShrinkResult(shape._replace(script=script), script, shrinker.result, shrinker.runs)
 
 
-def transcript(seed: int, shrunk: Shrunk) -> Iterator[str]:
-    """What happens in it, line by line, and the violation."""
+def transcript(seed: int, shrunk: ShrinkResult) -> Iterator[str]:
+    """Replay a shrunk run and yield its trace, ending with the violation."""
     lines: list[str] = []
     trace: Trace = lines.append
     scenario = Scenario(seed, shrunk.shape, trace)
     result = scenario.run()
-    assert result.check == shrunk.result.check, "a script repeats its run"
-    yield from (line for line in lines if not line.endswith(UNREMARKABLE))
+    assert result.check == shrunk.result.check, "the script did not reproduce the failure"
+    yield from (line for line in lines if not line.endswith(HIDDEN_EVENTS))
     faults, operations = len(shrunk.script.faults), len(shrunk.script.operations)
     yield f"seed {seed}: {faults} faults and {operations} operations are left ({shrunk.runs} runs)"
     yield result.violation
 
 
-def _parts(items: Sequence[Item], size: int) -> Iterator[list[Item]]:
-    """From the last to the first: what follows a failure is not its cause."""
+def _split_from_end(items: Sequence[Item], size: int) -> Iterator[list[Item]]:
+    """Yield the last chunk first: late events are least likely to cause the failure."""
     for end in range(len(items), 0, -size):
         yield list(items[max(0, end - size) : end])

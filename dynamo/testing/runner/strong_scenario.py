@@ -1,7 +1,7 @@
-"""P7 in one run from one seed: clients of strong items under faults, and a verdict on each item.
+"""One simulated run against a strong table (P7).
 
-clients work under faults ─▶ all healed ─▶ every member reads every item ─▶ linearizable?
-followers are told meanwhile ──────────────────────────────────────────────▶ all of its versions?
+Clients and watchers work under faults. After healing, every member reads every item. Each item's
+history must be linearizable, and the watchers must have received every version.
 """
 
 from collections import Counter
@@ -27,33 +27,32 @@ from dynamo.testing.workloads.strong_watch import StrongWatcher
 CLIENTS, WATCHERS, KEYS = 8, 2, 2
 LEDGER = TableId(1)
 TABLES = (TableConfig("ledger", LEDGER, 3, conflict_rule="strong"),)
-CLOCKS_MS, CLOCKS_RATE = 1000.0, 40.0
-"""Nodes' clocks are wrong by so much at most, and run so much faster than all else, that values end
-while clients are at work: they cannot live for less than a second."""
+CLOCK_OFFSET_MS_MAX, CLOCK_RATE = 1000.0, 40.0
+"""Wall clocks run fast so that values expire during a run; the minimum TTL is one second."""
 READS_MAX, RETRY_MS = 20, 100.0
 
 
 class StrongResult(NamedTuple):
-    """What a run was like."""
+    """The outcome and statistics of a run."""
 
     seed: int
     violation: str
-    """Empty when all items were linearizable."""
+    """Empty if the run passed."""
     calls: int
     faults: dict[str, int]
     outcomes: dict[str, int]
+    crashed: bool = False
+    """Whether the run ended with an unexpected exception rather than a failed check."""
 
 
 def strong_shape(seed: int) -> ScenarioConfig:
-    """A cluster as any seed has it, with strong tables and disks that sync."""
+    """Draw a configuration with one strong table and `fsync` durability."""
     shape = drawn(seed, ScenarioConfig(tables=TABLES, keys=KEYS))
     options = shape.options._replace(durability="fsync")
     return shape._replace(options=options, watchers=WATCHERS)
 
 
 class StrongScenario:
-    """A seed's run."""
-
     def __init__(
         self, seed: int, shape: ScenarioConfig | None = None, trace: Trace | None = None
     ) -> None:
@@ -61,8 +60,8 @@ class StrongScenario:
         self._shape = shape = shape or strong_shape(seed)
         self._world = World(seed, trace)
         nodes = shape.nodes or 3
-        config = config_of(shape, nodes + shape.spares)
-        self._cluster = Cluster(self._world, config, self, shape.options, shape.spares)
+        cluster_config = config_of(shape, nodes + shape.spares)
+        self._cluster = Cluster(self._world, cluster_config, self, shape.options, shape.spares)
         self.histories = [ItemHistory(LEDGER, b"k%d" % number) for number in range(shape.keys)]
         self._counts: Counter[str] = Counter()
         self._clients = [
@@ -75,26 +74,26 @@ class StrongScenario:
         ]
         self._faults = Faults(self._cluster, shape.tracks, shape.kinds, shape.gap_ms)
 
-    def told(self, scope: CoordinatorState, asked: Put | OutcomeRequest, applied: bool) -> None:
-        """Nobody writes records here."""
-        raise Violation(f"{scope.me} answers {asked}, which nobody asked")
+    def told(self, scope: CoordinatorState, request: Put | OutcomeRequest, applied: bool) -> None:
+        raise Violation(f"{scope.me} responded to {request}, which no client sent")
 
     def run(self) -> StrongResult:
-        """Everything, from the first start to the verdicts."""
-        violation = ""
+        """Run to completion or to the first violation."""
+        violation, crashed = "", False
         try:
             self._run()
-        except Exception as error:  # whatever a node raises ends it, which no fault asked for
+        except Exception as error:
+            crashed = not isinstance(error, AssertionError)
             violation = f"at {self._world.now:.1f} ms: {type(error).__name__}: {error}"
         calls = sum(len(history.calls) for history in self.histories)
         faults, outcomes = dict(self._faults.counts), dict(self._counts)
-        return StrongResult(self.seed, violation, calls, faults, outcomes)
+        return StrongResult(self.seed, violation, calls, faults, outcomes, crashed)
 
     def _run(self) -> None:
         rng = self._world.rng("strong clocks")
         for machine in self._cluster.machines.values():
-            machine.clock.offset_ms = rng.uniform(-CLOCKS_MS, CLOCKS_MS)
-            machine.clock.rate = CLOCKS_RATE
+            machine.clock.offset_ms = rng.uniform(-CLOCK_OFFSET_MS_MAX, CLOCK_OFFSET_MS_MAX)
+            machine.clock.rate = CLOCK_RATE
             machine.start()
         self._until(self._cluster.is_quiet, "the cluster never starts")
         self._faults.begin([client.name for client in self._clients])
@@ -113,30 +112,30 @@ class StrongScenario:
                 raise Violation(f"the history of {history.key!r} is not linearizable")
         for watcher in self._watchers:
             watcher.end()
-        self._until(lambda: all(each.done for each in self._watchers), "changes never end")
+        self._until(lambda: all(each.done for each in self._watchers), "a watcher never catches up")
         for watcher in self._watchers:
             watcher.check()
 
     def _read_all(self) -> None:
-        """Every member tells every item."""
+        """Read every item through every member."""
         waiting = len(self.histories) * len(self._cluster.topology.members)
 
-        def ask(history: ItemHistory, node: NodeId, left: int) -> None:
+        def read(history: ItemHistory, node: NodeId, left: int) -> None:
             def answered(is_done: bool) -> None:
                 nonlocal waiting
                 if is_done:
                     waiting -= 1
                 elif left:
-                    self._world.at(RETRY_MS, ask, history, node, left - 1)
+                    self._world.at(RETRY_MS, read, history, node, left - 1)
                 else:
-                    raise Violation(f"a healed cluster does not tell {history.key!r} at {node}")
+                    raise Violation(f"{node} cannot read {history.key!r} after healing")
 
             self._clients[0].read(history, answered, node)
 
         for node in self._cluster.topology.members:
             for history in self.histories:
-                ask(history, node, READS_MAX)
-        self._until(lambda: not waiting, "the last reads are never answered")
+                read(history, node, READS_MAX)
+        self._until(lambda: not waiting, "the final reads never complete")
 
     def _until(self, happened: Callable[[], bool], else_: str) -> None:
         while not happened():

@@ -1,11 +1,9 @@
-"""What a seed draws before its run begins: a swarm of runs that are unlike each other.
+"""Draw a `ScenarioConfig` from a seed (Groce et al., "Swarm Testing", 2012).
 
-A run in which everything may happen hides what needs many of one thing and none of another: a
-queue that only fills while nobody crashes, a read that is stale only where W is N. So each seed
-leaves out some kinds of faults and of operations altogether, and draws the size and the options of
-its cluster (Groce and others, "Swarm Testing", 2012). One seed in four has every kind of fault.
+Enabling everything at once hides some bugs, such as a queue that fills only while no node crashes.
+So each seed omits some faults and operations, and varies the cluster's size and settings.
 
-What is drawn is a `ScenarioConfig`; nothing of the run itself is.
+Draw a new setting from its own RNG stream, so that the other settings of each seed stay the same.
 """
 
 from dataclasses import replace
@@ -21,17 +19,17 @@ from dynamo.testing.runner.scenario import DEFAULT, QUORUMS, TABLES, TIMING, Sce
 from dynamo.testing.workloads.ttl import LIFE_SKEW_MS
 from dynamo.testing.workloads.workload import DEFAULT_MIX, Mix
 
-ALL_KINDS = 0.25
+ALL_KINDS_SHARE = 0.25
 """Share of seeds with every kind of fault."""
 KINDS_MIN = 4
 
 
 def drawn(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
-    """The shape of a seed's run; what `base` sets otherwise than the default stays."""
+    """Draw the seed's configuration; non-default fields of `base` override it."""
     rng = Random(f"{seed} swarm")
     nodes = rng.choice((3, 3, 3, 4, 4, 6))
     interval = rng.random() < 0.1
-    fresh = ScenarioConfig(
+    config = ScenarioConfig(
         operations=base.operations,
         clients=rng.choice((8, 12, 12, 20)),
         keys=rng.choice((4, 12, 20, 20)),
@@ -39,14 +37,18 @@ def drawn(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
         tracks=rng.choice((3, 3, 4, 6)),
         gap_ms=rng.choice((10.0, 20.0, 60.0, 60.0)),
         hasty=rng.choice((0.0, 0.05, 0.05, 0.3)),
-        kinds=_kinds(rng, interval) + _silent_disk_faults(seed),
-        mix=_mix(rng)._replace(get_blocking=_blocking(seed), batch=_batches(seed)),
-        tables=_tables(rng, nodes),
+        kinds=_draw_fault_kinds(rng, interval) + _draw_silent_disk_faults(seed),
+        mix=_draw_mix(rng)._replace(
+            get_blocking=Random(f"{seed} blocking repair").choice((0.0, 0.0, 20.0)),
+            batch=Random(f"{seed} batches").choice((0.0, 0.0, 20.0)),
+        ),
+        policy_clients=Random(f"{seed} retry policy").choice((0, 0, 4)),
+        tables=_draw_tables(rng, nodes),
         partitions=rng.choice((32, 64)),
-        limits=_limits(rng),
-        node_limits=_node_limits(rng),
-        timing=_timing(rng),
-        options=_options(rng, interval),
+        limits=_draw_limits(rng),
+        node_limits=_draw_node_limits(rng),
+        timing=_draw_timing(rng),
+        options=_draw_options(rng, interval),
         browsers=Random(f"{seed} browsers").choice((0, 0, 2, 4)),
         documents=Random(f"{seed} documents").choice((0, 0, 4)),
         watchers=Random(f"{seed} watchers").choice((0, 0, 1, 2)),
@@ -54,30 +56,30 @@ def drawn(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
         duplicates=Random(f"{seed} duplicates").choice((0.0, 0.0, 0.0, 0.2)),
         table_orders=Random(f"{seed} table orders").choice((0, 0, 6, 20)),
     )
-    fresh = fresh._replace(deaths=_deaths(seed, fresh.tables))
-    fresh = _with_lives(seed, fresh)
-    kept = {
+    config = config._replace(deaths=_draw_deaths(seed, config.tables))
+    config = _add_ttl_clients(seed, config)
+    overrides = {
         name: value for name, value in base._asdict().items() if value != getattr(DEFAULT, name)
     }
-    return fresh._replace(**kept)
+    return config._replace(**overrides)
 
 
 def described(shape: ScenarioConfig) -> str:
-    """A shape in one line, for people."""
+    """Summarize a configuration in one line."""
     tables = ", ".join(f"{t.name} {t.n}/{t.r}/{t.w}" for t in shape.tables)
     deaths = f" {shape.deaths} of them die," if shape.deaths else ""
     return (
-        f"{shape.nodes} nodes,{deaths} {shape.clients} clients, {shape.browsers} browsers, "
-        f"{shape.watchers} watchers, {shape.table_orders} orders about tables, "
+        f"{shape.nodes} nodes,{deaths} {shape.clients} clients, {shape.browsers} query clients, "
+        f"{shape.watchers} watchers, {shape.table_orders} schema changes, "
         f"{shape.keys} keys, {tables}, "
         f"{shape.options.durability}; {shape.tracks} tracks of {', '.join(shape.kinds)}"
     )
 
 
-def _kinds(rng: Random, interval: bool) -> tuple[str, ...]:
-    """Some of the kinds, and at least three that can always go on."""
+def _draw_fault_kinds(rng: Random, interval: bool) -> tuple[str, ...]:
+    """Draw a subset, topped up to KINDS_MIN with faults that do not need intact disks."""
     possible = [kind for kind in KINDS if not (interval and kind in NEEDS_FSYNC)]
-    if rng.random() < ALL_KINDS:
+    if rng.random() < ALL_KINDS_SHARE:
         return tuple(possible)
     share = rng.choice((0.3, 0.5, 0.8))
     chosen = [kind for kind in possible if rng.random() < share]
@@ -86,21 +88,19 @@ def _kinds(rng: Random, interval: bool) -> tuple[str, ...]:
     return tuple(chosen)
 
 
-def _silent_disk_faults(seed: int) -> tuple[str, ...]:
+def _draw_silent_disk_faults(seed: int) -> tuple[str, ...]:
     """Draw each for one seed in four: only one disk fails at a time, so they displace disk loss."""
     return tuple(kind for kind in DiskFaults.SILENT if Random(f"{seed} {kind}").random() < 0.25)
 
 
-def _mix(rng: Random) -> Mix:
-    """Some kinds of operations more, others less or not at all."""
+def _draw_mix(rng: Random) -> Mix:
     weights = [weight * rng.choice((0.0, 0.5, 1.0, 1.0, 3.0)) for weight in DEFAULT_MIX[:-2]]
     weights[0] = DEFAULT_MIX.get
     return Mix(*weights)
 
 
-def _with_lives(seed: int, shape: ScenarioConfig) -> ScenarioConfig:
-    """In one run of four some values end. Drawn apart, so that all other seeds are what they were.
-    Clocks keep to their bound then, for by them it is judged."""
+def _add_ttl_clients(seed: int, shape: ScenarioConfig) -> ScenarioConfig:
+    """Add TTL clients to one seed in four. Their checks assume bounded clock skew."""
     rng = Random(f"{seed} lives")
     if rng.random() < 0.75:
         return shape
@@ -110,18 +110,7 @@ def _with_lives(seed: int, shape: ScenarioConfig) -> ScenarioConfig:
     return shape._replace(lives=rng.choice((2, 6)), pages=pages, kinds=kinds, timing=timing)
 
 
-def _blocking(seed: int) -> float:
-    """How many reads with blocking repair there are, in one run of three. Drawn apart, so that a
-    seed's other draws stay what they were."""
-    return Random(f"{seed} blocking repair").choice((0.0, 0.0, 20.0))
-
-
-def _batches(seed: int) -> float:
-    """How many batches there are, in one run of three; drawn apart as well."""
-    return Random(f"{seed} batches").choice((0.0, 0.0, 20.0))
-
-
-def _tables(rng: Random, nodes: int) -> tuple[TableConfig, ...]:
+def _draw_tables(rng: Random, nodes: int) -> tuple[TableConfig, ...]:
     possible = [quorum for quorum in QUORUMS if quorum[0] <= nodes]
     drawn_tables = []
     for table in TABLES:
@@ -130,15 +119,14 @@ def _tables(rng: Random, nodes: int) -> tuple[TableConfig, ...]:
     return tuple(drawn_tables)
 
 
-def _deaths(seed: int, tables: tuple[TableConfig, ...]) -> int:
-    """How many nodes die for good. With R or W = 1 one that cannot be asked may be a quorum by
-    itself: it is replaced by force only, which promises less."""
+def _draw_deaths(seed: int, tables: tuple[TableConfig, ...]) -> int:
+    """With R or W = 1 a dead node may be a quorum by itself, and replacing it requires `force`."""
     if any(min(table.r, table.w) == 1 for table in tables):
         return 0
     return Random(f"{seed} deaths").choice((0, 1, 2))
 
 
-def _limits(rng: Random) -> Limits:
+def _draw_limits(rng: Random) -> Limits:
     return Limits(
         operations_max=rng.choice((12, 64, 64)),
         retry_window_ms=rng.choice((2_000, 10_000)),
@@ -146,7 +134,7 @@ def _limits(rng: Random) -> Limits:
     )
 
 
-def _node_limits(rng: Random) -> NodeLimits:
+def _draw_node_limits(rng: Random) -> NodeLimits:
     return NodeLimits(
         operations_in_flight_max=rng.choice((4, 4096)),
         operations_per_client_max=rng.choice((1, 4)),
@@ -155,7 +143,7 @@ def _node_limits(rng: Random) -> NodeLimits:
     )
 
 
-def _timing(rng: Random) -> Timing:
+def _draw_timing(rng: Random) -> Timing:
     return replace(
         TIMING,
         repair_delay_ms=rng.choice((5, 20, 100)),
@@ -165,7 +153,7 @@ def _timing(rng: Random) -> Timing:
     )
 
 
-def _options(rng: Random, interval: bool) -> EngineOptions:
+def _draw_options(rng: Random, interval: bool) -> EngineOptions:
     return OPTIONS._replace(
         durability="interval" if interval else "fsync",
         log_bytes_max=rng.choice((24 << 10, 96 << 10, 96 << 10)),

@@ -1,9 +1,6 @@
-"""What simulated clients ask in batches: single requests, gathered by node and sent together.
+"""Combine single requests into batches, and split the responses again.
 
-    together(begin) ─▶ every request that `begin` makes waits ─▶ BatchPut, BatchGet or ReplicaGets
-    each answer in it ─▶ `then` of its own request, as if that had been sent alone
-
-So a batch is checked by whatever checks single operations.
+Each callback sees a single-request response, so the ordinary checkers cover batches.
 """
 
 from collections.abc import Callable
@@ -43,34 +40,32 @@ Then = Callable[[Any], None]
 """Takes a message, LOST or UNREACHABLE."""
 
 
-class Asked(NamedTuple):
-    """One request."""
-
+class PendingRequest(NamedTuple):
     node: NodeId
     message: Any
     then: Then
     patience_ms: float
 
 
-def gathered(requests: list[Asked], next_id: Callable[[], int]) -> list[Asked]:
-    """The same requests in as few messages as there can be; what has no batch stays alone."""
-    groups: dict[Any, list[Asked]] = {}
+def gathered(requests: list[PendingRequest], next_id: Callable[[], int]) -> list[PendingRequest]:
+    """Merge compatible requests into batches and leave the others unchanged."""
+    groups: dict[Any, list[PendingRequest]] = {}
     for request in requests:
-        groups.setdefault(_like(request), []).append(request)
+        groups.setdefault(_batch_key(request), []).append(request)
     return [
-        _together(group, next_id()) if len(group) > 1 else group[0] for group in groups.values()
+        _build_batch(group, next_id()) if len(group) > 1 else group[0] for group in groups.values()
     ]
 
 
 def puts_of(raw: tuple[Any, ...]) -> list[Put]:
-    """The single puts that a BatchPut stands for."""
+    """Split a raw BatchPut into single puts."""
     _, id, deadline_ms, epoch, table, writes, w, strict = raw
     head = (PUT, id, deadline_ms, epoch, table)
     return [Put._make((*head, *write[:5], w, strict, *write[5:])) for write in writes]
 
 
-def _like(request: Asked) -> Any:
-    """What requests of one batch have in common."""
+def _batch_key(request: PendingRequest) -> Any:
+    """Return the fields that all requests of a batch must share."""
     node, message = request.node, request.message
     if isinstance(message, Put):
         return node, BATCH_PUT, message[2:5], message.w, message.strict
@@ -79,7 +74,7 @@ def _like(request: Asked) -> Any:
     return (node, REPLICA_GETS) if isinstance(message, ReplicaGet) else id(request)
 
 
-def _together(group: list[Asked], id: int) -> Asked:
+def _build_batch(group: list[PendingRequest], id: int) -> PendingRequest:
     first = group[0].message
     message: Message
     if isinstance(first, Put):
@@ -92,26 +87,28 @@ def _together(group: list[Asked], id: int) -> Asked:
         message = BatchGet(BATCH_GET, id, *first[2:5], items, *first[7:])
     else:
         group.sort(key=lambda each: each.message.known != DIGEST_ONLY)
-        brief = sum(each.message.known == DIGEST_ONLY for each in group)
-        message = ReplicaGets(REPLICA_GETS, id, brief, tuple(each.message.key for each in group))
+        digest_count = sum(each.message.known == DIGEST_ONLY for each in group)
+        message = ReplicaGets(
+            REPLICA_GETS, id, digest_count, tuple(each.message.key for each in group)
+        )
 
     def answered(answer: Any) -> None:
-        for place, each in enumerate(group):
-            each.then(_part(answer, place, group))
+        for index, each in enumerate(group):
+            each.then(_extract_response(answer, index, group))
 
-    return Asked(group[0].node, message, answered, max(each.patience_ms for each in group))
+    return PendingRequest(group[0].node, message, answered, max(each.patience_ms for each in group))
 
 
-def _part(answer: Any, place: int, group: list[Asked]) -> Any:
-    """What one request of a group is told; a failure of the whole is one of each."""
+def _extract_response(answer: Any, index: int, group: list[PendingRequest]) -> Any:
+    """Return one request's response. A failure of the batch applies to every request."""
     if answer in (LOST, UNREACHABLE) or answer.kind not in (BATCH_RESPONSE, REPLICA_RECORDS):
         return answer
     if answer.kind == BATCH_RESPONSE:
-        return parse(answer.answers[place])
-    if place >= len(answer.found):
+        return parse(answer.answers[index])
+    if index >= len(answer.found):
         return LOST
-    if place in answer.refused:
+    if index in answer.refused:
         return ReplicaRefused(REPLICA_REFUSED, 0, "refused")
-    if group[place].message.known == DIGEST_ONLY:
-        return ReplicaDigest(REPLICA_DIGEST, 0, answer.found[place])
-    return ReplicaRecord(REPLICA_RECORD, 0, answer.found[place])
+    if group[index].message.known == DIGEST_ONLY:
+        return ReplicaDigest(REPLICA_DIGEST, 0, answer.found[index])
+    return ReplicaRecord(REPLICA_RECORD, 0, answer.found[index])

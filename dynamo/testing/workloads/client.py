@@ -1,11 +1,9 @@
-"""A simulated client: one operation after the other, each told to the history and checked.
+"""A simulated client that records each operation in the history and checks each read.
 
-    write    attempt ─▶ acknowledged
-                     ─▶ refused ─▶ the same operation through another coordinator
-                     ─▶ lost    ─▶ the same ─▶ ... ─▶ ask what became of it, or leave it unknown
-    read     by a coordinator, or of the replicas by the client itself
+It retries more aggressively than the real client: after any failure, through a random coordinator,
+and sometimes before the deadline. If the outcome stays unknown, it sends an outcome request.
 
-Every attempt of a write has the same identity, payload and first context. Some writes are also
+Every attempt of a write has the same identity, payload and context. Some writes are also
 duplicated, as by a hedging client or a proxy: the copy is not marked as a retry.
 """
 
@@ -13,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from dynamo.coordination.reads.quorum_read import QuorumRead as QuorumRead
+from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.writes.outcomes import APPLIED, NOT_APPLIED
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code
@@ -58,9 +56,9 @@ ATTEMPTS_MAX = 4
 RETRY_MS = 20.0
 DUPLICATE_AFTER_MS = (0.0, 0.0, 2.0, 150.0)
 """Upper bounds of a duplicate's delay: hedges, and replays after the response."""
-HASTY_MS = (0.1, 4.0)
-OWNERS, TRIED_OWNERS = 0.9, 0.6
-"""How often an owner is asked first, and after another node. Others pass it on, or stand in."""
+EARLY_TIMEOUT_MS = (0.1, 4.0)
+OWNER_SHARE, OWNER_SHARE_ON_RETRY = 0.9, 0.6
+"""The probability of choosing an owner as coordinator; other nodes forward or act as fallbacks."""
 CALLERS_FAULT = (
     Code.UNKNOWN_TABLE,
     Code.KEY_TOO_LARGE,
@@ -68,13 +66,13 @@ CALLERS_FAULT = (
     Code.INVALID_CONTEXT,
     Code.INVALID_QUORUM,
 )
-"""What a correct client is never told."""
+"""Errors that a correct client never receives."""
 
 Done = Callable[[], None]
 
 
 class Client:
-    """One session."""
+    """One client session."""
 
     def __init__(
         self,
@@ -84,8 +82,7 @@ class Client:
         hasty: float = 0.0,
         duplicates: float = 0.0,
     ) -> None:
-        """`hasty`: how often it asks what became of a write that is still on its way.
-        `duplicates`: the fraction of writes that are sent twice."""
+        """`early_outcomes` and `duplicates` are fractions of writes; see `ScenarioConfig`."""
         self._duplicates = duplicates
         self.name, self.number = f"c{number}", number
         self.world, self._cluster = cluster.world, cluster
@@ -93,7 +90,7 @@ class Client:
         self.clock = WallClock(cluster.world, self.rng.uniform(-40, 40))
         self._hybrid = HybridClock(cluster.config.timing.skew_ms_max)
         self._calls = Calls(cluster, self.name)
-        self._session, self._sequence, self._hasty = number, 0, hasty
+        self._session, self._sequence, self._early_outcomes = number, 0, hasty
         self._rings = Rings(cluster.ring)
         self._tables = {table.id: table for table in cluster.config.tables}
         self.counts = counts
@@ -103,7 +100,7 @@ class Client:
         self._window = RetryWindow(limits.operations_max, limits.retry_window_ms)
 
     def together(self, begin: Done) -> None:
-        """What `begin` reads and writes is asked in batches."""
+        """Send the requests that `start` makes as batches."""
         self._calls.together(begin)
 
     # writes
@@ -114,12 +111,8 @@ class Client:
         payload: bytes | None,
         context: Context,
         then: Callable[[Context | None], None],
-        ask: bool = True,
     ) -> Write:
-        """Put, or delete; `then` gets the new context once it is acknowledged, else None.
-
-        `ask`: ask what became of it if nobody could tell.
-        """
+        """Put, or delete if `payload` is None. `then` gets the new context, or None on failure."""
         stamp = self._hybrid.next(self.clock.wall_ms())
         self._sequence += 1
         operation = operation_id(stamp, self._session, self._sequence)
@@ -129,8 +122,8 @@ class Client:
         if is_duplicated and (needs_key or self.rng.random() < 0.5):
             operation = keyed_operation(stamp, operation)
         write = history.invoke(operation, payload, context, self.world.now)
-        self.world.note(self.name, "begins", write, "in place of", bin(context.seen))
-        self._attempt(write, context, then, ask, "")
+        self.world.note(self.name, "begins", write, "replacing", bin(context.seen))
+        self._start_write(write, context, then)
         if is_duplicated:
             write.duplicated = True
             write.uncertain += 1
@@ -171,15 +164,19 @@ class Client:
             retried=retried,
         )
 
+    def _start_write(
+        self, write: Write, context: Context, then: Callable[[Context | None], None]
+    ) -> None:
+        self._attempt(write, context, then, last="")
+
     def _attempt(
         self,
         write: Write,
         context: Context,
         then: Callable[[Context | None], None],
-        ask: bool,
         last: str,
     ) -> None:
-        """Through a coordinator, another one than the last."""
+        """Send one attempt through a coordinator other than `last`."""
         history = write.key
         node = self._coordinator(history, last)
         put = self._build_put(write, context, retried=write.uncertain > 0)
@@ -193,14 +190,14 @@ class Client:
             if self._is_certain(answer):
                 write.uncertain -= 1
             self._look_at_ring(answer)
-            if write.attempts < ATTEMPTS_MAX and not (ask and hasty):
+            if write.attempts < ATTEMPTS_MAX and not is_early:
                 delay = RETRY_MS * self.rng.random()
-                self.world.at(delay, self._attempt, write, context, then, ask, node)
+                self.world.at(delay, self._attempt, write, context, then, node)
             else:
-                self._gave_up(write, then, ask)
+                self._gave_up(write, then)
 
-        hasty = self.rng.random() < self._hasty
-        patience = self.rng.uniform(*HASTY_MS) if hasty else self._patience_ms()
+        is_early = self.rng.random() < self._early_outcomes
+        patience = self.rng.uniform(*EARLY_TIMEOUT_MS) if is_early else self._draw_timeout_ms()
         self._calls.call(node, put, answered, patience)
 
     def _acknowledged(
@@ -210,11 +207,10 @@ class Client:
         write.heard = True
         write.key.acknowledge(write, self.world.now)
         self._count(write, "acknowledged")
-        self.world.note(self.name, "is told of", write)
+        self.world.note(self.name, "completes", write)
         then(Context(answer.context, write.replaces | write.bit, answer.stamp))
 
-    def _gave_up(self, write: Write, then: Callable[[Context | None], None], ask: bool) -> None:
-        """No attempt was answered well."""
+    def _gave_up(self, write: Write, then: Callable[[Context | None], None]) -> None:
         self.world.note(self.name, "gives up", write)
         if not write.uncertain:
             write.key.deny(write, self.world.now)
@@ -223,17 +219,14 @@ class Client:
             return
         write.key.doubt(write, self.world.now)
         self._count(write, "unknown")
-        if ask:
-            self.ask_outcome(write, lambda: then(None))
-        else:
-            then(None)
+        self.ask_outcome(write, lambda: then(None))
 
-    def _patience_ms(self) -> float:
-        """How long this attempt is waited for; mostly longer than its deadline."""
+    def _draw_timeout_ms(self) -> float:
+        """Usually wait past the deadline; sometimes abandon an attempt that is still running."""
         return PATIENCE_MS if self.rng.random() < 0.85 else self.rng.uniform(5, 60)
 
     def _is_certain(self, answer: Any) -> bool:
-        """Whether this failed attempt has surely changed nothing."""
+        """Return whether a failed attempt definitely had no effect."""
         if answer == LOST:
             return False
         if answer == UNREACHABLE:
@@ -241,13 +234,13 @@ class Client:
         assert answer.kind == FAILED, f"a put was answered by {answer}"
         self.counts[f"refused {Code(answer.code).name.lower()}"] += 1
         if answer.code in CALLERS_FAULT:
-            raise Violation(f"{self.name} was told {answer}")
+            raise Violation(f"{self.name} sent a valid request but received {answer}")
         return not answer.unknown
 
     def ask_outcome(self, write: Write, then: Done, node: NodeId | None = None) -> None:
-        """What became of a write?"""
+        """Request the outcome of a write and record it in the history."""
         history = write.key
-        ask = OutcomeRequest(
+        request = OutcomeRequest(
             OUTCOME_REQUEST,
             self._calls.next_id(),
             DEADLINE_MS,
@@ -268,10 +261,10 @@ class Client:
                     history.deny(write, self.world.now)
             self._look_at_ring(answer)
             self.counts[f"outcome {state}"] += 1
-            self.world.note(self.name, "asked what became of", write, "and hears", state)
+            self.world.note(self.name, "outcome of", write, "is", state)
             then()
 
-        self._calls.call(node or self._coordinator(history, ""), ask, answered, PATIENCE_MS)
+        self._calls.call(node or self._coordinator(history, ""), request, answered, PATIENCE_MS)
 
     # reads
 
@@ -283,8 +276,7 @@ class Client:
         node: NodeId | None = None,
         blocking: bool = False,
     ) -> None:
-        """A get by a coordinator, with blocking repair or not; `then` gets its context, None if it
-        failed."""
+        """Read through a coordinator. `then` gets the context, or None on failure."""
         read = history.begin_read(self.world.now)
         get = Get(
             GET,
@@ -308,12 +300,12 @@ class Client:
             assert answer.kind == GET_RESPONSE, f"a get was answered by {answer}"
             self.counts[f"{kind} ok"] += 1
             seen = answer.payloads, answer.stamp, answer.context
-            then(self.shown(history, read, *seen, blocking=blocking))
+            then(self.verify_read(history, read, *seen, blocking=blocking))
 
         self._calls.call(node or self._coordinator(history, ""), get, answered, PATIENCE_MS)
 
     def read_replicas(self, history: KeyHistory, then: Callable[[Context | None], None]) -> None:
-        """A get that the client coordinates itself."""
+        """Read from the replicas directly, as the real client does."""
         read = history.begin_read(self.world.now)
         key = self.item(history)
 
@@ -329,7 +321,7 @@ class Client:
             payloads = payloads_of(record, history.rule)
             seen = seen_by_reader(record)
             self.counts["replica get ok"] += 1
-            then(self.shown(history, read, payloads, seen.stamp, encode_context(key, seen)))
+            then(self.verify_read(history, read, payloads, seen.stamp, encode_context(key, seen)))
 
         owners = list(self.owners(history))
         self.rng.shuffle(owners)
@@ -349,7 +341,7 @@ class Client:
     def read_page(
         self, span: KeyRange, limit: int, then: Callable[[QueryResponse | None], None]
     ) -> None:
-        """Items in order, by any node; `then` gets None if that failed."""
+        """Query one page through any node. `then` gets None on failure."""
         head = (QUERY, self._calls.next_id(), DEADLINE_MS, self._rings.epoch)
 
         def answered(answer: Any) -> None:
@@ -369,8 +361,7 @@ class Client:
     def watch(
         self, table: TableId, cursor: bytes, then: Callable[[WatchResponse | Code | None], None]
     ) -> None:
-        """Which items were written behind a cursor, by any node; `then` gets why there is no
-        answer, or None if nobody said."""
+        """Fetch the keys changed after `cursor`. `then` gets a page, an error code, or None."""
 
         def answered(answer: Any) -> None:
             if answer in (LOST, UNREACHABLE) or answer.kind == FAILED:
@@ -385,9 +376,9 @@ class Client:
         self._calls.call(node, watch, answered, PATIENCE_MS)
 
     def learn_ring(self, newest: bool = False) -> None:
-        """Ask some node (or whoever knows it) for the newest ring."""
-        asked = [self._cluster.accepting(name) for name in self._rings.members]
-        cores = [process.core for process in asked if process is not None]
+        """Refresh the ring from a random running node, or take the newest that any node has."""
+        processes = [self._cluster.accepting(name) for name in self._rings.members]
+        cores = [process.core for process in processes if process is not None]
         topologies = [core.topology for core in cores if core is not None]
         if newest:
             topology = self._cluster.topology
@@ -401,7 +392,6 @@ class Client:
             self._calls.speak_for(topology.epoch)
 
     def _look_at_ring(self, answer: Any) -> None:
-        """After a failure: does another ring hold?"""
         if answer in (LOST, UNREACHABLE):
             if self.rng.random() < 0.1:
                 self.learn_ring()
@@ -409,11 +399,11 @@ class Client:
             self.learn_ring()
 
     def look_at(self, node: NodeId, key: ItemKey) -> None:
-        """Ask one replica for its record, whatever it answers."""
-        ask = ReplicaGet(REPLICA_GET, self._calls.next_id(), key, None)
-        self._calls.call(node, ask, lambda _: None, PATIENCE_MS)
+        """Read a record from one replica and ignore the response."""
+        request = ReplicaGet(REPLICA_GET, self._calls.next_id(), key, None)
+        self._calls.call(node, request, lambda _: None, PATIENCE_MS)
 
-    def shown(
+    def verify_read(
         self,
         history: KeyHistory,
         read: Read,
@@ -423,7 +413,7 @@ class Client:
         *,
         blocking: bool = False,
     ) -> Context:
-        """Check what a read shows, and learn from it."""
+        """Check a read against the history and return its context."""
         self._hybrid.observe(stamp, self.clock.wall_ms())
         where = f"{self.name}'s read of {history.name} at {self.world.now:.1f}"
         where += f" (begun {read.began_ms:.1f})"
@@ -438,17 +428,16 @@ class Client:
         return history.context_of_read(token, found, read, stamp)
 
     def owners(self, history: KeyHistory) -> tuple[NodeId, ...]:
-        """Who holds an item, as far as this client knows."""
+        """Return the item's owners according to this client's ring."""
         n = self._tables[TableId(history.table)].n
         return self._rings.owners(partition_of_key(self.item(history)), n)
 
     def item(self, history: KeyHistory) -> ItemKey:
-        """Under which key nodes hold it."""
+        """Return the item's storage key."""
         return self._cluster.item(TableId(history.table), history.key, history.sort_key)
 
     def _coordinator(self, history: KeyHistory, last: str) -> NodeId:
-        """An owner mostly, oftener any node if one was tried; never the last one."""
-        owner = self.rng.random() < (TRIED_OWNERS if last else OWNERS)
+        owner = self.rng.random() < (OWNER_SHARE_ON_RETRY if last else OWNER_SHARE)
         nodes = self.owners(history) if owner else self._rings.members
         return self.rng.choice([node for node in nodes if node != last])
 

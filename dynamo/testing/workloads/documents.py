@@ -1,14 +1,11 @@
-"""Simulated clients that count and collect, on items that merge by themselves.
+"""The CRDT workload: counters and sets.
 
-    n0 n1 …   counters of 60 counts each; the i-th one adds 2**i
-    tags      a set; each element is added once, and some are taken out by who has seen them,
-              alone or with another element in their place
+    n0 n1 …   counters of 60 increments each; increment i adds 2**i
+    tags      a set; each element is added once, and readers remove or replace some
 
-Some counts are in two counters by one change: who is shown one of them is shown both.
-
-So a counter's bits say which counts are in it. One that was counted twice carries over into the
-next bit, and is missing: reads are held to the same laws as those of all other items
-(dynamo.testing.checkers.guarantees), with counts and elements for writes.
+A counter's bits identify its increments; one applied twice carries over and appears missing. So the
+ordinary read checks apply, with increments and elements as the writes. Some changes increment two
+counters, and a read must show both or neither.
 """
 
 from collections import Counter
@@ -26,15 +23,15 @@ TABLES = (
     TableConfig("wall", TableId(12), 3, 2, 2, "crdt", sloppy=True, ttl="30d"),
 )
 ITEMS = 4
-COUNTS = 60
-"""Of one counter, which has 63 bits."""
+INCREMENTS_PER_COUNTER = 60
+"""A counter has 63 bits."""
 THINK_MS = 8.0
 FIRST_CLIENT = 500
-"""Their sessions have numbers of their own."""
+"""Keeps session numbers distinct from other workloads."""
 
 
 class Documents:
-    """All clients of a run that work on documents, and what they did."""
+    """The CRDT clients of a run and their histories."""
 
     def __init__(
         self,
@@ -44,7 +41,7 @@ class Documents:
         operations: int,
         duplicates: float = 0.0,
     ) -> None:
-        """`operations`: of each client; `duplicates`: the fraction of writes sent twice."""
+        """`operations` is per client; `duplicates` is the fraction of writes sent twice."""
         self.histories = [
             KeyHistory(table.id, "crdt", b"d%d" % i, sloppy=table.sloppy)
             for i in range(ITEMS if clients else 0)
@@ -62,11 +59,10 @@ class Documents:
         return not any(self._left.values())
 
     def begin(self) -> None:
-        """All start."""
         for client in self.clients:
-            self._go_on(client)
+            self._schedule_next(client)
 
-    def _go_on(self, client: Client, _: object = None) -> None:
+    def _schedule_next(self, client: Client, _: object = None) -> None:
         client.world.at(client.rng.expovariate(1 / THINK_MS), self._next, client)
 
     def _next(self, client: Client) -> None:
@@ -79,7 +75,7 @@ class Documents:
         if kind == "count":
             number = self._counted[history.name]
             self._counted[history.name] += 1
-            name, bit = f"n{number // COUNTS}", 1 << number % COUNTS
+            name, bit = f"n{number // INCREMENTS_PER_COUNTER}", 1 << number % INCREMENTS_PER_COUNTER
             names = (name, TWIN + name) if rng.random() < 0.3 else (name,)
             counts = [Entry((each,), Kind.COUNTER, bit) for each in names]
             self._write(client, history, counts, BLIND)
@@ -89,30 +85,32 @@ class Documents:
             client.read(history, lambda context: self._remove(client, history, context))
         else:
             read = client.read if rng.random() < 0.5 else client.read_replicas
-            read(history, lambda _: self._go_on(client))
+            read(history, lambda _: self._schedule_next(client))
 
     def _remove(self, client: Client, history: KeyHistory, context: Context | None) -> None:
-        """Take out one of the elements that were seen, or all; sometimes another one comes."""
+        """Remove one or all observed elements, sometimes adding one in the same change."""
         seen = numbers(0 if context is None else context.seen & ~history.deleted)
         added = [(number, _element(history.writes[number])) for number in seen]
-        there = [(number, element) for number, element in added if element is not None]
-        if context is None or not there:
-            self._go_on(client)
+        present = [(number, element) for number, element in added if element is not None]
+        if context is None or not present:
+            self._schedule_next(client)
             return
         element = None
         if client.rng.random() < 0.7:
-            there = [client.rng.choice(there)]
-            element = there[0][1]
-        worth = context._replace(seen=sum(1 << number for number, _ in there))
+            present = [client.rng.choice(present)]
+            element = present[0][1]
+        removal_context = context._replace(seen=sum(1 << number for number, _ in present))
         changes: list[Change] = [Removal(("tags",), Kind.SET, element)]
         if client.rng.random() < 0.5:
             changes.append(_new_element(history))
-        self._write(client, history, changes, worth)
+        self._write(client, history, changes, removal_context)
 
     def _write(
         self, client: Client, history: KeyHistory, changes: Sequence[Change], context: Context
     ) -> None:
-        client.write(history, packed_as_one(changes), context, lambda _: self._go_on(client))
+        client.write(
+            history, packed_as_one(changes), context, lambda _: self._schedule_next(client)
+        )
 
 
 def _new_element(history: KeyHistory) -> Entry:
@@ -120,7 +118,7 @@ def _new_element(history: KeyHistory) -> Entry:
 
 
 def _element(write: Write) -> bytes | None:
-    """What a write has added to the set."""
+    """Return the set element that a write added, if any."""
     for change in changes_of(write.payload or b""):
         if isinstance(change, Entry) and isinstance(change.content, bytes):
             return change.content

@@ -1,7 +1,6 @@
-"""A read that a simulated client coordinates itself: R owners, one more if they are slow or refuse.
+"""A client-side quorum read: R owners, plus one more if they are slow or refuse.
 
-The first is asked for its record, the others at first for its digest. The quorum is counted by the
-same `QuorumRead` that nodes and the real client use.
+The first owner returns its record and the others a digest. The production `QuorumRead` counts them.
 """
 
 from collections.abc import Callable
@@ -24,7 +23,7 @@ HEDGE_MS = 30.0
 
 
 class ReplicaRead:
-    """One such read; `done` gets the completed quorum, or None if there can be none."""
+    """Calls `done` with the completed quorum, or None on failure."""
 
     def __init__(
         self,
@@ -37,27 +36,25 @@ class ReplicaRead:
         is_current: Callable[[], bool],
         done: Callable[[QuorumRead | None], None],
     ) -> None:
-        """`owners` are asked from the last to the first, while the ring `is_current`: answers by
-        two rings make no quorum of either."""
+        """Try `owners` from last to first while `is_current()`; a quorum cannot span two rings."""
         self._world, self._calls, self._key = world, calls, key
-        self._candidates, self._patience_ms, self._done = owners, patience_ms, done
+        self._candidates, self._timeout_ms, self._done = owners, patience_ms, done
         self._quorum, self._is_current = QuorumRead(r), is_current
-        self._over = False
+        self._finished = False
 
     def begin(self) -> None:
-        """Ask the first R, and be ready to ask one more."""
         self._ask_more()
         self._world.at(HEDGE_MS, self._hedge)
 
     def _ask_more(self) -> None:
-        missing, first_too = self._quorum.short_by, not self._quorum.asked
+        missing, is_first_round = self._quorum.short_by, not self._quorum.asked
         if missing > len(self._candidates) or not self._is_current():
             self._finish(None)
-        for _ in range(0 if self._over else missing):
-            self._ask_next(DIGEST_ONLY if first_too and self._quorum.asked else None)
+        for _ in range(0 if self._finished else missing):
+            self._ask_next(DIGEST_ONLY if is_first_round and self._quorum.asked else None)
 
     def _hedge(self) -> None:
-        if not self._over and self._candidates and self._is_current():
+        if not self._finished and self._candidates and self._is_current():
             self._ask_next(None)
 
     def _ask_next(self, known: bytes | None) -> None:
@@ -66,11 +63,13 @@ class ReplicaRead:
         self._ask(node, known)
 
     def _ask(self, node: NodeId, known: bytes | None) -> None:
-        ask = ReplicaGet(REPLICA_GET, self._calls.next_id(), self._key, known)
-        self._calls.call(node, ask, lambda answer: self._answered(node, answer), self._patience_ms)
+        request = ReplicaGet(REPLICA_GET, self._calls.next_id(), self._key, known)
+        self._calls.call(
+            node, request, lambda answer: self._answered(node, answer), self._timeout_ms
+        )
 
     def _answered(self, node: NodeId, answer: Any) -> None:
-        if self._over:
+        if self._finished:
             return
         quorum = self._quorum
         if answer in (LOST, UNREACHABLE) or answer.kind not in (REPLICA_RECORD, REPLICA_DIGEST):
@@ -82,10 +81,10 @@ class ReplicaRead:
         else:
             complete = quorum.answer_digest(node, answer.digest)
         if complete:
-            self._settle()
+            self._compare_digests()
 
-    def _settle(self) -> None:
-        """All have answered: whose digest is another one is asked for its record."""
+    def _compare_digests(self) -> None:
+        """Fetch the record from every replica whose digest differs."""
         others = self._quorum.settle()
         if self._quorum.reached:
             self._finish(self._quorum)
@@ -96,5 +95,5 @@ class ReplicaRead:
                 self._ask(node, None)
 
     def _finish(self, quorum: QuorumRead | None) -> None:
-        self._over = True
+        self._finished = True
         self._done(quorum)

@@ -1,8 +1,8 @@
-"""A simulated client of strong items: one call after the other, each written into its history.
+"""A strong-table client that records each call for the linearizability checker.
 
-change   attempt ─▶ applied, or a conflict that is final
-                 ─▶ refused, lost, or a conflict while an earlier attempt is open ─▶ again, marked
-                 ─▶ ... ─▶ ask what became of it, or leave it unknown
+A write is retried after a refusal, a lost response, or a conflict while an earlier attempt may
+still apply. The last attempt only asks for the outcome; if that fails too, the outcome stays
+unknown.
 """
 
 from collections import Counter
@@ -36,14 +36,14 @@ DEADLINE_MS, PATIENCE_MS = 300, 350.0
 ATTEMPTS_MAX = 4
 RETRY_MS, THINK_MS = 20.0, 8.0
 CALLS_MAX, UNKNOWN_MAX = 150, 10
-"""Of one item: more could not be checked in reasonable time."""
+"""Per item; the checker is too slow for longer histories."""
 TTL_MS = (0, 0, 0, 0, 0, 1000, 2000)
-"""Some values end, soon or at once by the clocks of other nodes."""
-TOUCHES = 0.2
-"""So many of the reads are touches."""
-LAST_READS = 8
-"""So many of them are left for the members at the end."""
-TOUCHED = Asked(touches=True)
+"""0 means no expiry."""
+TOUCH_SHARE = 0.2
+"""The fraction of reads that are touches."""
+FINAL_READS = 8
+"""Calls reserved for the reads after healing."""
+TOUCH_REQUEST = Asked(touches=True)
 CALLERS_FAULT = (
     Code.UNKNOWN_TABLE,
     Code.KEY_TOO_LARGE,
@@ -52,32 +52,30 @@ CALLERS_FAULT = (
 
 
 class ItemHistory:
-    """What all clients did with one item."""
+    """All calls on one item."""
 
     def __init__(self, table: TableId, key: bytes) -> None:
         self.table, self.key = table, key
         self.calls: list[RegisterCall] = []
         self.endings: list[RegisterCall] = []
-        """Of values with a time to live."""
-        self.under_way = self.changing = 0
+        """One optional pseudo-call for each value with a TTL."""
+        self.under_way = self.writes_in_flight = 0
 
-    def takes(self, *, change: bool) -> bool:
-        """Whether another call may begin, so that the history can be checked."""
+    def has_room(self, *, change: bool) -> bool:
+        """Return whether another call keeps the history small enough to check."""
         unknown = sum(call.ended == inf for call in self.calls)
-        room = not change or unknown + self.changing < UNKNOWN_MAX
-        return room and len(self.calls) + self.under_way < CALLS_MAX - LAST_READS
+        room = not change or unknown + self.writes_in_flight < UNKNOWN_MAX
+        return room and len(self.calls) + self.under_way < CALLS_MAX - FINAL_READS
 
 
-class _Change:
-    """A change on its way."""
-
+class _PendingChange:
     def __init__(self, history: ItemHistory, asked: Asked, operation: OperationId, now: float):
         self.history, self.asked, self.operation, self.began = history, asked, operation, now
         self.attempts = self.uncertain = self.ttl_ms = 0
 
 
 class StrongClient:
-    """One session."""
+    """One client session."""
 
     def __init__(
         self,
@@ -92,7 +90,7 @@ class StrongClient:
         self.name, self._number = f"s{number}", number
         self._cluster, self._world = cluster, cluster.world
         self._rng = cluster.world.rng(f"strong client {number}")
-        self._lives = cluster.world.rng(f"strong lives {number}")
+        self._ttl_rng = cluster.world.rng(f"strong lives {number}")
         self._clock = WallClock(cluster.world, self._rng.uniform(-400, 400))
         self._hybrid = HybridClock(cluster.config.timing.skew_ms_max)
         self._calls = Calls(cluster, self.name)
@@ -103,16 +101,16 @@ class StrongClient:
         self.done = False
 
     def work(self) -> None:
-        """Begin the next call, until no item takes any more."""
+        """Start the next call, until every history is full."""
         rng = self._rng
         change = rng.random() < 0.65
-        open_ = [history for history in self._histories if history.takes(change=change)]
-        if not open_:
-            self.done = not any(history.takes(change=False) for history in self._histories)
+        available = [history for history in self._histories if history.has_room(change=change)]
+        if not available:
+            self.done = not any(history.has_room(change=False) for history in self._histories)
             if not self.done:
                 self._world.at(THINK_MS, self.work)
             return
-        history = rng.choice(open_)
+        history = rng.choice(available)
         history.under_way += 1
         if not change:
             self.read(history, lambda _: self._end(history))
@@ -125,12 +123,12 @@ class StrongClient:
     def read(
         self, history: ItemHistory, then: Callable[[bool], None], node: NodeId | None = None
     ) -> None:
-        """Read an item, or touch it; `then` gets whether it was answered."""
+        """Read or touch an item. `then` gets whether the call succeeded."""
         began, rng, asked = self._world.now, self._rng, Asked(is_read=True)
-        place = self._calls.next_id(), DEADLINE_MS, 0, history.table, history.key, b""
-        message: StrongGet | StrongTouch = StrongGet(STRONG_GET, *place)
-        if node is None and self._lives.random() < TOUCHES:
-            message, asked = StrongTouch(STRONG_TOUCH, *place, ANY_VERSION, 1000), TOUCHED
+        header = self._calls.next_id(), DEADLINE_MS, 0, history.table, history.key, b""
+        message: StrongGet | StrongTouch = StrongGet(STRONG_GET, *header)
+        if node is None and self._ttl_rng.random() < TOUCH_SHARE:
+            message, asked = StrongTouch(STRONG_TOUCH, *header, ANY_VERSION, 1000), TOUCH_REQUEST
 
         def answered(answer: Any) -> None:
             is_done = answer not in (LOST, UNREACHABLE) and answer.kind != FAILED
@@ -150,22 +148,22 @@ class StrongClient:
     def _change(self, history: ItemHistory, asked: Asked) -> None:
         stamp = self._hybrid.next(self._clock.wall_ms())
         self._sequence += 1
-        history.changing += 1
+        history.writes_in_flight += 1
         operation = operation_id(stamp, self._number, self._sequence)
         is_hedged = bool(self._duplicates) and self._rng.random() < self._duplicates
         if is_hedged and self._rng.random() < 0.5:
             operation = keyed_operation(stamp, operation)
-        change = _Change(history, asked, operation, self._world.now)
-        change.ttl_ms = self._lives.choice(TTL_MS)
+        change = _PendingChange(history, asked, operation, self._world.now)
+        change.ttl_ms = self._ttl_rng.choice(TTL_MS)
         if change.ttl_ms and asked.payload is not None:
-            ending = Asked(asked.payload, ends=True)
-            history.endings.append(RegisterCall(self._world.now, inf, ending, None))
+            expiry = Asked(asked.payload, ends=True)
+            history.endings.append(RegisterCall(self._world.now, inf, expiry, None))
         self._world.note(self.name, "begins", change.operation.hex()[-12:], history.key, asked)
         self._attempt(change)
         if is_hedged:
             self._hedge(change)
 
-    def _hedge(self, change: _Change) -> None:
+    def _hedge(self, change: _PendingChange) -> None:
         """Send an unmarked copy and ignore its response."""
         history, asked, operation = change.history, change.asked, change.operation
         if is_keyed(operation):
@@ -190,10 +188,10 @@ class StrongClient:
         node = self._rng.choice(self._cluster.topology.members)
         self._calls.call(node, put, lambda _: None, PATIENCE_MS)
 
-    def _attempt(self, change: _Change) -> None:
-        """Through any member; marked if an earlier attempt may be applied."""
+    def _attempt(self, change: _PendingChange) -> None:
+        """Send to any member, marked as a retry if an earlier attempt may have been applied."""
         history, asked, retried = change.history, change.asked, change.uncertain > 0
-        asks = change.attempts >= ATTEMPTS_MAX
+        outcome_only = change.attempts >= ATTEMPTS_MAX
         put = StrongPut(
             STRONG_PUT,
             self._calls.next_id(),
@@ -202,10 +200,10 @@ class StrongClient:
             history.table,
             history.key,
             b"",
-            NEVER if asks else asked.expected,
+            NEVER if outcome_only else asked.expected,
             asked.payload,
             change.operation,
-            retried or asks,
+            retried or outcome_only,
             ttl_ms=change.ttl_ms,
         )
         change.attempts += 1
@@ -214,10 +212,10 @@ class StrongClient:
         node = self._rng.choice(self._cluster.topology.members)
         self._calls.call(node, put, lambda answer: self._answered(change, answer), patience)
 
-    def _answered(self, change: _Change, answer: Any) -> None:
+    def _answered(self, change: _PendingChange, answer: Any) -> None:
         if answer not in (LOST, UNREACHABLE) and answer.kind != FAILED:
             if answer.verdict == Verdict.APPLIED or answer.final or change.uncertain == 1:
-                self._settled(change, answer)
+                self._complete(change, answer)
                 return
         elif self._is_certain(answer):
             change.uncertain -= 1
@@ -228,20 +226,23 @@ class StrongClient:
         if change.uncertain:
             call = RegisterCall(change.began, inf, change.asked, None)
             change.history.calls.append(call)
-        change.history.changing -= 1
+        change.history.writes_in_flight -= 1
         self._end(change.history)
 
-    def _settled(self, change: _Change, answer: Any) -> None:
-        """Its fate is known. Of several attempts, or rounds of one, an earlier one may have met the
-        conflict; then the answer shows what is there since, as a read does."""
+    def _complete(self, change: _PendingChange, answer: Any) -> None:
+        """Record a known outcome.
+
+        If an earlier attempt or Paxos round hit the conflict, the response shows a later state, so
+        it is recorded as a read.
+        """
         history, verdict, asked = change.history, Verdict(answer.verdict), change.asked
         self._counts[f"change {verdict.name.lower()}"] += 1
         told = Told(verdict, answer.version, answer.payload)
-        is_since = change.attempts > 1 or answer.version == asked.expected
-        if verdict is Verdict.CONFLICT and is_since:
+        is_later_state = change.attempts > 1 or answer.version == asked.expected
+        if verdict is Verdict.CONFLICT and is_later_state:
             asked, told = Asked(is_read=True), told._replace(verdict=Verdict.READ)
         self._note(history, change.began, asked, told)
-        history.changing -= 1
+        history.writes_in_flight -= 1
         self._end(history)
 
     def _is_certain(self, answer: Any) -> bool:
@@ -249,10 +250,10 @@ class StrongClient:
             return bool(answer == UNREACHABLE)
         self._counts[f"refused {Code(answer.code).name.lower()}"] += 1
         if answer.code in CALLERS_FAULT:
-            raise Violation(f"{self.name} was told {answer}")
+            raise Violation(f"{self.name} sent a valid request but received {answer}")
         return not answer.unknown
 
     def _note(self, history: ItemHistory, began: float, asked: Asked, told: Told) -> None:
         self._seen[history.key] = told.version
         history.calls.append(RegisterCall(began, self._world.now, asked, told))
-        self._world.note(self.name, "is told", told, "of", history.key, asked)
+        self._world.note(self.name, "receives", told, "for", history.key, asked)

@@ -1,11 +1,8 @@
-"""Values that end, in the hands of one client each: is every one seen until its end, and not after?
+"""The TTL workload: a value must be visible until it expires, and not afterwards.
 
-    put, ttl ─▶ touch · read · wait … ─▶ it has ended ─▶ the next value
-
-What a client is told bounds when its value ends, in virtual time, whatever nodes' clocks say within
-the skew: not before `least_ms`, for a read that is over by then; not after `most_ms`, for one that
-begins then. And what a read called ended does not come back, unless a request was left without an
-answer: that one may have been in time (decision 028).
+One client owns each item and derives bounds on its expiry in virtual time, allowing for clock skew.
+A read that ends before the lower bound must return the value; one that begins after the upper bound
+must not. A value read as expired may return only if a request went unanswered (decision 028).
 """
 
 from collections import Counter
@@ -26,94 +23,90 @@ from dynamo.testing.workloads.client import DEADLINE_MS, PATIENCE_MS, Client
 
 LIFE = TableConfig("life", TableId(90), 3, 2, 2, "siblings", sloppy=False)
 LIFE_SKEW_MS = 250
-"""What nodes take clocks to differ by at most."""
+"""The clock skew bound that nodes are configured with."""
 OFFSET_MS = 100.0
-"""What each clock is wrong by at most."""
+"""The largest actual error of each clock."""
 TTL_MS = (1_000, 1_500, 2_500)
 THINK_MS = 150.0
-TOUCHES = 6
-"""Of each value at most."""
+TOUCHES_MAX = 6
+"""Per value."""
 
 
 class Lives:
-    """All such clients."""
+    """The TTL clients of a run."""
 
-    def __init__(self, cluster: Cluster, keepers: "Sequence[Keeper]") -> None:
-        self._cluster, self._keepers = cluster, keepers
+    def __init__(self, cluster: Cluster, clients: "Sequence[Keeper]") -> None:
+        self._cluster, self._clients = cluster, clients
 
     def begin(self) -> None:
-        """Clocks differ a little from now on; everybody starts."""
-        if self._keepers:
+        """Skew the node clocks and start the clients."""
+        if self._clients:
             rng = self._cluster.world.rng("clocks of lives")
             for machine in self._cluster.machines.values():
                 machine.clock.offset_ms = rng.uniform(-OFFSET_MS, OFFSET_MS)
-        for keeper in self._keepers:
-            keeper.next()
+        for client in self._clients:
+            client.next()
 
     @property
     def done(self) -> bool:
-        """Whether all have had their values."""
-        return all(keeper.is_done() for keeper in self._keepers)
+        return all(client.is_done() for client in self._clients)
 
     def are_over(self) -> bool:
-        """Whether no owner holds anything any more but tombstones."""
-        return not any(keeper.is_held() for keeper in self._keepers)
+        """Return whether the owners have deleted every expired value."""
+        return not any(client.is_stored() for client in self._clients)
 
 
 class Keeper(Client):
-    """One client, its item, and what it knows of its present value."""
+    """Writes, touches and reads one expiring item."""
 
     table, first_client = LIFE, 1000
-    """Their sessions have numbers of their own."""
+    """`first_client` keeps session numbers distinct from other workloads."""
     untouchable_ms = LIFE_SKEW_MS
-    """So long before its end a value is extended no more."""
+    """A touch this close to the expiry may be refused."""
 
     def __init__(self, number: int, cluster: Cluster, counts: "Counter[str]", values: int) -> None:
-        """`values`: so many, one after the other."""
+        """Write `values` values, each after the previous one has expired."""
         number += self.first_client
         super().__init__(cluster, number, counts)
-        self._place = KeyHistory(self.table.id, self.table.conflict_rule, b"life %d" % number)
+        self._history = KeyHistory(self.table.id, self.table.conflict_rule, b"life %d" % number)
         self.values, self._values_max = 0, values
-        """Begun so far, and in all."""
         self._context: bytes | None = None
         self._payload = b""
         self._ttl_ms = self._touches = 0
         self._least_ms = self._most_ms = 0.0
         self._gone_ms = float("inf")
-        """When a read had called it ended."""
+        """When a read first found the value expired."""
         self._is_sure = True
-        """Whether its put and every touch of it were answered."""
+        """Whether the put and every touch were answered."""
 
     def is_done(self) -> bool:
-        """Whether it has had all its values."""
         return self.values > self._values_max
 
-    def is_held(self) -> bool:
-        """Whether one of the item's owners, who are all up, holds a value."""
+    def is_stored(self) -> bool:
+        """Return whether any owner still stores a value. All owners must be running."""
         self.learn_ring(newest=True)
-        for owner in self.owners(self._place):
+        for owner in self.owners(self._history):
             process = self._cluster.machines[owner].process
             assert process is not None, "every node is up"
-            record = process.store.engine.get(self.item(self._place))
+            record = process.store.engine.get(self.item(self._history))
             if record is not None and b"life value" in record:
                 return True
         return False
 
     def next(self) -> None:
-        """Go on after a moment."""
+        """Schedule the next operation after a think time."""
         if not self.is_done():
             self.world.at(self.rng.uniform(0, 2 * THINK_MS), self._act)
 
     def _act(self) -> None:
         if self.world.now > self._most_ms and self._gone_ms <= self.world.now:
             self._put()
-        elif self._touches < TOUCHES and self.rng.random() < 0.4:
+        elif self._touches < TOUCHES_MAX and self.rng.random() < 0.4:
             self._touch()
         else:
             self._read()
 
     def _put(self) -> None:
-        """The next value, in place of all that was read."""
         self.values += 1
         if self.is_done():
             return
@@ -135,7 +128,6 @@ class Keeper(Client):
         self._ask(put, answered)
 
     def _touch(self) -> None:
-        """It shall live on."""
         self._touches += 1
         began_ms, least_ms, gone_ms = self.world.now, self._least_ms, self._gone_ms
         was_sure, self._is_sure = self._is_sure, False
@@ -149,18 +141,17 @@ class Keeper(Client):
             self._is_sure, now_ms = was_sure, self.world.now
             if answer.found:
                 if began_ms > most_ms or (was_sure and began_ms > gone_ms + 2 * OFFSET_MS):
-                    raise Violation(f"{self.name} touched what had ended: {self._told()}")
+                    raise Violation(f"{self.name} touched an expired value: {self._describe()}")
                 self._least_ms = max(least_ms, began_ms + self._ttl_ms - 2 * OFFSET_MS)
             else:
                 self._most_ms = most_ms
                 if now_ms + self.untouchable_ms + 2 * OFFSET_MS < least_ms:
-                    raise Violation(f"{self.name} cannot touch what lives: {self._told()}")
+                    raise Violation(f"{self.name} cannot touch a live value: {self._describe()}")
             self.next()
 
         self._ask(touch, answered)
 
     def _read(self) -> None:
-        """Is it there?"""
         began_ms, gone_ms = self.world.now, self._gone_ms
 
         def answered(answer: Any) -> None:
@@ -169,13 +160,13 @@ class Keeper(Client):
                 return
             self._context, now_ms = answer.context or None, self.world.now
             if any(payload != self._payload for payload in answer.payloads):
-                raise Violation(f"{self.name} reads {answer.payloads}: {self._told()}")
+                raise Violation(f"{self.name} reads {answer.payloads}: {self._describe()}")
             if answer.payloads:
-                back = self._is_sure and began_ms > gone_ms + 2 * OFFSET_MS
-                if began_ms > self._most_ms or back:
-                    raise Violation(f"{self.name} is shown what had ended: {self._told()}")
+                reappeared = self._is_sure and began_ms > gone_ms + 2 * OFFSET_MS
+                if began_ms > self._most_ms or reappeared:
+                    raise Violation(f"{self.name} read an expired value: {self._describe()}")
             elif now_ms < self._least_ms:
-                raise Violation(f"{self.name} misses a value that lives: {self._told()}")
+                raise Violation(f"{self.name}'s value expired early: {self._describe()}")
             else:
                 self._gone_ms = min(self._gone_ms, now_ms)
             self.next()
@@ -183,12 +174,12 @@ class Keeper(Client):
         self._ask(Get._make((GET, *self._head(), 0, True, False)), answered)
 
     def _ask(self, message: Any, then: Any) -> None:
-        self._calls.call(self._coordinator(self._place, ""), message, then, PATIENCE_MS)
+        self._calls.call(self._coordinator(self._history, ""), message, then, PATIENCE_MS)
 
     def _head(self) -> tuple[Any, ...]:
-        """What all requests begin with."""
+        """Return the leading fields that Put, Get and Touch share."""
         head = self._calls.next_id(), DEADLINE_MS, self._rings.epoch
-        return (*head, self.table.id, self._place.key, b"")
+        return (*head, self.table.id, self._history.key, b"")
 
     def _operation(self) -> OperationId:
         self._sequence += 1
@@ -196,7 +187,7 @@ class Keeper(Client):
         return operation_id(stamp, self._session, self._sequence)
 
     def _latest_ms(self, began_ms: float) -> float:
-        """When a value ends at the latest that is put or touched by this request."""
+        """Return the latest expiry that a request sent at `began_ms` can set."""
         return began_ms + DEADLINE_MS + OLD_MS + self._ttl_ms + 2 * OFFSET_MS
 
     def _is_good(self, answer: Any, kind: str) -> bool:
@@ -206,6 +197,8 @@ class Keeper(Client):
             self._look_at_ring(answer)
         return not failed
 
-    def _told(self) -> str:
-        bounds = f"ends between {self._least_ms:.1f} and {self._most_ms:.1f}"
-        return f"{self._payload!r} {bounds}, gone at {self._gone_ms:.1f}, now {self.world.now:.1f}"
+    def _describe(self) -> str:
+        return (
+            f"{self._payload!r} expires between {self._least_ms:.1f} and {self._most_ms:.1f}, "
+            f"gone at {self._gone_ms:.1f}, now {self.world.now:.1f}"
+        )

@@ -1,9 +1,4 @@
-"""What simulated clients do: closed loops of reads and writes on a few hot keys.
-
-Each client draws its next operation from its own generator: reads by a coordinator or by itself,
-updates (read, then write with that context), puts with its newest or an old context, blind puts,
-deletes with and without a context, in some runs reads with blocking repair, and batches.
-"""
+"""The main workload: closed loops of reads and writes on a few hot keys."""
 
 from collections import deque
 from collections.abc import Callable
@@ -16,13 +11,13 @@ from dynamo.testing.runner.script import PlannedOperation
 from dynamo.testing.workloads.client import Client
 
 CONTEXTS_MAX = 4
-"""Old contexts that a client keeps of each key, to write with one that is stale."""
+"""Contexts kept per key, so that clients can write with stale ones."""
 BATCH_ITEMS_MAX = 5
 THINK_MS = 5.0
 
 
 class Mix(NamedTuple):
-    """Relative weights of what clients do."""
+    """Relative weights of the operations; each field names a method of `_Session`."""
 
     get: float = 20
     get_replicas: float = 12
@@ -40,7 +35,7 @@ DEFAULT_MIX = Mix()
 
 
 class Workload:
-    """All clients at work, until so many operations were begun, or as a script has it."""
+    """Runs the clients until `operations` have started, or replays a script."""
 
     def __init__(
         self,
@@ -53,10 +48,10 @@ class Workload:
         self._sessions = [_Session(self, client, mix) for client in clients]
         self._script = script
         self.planned: list[PlannedOperation] = []
-        """What was begun, written down."""
+        """The operations started so far."""
         self.histories = histories
-        self.heat = list(accumulate(1.0 / (rank + 2) for rank in range(len(histories))))
-        """Some keys are hotter than others: of each, the sum of weights up to it."""
+        self.key_weights = list(accumulate(1.0 / (rank + 2) for rank in range(len(histories))))
+        """Cumulative weights that make some keys hotter than others."""
         self.operations = operations
         self.begun = 0
         self._working = 0
@@ -67,52 +62,49 @@ class Workload:
         return not self._working and (self._script is not None or self.begun >= self.operations)
 
     def begin(self) -> None:
-        """All clients start."""
         self._working = len(self._sessions)
         for session in self._sessions:
-            session.follow(self._script)
+            session.load_script(self._script)
             session.next()
 
-    def leave(self) -> None:
-        """A client has finished."""
+    def finish_client(self) -> None:
         self._working -= 1
 
 
 class _Session:
-    """One client's loop, and the contexts that it keeps."""
+    """One client's loop and its recent contexts."""
 
     def __init__(self, workload: Workload, client: Client, mix: Mix) -> None:
         self._workload, self._client = workload, client
-        self._kept: dict[str, list[Context]] = {}
+        self._recent_contexts: dict[str, list[Context]] = {}
         self._script: deque[PlannedOperation] | None = None
-        self._thinking = client.world.rng(f"{client.name} thinks")
+        self._think_rng = client.world.rng(f"{client.name} thinks")
         self._number = 0
-        """Of the operation under way."""
+        """The number of the current operation."""
         self._kinds: list[Callable[[KeyHistory], None]] = [
             getattr(self, f"_{name}") for name in Mix._fields
         ]
         self._mix = list(accumulate(mix))
 
-    def follow(self, script: tuple[PlannedOperation, ...] | None) -> None:
-        """Do this client's part of a script; without one, whatever comes to mind."""
+    def load_script(self, script: tuple[PlannedOperation, ...] | None) -> None:
         number = self._client.number
         mine = [planned for planned in script or () if planned.client == number]
         self._script = None if script is None else deque(mine)
 
     def next(self) -> None:
-        """Begin the next operation after a moment's thought, or at its time."""
+        """Schedule the next operation after a think time, or at its scripted time."""
         world = self._client.world
         if self._script is not None:
             if not self._script:
-                self._workload.leave()
+                self._workload.finish_client()
                 return
             planned = self._script.popleft()
             world.at(max(0.0, planned.at_ms - world.now), self._begin, planned.number)
             return
         if self._workload.begun >= self._workload.operations:
-            self._workload.leave()
+            self._workload.finish_client()
             return
-        world.at(self._thinking.expovariate(1 / THINK_MS), self._begin, self._number + 1)
+        world.at(self._think_rng.expovariate(1 / THINK_MS), self._begin, self._number + 1)
 
     @property
     def _rng(self) -> Random:
@@ -124,24 +116,24 @@ class _Session:
         self._number = number
         client.rng = client.world.rng(f"{client.name} operation {number}")
         workload.planned.append(PlannedOperation(client.number, number, client.world.now))
-        (history,) = self._rng.choices(workload.histories, cum_weights=workload.heat)
+        (history,) = self._rng.choices(workload.histories, cum_weights=workload.key_weights)
         (kind,) = self._rng.choices(self._kinds, cum_weights=self._mix)
         kind(history)
 
     def _get(self, history: KeyHistory) -> None:
-        self._client.read(history, self._keeping(history))
+        self._client.read(history, self._save_context(history))
 
     def _get_replicas(self, history: KeyHistory) -> None:
-        self._client.read_replicas(history, self._keeping(history))
+        self._client.read_replicas(history, self._save_context(history))
 
     def _get_blocking(self, history: KeyHistory) -> None:
-        self._client.read(history, self._keeping(history), blocking=True)
+        self._client.read(history, self._save_context(history), blocking=True)
 
     def _batch(self, history: KeyHistory) -> None:
-        """Reads, or puts with the newest contexts, of several items of one table together."""
+        """Read or write several items of one table in a batch."""
         rng, table = self._rng, history.table
-        alike = [each for each in self._workload.histories if each.table == table]
-        chosen = rng.sample(alike, min(len(alike), rng.randint(2, BATCH_ITEMS_MAX)))
+        same_table = [each for each in self._workload.histories if each.table == table]
+        chosen = rng.sample(same_table, min(len(same_table), rng.randint(2, BATCH_ITEMS_MAX)))
         self._workload.begun += len(chosen) - 1
         left = len(chosen)
 
@@ -155,7 +147,7 @@ class _Session:
 
         def begin() -> None:
             for each in chosen:
-                then = self._keeping(each, one_done)
+                then = self._save_context(each, one_done)
                 if kind == "put":
                     context = self._contexts(each)[-1]
                     self._client.write(each, self._payload(), context, then)
@@ -184,35 +176,35 @@ class _Session:
         self._client.read(history, lambda context: self._write_after(history, context, None))
 
     def _delete_blind(self, history: KeyHistory) -> None:
-        self._client.write(history, None, BLIND, self._keeping(history))
+        self._client.write(history, None, BLIND, self._save_context(history))
 
     def _put(self, history: KeyHistory, context: Context) -> None:
-        self._client.write(history, self._payload(), context, self._keeping(history))
+        self._client.write(history, self._payload(), context, self._save_context(history))
 
     def _write_after(
         self, history: KeyHistory, context: Context | None, payload: bytes | None
     ) -> None:
-        """The second half of an update, unless its read failed."""
+        """Finish a read-modify-write, unless the read failed."""
         if context is None:
             self.next()
             return
         self._workload.begun += 1
-        self._client.write(history, payload, context, self._keeping(history))
+        self._client.write(history, payload, context, self._save_context(history))
 
     def _contexts(self, history: KeyHistory) -> list[Context]:
-        return self._kept.get(history.name) or [BLIND]
+        return self._recent_contexts.get(history.name) or [BLIND]
 
-    def _keeping(
-        self, history: KeyHistory, go_on: Callable[[], None] | None = None
+    def _save_context(
+        self, history: KeyHistory, on_done: Callable[[], None] | None = None
     ) -> Callable[[Context | None], None]:
-        """Keep the context that an operation ends with, and go on, with the next one by default."""
+        """Return a callback that saves the context, then runs `on_done` or the next operation."""
 
         def then(context: Context | None) -> None:
             if context is not None:
-                kept = self._kept.setdefault(history.name, [])
+                kept = self._recent_contexts.setdefault(history.name, [])
                 kept.append(context)
                 del kept[:-CONTEXTS_MAX]
-            (go_on or self.next)()
+            (on_done or self.next)()
 
         return then
 

@@ -1,4 +1,4 @@
-"""Planted bugs of batches (`planted`): what one item is told is another's."""
+"""Mutations of batch coordination."""
 
 from typing import Any
 
@@ -10,8 +10,7 @@ from mutations.mutation import Mutation
 _settled = BatchCoordinator.settled
 
 
-def _as_they_come(self: BatchCoordinator, answer: Any) -> list[Any]:
-    """The first answer in the first place, whosever it is."""
+def _store_in_arrival_order(self: BatchCoordinator, answer: Any) -> list[Any]:
     batch, _ = self._items[answer.id]
     self._items[answer.id] = batch, len(batch.answers) - batch.left
     return _settled(self, answer)
@@ -20,8 +19,7 @@ def _as_they_come(self: BatchCoordinator, answer: Any) -> list[Any]:
 BUGS = {
     "a batch is answered in the order of arrival": Mutation(
         "A slow item's writer takes another item's acknowledgement for its own.",
-        ((BatchCoordinator, "settled", _as_they_come),),
+        ((BatchCoordinator, "settled", _store_in_arrival_order),),
         ScenarioConfig(mix=Mix(batch=80)),
     ),
 }
-"""By their names."""

@@ -1,11 +1,4 @@
-"""Planted bugs: mistakes that stores of this kind have made, to show that the simulator sees them.
-
-Each is a few functions put in place of the right ones while a scenario runs. A checker that cannot
-find every one of these within 200 seeds is not worth trusting; `tests/simulation` holds it to that.
-
-    with planted(bug := BUGS["acknowledge before fsync"]):
-        assert Scenario(seed, bug.shape).run().violation
-"""
+"""Mutations of the core protocol, and the catalog of all that `Scenario` must detect."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -14,9 +7,9 @@ from typing import Any
 from dynamo.config import ConflictRule
 from dynamo.coordination.decisions import REPAIRS, TAG_MASK, AllAgree
 from dynamo.coordination.identity import Identity
-from dynamo.coordination.reads import query as queries
+from dynamo.coordination.reads import query
 from dynamo.coordination.reads.pages import Answer, Page, merged_page
-from dynamo.coordination.writes import record_builder as composing
+from dynamo.coordination.writes import record_builder
 from dynamo.coordination.writes.outcomes import NOT_APPLIED, OutcomeCoordinator
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.kernel.kernel import Kernel
@@ -30,21 +23,21 @@ from dynamo.messages.kv import (
     Send,
     Source,
 )
-from dynamo.model.types import NodeId
+from dynamo.model.types import Actor, NodeId
+from dynamo.operations.retries import Attempts
 from dynamo.records import record as records
 from dynamo.records.record import CausalContext, Record, RetryWindow, Value
-from dynamo.repair.gc import tombstones as collections
+from dynamo.repair.gc import tombstones
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.gc.tombstones import TombstoneGc
 from dynamo.repair.handoff.delivery import Handoff
 from dynamo.repair.handoff.hints import Hint, Hints, hint_key
 from dynamo.repair.handoff.transfers import Transfers
-from dynamo.repair.recovery import boot as boots
-from dynamo.repair.recovery.boot import Boot
+from dynamo.repair.recovery.boot import Boot, boot
 from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo.replica.replica import Replica
 from dynamo.ring.joint import Rings
-from dynamo.storage.table import checkpoint as checkpoints
+from dynamo.storage.table import checkpoint
 from dynamo.testing.checkers.history import Write
 from dynamo.testing.cluster import node
 from dynamo.testing.cluster.disk import SimulatedFiles
@@ -52,13 +45,7 @@ from dynamo.testing.cluster.store import Store
 from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
 from dynamo.testing.workloads.client import Client
 from dynamo.testing.workloads.workload import Mix
-from mutations import batches as planted_batches
-from mutations import documents as planted_documents
-from mutations import reads as planted_reads
-from mutations import repairs as planted_repairs
-from mutations import tables as planted_tables
-from mutations import ttl as planted_lives
-from mutations import watches as planted_watches
+from mutations import batches, documents, reads, repairs, tables, ttl, watches
 from mutations.mutation import Mutation, planted
 
 __all__ = ["BUGS", "RARE", "planted"]
@@ -66,14 +53,14 @@ __all__ = ["BUGS", "RARE", "planted"]
 # durability
 
 
-def _kick_and_tell(self: Store) -> None:
+def _acknowledge_before_sync(self: Store) -> None:
     if self._group is None and (group := self.engine.real.take_group()) is not None:
         self._group = self._syncing = group
         self.disk.world.at(self.disk.sync_ms(), self._sync, group)
         self._persisted([token for token in group.tokens if token is not None])
 
 
-def _synced_and_told_before(self: Store, group: Any) -> None:
+def _finish_sync_silently(self: Store, group: Any) -> None:
     self.engine.real.synced(group)
     self._group = None
     self.kick()
@@ -83,42 +70,43 @@ def _sync_nothing(self: SimulatedFiles, handle: int) -> None:
     return None
 
 
-_slices = checkpoints.Checkpoint.slices
+_slices = checkpoint.Checkpoint.slices
 
 
-def _position_first(self: checkpoints.Checkpoint) -> Iterator[checkpoints.Slice]:
+def _position_first(self: checkpoint.Checkpoint) -> Iterator[checkpoint.Slice]:
     def store_position() -> int:
         generation, begun = self._log.first_needed(self._number)
-        position = checkpoints.Position(self._number, generation, begun, self._clean)
-        checkpoints.write_position(self._table, position)
+        position = checkpoint.Position(self._number, generation, begun, self._clean)
+        checkpoint.write_position(self._table, position)
         return 0
 
     yield store_position
     yield from _slices(self)
 
 
-# who writes
-
-_boot = boots.boot
+# node identity
 
 
-def _epoch_stays(found: Any, mine: Any, bootstrap: bool, wall_ms: int) -> Boot:
-    made = _boot(found, mine, bootstrap, wall_ms)
-    if made.epoch == 1:
-        return made
-    return made._replace(epoch=1, unclean_epoch=min(made.unclean_epoch, 1))
+def _reuse_counters(
+    name: NodeId, incarnation: str, epoch: int, unclean: int, *rest: Any
+) -> Identity:
+    identity = Identity(name, incarnation, 1, 0, *rest)
+    identity.epoch = epoch
+    return identity
 
 
-def _no_gap(found: Any, mine: Any, bootstrap: bool, wall_ms: int) -> Boot:
-    return _boot(found, mine, bootstrap, wall_ms)._replace(unclean_epoch=0)
+def _no_gap(disk: Any, owned: Any, bootstrap: bool, wall_ms: int) -> Boot:
+    return boot(disk, owned, bootstrap, wall_ms)._replace(unclean_epoch=0)
 
 
-def _same_incarnation(found: Any, mine: Any, bootstrap: bool, wall_ms: int) -> Boot:
-    return _boot(found, mine, bootstrap, wall_ms)._replace(incarnation="000000000")
+def _reuse_actor(name: NodeId, *rest: Any) -> Identity:
+    identity = Identity(name, *rest)
+    identity.actor = Actor(f"{name}/000000000")
+    return identity
 
 
-def _nothing_missing(found: Any, mine: Any, bootstrap: bool, wall_ms: int) -> Boot:
-    return _boot(found, mine, bootstrap, wall_ms)._replace(missing=frozenset())
+def _nothing_missing(disk: Any, owned: Any, bootstrap: bool, wall_ms: int) -> Boot:
+    return boot(disk, owned, bootstrap, wall_ms)._replace(missing=frozenset())
 
 
 _new_rebuild = Rebuild.__init__
@@ -126,10 +114,10 @@ _new_rebuild = Rebuild.__init__
 
 def _one_source(self: Rebuild, *arguments: Any) -> None:
     _new_rebuild(self, *arguments)
-    self._quorums = [(1, 1)]
+    self._quorums = [(n, n) for n, _ in self._quorums]
 
 
-# what travels
+# replication
 
 _written = records.written
 
@@ -165,7 +153,7 @@ def _no_operations(one: Any, other: Any) -> dict[Any, int]:
     return {}
 
 
-def _first_come(value: Value) -> tuple[int, bytes]:
+def _constant_order(value: Value) -> tuple[int, bytes]:
     return 0, b""
 
 
@@ -177,7 +165,7 @@ def _agree_too_early(self: PutCoordinator, id: int, put: Any) -> list[Any]:
     return [*decisions, AllAgree(put.key, put.composed.data)] if put.composed.gaps else decisions
 
 
-# who is counted
+# quorums
 
 _acknowledge = PutCoordinator.acknowledge
 
@@ -208,7 +196,7 @@ def _no_fence(
     return _ship(self, id, inquiry, record, verdict, n)
 
 
-# what is removed
+# tombstone GC
 
 
 def _covered(*_: Any) -> bool:
@@ -232,14 +220,14 @@ def _drop_at_once(self: Handoff, owner: Any, round_: Any, now_ms: float) -> list
     return effects
 
 
-def _nothing_counts(self: Hints, source: Source, message: Any) -> Send | None:
+def _answer_without_hint(self: Hints, source: Source, message: Any) -> Send | None:
     answer = _hinted_answer(self, source, message)
     if answer is not None and isinstance(answer.message, ReplicaRefused):
         return Send(source, ReplicaRecord(REPLICA_RECORD, message.id, None))
     return answer
 
 
-def _drop_what_is_there(self: Hints, hint: Hint) -> bool:
+def _drop_current_hint(self: Hints, hint: Hint) -> bool:
     newest = self._store.get(hint_key(hint.owner, hint.key))
     return newest is not None and _delivered(self, hint._replace(record=newest))
 
@@ -312,22 +300,22 @@ _DELETES = ScenarioConfig(
 
 BUGS = {
     "acknowledge before fsync": Mutation(
-        "A power loss takes acknowledged writes along.",
-        ((Store, "kick", _kick_and_tell), (Store, "_synced", _synced_and_told_before)),
+        "A power loss destroys acknowledged writes.",
+        ((Store, "kick", _acknowledge_before_sync), (Store, "_synced", _finish_sync_silently)),
     ),
     "sync that does not sync": Mutation(
-        "The same, one floor deeper: the file's bytes were never forced out.",
+        "Log bytes stay in the page cache, and a power loss destroys them.",
         ((SimulatedFiles, "fdatasync", _sync_nothing),),
         seed=2,
     ),
     "checkpoint number before its data": Mutation(
-        "A crash between the two leaves a log that is believed to be covered.",
-        ((checkpoints.Checkpoint, "slices", _position_first),),
+        "After a crash between the two, recovery skips log entries that it needs.",
+        ((checkpoint.Checkpoint, "slices", _position_first),),
         _CRASHES,
     ),
     "dot reissued after a crash": Mutation(
-        "A new write bears the dot of an old one, and replicas drop it as known (riak's kv679).",
-        ((node, "boot", _epoch_stays),),
+        "A new write reuses a dot, and replicas drop it as known (Riak's kv679).",
+        ((node, "Identity", _reuse_counters),),
         _CRASHES,
     ),
     "no gap after an unclean start": Mutation(
@@ -338,7 +326,7 @@ BUGS = {
     ),
     "lost disk keeps its incarnation": Mutation(
         "An empty disk issues the dots of the lost one once more.",
-        ((node, "boot", _same_incarnation), (Boot, "number", property(lambda self: 1))),
+        ((node, "Identity", _reuse_actor),),
         _DISKS,
         seed=7,
     ),
@@ -349,44 +337,49 @@ BUGS = {
         seed=5,
     ),
     "rebuilding node counts for reads": Mutation(
-        "The same, in the one set that says which partitions count.",
+        "Partitions that are not copied yet count towards R.",
         ((Kernel, "__init__", _always_ready), (RequestRouter, "_counts", lambda *_: True)),
         _DISKS,
         seed=5,
     ),
     "rebuilt from one source": Mutation(
-        "One co-owner need not hold what the lost disk and another had acknowledged.",
+        "The single source may lack a write that the lost disk acknowledged.",
         ((Rebuild, "__init__", _one_source),),
         _DISKS,
     ),
     "bare dot shipped": Mutation(
-        "The history travels without the siblings that it covers: they vanish.",
-        ((composing, "written", _bare_dot),),
+        "The history is replicated without the siblings that it covers, so they vanish.",
+        ((record_builder, "written", _bare_dot),),
     ),
     "replica overwrites": Mutation(
-        "What arrives last wins, whatever it knows.",
+        "The last record to arrive wins, instead of being merged.",
         ((Replica, "joined", _overwrite),),
     ),
     "repair overwrites": Mutation(
-        "A repair brings back the state of a moment ago.",
+        "Read repair restores an older record.",
         ((Replica, "put", _repair_overwrites),),
         seed=4,
     ),
     "put returns a context of unseen siblings": Mutation(
         "The writer's next put replaces what it never saw.",
-        ((composing, "seen_by_writer", _put_sees_all),),
+        ((record_builder, "seen_by_writer", _put_sees_all),),
     ),
     "merge forgets operations": Mutation(
         "A retry is applied twice, also after its value was replaced.",
         ((records, "_joined_operations", _no_operations),),
     ),
     "retry as a new operation": Mutation(
-        "The same, by the client.",
+        "A client retries under a new id, so its write is applied twice.",
         ((Client, "_attempt", _new_operation),),
+    ),
+    "retry policy forgets a lost attempt": Mutation(
+        "A write that may have been applied is reported as not applied.",
+        ((Attempts, "is_open", property(lambda self: bool(self.pending))),),
+        SMALL._replace(policy_clients=12, kinds=("crash", "loss")),
     ),
     "lww by arrival": Mutation(
         "Replicas keep whichever value they met first.",
-        ((records, "_lateness", _first_come),),
+        ((records, "_lateness", _constant_order),),
     ),
     "gaps closed too early": Mutation(
         "A gap is declared seen although a replica may hold something in it.",
@@ -404,69 +397,68 @@ BUGS = {
         ((Rings, "extra", lambda *_: 0),),
         _CHANGES,
     ),
-    "copied before it was copied": Mutation(
+    "ring change ends before its transfers": Mutation(
         "A change ends while a new owner still lacks what only former owners hold.",
         ((Transfers, "lacking", lambda _: {}),),
         _CHANGES,
         seed=3,
     ),
     "hint dropped before its owner has it": Mutation(
-        "A crash of the owner in that moment, and the copy is gone that the writer was told of.",
+        "If the owner crashes, an acknowledged copy is lost.",
         ((Handoff, "_filled", _drop_at_once),),
     ),
     "newer hint dropped with the delivered one": Mutation(
-        "A write that was merged into a hint while it was on its way goes with it.",
-        ((Hints, "delivered", _drop_what_is_there),),
+        "A write merged into a hint during its delivery is deleted with it.",
+        ((Hints, "delivered", _drop_current_hint),),
         seed=73,
     ),
     "fallback without a hint counts for reads": Mutation(
-        "Somebody who knows nothing says `not found` in place of an owner that has it.",
-        ((Hints, "get", _nothing_counts),),
+        "A fallback node reports not found for an item that the owner has.",
+        ((Hints, "get", _answer_without_hint),),
         _LONELY,
         seed=2,
     ),
-    "stand-in takes what it handed over for seen": Mutation(
-        "It wrote while no owner was reached, and again later: the first write is overwritten.",
+    "fallback reuses its history after handoff": Mutation(
+        "A non-owner coordinator's later write covers an earlier one that it never read.",
         ((Identity, "forget", lambda *_: None),),
         _AWAY,
         seed=111,
     ),
     "page ends where the furthest answer does": Mutation(
-        "What the other replicas hold before that is never read: a query has gaps.",
-        ((queries, "merged_page", _furthest_end),),
+        "A query skips items that other replicas hold before that key.",
+        ((query, "merged_page", _furthest_end),),
         _BROWSED,
         seed=108,
     ),
     "not applied without a fence": Mutation(
-        "A write that was still on its way appears after its author was told it never will.",
+        "A write in flight takes effect after it was reported as not applied.",
         ((OutcomeCoordinator, "_ship", _no_fence),),
         ScenarioConfig(hasty=0.5),
     ),
     "removal by clock": Mutation(
-        "A tombstone goes when it is old; a replica that was away brings the value back.",
-        ((collections, "covers", _covered),),
+        "A tombstone is collected by age, and a stale replica restores the value.",
+        ((tombstones, "covers", _covered),),
         _DELETES,
     ),
-    "vouched for without comparing": Mutation(
-        "A replica claims to have had what it never got, and drops it when it comes.",
+    "stable vector advanced without comparing": Mutation(
+        "A replica treats a write that it never received as deleted.",
         ((TombstoneGc, "_root", _always_equal),),
         _DELETES,
         seed=7,
     ),
-    **planted_lives.BUGS,
-    **planted_repairs.BUGS,
-    **planted_reads.BUGS,
-    **planted_documents.BUGS,
-    **planted_watches.BUGS,
-    **planted_batches.BUGS,
-    **planted_tables.BUGS,
+    **ttl.BUGS,
+    **repairs.BUGS,
+    **reads.BUGS,
+    **documents.BUGS,
+    **watches.BUGS,
+    **batches.BUGS,
+    **tables.BUGS,
 }
-"""Every planted bug by its name."""
 
 RARE = {
     "floor left behind by a copy": Mutation(
-        "Who owns a partition next denies a delete that was applied, and its value seems lost.",
+        "The next owner reports an applied delete as not applied.",
         ((StableVectors, "floors", lambda *_: ()),),
     ),
 }
-"""Those that one seed in hundreds shows. Named tests plant them, and want them found at once."""
+"""Mutations that random runs almost never expose; directed tests apply them."""

@@ -1,4 +1,4 @@
-"""Planted bugs of items that merge by themselves; `mutations.catalog` says what they are."""
+"""Mutations of CRDT documents."""
 
 from collections.abc import Sequence
 
@@ -21,8 +21,8 @@ def _fold_at_once(entries: Sequence[Value], since: Dot, confirmed: int) -> list[
 
 
 BUGS = {
-    "count joined with a share that may be in another": Mutation(
-        "A restarted node adds to what it remembers; the sum that it forgot holds that as well.",
+    "counter folded across a history gap": Mutation(
+        "A restarted node folds increments that a sum it has forgotten already includes.",
         # Only an unconfirmed fold depends on this guard; the lower bound makes those frequent.
         ((documents, "_knows_since", lambda *_: 0), (counters, "PENDING_MAX", 1)),
         _CRASHES,
@@ -33,15 +33,14 @@ BUGS = {
         ((documents, "select_foldable", _fold_at_once),),
         _DUPLICATES,
     ),
-    "removal of what its author never saw": Mutation(
-        "An element that was added meanwhile goes with the others.",
+    "set removal ignores its context": Mutation(
+        "A concurrently added element is removed.",
         ((documents, "_is_covered", lambda *_: True),),
         _CUT_OFF,
     ),
-    "entries that came together under one id": Mutation(
-        "With the first of them that is replaced or removed all others go.",
+    "compound change shares one entry id": Mutation(
+        "Replacing or removing one entry removes the others.",
         ((documents, "_part_of", lambda operation, _: operation),),
         _CUT_OFF,
     ),
 }
-"""By their names."""

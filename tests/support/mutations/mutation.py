@@ -1,34 +1,38 @@
-"""What a planted bug is, and how it is put into the code for a while."""
+"""The mutation type, and settings that help a scenario expose one."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any, NamedTuple
 
-from dynamo.testing.runner.scenario import DEFAULT, ScenarioConfig
+from dynamo.testing.runner.scenario import DEFAULT, TABLES, TIMING, ScenarioConfig
+
+SMALL = ScenarioConfig(nodes=3, spares=0, operations=600, gap_ms=5.0, tables=TABLES[:1])
+READ_ONE = (replace(TABLES[0], r=1, w=3),)
+"""With R = 1, no second replica hides a wrong response."""
+SLOW_REPAIR = replace(TIMING, repair_delay_ms=2000, exchange_interval_ms=3000)
 
 Patch = tuple[Any, str, Any]
-"""Where, which attribute, and what stands there instead."""
+"""(object, attribute name, replacement)"""
 
 
 class Mutation(NamedTuple):
-    """One mistake, and what it would do to a user."""
+    """A deliberate bug and a run that detects it."""
 
-    story: str
+    effect: str
     patches: tuple[Patch, ...]
     shape: ScenarioConfig = DEFAULT
-    """The runs that show it soonest."""
     seed: int = 0
-    """Where it was found last, so that the search may begin there."""
 
 
 @contextmanager
 def planted(bug: Mutation) -> Iterator[None]:
-    """The mistake is in the code inside the context."""
-    right = [(place, name, getattr(place, name)) for place, name, _ in bug.patches]
+    """Apply the patches temporarily. Raises AttributeError if a patched name no longer exists."""
+    originals = [(target, name, getattr(target, name)) for target, name, _ in bug.patches]
     try:
-        for place, name, wrong in bug.patches:
-            setattr(place, name, wrong)
+        for target, name, replacement in bug.patches:
+            setattr(target, name, replacement)
         yield
     finally:
-        for place, name, function in right:
-            setattr(place, name, function)
+        for target, name, original in originals:
+            setattr(target, name, original)

@@ -1,4 +1,4 @@
-"""Planted bugs of reads with blocking repair (`planted`): each lets a later one show less."""
+"""Mutations of blocking read repair that let a later read return older data."""
 
 from typing import Any
 
@@ -9,16 +9,15 @@ from dynamo.testing.workloads.workload import Mix
 from mutations.mutation import Mutation
 
 
-def _repaired_later(self: GetCoordinator, get: Any, behind: Any) -> list[Any]:
-    """Everybody counts, so that the answer goes out and the usual read repair comes after it."""
+def _count_stale_replicas(self: GetCoordinator, get: Any, behind: Any) -> list[Any]:
     return [node for node, _ in get.read.answers]
 
 
-def _all_that_know(self: GetCoordinator, get: Any, behind: Any) -> list[Any]:
+def _count_unsynced_replicas(self: GetCoordinator, get: Any, behind: Any) -> list[Any]:
     return [node for node, _ in get.read.answers if node not in behind]
 
 
-def _at_once(self: Replica, key: Any, answer: Any) -> list[Any]:
+def _respond_before_sync(self: Replica, key: Any, answer: Any) -> list[Any]:
     return [answer]
 
 
@@ -32,17 +31,19 @@ _ATOMIC = ScenarioConfig(
 )
 
 BUGS = {
-    "told before it is written back": Mutation(
-        "Two reads of one user, one after the other: the second shows the older value.",
-        ((GetCoordinator, "_holders", _repaired_later),),
+    "read returns before its repair": Mutation(
+        "The second of two consecutive reads returns an older value.",
+        ((GetCoordinator, "_holders", _count_stale_replicas),),
         _ATOMIC,
         seed=9,
     ),
-    "shown before it is durable": Mutation(
-        "All owners show a value that a power loss takes from all of them.",
-        ((Replica, "once_durable", _at_once), (GetCoordinator, "_holders", _all_that_know)),
+    "read returns an unsynced value": Mutation(
+        "A power loss removes a value that was already read.",
+        (
+            (Replica, "once_durable", _respond_before_sync),
+            (GetCoordinator, "_holders", _count_unsynced_replicas),
+        ),
         _ATOMIC,
         seed=4,
     ),
 }
-"""By their names."""

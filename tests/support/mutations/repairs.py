@@ -1,4 +1,4 @@
-"""Planted bugs of disks that fail, of what repairs them, of quorums and bounds (`planted`)."""
+"""Mutations of disk error handling, repair, quorum counting and resource bounds."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -8,7 +8,7 @@ from dynamo.config import Limits, NodeLimits
 from dynamo.coordination.admission import AdmissionControl
 from dynamo.coordination.reads.get import GetCoordinator
 from dynamo.coordination.reads.read_repair import ReadRepair
-from dynamo.coordination.writes import record_builder as composing
+from dynamo.coordination.writes import record_builder
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.errors import CorruptData
 from dynamo.kernel.kernel import Kernel
@@ -17,12 +17,12 @@ from dynamo.records import record as records
 from dynamo.records.record import CausalContext, Record, Value
 from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.anti_entropy.trees import Trees
-from dynamo.storage import engine as engines
+from dynamo.storage import engine
 from dynamo.storage.files import DiskFull
 from dynamo.testing.runner.scenario import TABLES, ScenarioConfig
 from mutations.mutation import Mutation
 
-# what is written
+# writes
 
 _written = records.written
 
@@ -49,10 +49,10 @@ def _put_unhashed(self: Trees, key: Any, record: bytes, token: Any) -> None:
 
 # disks
 
-_run_group = engines.Group.run
+_run_group = engine.Group.run
 
 
-def _full_is_fine(self: engines.Group) -> None:
+def _ignore_full_disk(self: engine.Group) -> None:
     with suppress(DiskFull):
         _run_group(self)
 
@@ -67,7 +67,7 @@ def _damaged_is_missing(self: Trees, key: Any) -> bytes | None:
         return None
 
 
-# who is counted
+# quorums
 
 
 def _refusal_counts(
@@ -93,7 +93,7 @@ def _counts_unconfirmed(self: Kernel, *arguments: Any) -> None:
 # bounds
 
 
-def _queue_without_end(self: ReadRepair, key: Any, now_ms: float) -> None:
+def _queue_unbounded(self: ReadRepair, key: Any, now_ms: float) -> None:
     if key not in self._waiting:
         self._waiting[key] = now_ms + self._scope.timing.repair_delay_ms
         self._timers.add(self._waiting[key], 0)
@@ -102,7 +102,7 @@ def _queue_without_end(self: ReadRepair, key: Any, now_ms: float) -> None:
 _enter = AdmissionControl.enter
 
 
-def _let_all_in(self: AdmissionControl, source: Source) -> Any:
+def _admit_all(self: AdmissionControl, source: Source) -> Any:
     bounds, self._most, self._most_each = (self._most, self._most_each), 1 << 30, 1 << 30
     entered = _enter(self, source)
     self._most, self._most_each = bounds
@@ -151,33 +151,33 @@ _LOST = ScenarioConfig(
 BUGS = {
     "delete forgets the history": Mutation(
         "A record that is removed at once comes back from a replica that has missed the delete.",
-        ((composing, "written", _delete_forgets),),
+        ((record_builder, "written", _delete_forgets),),
     ),
     "refusal counted as an acknowledgement": Mutation(
-        "A replica that is full says no, and the writer is told that it has the write.",
+        "A write that a full replica refused counts towards W.",
         ((PutCoordinator, "refuse", _refusal_counts),),
         _FULL,
     ),
     "refusal counted as nothing found": Mutation(
-        "A replica that may not answer a read answers that there is nothing.",
+        "A replica that refuses a read counts as having no record.",
         ((GetCoordinator, "refuse", _refused_is_nothing),),
         _LOST,
         seed=1,
     ),
-    "full disk taken for a written one": Mutation(
-        "What found no room is acknowledged, and gone at the next crash.",
-        ((engines.Group, "run", _full_is_fine),),
+    "disk full error ignored": Mutation(
+        "An unwritten record is acknowledged, and lost in the next crash.",
+        ((engine.Group, "run", _ignore_full_disk),),
         _FULL,
         seed=5,
     ),
-    "damaged value taken for none": Mutation(
-        "A replica says `not found` of what its disk no longer reads.",
+    "corrupt record treated as absent": Mutation(
+        "A replica reports a corrupt record as not found.",
         ((Trees, "get", _damaged_is_missing),),
         _DAMAGE,
         seed=35,
     ),
-    "old image serves at once": Mutation(
-        "A disk from the past answers reads before anybody could say what it is.",
+    "rolled-back disk serves immediately": Mutation(
+        "A node serves stale reads before a peer can detect the rollback.",
         ((Kernel, "__init__", _counts_unconfirmed),),
         _OLD,
         seed=102,
@@ -188,24 +188,23 @@ BUGS = {
         _CUT_OFF,
         seed=6,
     ),
-    "no exchange": Mutation(
-        "Replicas that missed a write keep missing it until somebody reads.",
+    "no anti-entropy": Mutation(
+        "Replicas that missed a write stay stale until it is read.",
         ((AntiEntropy, "advance", _no_exchange),),
         seed=1,
     ),
-    "puts unseen by the hash trees": Mutation(
-        "Owners that differ compare alike.",
+    "Merkle trees ignore puts": Mutation(
+        "Different replicas appear in sync.",
         ((Trees, "put", _put_unhashed),),
     ),
     "repairs without a bound": Mutation(
-        "Every difference seen is remembered until memory ends.",
-        ((ReadRepair, "request", _queue_without_end),),
+        "The read repair queue grows until memory runs out.",
+        ((ReadRepair, "request", _queue_unbounded),),
         _BOUNDED,
     ),
     "operations without a bound": Mutation(
-        "A burst is taken in whole, and everybody waits.",
-        ((AdmissionControl, "enter", _let_all_in),),
+        "A whole burst is admitted, and every request slows down.",
+        ((AdmissionControl, "enter", _admit_all),),
         _BOUNDED,
     ),
 }
-"""By their names."""

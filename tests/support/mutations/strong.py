@@ -1,7 +1,4 @@
-"""Planted bugs of strong tables: each breaks the order that their clients rely on.
-
-Patched and searched for as those of `mutations.catalog`, in runs of `strong_scenario`.
-"""
+"""Mutations of strong tables, detected by `StrongScenario`."""
 
 from collections.abc import Callable
 from typing import Any
@@ -12,13 +9,12 @@ from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.records.record import RetryWindow
 from dynamo.replica.replica import PAGE_ITEMS_MAX, Replica
 from dynamo.strong import proposers
-from dynamo.strong import register as registers
-from dynamo.strong import service as strong
+from dynamo.strong import service
 from dynamo.strong.acceptor import UNTOUCHED, Acceptor, Ballot
 from dynamo.strong.acceptor_store import Acceptors
 from dynamo.strong.ballot_round import ReadRound, Round, VoterSet
 from dynamo.strong.chain import Chain
-from dynamo.strong.register import Change, Decided, Register, lived_out
+from dynamo.strong.register import Change, Decided, Register, decide, lived_out
 from dynamo.strong.requests import read
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.runner.strong_scenario import TABLES
@@ -30,11 +26,13 @@ def _accept_anything(self: Acceptor, ballot: Ballot, value: bytes, next_counter:
     return Acceptor(Ballot(ballot.epoch, next_counter, ballot.proposer), ballot, value)
 
 
-def _believe_the_first(self: ReadRound, node: Any, accepted: Ballot, value: bytes | None) -> bytes:
+def _trust_first_response(
+    self: ReadRound, node: Any, accepted: Ballot, value: bytes | None
+) -> bytes:
     return self._values[accepted] if value is None else value
 
 
-def _say_at_once(
+def _vote_before_sync(
     self: Acceptors, key: ItemKey, after: Acceptor, answer: OnDurable, *, is_change: bool
 ) -> list[Any]:
     self._store.put(register_key(key), after.encoded(), None)
@@ -66,10 +64,10 @@ def _records_only(
     return self._store.scan(after or first, until, PAGE_ITEMS_MAX)
 
 
-_decide = registers.decide
+_decide = decide
 
 
-def _decide_anew(
+def _decide_without_deduplication(
     register: Register, change: Change, window: RetryWindow
 ) -> tuple[Register, Decided]:
     return _decide(register._replace(fates=(), floor=0), change, window)
@@ -78,7 +76,7 @@ def _decide_anew(
 _promised = Round.promised
 
 
-def _decided_anyway(
+def _assume_decided(
     self: Round, node: NodeId, accepted: Ballot, value: bytes, *, voted: bool = True
 ) -> bool:
     is_enough = _promised(self, node, accepted, value, voted=voted)
@@ -87,16 +85,16 @@ def _decided_anyway(
     return is_enough
 
 
-_ended: list[Register] = []
+_expired: list[Register] = []
 
 
-def _look_alone(register: Register, wall_ms: Callable[[], int]) -> Register:
-    _ended[:] = [] if lived_out(register, wall_ms) is register else [register]
+def _expire_locally(register: Register, wall_ms: Callable[[], int]) -> Register:
+    _expired[:] = [] if lived_out(register, wall_ms) is register else [register]
     return register
 
 
-def _tell_alone(version: int, payload: bytes | None) -> Decided:
-    return read(0, None) if _ended else read(version, payload)
+def _read_local_expiry(version: int, payload: bytes | None) -> Decided:
+    return read(0, None) if _expired else read(version, payload)
 
 
 _SMALL = ScenarioConfig(tables=TABLES, keys=4, nodes=3, spares=0, gap_ms=5.0, tracks=4)
@@ -110,71 +108,70 @@ _CHANGES = ScenarioConfig(
     kinds=("join", "leave", "weight", "partition"),
 )
 _MOVES = _CHANGES._replace(kinds=("lost disk", "lost disk", "weight", "join"), gap_ms=5.0)
-"""So much is copied that soon no owner is left that has voted."""
 DAMAGES = _SMALL._replace(
     kinds=("damaged value", "damaged value", "crash", "partition", "delay", "slow disk")
 )
 _LOSSES = _SMALL._replace(kinds=("lost disk", "delay", "partition", "pause"))
 
 BUGS: dict[str, Mutation] = {
-    "a promise is forgotten": Mutation(
-        "An owner takes a value that it had promised to refuse: two changes take one place.",
+    "acceptor ignores its promise": Mutation(
+        "Two changes get the same version.",
         ((Acceptor, "accept", _accept_anything),),
         seed=1,
     ),
-    "one owner is believed": Mutation(
-        "A read shows what one owner has, who may not have heard of the last change.",
-        ((ReadRound, "shown", _believe_the_first),),
+    "read trusts one acceptor": Mutation(
+        "A read returns a stale value.",
+        ((ReadRound, "shown", _trust_first_response),),
     ),
-    "a vote before the disk has it": Mutation(
+    "vote sent before fsync": Mutation(
         "Power fails, and an owner forgets what it voted for.",
-        ((Acceptors, "_keep", _say_at_once),),
+        ((Acceptors, "_keep", _vote_before_sync),),
         _CRASHES,
         seed=10,
     ),
-    "a retry is a new change": Mutation(
-        "A client that asks again, because an answer was lost, changes the item twice.",
-        ((proposers, "decide", _decide_anew),),
+    "strong retry is not deduplicated": Mutation(
+        "A retry after a lost response changes the item twice.",
+        ((proposers, "decide", _decide_without_deduplication),),
         seed=1,
     ),
-    "one side decides while a partition moves": Mutation(
-        "The owners before a change of the ring decide without those after it.",
+    "joint consensus ignores the new owners": Mutation(
+        "During a ring change, the old owners decide alone.",
         ((VoterSet, "is_enough", _first_side),),
         _CHANGES,
         seed=15,
     ),
-    "a move leaves the registers behind": Mutation(
-        "New owners know nothing of what was decided before they came.",
+    "partition copy omits registers": Mutation(
+        "New owners lack earlier decisions.",
         ((Replica, "_rows", _records_only),),
         _MOVES,
         seed=4,
     ),
-    "a damaged register is taken for none": Mutation(
-        "An owner votes again before it knows what came of the item it had voted for.",
+    "corrupt register treated as absent": Mutation(
+        "An owner votes although it has lost its earlier votes.",
         ((Acceptors, "_read", _damaged_is_none),),
         DAMAGES,
         seed=10,
     ),
-    "what one owner has accepted is not sent along": Mutation(
-        "A version that others then build on is on one disk; who follows the table may miss it.",
-        ((Round, "promised", _decided_anyway),),
+    "accepted value assumed decided": Mutation(
+        "A version stays on one disk, so streams may miss it.",
+        ((Round, "promised", _assume_decided),),
         seed=3,
     ),
-    "what the others lack was told before": Mutation(
-        "An owner that is behind shows no version, and so it is passed over.",
+    "missing version assumed delivered": Mutation(
+        "A stream skips a version that a stale owner lacks.",
         ((Chain, "_was_told", lambda *_: True),),
     ),
-    "a lost disk votes before it has copied": Mutation(
-        "An owner that has forgotten what it voted for says that there was nothing.",
+    "rebuilding node votes": Mutation(
+        "An owner that lost its disk reports that it accepted nothing.",
         ((Acceptors, "_voting", _vote_always),),
         _LOSSES,
         seed=3,
     ),
-    "a value has ended for one node only": Mutation(
-        "Who reads is told that a lock is free, and the next reader who holds it.",
+    "expiry without consensus": Mutation(
+        "One reader sees a lock as free, and the next sees it held.",
         (
-            (strong, "lived_out", _look_alone),
-            (strong, "read", _tell_alone),
+            (service, "lived_out", _expire_locally),
+            (service, "read", _read_local_expiry),
             (ClockSkew, "earliest_ms", lambda _, wall_ms: wall_ms),
         ),
         seed=5,

@@ -1,4 +1,4 @@
-"""Planted bugs of tables that are altered (`planted`): each forgets what the owners do not have."""
+"""Mutations of quorum transitions."""
 
 from dataclasses import replace
 from typing import Any
@@ -10,7 +10,7 @@ from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
 from mutations.mutation import Mutation
 
 
-def _as_wanted(self: Schema) -> tuple[TableConfig, ...]:
+def _skip_transition(self: Schema) -> tuple[TableConfig, ...]:
     return self.tables
 
 
@@ -28,13 +28,13 @@ _ALTERED = ScenarioConfig(
 )
 
 BUGS = {
-    "altered table in force at once": Mutation(
+    "new quorums apply immediately": Mutation(
         "N is raised, and reads ask owners that have nothing yet.",
-        ((Schema, "in_force", _as_wanted),),
+        ((Schema, "in_force", _skip_transition),),
         _ALTERED,
         seed=1,
     ),
-    "altered table settled before its owners agree": Mutation(
+    "quorum transition ends before replicas converge": Mutation(
         "R is lowered, and reads ask the one owner that a write did not reach.",
         ((AntiEntropy, "in_sync_since", _in_sync),),
         _ALTERED._replace(
@@ -50,4 +50,3 @@ BUGS = {
         seed=8,
     ),
 }
-"""By their names."""

@@ -1,11 +1,11 @@
-"""Planted bugs of values that end (`planted`): they end too soon, or come back."""
+"""Mutations that make values expire early or reappear."""
 
 from dataclasses import replace
 from typing import Any
 
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.writes import documents
-from dynamo.coordination.writes import touch as touches
+from dynamo.coordination.writes import touch
 from dynamo.records import codec
 from dynamo.records import record as records
 from dynamo.records.expiry_times import NEVER
@@ -18,7 +18,7 @@ from mutations.mutation import Mutation
 _look = TtlReaper.look
 
 
-def _by_its_own_clock(self: TtlReaper, key: Any, data: bytes, up: Any) -> None:
+def _reap_without_comparing(self: TtlReaper, key: Any, data: bytes, up: Any) -> None:
     self._alike_ms = dict.fromkeys(self._mine, self._over_ms())
     _look(self, key, data, up)
 
@@ -26,7 +26,7 @@ def _by_its_own_clock(self: TtlReaper, key: Any, data: bytes, up: Any) -> None:
 _mark_of = codec.mark_of
 
 
-def _mark_without_ends(record: Record) -> bytes:
+def _hash_without_expiries(record: Record) -> bytes:
     return _mark_of(record._replace(expiries={}))
 
 
@@ -34,16 +34,16 @@ def _read_one(needed: int) -> QuorumRead:
     return QuorumRead(1)
 
 
-def _whatever_is_there(record: Record, after_ms: int) -> list[Value]:
+def _include_expired(record: Record, after_ms: int) -> list[Value]:
     return list(record.values)
 
 
-def _and_ended_ones(record: Record, after_ms: int, until_ms: int) -> Record:
+def _extend_expired(record: Record, after_ms: int, until_ms: int) -> Record:
     ends = {each: max(end, until_ms) for each, end in record.expiries.items()}
     return record._replace(expiries={each: end for each, end in ends.items() if end < NEVER})
 
 
-_LIVES = ScenarioConfig(
+_VALUES = ScenarioConfig(
     operations=200,
     clients=2,
     keys=4,
@@ -58,43 +58,42 @@ _LIVES = ScenarioConfig(
     spares=0,
 )
 
-_PAGES = _LIVES._replace(lives=0, pages=8)
+_DOCUMENTS = _VALUES._replace(lives=0, pages=8)
 
 BUGS = {
-    "ended by one owner's clock alone": Mutation(
+    "value reaped without comparing replicas": Mutation(
         "An owner that has missed a touch deletes the value for all others.",
-        ((TtlReaper, "look", _by_its_own_clock),),
-        _LIVES,
+        ((TtlReaper, "look", _reap_without_comparing),),
+        _VALUES,
         seed=2,
     ),
-    "the end that was told last counts": Mutation(
-        "A repair by an owner that has not heard of a touch undoes it.",
+    "last received expiry wins": Mutation(
+        "A repair from an owner that missed a touch undoes it.",
         ((records, "last_as_long", lambda *_: True),),
-        _LIVES,
+        _VALUES,
     ),
-    "ends unseen by the hash trees": Mutation(
-        "Owners of which one has missed a touch compare alike, and the value is deleted.",
-        ((codec, "mark_of", _mark_without_ends),),
-        _LIVES._replace(lives=24, gap_ms=40.0),
+    "Merkle trees ignore expiries": Mutation(
+        "An owner that missed a touch appears in sync, and deletes the value.",
+        ((codec, "mark_of", _hash_without_expiries),),
+        _VALUES._replace(lives=24, gap_ms=40.0),
         seed=6,
     ),
-    "touch of what one owner holds": Mutation(
+    "touch reads one replica": Mutation(
         "The coordinator has missed the newest value, and extends the one before.",
-        ((touches, "QuorumRead", _read_one),),
-        _LIVES,
+        ((touch, "QuorumRead", _read_one),),
+        _VALUES,
     ),
-    "touch of what has ended": Mutation(
-        "A user who was told to log in again is logged in.",
-        ((touches, "living", _whatever_is_there), (touches, "extended", _and_ended_ones)),
-        _LIVES,
+    "touch revives an expired value": Mutation(
+        "An expired session becomes valid again.",
+        ((touch, "living", _include_expired), (touch, "extended", _extend_expired)),
+        _VALUES,
     ),
-    "entries of a document that end one by one": Mutation(
-        "A cart is shown without what a node had put into it that missed the last change.",
+    "document entries expire separately": Mutation(
+        "A read returns only part of a document.",
         (
             (codec, "ending_together", lambda record: record),
             (documents, "ending_together", lambda record: record),
         ),
-        _PAGES,
+        _DOCUMENTS,
     ),
 }
-"""By their names."""

@@ -1,4 +1,4 @@
-"""Planted bugs of change streams (`planted`): each leaves a follower without some write."""
+"""Mutations of change streams."""
 
 from typing import Any
 
@@ -9,19 +9,22 @@ from mutations.mutation import Mutation
 _told = WatchCoordinator._told
 
 
-def _first_for_all(self: WatchCoordinator, source: Any, told: Any, now: Any) -> list[Any]:
-    """The numbers of all, and the items of the one that answers first."""
-    watch = self._open.get(told.id)
-    return _told(self, source, told._replace(keys=()) if watch and watch.answers else told, now)
+def _keep_first_keys_only(
+    self: WatchCoordinator, source: Any, response: Any, now: Any
+) -> list[Any]:
+    """Advance every member's cursor, but deliver only the first responder's keys."""
+    watch = self._open.get(response.id)
+    return _told(
+        self, source, response._replace(keys=()) if watch and watch.answers else response, now
+    )
 
 
 BUGS = {
-    "one member's changes for those of all": Mutation(
-        "What that one has missed is passed over at those that have it.",
-        ((WatchCoordinator, "_told", _first_for_all),),
+    "stream uses one member's changes": Mutation(
+        "Writes that this member missed are never delivered.",
+        ((WatchCoordinator, "_told", _keep_first_keys_only),),
         ScenarioConfig(
             nodes=5, keys=12, tracks=4, kinds=("pause", "loss", "partition", "crash"), watchers=2
         ),
     ),
 }
-"""By their names."""

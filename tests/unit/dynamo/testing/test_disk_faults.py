@@ -1,4 +1,4 @@
-"""Disks fill up, lose values and come back old, one of them at a time; and the cluster mends it."""
+"""Disk faults take effect, and the cluster recovers from them."""
 
 from quiet_run import QuietRun
 
@@ -7,16 +7,16 @@ from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.faults.network import Episode
 
 
-def begun(faults: DiskFaults, kind: str) -> Episode:
-    """An episode of that kind, on whichever machine can have one."""
+def start_fault(faults: DiskFaults, kind: str) -> Episode:
+    """Retry until the fault picks a machine on which it is possible."""
     for _ in range(1000):
         if (episode := getattr(faults, kind)()) is not None:
             return episode  # type: ignore[no-any-return]
     raise AssertionError(f"no machine can have {kind}")
 
 
-def filled(seed: int) -> tuple[QuietRun, DiskFaults]:
-    """Items in every table, also in the checkpoint tables."""
+def start_filled_cluster(seed: int) -> tuple[QuietRun, DiskFaults]:
+    """Write to every table, then restart each node to force a checkpoint."""
     run = QuietRun(seed)
     for number in range(8):
         run.write(number, b"payload %d" % number)
@@ -28,9 +28,9 @@ def filled(seed: int) -> tuple[QuietRun, DiskFaults]:
     return run, DiskFaults(run.cluster)
 
 
-def test_a_full_disk_takes_no_puts_until_there_is_room_again() -> None:
-    run, faults = filled(1)
-    ends = [begun(faults, "full_disk")[1] for _ in range(40)]
+def test_full_disk_refuses_puts_until_healed() -> None:
+    run, faults = start_filled_cluster(1)
+    ends = [start_fault(faults, "full_disk")[1] for _ in range(40)]
     run.world.run_until(run.world.now + 300.0)
     stores = [machine.process.store for machine in run.cluster.machines.values() if machine.process]
     assert {store.engine.refusal() for store in stores} == {"disk full"}
@@ -41,9 +41,9 @@ def test_a_full_disk_takes_no_puts_until_there_is_room_again() -> None:
     run.write(0, b"again")
 
 
-def test_a_damaged_value_is_repaired_once_somebody_looks_at_it() -> None:
-    run, faults = filled(2)
-    begun(faults, "damaged_value")
+def test_corrupt_record_is_repaired_when_read() -> None:
+    run, faults = start_filled_cluster(2)
+    start_fault(faults, "damaged_value")
     ((node, key),) = damaged(run.cluster)
     assert not run.cluster.machines[node].is_whole()
     assert faults.damaged_value() is faults.lost_disk() is faults.old_image() is None
@@ -52,8 +52,8 @@ def test_a_damaged_value_is_repaired_once_somebody_looks_at_it() -> None:
     assert run.cluster.machines[node].is_whole()
 
 
-def test_an_old_image_is_found_out_and_rebuilt() -> None:
-    run, faults = filled(3)
+def test_rolled_back_disk_is_detected_and_rebuilt() -> None:
+    run, faults = start_filled_cluster(3)
     assert all(faults.old_image() is None for _ in range(100)), "no peer knows a later start"
     run.write(1, b"after the images")
     for machine in run.cluster.machines.values():
@@ -61,7 +61,7 @@ def test_an_old_image_is_found_out_and_rebuilt() -> None:
         machine.start()
     run.settle()
     run.world.run_until(run.world.now + 300.0)
-    _, start = begun(faults, "old_image")
+    _, start = start_fault(faults, "old_image")
     (old,) = [machine for machine in run.cluster.machines.values() if machine.disk.is_old]
     assert not old.is_whole()
     start()

@@ -1,4 +1,4 @@
-"""The checker on histories that people have judged, and beside a search that tries every order."""
+"""The checker against known histories and a brute-force search."""
 
 from itertools import permutations
 from math import inf
@@ -30,8 +30,8 @@ def get(began: float, ended: float, payload: bytes | None, version: int) -> Regi
     return RegisterCall(began, ended, Asked(is_read=True), Told(Verdict.READ, version, payload))
 
 
-def conflict(began: float, ended: float, expected: int, there: bytes | None, version: int):
-    told = Told(Verdict.CONFLICT, version, there)
+def conflict(began: float, ended: float, expected: int, current: bytes | None, version: int):
+    told = Told(Verdict.CONFLICT, version, current)
     return RegisterCall(began, ended, Asked(b"?", expected), told)
 
 
@@ -114,14 +114,14 @@ def test_bad_histories(name: str) -> None:
     assert not is_linearizable(BAD[name], NEVER_CHANGED, step)
 
 
-def test_giving_up_is_no_answer() -> None:
+def test_search_limit_raises_undecided() -> None:
     many = [put(0, 100, b"%d" % number, 30) for number in range(20)]
     with pytest.raises(Undecided):
         is_linearizable([*many, *map(lost, range(20), [b"x"] * 20)], NEVER_CHANGED, step, 1000)
 
 
 def any_order_explains(calls: list[RegisterCall]) -> bool:
-    """The definition, word by word."""
+    """Check linearizability by trying every order."""
     answered = [call for call in calls if call.ended < inf]
     unknown = [call for call in calls if call.ended == inf]
     for chosen in range(1 << len(unknown)):
@@ -132,15 +132,15 @@ def any_order_explains(calls: list[RegisterCall]) -> bool:
 
 
 def _explains(order: tuple[RegisterCall, ...]) -> bool:
-    shown: Shown | None = NEVER_CHANGED
+    state: Shown | None = NEVER_CHANGED
     for at, call in enumerate(order):
         if any(later.ended < call.began for later in order[at + 1 :]):
             return False
-        shown = None if shown is None else step(shown, call)
-    return shown is not None
+        state = None if state is None else step(state, call)
+    return state is not None
 
 
-def drawn(rng: Random) -> list[RegisterCall]:
+def draw_calls(rng: Random) -> list[RegisterCall]:
     """Five calls whose answers are mostly plausible."""
     calls = []
     for number in range(5):
@@ -161,10 +161,10 @@ def drawn(rng: Random) -> list[RegisterCall]:
     return calls
 
 
-def test_it_says_what_the_definition_says() -> None:
+def test_checker_agrees_with_brute_force() -> None:
     rng, verdicts = Random(1), [0, 0]
     for _ in range(400):
-        calls = drawn(rng)
+        calls = draw_calls(rng)
         expected = any_order_explains(calls)
         assert is_linearizable(calls, NEVER_CHANGED, step) == expected, calls
         verdicts[expected] += 1

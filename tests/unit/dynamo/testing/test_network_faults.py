@@ -1,4 +1,4 @@
-"""Partitions and flapping links cut what they should, and are gone when they are healed."""
+"""Partitions and flapping links cut the right connections, and heal."""
 
 from quiet_run import QuietRun
 
@@ -8,8 +8,6 @@ IDLE_MS = 400.0
 
 
 class Run(QuietRun):
-    """With the faults of its network."""
-
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
         self.faults = NetworkFaults(self.cluster)
@@ -45,7 +43,7 @@ def test_a_partition_cuts_two_groups_until_it_is_healed() -> None:
         assert run.joined() == set(run.pairs())
 
 
-def test_a_one_way_partition_ends_connections_by_silence_only() -> None:
+def test_one_way_partition_breaks_connections_only_by_timeout() -> None:
     for seed in range(10):
         run = Run(seed)
         _, heal = run.faults.one_way()
@@ -59,7 +57,7 @@ def test_a_one_way_partition_ends_connections_by_silence_only() -> None:
         assert run.joined() == set(run.pairs())
 
 
-def test_a_flapping_link_comes_and_goes() -> None:
+def test_flapping_link_breaks_and_reconnects() -> None:
     run = Run(1)
     _, heal = run.faults.flapping()
     (pair,) = run.cut()

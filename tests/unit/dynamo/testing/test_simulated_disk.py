@@ -1,4 +1,4 @@
-"""The simulated disk forgets what was not synced, in every way a real one may, and nothing else."""
+"""The simulated disk loses or tears only unsynced data."""
 
 from random import Random
 
@@ -29,24 +29,28 @@ def test_synced_bytes_survive_every_power_loss() -> None:
 
 
 def test_each_unsynced_sector_is_kept_dropped_or_torn_on_its_own() -> None:
-    fates = set()
+    outcomes = set()
     for seed in range(60):
         files, handle = disk_with_file(2)
         files.pwrite(handle, NEW + NEW, 0)
         files.power_loss(Random(seed))
         data = files.read("file")
-        fates.add(tuple(fate(data[start : start + SECTOR_BYTES]) for start in (0, SECTOR_BYTES)))
+        outcomes.add(
+            tuple(
+                classify_sector(data[start : start + SECTOR_BYTES]) for start in (0, SECTOR_BYTES)
+            )
+        )
     names = ("kept", "dropped", "torn")
-    assert fates == {(one, other) for one in names for other in names}
+    assert outcomes == {(one, other) for one in names for other in names}
 
 
-def fate(sector: bytes) -> str:
+def classify_sector(sector: bytes) -> str:
     kept = len(sector.rstrip(b"\x00"))
     assert sector == NEW[:kept] + OLD[kept:], "a torn sector is new at first, then old"
     return "kept" if kept == SECTOR_BYTES else "torn" if kept else "dropped"
 
 
-def test_a_write_inside_a_sector_lays_itself_over_earlier_unsynced_ones() -> None:
+def test_unsynced_writes_to_one_sector_are_merged() -> None:
     files, handle = disk_with_file()
     files.pwrite(handle, b"first", 500)
     files.pwrite(handle, b"second", 508)
@@ -55,7 +59,7 @@ def test_a_write_inside_a_sector_lays_itself_over_earlier_unsynced_ones() -> Non
     assert files.read("file")[500:514] == b"first\x00\x00\x00second"
 
 
-def test_unsynced_names_are_kept_in_order_up_to_some_point() -> None:
+def test_power_loss_keeps_a_prefix_of_unsynced_name_changes() -> None:
     found = set()
     for seed in range(30):
         files = SimulatedFiles()
@@ -78,7 +82,7 @@ def test_a_crash_of_the_process_loses_nothing_but_the_handles() -> None:
         files.fdatasync(handle)
 
 
-def test_a_failed_sync_drops_what_it_should_have_saved() -> None:
+def test_failed_sync_drops_dirty_sectors() -> None:
     files, handle = disk_with_file()
     files.pwrite(handle, b"gone", 0)
     files.fail_next("fdatasync")
@@ -88,7 +92,7 @@ def test_a_failed_sync_drops_what_it_should_have_saved() -> None:
     assert files.read("file")[:4] == bytes(4)
 
 
-def test_the_disk_has_an_end_and_a_pace() -> None:
+def test_capacity_and_sync_delay() -> None:
     files = SimulatedFiles(capacity_bytes=1000)
     files.create("a", 600)
     with pytest.raises(DiskFull):
@@ -100,7 +104,7 @@ def test_the_disk_has_an_end_and_a_pace() -> None:
     assert (files.take_delay_ms(), files.take_delay_ms()) == (14.0, 0.0)
 
 
-def test_power_fails_at_the_call_that_was_named_and_only_there() -> None:
+def test_power_fails_only_at_the_scheduled_call() -> None:
     files, handle = disk_with_file()
     files.power_fails_at = files.calls + 2
     files.pwrite(handle, b"x", 0)

@@ -1,4 +1,4 @@
-"""The sentence with which a simulation ends."""
+"""The report at the end of a simulation."""
 
 from dynamo.testing.runner.runs import Summary
 from dynamo.testing.runner.scenario import Result
@@ -9,14 +9,14 @@ def result(seed: int, violation: str = "") -> Result:
     return Result(seed, violation, 10, faults, 3, {"get ok": 10}, 100, 1000.0)
 
 
-def test_all_is_well() -> None:
+def test_passing_runs_are_totalled() -> None:
     summary = Summary()
     for seed in range(2):
         summary.add(result(seed))
-    assert summary.verdict() == "In 2 simulated clusters with 6 faults no promise was broken."
+    assert summary.verdict() == "2 simulated clusters, 6 faults, 0 failed."
 
 
-def test_what_is_broken_is_said_last_and_can_be_repeated() -> None:
+def test_failures_come_last_with_commands_to_reproduce_them() -> None:
     summary = Summary()
     summary.add(result(0))
     summary.add(result(1, "P1: lost"))
@@ -24,4 +24,4 @@ def test_what_is_broken_is_said_last_and_can_be_repeated() -> None:
     assert failed == "FAILED seed 1: P1: lost"
     assert repeat.endswith("--seed 1 --trace")
     assert shorten.endswith("--seed 1 --shrink")
-    assert verdict == "In 2 simulated clusters with 6 faults promises were broken in 1 of them."
+    assert verdict == "2 simulated clusters, 6 faults, 1 failed."

@@ -1,4 +1,4 @@
-"""Every drawn shape is one in which the promises can be kept, and together they cover all."""
+"""Drawn configurations meet the guarantees' conditions and together cover every option."""
 
 from dynamo.testing.faults.disk import NEEDS_FSYNC, DiskFaults
 from dynamo.testing.faults.scheduler import KINDS
@@ -8,12 +8,12 @@ from dynamo.testing.runner.swarm import KINDS_MIN, QUORUMS, described, drawn
 SHAPES = [drawn(seed) for seed in range(300)]
 
 
-def test_a_seed_draws_the_same_shape_again() -> None:
+def test_draw_is_deterministic() -> None:
     assert [drawn(seed) for seed in range(20)] == SHAPES[:20]
     assert len({described(shape) for shape in SHAPES}) > len(SHAPES) * 0.9
 
 
-def test_reads_see_writes_and_a_disk_may_be_lost() -> None:
+def test_quorums_overlap_and_tolerate_a_lost_disk() -> None:
     for shape in SHAPES:
         for table in shape.tables:
             assert table.r + table.w > table.n
@@ -29,13 +29,13 @@ def test_every_kind_of_fault_and_every_quorum_is_drawn() -> None:
     assert {bool(shape.documents) for shape in SHAPES} == {True, False}
 
 
-def test_nothing_is_lost_that_was_acknowledged_before_a_sync() -> None:
+def test_interval_durability_excludes_fsync_failures() -> None:
     lazy = [shape for shape in SHAPES if shape.options.durability == "interval"]
     assert lazy
     assert not any(set(shape.kinds).intersection(NEEDS_FSYNC) for shape in lazy)
 
 
-def test_what_is_given_stays() -> None:
+def test_base_settings_override_the_draw() -> None:
     given = drawn(5, ScenarioConfig(operations=300, kinds=("crash",)))
     assert (given.operations, given.kinds) == (300, ("crash",))
     assert given.tables == drawn(5).tables
