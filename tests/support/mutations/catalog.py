@@ -14,15 +14,8 @@ from dynamo.coordination.writes.outcomes import NOT_APPLIED, OutcomeCoordinator
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.kernel.kernel import Kernel
 from dynamo.kernel.requests import RequestRouter
-from dynamo.messages.kv import (
-    REPLICA_RECORD,
-    Ack,
-    ReplicaPut,
-    ReplicaRecord,
-    ReplicaRefused,
-    Send,
-    Source,
-)
+from dynamo.messages.events import Ack, Send, Source
+from dynamo.messages.kv import REPLICA_RECORD, ReplicaPut, ReplicaRecord, ReplicaRefused
 from dynamo.model.types import Actor, NodeId
 from dynamo.operations.retries import Attempts
 from dynamo.records import record as records

@@ -1,4 +1,4 @@
-"""`dynamo-bench shop-year`: real invoices bought in a running shop, and whether all adds up."""
+"""The `shop-year` command."""
 
 import json
 import statistics
@@ -12,12 +12,12 @@ from rich.text import Text
 
 from dynamo.terminal import escape_controls
 from dynamo_bench.harness.progress import progress_bar
-from dynamo_bench.reports.terminal import console
-from dynamo_bench.retail.accounts import orders
+from dynamo_bench.reports.terminal import create_console
+from dynamo_bench.retail.accounts import parse_orders
 from dynamo_bench.retail.dataset import read_rows
 from dynamo_bench.shop.process import OpenShop
-from dynamo_bench.shop.year.plan import Plan
-from dynamo_bench.shop.year.replay import Outcome, Year
+from dynamo_bench.shop.year.plan import YearPlan
+from dynamo_bench.shop.year.replay import YearReplayer, YearResult
 from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
 
 CARD = "4242 4242 4242 4242"
@@ -27,22 +27,22 @@ SHOWN_MAX = 10
 
 def shop_year(
     file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="Retail CSV or XLSX.")],
-    address: Annotated[str, typer.Option(metavar="HOST:PORT", help="The shop.")] = "127.0.0.1:7900",
+    address: Annotated[
+        str, typer.Option(metavar="HOST:PORT", help="Shop address.")
+    ] = "127.0.0.1:7900",
     vault: Annotated[
-        str, typer.Option(metavar="HOST:PORT", help="Its card vault.")
+        str, typer.Option(metavar="HOST:PORT", help="Card vault address.")
     ] = "127.0.0.1:7901",
-    lines: Annotated[int | None, typer.Option(min=1, help="Only that many lines.")] = None,
+    lines: Annotated[int | None, typer.Option(min=1, help="Read at most this many lines.")] = None,
     at_once: Annotated[int, typer.Option(min=1, max=256, help="Customers at a time.")] = 32,
-    own: Annotated[
-        bool, typer.Option("--own", help="Open a shop for it, and remove that at the end.")
-    ] = False,
-    as_json: Annotated[
-        bool, typer.Option("--json", help="One JSON object on stdout, nothing else.")
-    ] = False,
+    own: Annotated[bool, typer.Option("--own", help="Start a temporary shop for the run.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
 ) -> None:
-    """Buy what customers of a real shop bought, bring back what they brought back, and compare."""
-    plan = Plan(orders(read_rows(file, lines)))
-    outcome = uvloop.run(_in_own(plan, at_once) if own else _run(plan, address, vault, at_once))
+    """Replay real purchases and returns through the shop and verify the totals."""
+    plan = YearPlan(parse_orders(read_rows(file, lines)))
+    outcome = uvloop.run(
+        _run_in_temporary_shop(plan, at_once) if own else _run(plan, address, vault, at_once)
+    )
     facts = as_facts(plan, outcome)
     if as_json:
         typer.echo(json.dumps(facts))
@@ -53,12 +53,12 @@ def shop_year(
     raise typer.Exit(1 if outcome.differences else 0)
 
 
-async def _in_own(plan: Plan, at_once: int) -> Outcome:
+async def _run_in_temporary_shop(plan: YearPlan, at_once: int) -> YearResult:
     async with OpenShop() as shop:
         return await _run(plan, shop.facts["shop"], shop.facts["vault"], at_once)
 
 
-async def _run(plan: Plan, address: str, vault: str, at_once: int) -> Outcome:
+async def _run(plan: YearPlan, address: str, vault: str, at_once: int) -> YearResult:
     async with grpc.aio.insecure_channel(vault) as channel:
         stub: Any = vault_pb2_grpc.VaultServiceStub(channel)
         card = vault_pb2.TokenizeRequest(
@@ -69,11 +69,10 @@ async def _run(plan: Plan, address: str, vault: str, at_once: int) -> Outcome:
         with progress_bar("purchases") as progress:
             total = len(plan.steps)
             report = (lambda done: progress(done / total)) if progress else (lambda done: None)
-            return await Year(channel, token).replay(plan, at_once, report)
+            return await YearReplayer(channel, token).replay(plan, at_once, report)
 
 
-def as_facts(plan: Plan, outcome: Outcome) -> dict[str, Any]:
-    """The shape that scripts rely on."""
+def as_facts(plan: YearPlan, outcome: YearResult) -> dict[str, Any]:
     times = sorted(outcome.checkout_ms)
     p99 = times[min(len(times) - 1, len(times) * 99 // 100)] if times else 0.0
     return {
@@ -91,8 +90,8 @@ def as_facts(plan: Plan, outcome: Outcome) -> dict[str, Any]:
     }
 
 
-def _show(facts: dict[str, Any], outcome: Outcome) -> None:
-    out = console()
+def _show(facts: dict[str, Any], outcome: YearResult) -> None:
+    out = create_console()
     out.print(
         f"{facts['lines']:,} lines: {facts['purchases']:,} purchases and {facts['returns']:,} "
         f"returns of {facts['customers']:,} customers, {facts['products']:,} products"
