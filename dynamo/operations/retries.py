@@ -100,7 +100,7 @@ class Attempts:
         return RetryStep.ELSEWHERE
 
     def verdict(self, failure: Failure | None) -> Failure:
-        """Return the failure to report (default: the latest), with `unknown` set for open writes."""
+        """Return `failure` or the latest one, with `unknown` set for open writes."""
         failure = failure or self.failure
         if failure is None:
             failure = Failure(Code.NOT_SERVING, "no coordinator answered")

@@ -83,10 +83,10 @@ def measure_estimator(estimator: Estimator, loss: float, seed: int) -> Estimator
     probes = int(HOUR_MS / LAN.probe_interval_ms)
     false_timeouts, waited_ms = 0, 0.0
     for _ in range(probes):
-        patience_ms = estimator.ms()
+        timeout_ms = estimator.ms()
         took_ms = draw_latency_ms(rng, loss)
-        false_timeouts += took_ms > patience_ms
-        waited_ms += patience_ms
+        false_timeouts += took_ms > timeout_ms
+        waited_ms += timeout_ms
         estimator.learn(took_ms)
     return EstimatorResult(false_timeouts, waited_ms / probes)
 
@@ -145,10 +145,10 @@ def report() -> None:
     typer.echo("")
     typer.echo("loss   suspicions/node/hour  refuted/node/hour  detected ms, median (worst)")
     for loss in (0.0, 0.001, 0.01, 0.05):
-        figures = measure_detector(loss, 0.25)
-        median, worst = figures.detection_ms
+        swim = measure_detector(loss, 0.25)
+        median, worst = swim.detection_ms
         typer.echo(
-            f"{loss:5.1%}  {figures.suspicions_per_hour:20.1f}  {figures.refutations_per_hour:17.1f}"
+            f"{loss:5.1%}  {swim.suspicions_per_hour:20.1f}  {swim.refutations_per_hour:17.1f}"
             f"  {median:6.0f} ({worst:.0f})"
         )
 

@@ -10,7 +10,7 @@ import pytest
 
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 
-SHAPE = ScenarioConfig(operations=500)
+CONFIG = ScenarioConfig(operations=500)
 ROOT = Path(__file__).parents[2]
 
 TRACE = """
@@ -24,7 +24,7 @@ print(digest.hexdigest())
 
 def hash_trace(seed: int) -> str:
     digest = blake2b()
-    result = Scenario(seed, SHAPE, lambda line: digest.update(line.encode())).run()
+    result = Scenario(seed, CONFIG, lambda line: digest.update(line.encode())).run()
     assert not result.violation
     return digest.hexdigest()
 

@@ -6,7 +6,7 @@ from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 from dynamo.testing.workloads.replays import REPLAYED
 
 KINDS = ("damaged value", "damaged value", "full disk", "partition", "one-way", "loss", "slow disk")
-SHAPE = ScenarioConfig(nodes=3, tracks=4, keys=60, kinds=KINDS, spares=0)
+CONFIG = ScenarioConfig(nodes=3, tracks=4, keys=60, kinds=KINDS, spares=0)
 SEEDS, CHUNK = 10, 5
 
 
@@ -15,7 +15,7 @@ SEEDS, CHUNK = 10, 5
 def test_acknowledged_writes_survive_corruption(first: int) -> None:
     damages = 0
     for seed in range(first, first + CHUNK):
-        result = Scenario(seed, SHAPE).run()
+        result = Scenario(seed, CONFIG).run()
         assert not result.violation, f"seed {seed}: {result.violation}"
         damages += result.faults.get("damaged value", 0)
     assert damages, "no record was corrupted"
@@ -39,15 +39,15 @@ CORRUPT_TRANSFERS = ScenarioConfig(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("runs", [1, pytest.param(20, marks=pytest.mark.long)])
-@pytest.mark.parametrize("shape", [ROLLBACKS, CORRUPT_TRANSFERS], ids=["rollback", "corruption"])
+@pytest.mark.parametrize("config", [ROLLBACKS, CORRUPT_TRANSFERS], ids=["rollback", "corruption"])
 def test_guarantees_hold_with_silent_data_loss_and_late_writes(
-    shape: ScenarioConfig, runs: int
+    config: ScenarioConfig, runs: int
 ) -> None:
     exercised = 0
     for seed in range(200):
-        result = Scenario(seed, shape).run()
+        result = Scenario(seed, config).run()
         assert not result.violation, f"seed {seed}: {result.violation}"
-        exercised += shape.kinds[0] in result.faults and REPLAYED in result.outcomes
+        exercised += config.kinds[0] in result.faults and REPLAYED in result.outcomes
         if exercised == runs:
             return
     pytest.fail(f"only {exercised} runs had both the disk fault and a replayed write")

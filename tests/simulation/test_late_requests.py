@@ -3,14 +3,14 @@
 import math
 
 import pytest
-from mutations.catalog import BUGS, planted
+from mutations.catalog import MUTATIONS, planted
 
 from dynamo.config import Limits
 from dynamo.kernel import node_core
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 
 SEED = 19
-SHAPE = ScenarioConfig(
+CONFIG = ScenarioConfig(
     nodes=3,
     keys=4,
     tracks=6,
@@ -34,7 +34,7 @@ def test_deadline_check_or_retry_mark_prevents_resurrection(
 ) -> None:
     if not ages_are_used:
         monkeypatch.setattr(node_core, "OLD_MS", math.inf)
-    unmarked = BUGS["retry taken for a first attempt"]
+    unmarked = MUTATIONS["retry taken for a first attempt"]
     with planted(unmarked if not retries_are_marked else unmarked._replace(patches=())):
-        violation = Scenario(SEED, SHAPE).run().violation
+        violation = Scenario(SEED, CONFIG).run().violation
     assert ("is back" in violation) is comes_back

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 LEDGER = TableConfig("ledger", TableId(5), conflict_rule="strong")
 LEASES = replace(LEDGER, name="leases", id=TableId(6))
-SHAPE = ScenarioConfig(
+CONFIG = ScenarioConfig(
     nodes=4, spares=1, tables=(*TABLES, LEDGER, LEASES), kinds=AS_OVER_TCP, tracks=2
 )
 SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 30))]
@@ -56,7 +56,7 @@ async def run_sessions(simulation: Simulation, db: Database) -> int:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_session_reads_its_writes_and_never_backwards(seed: int) -> None:
-    simulation = Simulation(seed, SHAPE)
+    simulation = Simulation(seed, CONFIG)
     assert simulation.run(run_sessions) > 100
     assert simulation.faults.counts.total() >= 4
 
@@ -66,16 +66,16 @@ def test_checker_detects_a_session_that_accepts_stale_replicas(
 ) -> None:
     monkeypatch.setattr(sessions, "_shows", lambda *_: True)
     with pytest.raises(AssertionError, match="goes back"):
-        [Simulation(seed, SHAPE).run(run_sessions) for seed in range(4)]
+        [Simulation(seed, CONFIG).run(run_sessions) for seed in range(4)]
 
 
 def test_a_seed_repeats_its_run() -> None:
-    runs = [Simulation(0, SHAPE) for _ in range(2)]
+    runs = [Simulation(0, CONFIG) for _ in range(2)]
     assert len({(run.run(run_sessions), run.world.events) for run in runs}) == 1
 
 
 async def run_consumer_group(simulation: Simulation, db: Database) -> None:
-    """Check that a group processes every applied write and no refused one, while a consumer hangs."""
+    """A group processes every applied write and no refused one, while one consumer hangs."""
     ledger = db.strong("ledger")
     applied, refused, processed = set(), set(), set()
     versions, joined = defaultdict[bytes, int](int), []
@@ -114,7 +114,7 @@ async def run_consumer_group(simulation: Simulation, db: Database) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_group_processes_every_version_written_by_batches(seed: int) -> None:
-    Simulation(seed, SHAPE).run(run_consumer_group)
+    Simulation(seed, CONFIG).run(run_consumer_group)
 
 
 Items = set[tuple[str, bytes]]
@@ -174,8 +174,8 @@ async def restore_backups(directory: Path, simulation: Simulation, db: Database)
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_backups_contain_all_earlier_acknowledged_writes(seed: int, tmp_path: Path) -> None:
-    old = Simulation(seed, SHAPE)
+    old = Simulation(seed, CONFIG)
     expected = old.run(partial(take_backups, tmp_path))
-    smaller = SHAPE._replace(nodes=3, spares=0, kinds=("crash", "delay", "loss"), tracks=1)
+    smaller = CONFIG._replace(nodes=3, spares=0, kinds=("crash", "delay", "loss"), tracks=1)
     new = Simulation(seed, smaller, begins_ms=old.world.now)
     assert expected <= new.run(partial(restore_backups, tmp_path))

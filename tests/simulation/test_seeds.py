@@ -5,12 +5,12 @@ from collections.abc import Callable
 
 import pytest
 
+from dynamo.operations.retries import RetryStep
 from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.faults.scheduler import KINDS
-from dynamo.testing.runner.runs import Summary, run_seeds
-from dynamo.testing.runner.swarm import drawn
+from dynamo.testing.runner.runs import RunSummary, run_seeds
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
-from dynamo.operations.retries import RetryStep
+from dynamo.testing.runner.swarm import drawn
 
 SEEDS, QUICK_SEEDS, CHUNK = 150, 40, 10
 CHUNKS = [
@@ -24,7 +24,7 @@ FAULTS_AT_ONCE_MIN = 3
 @pytest.mark.slow
 @pytest.mark.parametrize("first", CHUNKS)
 def test_guarantees_hold(first: int, record_property: Callable[[str, object], None]) -> None:
-    summary = Summary()
+    summary = RunSummary()
     for result in run_seeds(range(first, first + CHUNK), jobs=1):
         summary.add(result)
         assert result.operations >= OPERATIONS_MIN or result.violation
@@ -32,8 +32,8 @@ def test_guarantees_hold(first: int, record_property: Callable[[str, object], No
     record_property("simulated operations", dict(summary.outcomes))
     assert not summary.failed, "\n".join(summary.lines())
     assert summary.overlapping_min >= FAULTS_AT_ONCE_MIN
-    shapes = map(drawn, range(first, first + CHUNK))
-    drawn_kinds = {kind for shape in shapes for kind in shape.kinds}
+    configs = map(drawn, range(first, first + CHUNK))
+    drawn_kinds = {kind for config in configs for kind in config.kinds}
     drawn_kinds -= set(DiskFaults.SILENT)  # their preconditions are rare; see test_disks.py
     assert {kind for kind in KINDS if summary.faults[kind]} >= drawn_kinds
 

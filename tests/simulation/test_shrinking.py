@@ -1,18 +1,18 @@
 """Script replay and the minimization of failing runs."""
 
 import pytest
-from mutations.catalog import BUGS, planted
+from mutations.catalog import MUTATIONS, planted
 
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
-from dynamo.testing.runner.shrink import shrink, transcript
+from dynamo.testing.runner.shrink import format_transcript, shrink
 from dynamo.testing.runner.swarm import drawn
 
 OPERATIONS_MAX, FAULTS_MAX = 30, 4
 
 
-def run_traced(seed: int, shape: ScenarioConfig) -> tuple[list[str], Scenario]:
+def run_traced(seed: int, config: ScenarioConfig) -> tuple[list[str], Scenario]:
     lines: list[str] = []
-    scenario = Scenario(seed, shape, lines.append)
+    scenario = Scenario(seed, config, lines.append)
     assert not scenario.run().violation
     return lines, scenario
 
@@ -20,9 +20,9 @@ def run_traced(seed: int, shape: ScenarioConfig) -> tuple[list[str], Scenario]:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [3])
 def test_script_reproduces_its_run(seed: int) -> None:
-    shape = drawn(seed, ScenarioConfig(operations=400))
-    lines, scenario = run_traced(seed, shape)
-    again, repeated = run_traced(seed, shape._replace(script=scenario.script()))
+    config = drawn(seed, ScenarioConfig(operations=400))
+    lines, scenario = run_traced(seed, config)
+    again, repeated = run_traced(seed, config._replace(script=scenario.script()))
     assert repeated.script() == scenario.script()
     assert again == lines
 
@@ -33,18 +33,18 @@ def test_script_reproduces_its_run(seed: int) -> None:
     ["bare dot shipped", pytest.param("no gap after an unclean start", marks=pytest.mark.long)],
 )
 def test_failing_run_is_minimized(name: str) -> None:
-    bug = BUGS[name]
-    with planted(bug):
-        seed = next(seed for seed in range(200) if Scenario(seed, bug.shape).run().violation)
-        found = Scenario(seed, bug.shape).run()
-        shrunk = shrink(seed, bug.shape)
+    mutation = MUTATIONS[name]
+    with planted(mutation):
+        seed = next(seed for seed in range(200) if Scenario(seed, mutation.config).run().violation)
+        found = Scenario(seed, mutation.config).run()
+        shrunk = shrink(seed, mutation.config)
         assert shrunk is not None
-        lines = list(transcript(seed, shrunk))
+        lines = list(format_transcript(seed, shrunk))
     assert shrunk.result.check == found.check
     assert lines[-1] == shrunk.result.violation
     assert len(shrunk.script.operations) <= OPERATIONS_MAX < found.operations
     assert len(shrunk.script.faults) <= FAULTS_MAX
-    assert not Scenario(seed, shrunk.shape).run().violation, "fails without the mutation too"
+    assert not Scenario(seed, shrunk.config).run().violation, "fails without the mutation too"
 
 
 @pytest.mark.slow

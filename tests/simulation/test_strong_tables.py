@@ -1,10 +1,8 @@
 """Linearizability (P7) and complete streams in 150 simulated clusters; `make test` runs 40."""
 
 import pytest
-from mutations.mutation import planted
-from mutations.strong import BUGS, DAMAGES
+from mutations.strong import CORRUPTION
 
-from dynamo.testing.runner.scenario import DEFAULT
 from dynamo.testing.runner.strong_scenario import StrongScenario
 from dynamo.testing.workloads.strong import CALLS_MAX, UNKNOWN_MAX
 
@@ -26,7 +24,7 @@ def test_items_are_linearizable_and_streams_deliver_every_version(first: int) ->
         assert not result.violation, f"seed {seed}: {result.violation}"
         for history in scenario.histories:
             assert CALLS_MIN <= len(history.calls) <= CALLS_MAX
-            assert sum(call.told is None for call in history.calls) <= UNKNOWN_MAX
+            assert sum(call.result is None for call in history.calls) <= UNKNOWN_MAX
         delivered += result.outcomes["versions delivered"]
         applied += result.outcomes["change applied"]
     assert delivered > applied, "two watchers should each receive most versions"
@@ -39,7 +37,7 @@ def test_items_are_linearizable_and_streams_deliver_every_version(first: int) ->
 def test_corrupt_registers_are_repaired_without_loss(first: int) -> None:
     damages = 0
     for seed in range(first, first + DAMAGED_SEEDS):
-        result = StrongScenario(seed, DAMAGES._replace(watchers=1)).run()
+        result = StrongScenario(seed, CORRUPTION._replace(watchers=1)).run()
         assert not result.violation, f"seed {seed}: {result.violation}"
         damages += result.faults.get("damaged value", 0)
     assert damages >= DAMAGED_SEEDS

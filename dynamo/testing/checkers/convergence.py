@@ -9,12 +9,12 @@ from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
 
 
-def agree(cluster: Cluster, items: Iterable[ItemKey]) -> bool:
+def replicas_agree(cluster: Cluster, items: Iterable[ItemKey]) -> bool:
     """Return whether all owners of each item hold records with the same fingerprint."""
     return all(len(set(hashes)) == 1 for hashes in _read_fingerprints(cluster, items))
 
 
-def damaged(cluster: Cluster) -> list[tuple[NodeId, ItemKey]]:
+def list_corrupt_records(cluster: Cluster) -> list[tuple[NodeId, ItemKey]]:
     """List the corrupt records that have not been repaired."""
     machines = cluster.machines.items()
     return [(name, key) for name, machine in machines for key in machine.disk.damaged]

@@ -33,7 +33,7 @@ ClientStep = Callable[[Client, Next], None]
 
 
 class FinalChecks:
-    """Call `start`, run the world until `done`, then call `check`."""
+    """Call `begin`, run the world until `done`, then call `check`."""
 
     def __init__(
         self, cluster: Cluster, clients: list[Client], histories: list[KeyHistory]
@@ -47,7 +47,7 @@ class FinalChecks:
 
     def begin(self) -> None:
         for client in self._clients:
-            client.learn_ring(newest=True)
+            client.refresh_ring(newest=True)
         self._begin_stage()
 
     def _begin_stage(self) -> None:
@@ -111,17 +111,17 @@ class FinalChecks:
         def step(client: Client, then: Next) -> None:
             attempts_left = READS_MAX
 
-            def answered(context: object) -> None:
+            def on_response(context: object) -> None:
                 nonlocal attempts_left
                 attempts_left -= 1
                 if context is not None:
                     then()
                 elif attempts_left:
-                    self._world.at(RETRY_MS, client.read, history, answered, r, node)
+                    self._world.at(RETRY_MS, client.read, history, on_response, r, node)
                 else:
                     raise Violation(f"a healed cluster does not answer a read of {history.name}")
 
-            client.read(history, answered, r, node)
+            client.read(history, on_response, r, node)
 
         return step
 
@@ -164,7 +164,7 @@ class FinalChecks:
 
 
 def _outcome_step(write: Write) -> ClientStep:
-    return lambda client, then: client.ask_outcome(write, then)
+    return lambda client, then: client.request_outcome(write, then)
 
 
 def _wait_step(wait_ms: float) -> ClientStep:

@@ -43,16 +43,16 @@ class Write:
         "heard",
         "invoked_ms",
         "key",
+        "lww_order",
         "number",
         "operation",
         "payload",
-        "lww_order",
         "removes",
         "replaces",
         "returned_ms",
-        "visible_payload",
         "status",
         "uncertain",
+        "visible_payload",
     )
 
     def __init__(

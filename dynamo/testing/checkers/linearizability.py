@@ -29,8 +29,8 @@ class Call(NamedTuple, Generic[RequestT, ResultT]):
     began: float
     ended: float
     """Infinite if the outcome is unknown."""
-    asked: RequestT
-    told: ResultT | None
+    request: RequestT
+    result: ResultT | None
     """None if the outcome is unknown."""
 
 

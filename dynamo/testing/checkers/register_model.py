@@ -6,25 +6,25 @@ from dynamo.strong.register import ANY_VERSION, Verdict
 from dynamo.testing.checkers.linearizability import Call
 
 
-class Asked(NamedTuple):
+class RegisterRequest(NamedTuple):
     """A put or a delete (`payload` None) of the `expected` version, or a read."""
 
     payload: bytes | None = None
     expected: int = ANY_VERSION
     is_read: bool = False
-    touches: bool = False
+    is_touch: bool = False
     """Whether the call only extends the TTL."""
-    ends: bool = False
+    is_expiry: bool = False
     """Marks a pseudo-call: the payload's TTL may expire at any moment, or never."""
 
 
-class Told(NamedTuple):
+class RegisterResult(NamedTuple):
     verdict: Verdict
     version: int
     payload: bytes | None = None
 
 
-class Shown(NamedTuple):
+class RegisterState(NamedTuple):
     changes: int
     payload: bytes | None
 
@@ -34,23 +34,23 @@ class Shown(NamedTuple):
         return 0 if self.payload is None else self.changes
 
 
-NEVER_CHANGED = Shown(0, None)
+INITIAL_STATE = RegisterState(0, None)
 
-RegisterCall = Call[Asked, Told]
+RegisterCall = Call[RegisterRequest, RegisterResult]
 
 
-def step(state: Shown, call: RegisterCall) -> Shown | None:
+def step(state: RegisterState, call: RegisterCall) -> RegisterState | None:
     """Return the state after the call, or None if its result is impossible."""
-    asked, told = call.asked, call.told
+    request, result = call.request, call.result
     current = (state.version, state.payload)
-    if asked.ends:
-        return Shown(state.changes + 1, None) if state.payload == asked.payload else None
-    if asked.is_read:
-        return state if told is None or told[1:] == current else None
-    if asked.touches:
-        return state if told is None or told.version == state.version else None
-    if asked.expected not in (ANY_VERSION, state.version):
-        return state if told is None or told == (Verdict.CONFLICT, *current) else None
-    after = Shown(state.changes + 1, asked.payload)
-    fits = told is None or told[:2] == (Verdict.APPLIED, after.changes)
+    if request.is_expiry:
+        return RegisterState(state.changes + 1, None) if state.payload == request.payload else None
+    if request.is_read:
+        return state if result is None or result[1:] == current else None
+    if request.is_touch:
+        return state if result is None or result.version == state.version else None
+    if request.expected not in (ANY_VERSION, state.version):
+        return state if result is None or result == (Verdict.CONFLICT, *current) else None
+    after = RegisterState(state.changes + 1, request.payload)
+    fits = result is None or result[:2] == (Verdict.APPLIED, after.changes)
     return after if fits else None

@@ -19,7 +19,7 @@ from dynamo.storage.files import DiskFull
 from dynamo.storage.port import EngineOptions
 from dynamo.testing.cluster.disk import PowerLost
 from dynamo.testing.cluster.network import DIALER, Network
-from dynamo.testing.cluster.node import JOINS_ANEW, Process, OutcomeChecker
+from dynamo.testing.cluster.node import REJOIN_REQUIRED, OutcomeChecker, Process
 from dynamo.testing.cluster.store import OPTIONS, Disk, Image, Violation
 from dynamo.testing.cluster.world import WallClock, World
 
@@ -123,19 +123,19 @@ class Machine:
         if self.process is not None and self.process.kernel is not None:
             self.process.drain()
 
-    def is_whole(self) -> bool:
+    def is_intact(self) -> bool:
         """Return whether the disk is intact and the node is a voter of the newest epoch.
 
         A disk that is being rebuilt, rolled back or corrupt is not intact.
         """
         disk = self.disk
-        state = disk.promised.get(STATE)
-        if IDENTITY not in disk.promised or disk.promised.get(MISSING) or state is None:
+        state = disk.durable.get(STATE)
+        if IDENTITY not in disk.durable or disk.durable.get(MISSING) or state is None:
             return False
-        if disk.is_old or disk.damaged:
+        if disk.is_rolled_back or disk.damaged:
             return False
         known, voters = State.decoded(state), self.cluster.topology.voters
-        me = Voter(self.name, decode_identity(disk.promised[IDENTITY])[0])
+        me = Voter(self.name, decode_identity(disk.durable[IDENTITY])[0])
         votes = any(voter in voters for voter in known.lives(me))
         return votes and known.topology.epoch == self.cluster.topology.epoch
 
@@ -145,7 +145,7 @@ class Machine:
         return (
             process is not None
             and process.accepts()
-            and process.links.reach_all()
+            and process.links.is_fully_connected()
             and process.kernel is not None
             and process.kernel.missing_partitions() == 0
             and process.kernel.scope.ring.epoch == self.cluster.topology.epoch
@@ -193,7 +193,7 @@ class Machine:
         if self.process is process:
             self._terminate(reason, (KILL_NOTICE_MS, KILL_NOTICE_MS))
             self.disk.files.process_crash()
-            if reason == JOINS_ANEW:
+            if reason == REJOIN_REQUIRED:
                 self.disk.replace()
             self.cluster.world.at(self._rng.uniform(*RESTART_DELAY_MS), self.start)
 
@@ -264,7 +264,7 @@ class Cluster:
         """Return an item's storage key."""
         return _build_item_key(self.ring.partitions, table, key, sort_key)
 
-    def keeps_hints(self) -> bool:
+    def has_hints(self) -> bool:
         return any(machine.disk.hints() for machine in self.machines.values())
 
     def was_hinted(self, item: ItemKey) -> bool:

@@ -17,18 +17,18 @@ from dynamo.messages.events import ClientGone, Event, PeerDown, PeerUp, Source
 from dynamo.model.types import NodeId
 from dynamo.repair.recovery.boot import ROLLED_BACK, Boot
 from dynamo.repair.recovery.rollback_detection import Lives, decode_lives, encode_lives, met
-from dynamo.testing.cluster.network import ACCEPTOR, DIALER, Connection, End, Messages, Network
+from dynamo.testing.cluster.network import ACCEPTOR, DIALER, Connection, Endpoint, Messages, Network
 from dynamo.testing.cluster.store import Store
 from dynamo.testing.cluster.world import World
 
 HELLO = 1
 """Kind of the first message from an acceptor: (HELLO, incarnation, boot, boot history, whether
 the dialer's disk was rolled back)."""
-LIVES = "boots"
+PEER_BOOTS = "boots"
 """The metadata name under which a node stores its peers' boot histories."""
 
 
-class Neighbours(Protocol):
+class LinkEnvironment(Protocol):
     """The part of the cluster that links need."""
 
     world: World
@@ -39,7 +39,7 @@ class Neighbours(Protocol):
         """Return the machine's process if it is accepting connections."""
 
 
-class LinkOwner(End, Protocol):
+class LinkOwner(Endpoint, Protocol):
     """The process that owns the links."""
 
     name: NodeId
@@ -69,9 +69,9 @@ class LinkOwner(End, Protocol):
 class Links:
     """Maps peers and clients to connections, and back."""
 
-    def __init__(self, around: Neighbours, owner: LinkOwner, rng: Random) -> None:
-        self._around, self._owner, self._rng = around, owner, rng
-        self._network, self._timing = around.network, around.config.timing
+    def __init__(self, environment: LinkEnvironment, owner: LinkOwner, rng: Random) -> None:
+        self._environment, self._owner, self._rng = environment, owner, rng
+        self._network, self._timing = environment.network, environment.config.timing
         self._by_source: dict[Source, tuple[Connection, int]] = {}
         self._sources: dict[Connection, Source] = {}
         self._dialing: dict[NodeId, Connection] = {}
@@ -80,9 +80,9 @@ class Links:
         """Dialed peers found to have a rolled-back disk; the next hello informs them."""
         self._clients = 0
 
-    def seek_all(self) -> None:
+    def connect_all(self) -> None:
         """Dial every member that has no link, or wait for it."""
-        for peer in self._around.config.nodes:
+        for peer in self._environment.config.nodes:
             self._connect(peer.name)
 
     def source(self, connection: Connection) -> Source | None:
@@ -95,13 +95,13 @@ class Links:
         if link is not None:
             link[0].send(link[1], messages)
 
-    def reach_all(self) -> bool:
+    def is_fully_connected(self) -> bool:
         """Whether a link to every other member is open."""
-        names = (member.name for member in self._around.config.nodes)
+        names = (member.name for member in self._environment.config.nodes)
         members = (name for name in names if self._owner.knows(name))
         return all(name == self._owner.name or name in self._by_source for name in members)
 
-    def part_with_strangers(self) -> None:
+    def close_former_members(self) -> None:
         for source, (connection, side) in list(self._by_source.items()):
             if isinstance(source, str) and not self._owner.knows(source):
                 del self._by_source[source]
@@ -146,10 +146,10 @@ class Links:
         start = peer_boot.incarnation, peer_boot.number, peer_boot.history
         rolled_back = known is not None and known.shows_old_copy(*start)
         answer = (HELLO, own_boot.incarnation, own_boot.number, own_boot.history, rolled_back)
-        connection.send(ACCEPTOR, (answer,), exactly=True)
+        connection.send(ACCEPTOR, (answer,), reliable=True)
         self._open(connection, ACCEPTOR, name, start)
 
-    def hello_answered(self, connection: Connection, messages: Messages) -> None:
+    def finish_handshake(self, connection: Connection, messages: Messages) -> None:
         """Handle messages on an unregistered connection, which may complete a handshake."""
         kind, *fields = messages[0]
         if kind != HELLO or connection.names[DIALER] != self._owner.name:
@@ -172,7 +172,7 @@ class Links:
 
     def _wait_for(self, peer: NodeId) -> None:
         """Wait for a lower-named peer to dial; dial it if it does not know this node."""
-        owner, other = self._owner, self._around.accepting(peer)
+        owner, other = self._owner, self._environment.accepting(peer)
         if owner.draining or peer in self._by_source or not owner.knows(peer):
             self._reconnecting.discard(peer)
             return
@@ -180,11 +180,11 @@ class Links:
         if other is not None and not other.knows(owner.name) and not is_dialing:
             self._deliver_hello(peer)
         delay_ms = float(self._timing.reconnect_delay_ms_max)
-        self._around.world.at(delay_ms, owner.post, self._wait_for, peer)
+        self._environment.world.at(delay_ms, owner.post, self._wait_for, peer)
 
     def _dial_after(self, peer: NodeId, delay_ms: float) -> None:
         wait_ms = self._rng.uniform(0.5, 1.0) * delay_ms
-        self._around.world.at(wait_ms, self._owner.post, self._dial, peer, delay_ms)
+        self._environment.world.at(wait_ms, self._owner.post, self._dial, peer, delay_ms)
 
     def _dial(self, peer: NodeId, delay_ms: float) -> None:
         """Dial once and schedule the next attempt."""
@@ -196,11 +196,11 @@ class Links:
             delay_ms = min(delay_ms * 2, float(self._timing.reconnect_delay_ms_max))
             if network.reaches(owner.name, peer):
                 latency = network.latency_ms(network.route(owner.name, peer))
-                self._around.world.at(latency, self._deliver_hello, peer)
+                self._environment.world.at(latency, self._deliver_hello, peer)
         self._dial_after(peer, delay_ms)
 
     def _deliver_hello(self, peer: NodeId) -> None:
-        owner, other = self._owner, self._around.accepting(peer)
+        owner, other = self._owner, self._environment.accepting(peer)
         if not self._network.reaches(owner.name, peer):
             return  # partitioned while the hello was in flight
         if other is None or not owner.alive or owner.boot is None or owner.core is None:
@@ -229,7 +229,7 @@ class Links:
             return
         if known != peer_boots.get(name):
             value = encode_lives({**peer_boots, name: known})
-            self._owner.store.engine.put_meta(LIVES, value)
+            self._owner.store.engine.put_meta(PEER_BOOTS, value)
         older = self._by_source.get(name)
         if older is not None:
             del self._sources[older[0]]
@@ -249,4 +249,4 @@ class Links:
         self._sources[connection] = source
 
     def _load_peer_boots(self) -> dict[str, Lives]:
-        return decode_lives(self._owner.store.engine.get_meta(LIVES))
+        return decode_lives(self._owner.store.engine.get_meta(PEER_BOOTS))

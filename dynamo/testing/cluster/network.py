@@ -121,12 +121,12 @@ class Connection:
 
     __slots__ = (
         "_broken",
+        "_buffered",
         "_ends",
         "_last_due_ms",
         "_network",
         "_open",
         "_routes",
-        "_buffered",
         "names",
     )
 
@@ -141,7 +141,7 @@ class Connection:
         self._buffered: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
         """Deliveries held back by a silent route."""
 
-    def send(self, side: int, messages: Messages, *, exactly: bool = False) -> None:
+    def send(self, side: int, messages: Messages, *, reliable: bool = False) -> None:
         """Send from `side`; do nothing if the connection has ended.
 
         `reliable` exempts a handshake from duplication and reordering.
@@ -151,13 +151,13 @@ class Connection:
         messages = unpackb(_pack(messages), use_list=False, strict_map_key=False)
         network, route, world = self._network, self._routes[side], self._network.world
         due = max(world.now + network.latency_ms(route), self._last_due_ms[side])
-        if route.reorder and not exactly and route.rng.random() < route.reorder:
+        if route.reorder and not reliable and route.rng.random() < route.reorder:
             network.counts["reordered"] += 1
             due += network.latency_ms(route) * 4
         else:
             self._last_due_ms[side] = due
         world.at(due - world.now, self._arrive, 1 - side, messages, world.now)
-        if route.duplicate and not exactly and route.rng.random() < route.duplicate:
+        if route.duplicate and not reliable and route.rng.random() < route.duplicate:
             network.counts["duplicated"] += 1
             later = due - world.now + network.latency_ms(route)
             if duplicates := tuple(message for message in messages if message[0] != PUT):
@@ -193,7 +193,7 @@ class Connection:
         for call, arguments in waiting:
             call(*arguments)
 
-    def give_up_if_silent(self, after_ms: float) -> None:
+    def time_out_if_silent(self, after_ms: float) -> None:
         """Break the connection if either direction is silent `after_ms` from now."""
         self._network.world.at(after_ms, self._time_out)
 

@@ -63,16 +63,16 @@ from dynamo.repair.recovery.rebuild import MISSING
 from dynamo.ring.ring import Ring
 from dynamo.storage.files import DiskFull
 from dynamo.strong.acceptor import Acceptor
-from dynamo.testing.cluster.links import Links, Neighbours
+from dynamo.testing.cluster.links import LinkEnvironment, Links
 from dynamo.testing.cluster.network import Connection, Messages
 from dynamo.testing.cluster.store import Disk, Store, Violation
 from dynamo.testing.cluster.world import WallClock
-from dynamo.testing.workloads.batches import puts_of
+from dynamo.testing.workloads.batches import split_batch_put
 
 TICK_MS = 5.0
 VALIDATED_EVERY, BACKGROUND_VALIDATED_EVERY = 6, 24
 """Events between invariant checks. Violations persist, and checking every event would cost 10%."""
-JOINS_ANEW = "must rejoin"
+REJOIN_REQUIRED = "must rejoin"
 """Exit reason: the disk belongs to a membership that has ended."""
 OUTCOME_KINDS = frozenset((PUT_RESPONSE, OUTCOME_RESPONSE, FAILED))
 FORMER_MEMBER_GRACE_MS = 2000.0
@@ -86,7 +86,7 @@ class OutcomeChecker(Protocol):
         """Raise Violation unless the disks support the outcome under the node's `scope`."""
 
 
-class ProcessEnvironment(Neighbours, Protocol):
+class ProcessEnvironment(LinkEnvironment, Protocol):
     """The part of the cluster that a process needs."""
 
     ring: Ring
@@ -101,14 +101,14 @@ class Process:
 
     def __init__(
         self,
-        around: ProcessEnvironment,
+        environment: ProcessEnvironment,
         name: NodeId,
         disk: Disk,
         clock: WallClock,
         on_exit: Callable[["Process", str], None],
     ) -> None:
-        self.around, self.name, self.disk, self.clock = around, name, disk, clock
-        self.world = around.world
+        self.environment, self.name, self.disk, self.clock = environment, name, disk, clock
+        self.world = environment.world
         self._on_exit = on_exit
         self.alive = True
         self.draining = False
@@ -121,7 +121,7 @@ class Process:
         self._scope: CoordinatorState | None = None
         """The coordinator state under which the current responses were decided."""
         self.boot: Boot | None = None
-        self.links = Links(around, self, self.world.rng(f"links {name} {self.world.now}"))
+        self.links = Links(environment, self, self.world.rng(f"links {name} {self.world.now}"))
         self._requests: dict[tuple[Source, int, int], Put | OutcomeRequest] = {}
         """Unanswered requests by (source, request id, index in the batch)."""
         self._ticking = False
@@ -145,7 +145,7 @@ class Process:
 
     def start(self, bootstrap: bool) -> None:
         """Recover the store, persist the identity for this boot, and start serving."""
-        around, engine = self.around, self.store.engine
+        environment, engine = self.environment, self.store.engine
         recovery = self.store.open()
         self._check_recovery()
         disk_state = DiskState(
@@ -158,7 +158,7 @@ class Process:
             read_boot_history(engine.get_meta),
         )
         lost = disk_state.damaged or disk_state.rolled_back
-        first = build_initial_topology(around.ring, around.config)
+        first = build_initial_topology(environment.ring, environment.config)
         membership = load_membership(
             engine.get_meta, first, bootstrap or not (disk_state.fresh or lost)
         )
@@ -170,17 +170,17 @@ class Process:
         for name, value in {**decided.meta(), STATE: membership.state.encoded()}.items():
             engine.put_meta(name, value)
         self.store.write_through()
-        self.disk.is_old &= not disk_state.rolled_back
+        self.disk.is_rolled_back &= not disk_state.rolled_back
         identity = Identity(
             self.name,
             decided.incarnation,
             decided.epoch,
             decided.unclean_epoch,
-            around.ring.partitions,
+            environment.ring.partitions,
             decided.wall_ms,
         )
         self.core = NodeCore(
-            around.config, identity, engine, Metrics(), membership, decided.missing
+            environment.config, identity, engine, Metrics(), membership, decided.missing
         )
         self._adopt_epoch()
 
@@ -201,7 +201,7 @@ class Process:
     def drain(self) -> None:
         """SIGTERM: take no new connections, finish what runs, then stop cleanly."""
         self.draining = True
-        self._poll_drain(self.world.now + self.around.config.timing.drain_timeout_ms)
+        self._poll_drain(self.world.now + self.environment.config.timing.drain_timeout_ms)
 
     def _poll_drain(self, latest_ms: float) -> None:
         busy = self.kernel is not None and self.kernel.in_flight() > 0
@@ -232,8 +232,8 @@ class Process:
 
     def _check_recovery(self) -> None:
         """Check that every durable record was recovered; treat other survivors as durable too."""
-        engine, promised = self.store.engine, self.disk.promised
-        for key, record in promised.items():
+        engine, durable = self.store.engine, self.disk.durable
+        for key, record in durable.items():
             if isinstance(key, str) or record is None:
                 continue
             recovered = engine.get(ItemKey(key))
@@ -244,13 +244,13 @@ class Process:
             if recovered is None or not _covers(ItemKey(key), recovered, record):
                 raise Violation(f"{self.name}: a durable record of {key!r} was lost in a crash")
         for key in self.disk.dropping:
-            promised[key] = engine.get(key)
+            durable[key] = engine.get(key)
         self.disk.dropping.clear()
         for key, record in engine.scan(ItemKey(b"\x00"), ItemKey(b"\xff" * 9), 1 << 20):
-            promised[key] = record
+            durable[key] = record
         for key, record in self.disk.removing.items():
             if engine.get(key) is None:
-                promised[key], self.disk.removed[key] = None, record
+                durable[key], self.disk.removed[key] = None, record
         self.disk.removing.clear()
 
     # links
@@ -271,7 +271,7 @@ class Process:
     def _received(self, connection: Connection, messages: Messages, sent_ms: float) -> None:
         source = self.links.source(connection)
         if source is None:
-            self.links.hello_answered(connection, messages)
+            self.links.finish_handshake(connection, messages)
             return
         for message in messages:
             if message[0] == PUT:
@@ -279,7 +279,7 @@ class Process:
             elif message[0] == OUTCOME_REQUEST:
                 self._requests[source, message[1], 0] = OutcomeRequest._make(message)
             elif message[0] == BATCH_PUT:
-                for index, put in enumerate(puts_of(message)):
+                for index, put in enumerate(split_batch_put(message)):
                     self._requests[source, message[1], index] = put
         self.feed(Received(source, messages, self.world.now - sent_ms))
 
@@ -293,13 +293,13 @@ class Process:
         try:
             effects = core.handle(event, self.clock.instant())
         except RejoinRequired:
-            self._on_exit(self, JOINS_ANEW)
+            self._on_exit(self, REJOIN_REQUIRED)
             return
         if effects:
             self._perform(effects)
         if core.epoch != self._epoch:
             self._adopt_epoch()
-            self.world.at(FORMER_MEMBER_GRACE_MS, self.post, self.links.part_with_strangers)
+            self.world.at(FORMER_MEMBER_GRACE_MS, self.post, self.links.close_former_members)
         self._events += 1
         if self._events % VALIDATED_EVERY == 0:
             core.kernel.validate()
@@ -314,8 +314,8 @@ class Process:
         assert self.core is not None, "a started node"
         self._epoch, self._scope = self.core.topology.epoch, self.core.kernel.scope
         self.world.note(f"{self.name} holds epoch {self._epoch}: {self.core.topology.change}")
-        self.around.adopted(self.core.topology)
-        self.links.seek_all()
+        self.environment.adopted(self.core.topology)
+        self.links.connect_all()
 
     def _persisted(self, tokens: list[Any]) -> None:
         self.feed(Persisted(tokens))
@@ -347,8 +347,8 @@ class Process:
                 if message[0] in OUTCOME_KINDS:
                     self._check_response(effect.to, message, message[1])
                 elif isinstance(message, BatchResponse):
-                    for index, answer in enumerate(message.answers):
-                        self._check_response(effect.to, answer, message.id, index)
+                    for index, response in enumerate(message.answers):
+                        self._check_response(effect.to, response, message.id, index)
                 if effect.to in outbox:
                     outbox[effect.to].append(message)
                 else:
@@ -362,18 +362,18 @@ class Process:
         for to, messages in outbox.items():
             self.links.send(to, tuple(messages))
 
-    def _check_response(self, to: Source, answer: Any, id: Any, index: int = 0) -> None:
+    def _check_response(self, to: Source, response: Any, id: Any, index: int = 0) -> None:
         request = self._requests.pop((to, id, index), None)
-        if request is None or answer.kind == FAILED:
+        if request is None or response.kind == FAILED:
             return
-        applied = answer.kind == PUT_RESPONSE or answer.state == APPLIED
-        if applied or answer.state == NOT_APPLIED:
+        applied = response.kind == PUT_RESPONSE or response.state == APPLIED
+        if applied or response.state == NOT_APPLIED:
             assert self._scope is not None, "only a started node answers"
-            self.around.outcome_checker.told(self._scope, request, applied)
+            self.environment.outcome_checker.told(self._scope, request, applied)
 
 
-def _covers(key: ItemKey, recovered: bytes, promised: bytes) -> bool:
+def _covers(key: ItemKey, recovered: bytes, durable: bytes) -> bool:
     """Return whether the recovered record is at least as new as the durable one."""
     if is_register_key(key):
-        return Acceptor.decoded(recovered)[:2] >= Acceptor.decoded(promised)[:2]
-    return supersedes(decode_record(recovered), decode_record(promised))
+        return Acceptor.decoded(recovered)[:2] >= Acceptor.decoded(durable)[:2]
+    return supersedes(decode_record(recovered), decode_record(durable))

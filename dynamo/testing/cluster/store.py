@@ -81,11 +81,11 @@ class Image(NamedTuple):
 
     files: SimulatedFiles
     table: Table
-    promised: DurableRecords
+    durable: DurableRecords
 
     def identity(self) -> tuple[str, int, int]:
         """Return (incarnation, boot count, last unclean boot)."""
-        return decode_identity(self.promised[IDENTITY])
+        return decode_identity(self.durable[IDENTITY])
 
 
 class Disk:
@@ -100,7 +100,7 @@ class Disk:
         self.next_sync_fails = False
         self.files = SimulatedFiles(DISK_BYTES)
         self.table = Table(self.files)
-        self.promised: DurableRecords = {}
+        self.durable: DurableRecords = {}
         self.lost: list[tuple[float, DurableRecords]] = []
         """Records destroyed by disk loss or corruption, with the time of the loss."""
         self.removing: dict[ItemKey, bytes] = {}
@@ -109,7 +109,7 @@ class Disk:
         """Each key's last removed tombstone, kept as evidence of its operations."""
         self.damaged: dict[ItemKey, None] = {}
         """Corrupt records that have not been rewritten."""
-        self.is_old = False
+        self.is_rolled_back = False
         """Whether the disk was rolled back and the node has not detected it yet."""
         self.others: dict[str, Disk] = {}
         """All disks of the cluster by node name, including this one."""
@@ -122,32 +122,32 @@ class Disk:
 
     def image(self) -> Image:
         files = self.files.image()
-        return Image(files, self.table.image(files), dict(self.promised))
+        return Image(files, self.table.image(files), dict(self.durable))
 
     def replace(self, image: Image | None = None) -> None:
         """Replace the disk with `image`, or with an empty one."""
         held: DurableRecords = dict(self.removed.items())
-        held |= {key: record for key, record in self.promised.items() if record is not None}
+        held |= {key: record for key, record in self.durable.items() if record is not None}
         self.lost.append((self.world.now, held))
         self.removing, self.removed = {}, {}
         if image is None:
             files = SimulatedFiles(DISK_BYTES)
             image = Image(files, Table(files), {})
-        self.files, self.table, self.promised = image
+        self.files, self.table, self.durable = image
         self.files.capacity_bytes = DISK_BYTES
-        self.is_old = bool(self.promised)
+        self.is_rolled_back = bool(self.durable)
         self.damaged = {}
 
     def lose_record(self, key: ItemKey) -> None:
         """Note that a record was corrupted."""
-        self.lost.append((self.world.now, {key: self.promised.pop(key)}))
+        self.lost.append((self.world.now, {key: self.durable.pop(key)}))
         self.damaged[key] = None
 
     def records_since(self, key: ItemKey, since_ms: float) -> list[bytes]:
         """Return the key's durable record, removed tombstone and records lost since `since_ms`."""
         held = [lost.get(key) for lost_ms, lost in self.lost if lost_ms >= since_ms]
         held.append(self.removed.get(key))
-        return [record for record in (self.promised.get(key), *held) if record is not None]
+        return [record for record in (self.durable.get(key), *held) if record is not None]
 
     def copies_since(
         self, key: ItemKey, owners: tuple[NodeId, ...], since_ms: float
@@ -165,14 +165,14 @@ class Disk:
     def kept(self, key: ItemKey, owners: tuple[NodeId, ...]) -> list[bytes]:
         """Return the item's durable record and hints."""
         storage_keys = [hint_key(owner, key) for owner in owners] if key in self.hinted else []
-        held = [self.promised.get(storage_key) for storage_key in (key, *storage_keys)]
+        held = [self.durable.get(storage_key) for storage_key in (key, *storage_keys)]
         return [record for record in held if record is not None]
 
     def hints(self) -> int:
         """Count the durable hints."""
         return sum(
             isinstance(key, bytes) and is_hint_key(key) and record is not None
-            for key, record in self.promised.items()
+            for key, record in self.durable.items()
         )
 
     def check_delivered(
@@ -248,10 +248,10 @@ class TrackedEngine:
 
     def mark_durable(self, group: WriteGroup) -> None:
         """Record a synced group's writes; it has one token per write."""
-        promised, unsynced = self._disk.promised, self._unsynced
+        durable, unsynced = self._disk.durable, self._unsynced
         for _ in group.tokens:  # type: ignore[attr-defined]
             key, record = unsynced.popleft()
-            promised[key] = record
+            durable[key] = record
             if record is None and isinstance(key, bytes):
                 self._disk.dropping.discard(key)
                 if key in self._disk.removing:

@@ -23,10 +23,10 @@ class DeadNodes:
 
     def dead_node(self) -> Episode | None:
         """Destroy a member and its disk, provided all other disks are intact."""
-        if not self._disks.may_lose(while_changing=True):
+        if not self._disks.may_lose_data(while_changing=True):
             return None
         dead = self.rng.choice(self._cluster.topology.members)
-        self._disks.loses()
+        self._disks.note_data_loss()
         self._cluster.machines[dead].die()
         delay_ms = self.rng.uniform(*OPERATOR_DELAY_MS)
         self._cluster.world.at(delay_ms, self._replace, dead, self.rng)
@@ -50,16 +50,18 @@ class DeadNodes:
         next_ring = topology.target or topology.ring
         if all(member.node != dead for member in next_ring.members):
             return
-        spares = self._members.strangers(topology)
+        spares = self._members.list_spares(topology)
         if spares:
-            self._members.order(operator, "replace", dead, *self._members.newcomer(spares[0]))
+            self._members.send_command(
+                operator, "replace", dead, *self._members.describe_joiner(spares[0])
+            )
         elif topology.is_joint:
-            self._members.order(operator, "cancel")
+            self._members.send_command(operator, "cancel")
         else:
-            self._members.order(operator, "leave", dead)
+            self._members.send_command(operator, "leave", dead)
 
     def _is_needed(self) -> bool:
         """Return whether the ring is at its minimum size and no spare is left."""
         topology = self._cluster.topology
         is_tight = not topology.is_joint and topology.ring.holders <= topology.ring.n_max
-        return is_tight and not self._members.strangers(topology)
+        return is_tight and not self._members.list_spares(topology)

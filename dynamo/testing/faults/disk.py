@@ -18,7 +18,7 @@ from dynamo.repair.handoff.hints import is_hint_key
 from dynamo.repair.recovery.boot import IDENTITY
 from dynamo.repair.recovery.rollback_detection import decode_lives, start_number
 from dynamo.testing.cluster.cluster import Cluster, Machine
-from dynamo.testing.cluster.links import LIVES
+from dynamo.testing.cluster.links import PEER_BOOTS
 from dynamo.testing.cluster.store import DISK_BYTES, Image
 from dynamo.testing.faults.machine import DOWN_MS
 from dynamo.testing.faults.network import EPISODE_MS, Episode
@@ -60,13 +60,13 @@ class DiskFaults:
             machine.disk.files.capacity_bytes = DISK_BYTES
 
     def slow_disk(self) -> Episode:
-        disk = self._machine().disk
+        disk = self._choose_machine().disk
         disk.slowness = self.rng.choice((5.0, 30.0, 150.0))
-        return self._lasting(), lambda: setattr(disk, "slowness", 1.0)
+        return self._draw_duration_ms(), lambda: setattr(disk, "slowness", 1.0)
 
     def failed_fsync(self) -> Episode | None:
         """Fail the next sync, which makes the process exit."""
-        machine = self._machine()
+        machine = self._choose_machine()
         runs = machine.process is not None and machine.process.accepts()
         if not runs:
             return None
@@ -76,20 +76,20 @@ class DiskFaults:
             machine.disk.next_sync_fails = False
             machine.start()
 
-        return self._down() + 100.0, heal
+        return self._draw_downtime_ms() + 100.0, heal
 
     def full_disk(self) -> Episode:
         """Fill a disk nearly or completely."""
-        files = self._machine().disk.files
+        files = self._choose_machine().disk.files
         left = self.rng.choice((0, 0, *LOW_BYTES))
         files.capacity_bytes -= max(0, files.free_bytes() - left)
-        return self._lasting(), lambda: setattr(files, "capacity_bytes", DISK_BYTES)
+        return self._draw_duration_ms(), lambda: setattr(files, "capacity_bytes", DISK_BYTES)
 
     def damaged_value(self) -> Episode | None:
         """Flip a bit in a checkpointed record that no newer write shadows."""
-        machine = self._machine()
+        machine = self._choose_machine()
         process, disk = machine.process, machine.disk
-        if process is None or not process.accepts() or not self.may_lose():
+        if process is None or not process.accepts() or not self.may_lose_data():
             return None
         keys = [key for key in sorted(disk.table.values) if self._owns(machine, ItemKey(key))]
         for key in self.rng.sample(keys, min(len(keys), VALUES_TRIED)):
@@ -98,45 +98,45 @@ class DiskFaults:
             try:
                 process.store.engine.get(ItemKey(key))
             except CorruptData:
-                self.loses()
+                self.note_data_loss()
                 disk.lose_record(ItemKey(key))
-                return self._lasting(), lambda: None
+                return self._draw_duration_ms(), lambda: None
             disk.table.values[key] = original
         return None
 
     def lost_disk(self) -> Episode | None:
         """Replace a disk with an empty one."""
-        machine = self._machine()
-        if not self.may_lose():
+        machine = self._choose_machine()
+        if not self.may_lose_data():
             return None
-        self.loses()
+        self.note_data_loss()
         machine.lose_disk()
-        return self._down(), machine.start
+        return self._draw_downtime_ms(), machine.start
 
     def old_image(self) -> Episode | None:
         """Roll a disk back to an earlier image, or take an image for later."""
-        machine = self._machine()
+        machine = self._choose_machine()
         image = self._images.get(machine.name)
-        if not self.may_lose() or IDENTITY not in machine.disk.promised:
+        if not self.may_lose_data() or IDENTITY not in machine.disk.durable:
             return None
         if image is None or not self._is_rollback_detectable(machine, image):
             self._images.setdefault(machine.name, machine.disk.image())
             return None
-        self.loses()
+        self.note_data_loss()
         machine.lose_disk(self._images.pop(machine.name))
         machine.crash_loop(self.rng.choice(ISOLATED_STARTS))
-        return self._down(), machine.start
+        return self._draw_downtime_ms(), machine.start
 
-    def may_lose(self, while_changing: bool = False) -> bool:
+    def may_lose_data(self, while_changing: bool = False) -> bool:
         """Return whether a disk may lose data now. `while_changing` allows it in a ring change."""
         topology, machines = self._cluster.topology, self._cluster.machines
         if self._lost_with_hints or (topology.is_joint and not while_changing):
             return False
-        return all(machines[member.node].is_whole() for member in topology.ring.members)
+        return all(machines[member.node].is_intact() for member in topology.ring.members)
 
-    def loses(self) -> None:
+    def note_data_loss(self) -> None:
         """Call before destroying data."""
-        self._lost_with_hints = self._cluster.keeps_hints()
+        self._lost_with_hints = self._cluster.has_hints()
 
     def _owns(self, machine: Machine, key: ItemKey) -> bool:
         """Exclude hints, dropped tables and records left over from an earlier ring."""
@@ -154,17 +154,17 @@ class DiskFaults:
         incarnation, epoch, _ = image.identity()
         start = start_number(epoch + 1, 0)
         for other in self._cluster.members():
-            known = decode_lives(other.disk.promised.get(LIVES)).get(machine.name)
+            known = decode_lives(other.disk.durable.get(PEER_BOOTS)).get(machine.name)
             if other is machine or (known is not None and known.shows_old_copy(incarnation, start)):
                 continue
             return False
         return True
 
-    def _machine(self) -> Machine:
+    def _choose_machine(self) -> Machine:
         return self.rng.choice(self._machines)
 
-    def _down(self) -> float:
+    def _draw_downtime_ms(self) -> float:
         return self.rng.uniform(*DOWN_MS)
 
-    def _lasting(self) -> float:
+    def _draw_duration_ms(self) -> float:
         return self.rng.uniform(*EPISODE_MS)

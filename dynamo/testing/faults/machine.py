@@ -29,7 +29,7 @@ class MachineFaults:
 
     def pause(self) -> Episode | None:
         """SIGSTOP."""
-        machine = self._running_machine()
+        machine = self._choose_running_machine()
         if machine is None:
             return None
         machine.pause()
@@ -41,25 +41,25 @@ class MachineFaults:
         chosen = [machine for machine in self._machines if rng.random() < 0.25]
         if rng.random() < 0.1:
             chosen = list(self._machines)
-        chosen = chosen or [self._machine()]
+        chosen = chosen or [self._choose_machine()]
         for machine in chosen:
             if rng.random() < 0.6 and self._cluster.options.durability == "fsync":
                 machine.lose_power()
             else:
                 machine.kill()
-        return self._down(), lambda: self._start(chosen)
+        return self._draw_downtime_ms(), lambda: self._start(chosen)
 
     def restart(self) -> Episode | None:
         """SIGTERM, and a start later."""
-        machine = self._running_machine()
+        machine = self._choose_running_machine()
         if machine is None:
             return None
         machine.stop()
-        return self._down() + 100.0, lambda: self._start([machine])
+        return self._draw_downtime_ms() + 100.0, lambda: self._start([machine])
 
     def clock_skew(self) -> Episode:
         """A wall clock jumps, and jumps back."""
-        clock = self._machine().clock
+        clock = self._choose_machine().clock
         jump = self.rng.uniform(-SKEW_MS, SKEW_MS)
         clock.offset_ms += jump
 
@@ -72,14 +72,14 @@ class MachineFaults:
         for machine in machines:
             machine.start()
 
-    def _machine(self) -> Machine:
+    def _choose_machine(self) -> Machine:
         return self.rng.choice(self._machines)
 
-    def _running_machine(self) -> Machine | None:
-        machine = self._machine()
+    def _choose_running_machine(self) -> Machine | None:
+        machine = self._choose_machine()
         process = machine.process
         runs = process is not None and process.accepts()
         return machine if runs else None
 
-    def _down(self) -> float:
+    def _draw_downtime_ms(self) -> float:
         return self.rng.uniform(*DOWN_MS)

@@ -34,10 +34,10 @@ class MemberFaults:
         operator = self._choose_member()
         if operator is None or operator.core is None:
             return None
-        spares = self.strangers(operator.core.topology)
+        spares = self.list_spares(operator.core.topology)
         if not spares:
             return None
-        self.order(operator, "join", *self.newcomer(self.rng.choice(spares)))
+        self.send_command(operator, "join", *self.describe_joiner(self.rng.choice(spares)))
         return self.rng.uniform(*CHANGE_MS), lambda: None
 
     def leave(self) -> Episode | None:
@@ -48,7 +48,7 @@ class MemberFaults:
         ring = operator.core.topology.ring
         if ring.holders <= ring.n_max:
             return None
-        self.order(operator, "leave", self.rng.choice(ring.members).node)
+        self.send_command(operator, "leave", self.rng.choice(ring.members).node)
         return self.rng.uniform(*CHANGE_MS), lambda: None
 
     def weight(self) -> Episode | None:
@@ -58,7 +58,7 @@ class MemberFaults:
             return None
         member = self.rng.choice(operator.core.topology.ring.members)
         weight = self.rng.choice([each for each in (0.5, 1.0, 2.0) if each != member.weight])
-        self.order(operator, "weight", member.node, weight)
+        self.send_command(operator, "weight", member.node, weight)
         return self.rng.uniform(*CHANGE_MS), lambda: None
 
     def cancelled_change(self) -> Episode | None:
@@ -70,16 +70,16 @@ class MemberFaults:
         def cancel() -> None:
             operator = self._choose_member()
             if operator is not None:
-                self.order(operator, "cancel")
+                self.send_command(operator, "cancel")
 
         return self.rng.uniform(*CANCEL_MS), cancel
 
-    def strangers(self, topology: Topology) -> list[NodeId]:
+    def list_spares(self, topology: Topology) -> list[NodeId]:
         machines = self._cluster.machines.items()
         members = topology.members
         return [name for name, each in machines if name not in members and not each.is_dead]
 
-    def newcomer(self, name: NodeId) -> tuple[Any, ...]:
+    def describe_joiner(self, name: NodeId) -> tuple[Any, ...]:
         """Return a joining node's name, host, zone, weight and addresses."""
         return name, "", "", 1.0, *self._cluster.config.addresses()[name]
 
@@ -87,7 +87,7 @@ class MemberFaults:
         name: NodeId = self.rng.choice(self._cluster.topology.members)
         return self._cluster.accepting(name)
 
-    def order(self, operator: Process, action: str, *fields: Any) -> None:
+    def send_command(self, operator: Process, action: str, *fields: Any) -> None:
         """Deliver an admin command based on the receiving node's epoch."""
         assert operator.core is not None, "an operator talks to a started node"
         self._request_id += 1

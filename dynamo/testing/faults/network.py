@@ -48,7 +48,7 @@ class NetworkFaults:
     def loss(self) -> Episode:
         """Break some of a machine's connections, and block some of those routes."""
         rng, network = self.rng, self._network
-        machine = self._machine()
+        machine = self._choose_machine()
         cut = []
         for other in [*self._machines, *self.clients]:
             if other == machine or rng.random() < 0.4:
@@ -65,11 +65,11 @@ class NetworkFaults:
             for route in cut:
                 route.blocked -= 1
 
-        return self._lasting(), heal
+        return self._draw_duration_ms(), heal
 
     def partition(self) -> Episode:
         """Split machines and clients into two groups."""
-        return self._lasting(), self._cut(self._draw_partition(), self.rng)
+        return self._draw_duration_ms(), self._cut(self._draw_partition(), self.rng)
 
     def one_way(self) -> Episode:
         """Hold back one group's messages until the fault ends or the connection times out."""
@@ -81,13 +81,13 @@ class NetworkFaults:
             if is_client and self.rng.random() < 0.5:
                 continue  # a client connection may have no idle timeout
             for connection in network.between(sender, receiver):
-                connection.give_up_if_silent(self._idle_ms() * self.rng.uniform(1.0, 1.3))
+                connection.time_out_if_silent(self._idle_ms() * self.rng.uniform(1.0, 1.3))
 
         def heal() -> None:
             for sender, receiver in pairs:
                 network.unsilence(sender, receiver)
 
-        return self._lasting(), heal
+        return self._draw_duration_ms(), heal
 
     def flapping(self) -> Episode:
         """Repeatedly break and restore one link."""
@@ -114,12 +114,12 @@ class NetworkFaults:
                 restore()
 
         toggle()
-        return self._lasting(), heal
+        return self._draw_duration_ms(), heal
 
     def _on_routes(self, change: Callable[[Route, int], None], *, clients: bool = True) -> Episode:
         """Change some routes to and from one machine."""
         rng, network = self.rng, self._network
-        name = self._machine()
+        name = self._choose_machine()
         others = [other for other in self._machines if other != name]
         chosen: list[str] = [other for other in others if rng.random() < 0.7]
         if clients:
@@ -133,7 +133,7 @@ class NetworkFaults:
             for route in routes:
                 change(route, 0)
 
-        return self._lasting(), heal
+        return self._draw_duration_ms(), heal
 
     def _draw_partition(self) -> list[tuple[str, str]]:
         """Draw two groups and return every pair that crosses them."""
@@ -170,8 +170,8 @@ class NetworkFaults:
     def _idle_ms(self) -> float:
         return float(self._cluster.config.timing.idle_timeout_ms)
 
-    def _machine(self) -> str:
+    def _choose_machine(self) -> str:
         return self.rng.choice(self._machines)
 
-    def _lasting(self) -> float:
+    def _draw_duration_ms(self) -> float:
         return self.rng.uniform(*EPISODE_MS)

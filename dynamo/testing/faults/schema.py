@@ -28,7 +28,7 @@ Quorums = Sequence[tuple[int, int, int]]
 """N, R and W."""
 
 
-class TableOrders:
+class SchemaChanges:
     """Sends `count` commands in sequence and ignores the responses."""
 
     def __init__(
@@ -65,15 +65,15 @@ class TableOrders:
     def _alter(self, operator: Process) -> None:
         name = self._rng.choice(self._tables).name
         n, r, w = self._rng.choice(self._quorums)
-        self._operator.order(operator, "alter table", name, {"n": n, "r": r, "w": w})
+        self._operator.send_command(operator, "alter table", name, {"n": n, "r": r, "w": w})
 
     def _create(self, operator: Process) -> None:
         self._created += 1
-        self._operator.order(operator, "create table", f"extra-{self._created}", {})
+        self._operator.send_command(operator, "create table", f"extra-{self._created}", {})
 
     def _drop(self, operator: Process) -> None:
         if (extra := self._choose_extra_table()) is not None:
-            self._operator.order(operator, "drop table", extra.name)
+            self._operator.send_command(operator, "drop table", extra.name)
 
     def _fill(self, operator: Process) -> None:
         extra = self._choose_extra_table()
@@ -94,7 +94,7 @@ class TableOrders:
         return self._rng.choice(extras) if extras else None
 
 
-def holds_dropped(cluster: Cluster) -> bool:
+def has_dropped_records(cluster: Cluster) -> bool:
     """Return whether any member still stores a record or hint of a dropped table."""
     schema = cluster.topology.schema
     if not schema.dropped:

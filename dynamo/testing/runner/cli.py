@@ -7,10 +7,10 @@ from typing import Annotated
 
 import typer
 
-from dynamo.testing.runner.runs import Summary, run_seeds
+from dynamo.testing.runner.runs import RunSummary, run_seeds
 from dynamo.testing.runner.scenario import Scenario
-from dynamo.testing.runner.shrink import shrink, transcript
-from dynamo.testing.runner.swarm import described, drawn
+from dynamo.testing.runner.shrink import format_transcript, shrink
+from dynamo.testing.runner.swarm import describe_config, drawn
 
 app = typer.Typer(add_completion=False, help=__doc__)
 
@@ -27,13 +27,13 @@ def simulate(
     ] = False,
 ) -> None:
     """Simulate clusters under faults and check the guarantees."""
-    summary = Summary()
+    summary = RunSummary()
     if seed is not None and shortest:
         _print_shortest(seed)
     if seed is not None:
-        shape = drawn(seed)
-        print(f"seed {seed}: {described(shape)}")
-        summary.add(Scenario(seed, shape, print if trace else None).run())
+        config = drawn(seed)
+        print(f"seed {seed}: {describe_config(config)}")
+        summary.add(Scenario(seed, config, print if trace else None).run())
     else:
         for result in run_seeds(range(first, first + seeds), jobs):
             summary.add(result)
@@ -48,6 +48,6 @@ def _print_shortest(seed: int) -> None:
     shrunk = shrink(seed, drawn(seed))
     if shrunk is None:
         return
-    for line in transcript(seed, shrunk):
+    for line in format_transcript(seed, shrunk):
         print(line)
     raise typer.Exit(1)

@@ -7,7 +7,7 @@ from itertools import count
 from multiprocessing import get_context
 
 from dynamo.testing.faults.scheduler import KINDS
-from dynamo.testing.runner.scenario import Result, Scenario
+from dynamo.testing.runner.scenario import RunResult, Scenario
 from dynamo.testing.runner.swarm import drawn
 
 RUNS_PER_GC = 8
@@ -16,7 +16,7 @@ _runs = count(1)
 COMMAND = "python -m dynamo.testing --seed {seed}"
 
 
-def run_seed(seed: int) -> Result:
+def run_seed(seed: int) -> RunResult:
     """Run one seed with the garbage collector off, which saves a sixth of the time."""
     gc.disable()
     try:
@@ -27,7 +27,7 @@ def run_seed(seed: int) -> Result:
             gc.collect()
 
 
-def run_seeds(seeds: Iterable[int], jobs: int) -> Iterator[Result]:
+def run_seeds(seeds: Iterable[int], jobs: int) -> Iterator[RunResult]:
     """Yield results in completion order."""
     if jobs == 1:
         yield from map(run_seed, seeds)
@@ -36,7 +36,7 @@ def run_seeds(seeds: Iterable[int], jobs: int) -> Iterator[Result]:
         yield from pool.imap_unordered(run_seed, seeds)
 
 
-class Summary:
+class RunSummary:
     """Totals over many runs."""
 
     def __init__(self) -> None:
@@ -44,9 +44,9 @@ class Summary:
         self.faults: Counter[str] = Counter(dict.fromkeys(KINDS, 0))
         self.outcomes: Counter[str] = Counter()
         self.overlapping_min = 0
-        self.failed: list[Result] = []
+        self.failed: list[RunResult] = []
 
-    def add(self, result: Result) -> None:
+    def add(self, result: RunResult) -> None:
         overlapping = result.overlapping_max
         self.overlapping_min = min(self.overlapping_min, overlapping) if self.seeds else overlapping
         self.seeds += 1

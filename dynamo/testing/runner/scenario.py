@@ -16,7 +16,7 @@ from dynamo.model.keys import partition_of_key
 from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.records.idempotency import write_identity
 from dynamo.storage.port import EngineOptions
-from dynamo.testing.checkers.convergence import agree, check_trees, damaged
+from dynamo.testing.checkers.convergence import check_trees, list_corrupt_records, replicas_agree
 from dynamo.testing.checkers.final import FinalChecks
 from dynamo.testing.checkers.guarantees import check_durable, check_fenced, check_gone
 from dynamo.testing.checkers.history import KeyHistory
@@ -24,16 +24,16 @@ from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import OPTIONS, Violation
 from dynamo.testing.cluster.world import Trace, World
 from dynamo.testing.faults.scheduler import GAP_MS, KINDS, Faults
-from dynamo.testing.faults.schema import TableOrders, holds_dropped
+from dynamo.testing.faults.schema import SchemaChanges, has_dropped_records
 from dynamo.testing.runner.script import Script
 from dynamo.testing.workloads import documents
 from dynamo.testing.workloads.client import Client
-from dynamo.testing.workloads.document_ttl import LIFE_PAGE, PageKeeper
-from dynamo.testing.workloads.documents import Documents
-from dynamo.testing.workloads.queries import SHELF_ITEMS, Browser
+from dynamo.testing.workloads.document_ttl import DOCUMENT_TTL_TABLE, DocumentTtlClient
+from dynamo.testing.workloads.documents import DocumentWorkload
+from dynamo.testing.workloads.queries import QUERY_ITEMS, QueryClient
 from dynamo.testing.workloads.replays import Replays
 from dynamo.testing.workloads.retry_policy import RetryPolicyClient
-from dynamo.testing.workloads.ttl import LIFE, Keeper, Lives
+from dynamo.testing.workloads.ttl import TTL_TABLE, TtlClient, TtlWorkload
 from dynamo.testing.workloads.watch import Watcher
 from dynamo.testing.workloads.workload import DEFAULT_MIX, Mix, Workload
 
@@ -77,7 +77,7 @@ class ScenarioConfig(NamedTuple):
     """Initial members; 0 draws 3 to 5 from the seed."""
     tracks: int = 3
     """Number of concurrent fault sequences."""
-    hasty: float = 0.05
+    early_outcomes: float = 0.05
     """The fraction of writes whose outcome is requested while they are still in flight."""
     kinds: tuple[str, ...] = KINDS
     mix: Mix = DEFAULT_MIX
@@ -92,15 +92,15 @@ class ScenarioConfig(NamedTuple):
     """Nodes that die permanently and are replaced, one at a time; at most `spares`."""
     spares: int = 2
     """Nodes that start outside the ring."""
-    lives: int = 0
+    ttl_clients: int = 0
     """Clients that each write and touch one expiring item."""
-    ends: int = 2
+    expiries: int = 2
     """Expiries that each TTL client waits for."""
-    pages: int = 0
+    document_ttl_clients: int = 0
     """Clients that each update one expiring CRDT document."""
     script: Script | None = None
     """Faults and operations to replay instead of drawing them."""
-    browsers: int = 0
+    query_clients: int = 0
     """Clients that run range queries."""
     documents: int = 0
     """Clients that update CRDT counters and sets."""
@@ -108,7 +108,7 @@ class ScenarioConfig(NamedTuple):
     """Operations per CRDT client."""
     watchers: int = 0
     """Change stream consumers on the first table."""
-    table_orders: int = 0
+    schema_changes: int = 0
     """Admin commands that alter, create or drop tables."""
     duplicates: float = 0.0
     """The fraction of writes that clients send twice, without marking the copy as a retry."""
@@ -121,7 +121,7 @@ class ScenarioConfig(NamedTuple):
 DEFAULT = ScenarioConfig()
 
 
-class Result(NamedTuple):
+class RunResult(NamedTuple):
     """The outcome and statistics of a run."""
 
     seed: int
@@ -143,75 +143,81 @@ class Scenario:
     """A run against eventually consistent tables."""
 
     def __init__(
-        self, seed: int, shape: ScenarioConfig = DEFAULT, trace: Trace | None = None
+        self, seed: int, config: ScenarioConfig = DEFAULT, trace: Trace | None = None
     ) -> None:
-        self.seed, self.shape = seed, shape
+        self.seed, self.config = seed, config
         self.world = World(seed, trace)
         rng = self.world.rng("shape")
-        nodes = shape.nodes or rng.choice((3, 3, 4, 5))
-        cluster_config = config_of(shape, nodes + shape.spares)
-        self.cluster = Cluster(self.world, cluster_config, self, shape.options, shape.spares)
+        nodes = config.nodes or rng.choice((3, 3, 4, 5))
+        cluster_config = config_of(config, nodes + config.spares)
+        self.cluster = Cluster(self.world, cluster_config, self, config.options, config.spares)
         self.counts: Counter[str] = Counter()
         self.histories = [
             KeyHistory(
                 table.id,
                 table.conflict_rule,
-                b"k%d" % (i // len(shape.tables)),
+                b"k%d" % (i // len(config.tables)),
                 sloppy=table.sloppy,
             )
-            for i in range(shape.keys)
-            for table in (shape.tables[i % len(shape.tables)],)
+            for i in range(config.keys)
+            for table in (config.tables[i % len(config.tables)],)
         ]
-        self.query_histories = _build_query_histories(shape.tables[0]) if shape.browsers else []
-        documents = shape.documents, shape.document_operations, shape.duplicates
-        self.documents = Documents(self.cluster, self.counts, *documents)
+        self.query_histories = (
+            _build_query_histories(config.tables[0]) if config.query_clients else []
+        )
+        documents = config.documents, config.document_operations, config.duplicates
+        self.documents = DocumentWorkload(self.cluster, self.counts, *documents)
         histories = (*self.histories, *self.query_histories, *self.documents.histories)
         self._by_key = {(each.table, each.key, each.sort_key): each for each in histories}
-        self.ttl_workload = Lives(
-            self.cluster, _build_ttl_clients(self.cluster, shape, self.counts)
+        self.ttl_workload = TtlWorkload(
+            self.cluster, _build_ttl_clients(self.cluster, config, self.counts)
         )
         self.clients: list[Client] = []
-        for i in range(shape.clients):
-            kind = RetryPolicyClient if i < shape.policy_clients else Client
+        for i in range(config.clients):
+            kind = RetryPolicyClient if i < config.policy_clients else Client
             self.clients.append(
-                kind(self.cluster, i + 1, self.counts, shape.hasty, shape.duplicates)
+                kind(self.cluster, i + 1, self.counts, config.early_outcomes, config.duplicates)
             )
-        script = shape.script
+        script = config.script
         self.workload = Workload(
             self.clients,
             self.histories,
-            shape.operations,
-            shape.mix,
+            config.operations,
+            config.mix,
             script=None if script is None else script.operations,
         )
-        self.browsers = [
-            Browser(
-                Client(self.cluster, shape.clients + i + 1, self.counts),
+        self.query_clients = [
+            QueryClient(
+                Client(self.cluster, config.clients + i + 1, self.counts),
                 self.query_histories,
                 lambda: self.workload.done,
             )
-            for i in range(shape.browsers)
+            for i in range(config.query_clients)
         ]
-        first = [history for history in histories if history.table == shape.tables[0].id]
+        first = [history for history in histories if history.table == config.tables[0].id]
         self.watchers = [
             Watcher(
-                Client(self.cluster, shape.clients + shape.browsers + i + 1, self.counts),
+                Client(self.cluster, config.clients + config.query_clients + i + 1, self.counts),
                 first,
                 lambda: self.workload.done,
             )
-            for i in range(shape.watchers)
+            for i in range(config.watchers)
         ]
-        quorums = [each for each in QUORUMS if not shape.deaths or min(each[1:]) > 1]
-        self.schema_changes = TableOrders(self.cluster, shape.table_orders, shape.tables, quorums)
-        unwatched = shape.tables[1:] if shape.watchers else shape.tables
+        quorums = [each for each in QUORUMS if not config.deaths or min(each[1:]) > 1]
+        self.schema_changes = SchemaChanges(
+            self.cluster, config.schema_changes, config.tables, quorums
+        )
+        unwatched = config.tables[1:] if config.watchers else config.tables
         self.replays = Replays(self.cluster, unwatched, self.counts)
-        self.faults = Faults(self.cluster, shape.tracks, shape.kinds, shape.gap_ms, shape.deaths)
+        self.faults = Faults(
+            self.cluster, config.tracks, config.kinds, config.gap_ms, config.deaths
+        )
 
     def script(self) -> Script:
         """Return the faults and operations started so far."""
         return Script(tuple(self.faults.begun), tuple(self.workload.planned))
 
-    def run(self) -> Result:
+    def run(self) -> RunResult:
         """Run to completion or to the first violation."""
         violation = check = ""
         crashed = False
@@ -222,7 +228,7 @@ class Scenario:
             kind = "" if isinstance(error, Violation) else f"{type(error).__name__}: "
             violation = f"at {self.world.now:.1f} ms: {kind}{error}"
             check = _find_raiser(error)
-        return Result(
+        return RunResult(
             seed=self.seed,
             violation=violation,
             operations=self.workload.begun,
@@ -264,45 +270,51 @@ class Scenario:
     def _run(self) -> None:
         for machine in self.cluster.machines.values():
             machine.start()
-        self._until(self.cluster.is_quiet, "the cluster never starts")
-        script = self.shape.script
+        self._run_until(self.cluster.is_quiet, "the cluster never starts")
+        script = self.config.script
         names = [client.name for client in (*self.clients, *self.documents.clients)]
         self.faults.begin(names, None if script is None else script.faults)
         self.workload.begin()
-        for browser in self.browsers:
-            browser.begin()
+        for query_client in self.query_clients:
+            query_client.begin()
         self.documents.begin()
         self.ttl_workload.begin()
         for watcher in self.watchers:
             watcher.begin()
         self.schema_changes.begin()
-        if self.shape.replays:
+        if self.config.replays:
             self.replays.run()
-        self._until(lambda: self.workload.done and self.documents.done, "the clients never finish")
-        self._until(lambda: all(each.done for each in self.browsers), "queries never finish")
-        self._until(lambda: all(each.done for each in self.watchers), "a watcher never stops")
-        self._until(lambda: self.ttl_workload.done, "the TTL clients never finish")
+        self._run_until(
+            lambda: self.workload.done and self.documents.done, "the clients never finish"
+        )
+        self._run_until(
+            lambda: all(each.done for each in self.query_clients), "queries never finish"
+        )
+        self._run_until(lambda: all(each.done for each in self.watchers), "a watcher never stops")
+        self._run_until(lambda: self.ttl_workload.done, "the TTL clients never finish")
         self.schema_changes.stop()
         self.replays.stop()
         self.faults.stop()
-        self._until(self.cluster.is_quiet, "the cluster never heals")
-        self._until(self._probe_corruption, "a damaged value is never repaired")
+        self._run_until(self.cluster.is_quiet, "the cluster never heals")
+        self._run_until(self._probe_corruption, "a damaged value is never repaired")
         histories = [*self.histories, *self.query_histories, *self.documents.histories]
         items = [self.item(history) for history in histories]
-        self._until(lambda: agree(self.cluster, items), "the owners never agree")
+        self._run_until(lambda: replicas_agree(self.cluster, items), "the owners never agree")
         written = [history for history in histories if history.writes]
-        self._until(self.ttl_workload.are_over, "expired values are never deleted")
+        self._run_until(self.ttl_workload.all_deleted, "expired values are never deleted")
         final_checks = FinalChecks(self.cluster, self.clients, written)
         final_checks.begin()
-        self._until(lambda: final_checks.done, "the final requests never complete")
-        self._until(self.cluster.is_quiet, "the cluster never becomes idle")
+        self._run_until(lambda: final_checks.done, "the final requests never complete")
+        self._run_until(self.cluster.is_quiet, "the cluster never becomes idle")
         dropped = "a dropped table's records are never removed"
-        self._until(lambda: not holds_dropped(self.cluster), dropped)
+        self._run_until(lambda: not has_dropped_records(self.cluster), dropped)
         final_checks.check(self.item)
         check_trees(self.cluster)
         for watcher in self.watchers:
             watcher.end()
-        self._until(lambda: all(each.done for each in self.watchers), "a watcher never catches up")
+        self._run_until(
+            lambda: all(each.done for each in self.watchers), "a watcher never catches up"
+        )
         for watcher in self.watchers:
             for history in written:
                 item = self.item(history)
@@ -313,25 +325,25 @@ class Scenario:
 
         Runs are too short for the background sweep to find them.
         """
-        left = damaged(self.cluster)
+        left = list_corrupt_records(self.cluster)
         for node, key in left:
-            self.clients[0].look_at(node, key)
+            self.clients[0].probe_replica(node, key)
         return not left
 
     def item(self, history: KeyHistory) -> ItemKey:
         """Return the item's storage key."""
         return self.cluster.item(TableId(history.table), history.key, history.sort_key)
 
-    def _until(self, happened: Callable[[], bool], else_: str) -> None:
-        while not happened():
-            if self.world.now > self.shape.limit_ms:
-                raise Violation(else_)
+    def _run_until(self, condition: Callable[[], bool], failure: str) -> None:
+        while not condition():
+            if self.world.now > self.config.limit_ms:
+                raise Violation(failure)
             self.world.run_until(self.world.now + STEP_MS)
 
 
 def _build_query_histories(table: TableConfig) -> list[KeyHistory]:
     """Return histories for the items of one partition key, in sort key order."""
-    names = [b"%02d" % number for number in range(SHELF_ITEMS)]
+    names = [b"%02d" % number for number in range(QUERY_ITEMS)]
     return [
         KeyHistory(table.id, table.conflict_rule, b"shelf", name, sloppy=table.sloppy)
         for name in names
@@ -344,32 +356,37 @@ def _find_raiser(error: Exception) -> str:
 
 
 def _build_ttl_clients(
-    cluster: Cluster, shape: ScenarioConfig, counts: "Counter[str]"
-) -> list[Keeper]:
-    values = [Keeper(i, cluster, counts, shape.ends) for i in range(shape.lives)]
-    crdts = [PageKeeper(i, cluster, counts, shape.ends) for i in range(shape.pages)]
+    cluster: Cluster, config: ScenarioConfig, counts: "Counter[str]"
+) -> list[TtlClient]:
+    values = [TtlClient(i, cluster, counts, config.expiries) for i in range(config.ttl_clients)]
+    crdts = [
+        DocumentTtlClient(i, cluster, counts, config.expiries)
+        for i in range(config.document_ttl_clients)
+    ]
     return [*values, *crdts]
 
 
-def config_of(shape: ScenarioConfig, nodes: int) -> ClusterConfig:
+def config_of(config: ScenarioConfig, nodes: int) -> ClusterConfig:
     """Build the cluster configuration for `nodes` machines, including spares."""
     members = tuple(
         NodeConfig(
             NodeId(f"n{i + 1}"),
             7400 + i,
-            durability=shape.options.durability,
-            limits=shape.node_limits,
+            durability=config.options.durability,
+            limits=config.node_limits,
         )
         for i in range(nodes)
     )
-    tables = shape.tables if not shape.documents else (*shape.tables, *documents.TABLES)
-    tables += ((LIFE,) if shape.lives else ()) + ((LIFE_PAGE,) if shape.pages else ())
+    tables = config.tables if not config.documents else (*config.tables, *documents.TABLES)
+    tables += ((TTL_TABLE,) if config.ttl_clients else ()) + (
+        (DOCUMENT_TTL_TABLE,) if config.document_ttl_clients else ()
+    )
     return ClusterConfig(
         "simulated",
         "local",
         members,
         tables,
-        shape.partitions,
-        limits=shape.limits,
-        timing=shape.timing,
+        config.partitions,
+        limits=config.limits,
+        timing=config.timing,
     )

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple, TypeVar
 
 from dynamo.testing.cluster.world import Trace
-from dynamo.testing.runner.scenario import DEFAULT, Result, Scenario, ScenarioConfig
+from dynamo.testing.runner.scenario import DEFAULT, RunResult, Scenario, ScenarioConfig
 from dynamo.testing.runner.script import PlannedFault, PlannedOperation, Script
 
 RUNS_MAX = 400
@@ -22,19 +22,19 @@ Item = TypeVar("Item")
 class ShrinkResult(NamedTuple):
     """The shortest run found that still fails."""
 
-    shape: ScenarioConfig
+    config: ScenarioConfig
     script: Script
-    result: Result
+    result: RunResult
     runs: int
 
 
 class Shrinker:
     """Tracks the shortest script known to fail for one seed."""
 
-    def __init__(self, seed: int, shape: ScenarioConfig, runs_max: int) -> None:
-        self._seed, self._shape, self._runs_left = seed, shape, runs_max
+    def __init__(self, seed: int, config: ScenarioConfig, runs_max: int) -> None:
+        self._seed, self._config, self._runs_left = seed, config, runs_max
         self.runs = 0
-        self.result, self.script = self._run(shape)
+        self.result, self.script = self._run(config)
 
     def shrink(self) -> None:
         """Shrink until nothing can be removed or the run budget is spent."""
@@ -45,9 +45,9 @@ class Shrinker:
             self._drop(self.script.faults, self._with_faults)
             self._drop(self.script.operations, self._with_operations)
 
-    def _run(self, shape: ScenarioConfig) -> tuple[Result, Script]:
+    def _run(self, config: ScenarioConfig) -> tuple[RunResult, Script]:
         self.runs += 1
-        scenario = Scenario(self._seed, shape)
+        scenario = Scenario(self._seed, config)
         result = scenario.run()
         return result, scenario.script()
 
@@ -56,7 +56,7 @@ class Shrinker:
         if self._runs_left <= 0:
             return False
         self._runs_left -= 1
-        result, begun = self._run(self._shape._replace(script=script))
+        result, begun = self._run(self._config._replace(script=script))
         if result.check != self.result.check:
             return False
         self.result, self.script = result, begun
@@ -94,22 +94,22 @@ class Shrinker:
 
 
 def shrink(
-    seed: int, shape: ScenarioConfig = DEFAULT, runs_max: int = RUNS_MAX
+    seed: int, config: ScenarioConfig = DEFAULT, runs_max: int = RUNS_MAX
 ) -> ShrinkResult | None:
     """Return the shortest failing run found, or None if the seed passes."""
-    shrinker = Shrinker(seed, shape, runs_max)
+    shrinker = Shrinker(seed, config, runs_max)
     if not shrinker.result.violation:
         return None
     shrinker.shrink()
     script = shrinker.script
-    return ShrinkResult(shape._replace(script=script), script, shrinker.result, shrinker.runs)
+    return ShrinkResult(config._replace(script=script), script, shrinker.result, shrinker.runs)
 
 
-def transcript(seed: int, shrunk: ShrinkResult) -> Iterator[str]:
+def format_transcript(seed: int, shrunk: ShrinkResult) -> Iterator[str]:
     """Replay a shrunk run and yield its trace, ending with the violation."""
     lines: list[str] = []
     trace: Trace = lines.append
-    scenario = Scenario(seed, shrunk.shape, trace)
+    scenario = Scenario(seed, shrunk.config, trace)
     result = scenario.run()
     assert result.check == shrunk.result.check, "the script did not reproduce the failure"
     yield from (line for line in lines if not line.endswith(HIDDEN_EVENTS))

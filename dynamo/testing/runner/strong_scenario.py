@@ -12,9 +12,9 @@ from dynamo.config import TableConfig
 from dynamo.coordination.state import CoordinatorState
 from dynamo.messages.kv import OutcomeRequest, Put
 from dynamo.model.types import NodeId, TableId
-from dynamo.testing.checkers.convergence import damaged
+from dynamo.testing.checkers.convergence import list_corrupt_records
 from dynamo.testing.checkers.linearizability import is_linearizable
-from dynamo.testing.checkers.register_model import NEVER_CHANGED, step
+from dynamo.testing.checkers.register_model import INITIAL_STATE, step
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.cluster.world import Trace, World
@@ -45,34 +45,34 @@ class StrongResult(NamedTuple):
     """Whether the run ended with an unexpected exception rather than a failed check."""
 
 
-def strong_shape(seed: int) -> ScenarioConfig:
+def draw_strong_config(seed: int) -> ScenarioConfig:
     """Draw a configuration with one strong table and `fsync` durability."""
-    shape = drawn(seed, ScenarioConfig(tables=TABLES, keys=KEYS))
-    options = shape.options._replace(durability="fsync")
-    return shape._replace(options=options, watchers=WATCHERS)
+    config = drawn(seed, ScenarioConfig(tables=TABLES, keys=KEYS))
+    options = config.options._replace(durability="fsync")
+    return config._replace(options=options, watchers=WATCHERS)
 
 
 class StrongScenario:
     def __init__(
-        self, seed: int, shape: ScenarioConfig | None = None, trace: Trace | None = None
+        self, seed: int, config: ScenarioConfig | None = None, trace: Trace | None = None
     ) -> None:
         self.seed = seed
-        self._shape = shape = shape or strong_shape(seed)
+        self._config = config = config or draw_strong_config(seed)
         self._world = World(seed, trace)
-        nodes = shape.nodes or 3
-        cluster_config = config_of(shape, nodes + shape.spares)
-        self._cluster = Cluster(self._world, cluster_config, self, shape.options, shape.spares)
-        self.histories = [ItemHistory(LEDGER, b"k%d" % number) for number in range(shape.keys)]
+        nodes = config.nodes or 3
+        cluster_config = config_of(config, nodes + config.spares)
+        self._cluster = Cluster(self._world, cluster_config, self, config.options, config.spares)
+        self.histories = [ItemHistory(LEDGER, b"k%d" % number) for number in range(config.keys)]
         self._counts: Counter[str] = Counter()
         self._clients = [
-            StrongClient(self._cluster, number, self.histories, self._counts, shape.duplicates)
+            StrongClient(self._cluster, number, self.histories, self._counts, config.duplicates)
             for number in range(CLIENTS)
         ]
         self._watchers = [
             StrongWatcher(self._cluster, number, self.histories, self._counts)
-            for number in range(shape.watchers)
+            for number in range(config.watchers)
         ]
-        self._faults = Faults(self._cluster, shape.tracks, shape.kinds, shape.gap_ms)
+        self._faults = Faults(self._cluster, config.tracks, config.kinds, config.gap_ms)
 
     def told(self, scope: CoordinatorState, request: Put | OutcomeRequest, applied: bool) -> None:
         raise Violation(f"{scope.me} responded to {request}, which no client sent")
@@ -95,24 +95,28 @@ class StrongScenario:
             machine.clock.offset_ms = rng.uniform(-CLOCK_OFFSET_MS_MAX, CLOCK_OFFSET_MS_MAX)
             machine.clock.rate = CLOCK_RATE
             machine.start()
-        self._until(self._cluster.is_quiet, "the cluster never starts")
+        self._run_until(self._cluster.is_quiet, "the cluster never starts")
         self._faults.begin([client.name for client in self._clients])
         for client in self._clients:
             client.work()
         for watcher in self._watchers:
             watcher.begin()
-        self._until(lambda: all(each.done for each in self._clients), "the clients never finish")
+        self._run_until(
+            lambda: all(each.done for each in self._clients), "the clients never finish"
+        )
         self._faults.stop()
-        self._until(self._cluster.is_quiet, "the cluster never heals")
-        while damaged(self._cluster):
+        self._run_until(self._cluster.is_quiet, "the cluster never heals")
+        while list_corrupt_records(self._cluster):
             self._read_all()
         self._read_all()
         for history in self.histories:
-            if not is_linearizable([*history.calls, *history.endings], NEVER_CHANGED, step):
+            if not is_linearizable([*history.calls, *history.expiries], INITIAL_STATE, step):
                 raise Violation(f"the history of {history.key!r} is not linearizable")
         for watcher in self._watchers:
             watcher.end()
-        self._until(lambda: all(each.done for each in self._watchers), "a watcher never catches up")
+        self._run_until(
+            lambda: all(each.done for each in self._watchers), "a watcher never catches up"
+        )
         for watcher in self._watchers:
             watcher.check()
 
@@ -121,7 +125,7 @@ class StrongScenario:
         waiting = len(self.histories) * len(self._cluster.topology.members)
 
         def read(history: ItemHistory, node: NodeId, left: int) -> None:
-            def answered(is_done: bool) -> None:
+            def on_response(is_done: bool) -> None:
                 nonlocal waiting
                 if is_done:
                     waiting -= 1
@@ -130,15 +134,15 @@ class StrongScenario:
                 else:
                     raise Violation(f"{node} cannot read {history.key!r} after healing")
 
-            self._clients[0].read(history, answered, node)
+            self._clients[0].read(history, on_response, node)
 
         for node in self._cluster.topology.members:
             for history in self.histories:
                 read(history, node, READS_MAX)
-        self._until(lambda: not waiting, "the final reads never complete")
+        self._run_until(lambda: not waiting, "the final reads never complete")
 
-    def _until(self, happened: Callable[[], bool], else_: str) -> None:
-        while not happened():
-            if self._world.now > self._shape.limit_ms:
-                raise Violation(else_)
+    def _run_until(self, condition: Callable[[], bool], failure: str) -> None:
+        while not condition():
+            if self._world.now > self._config.limit_ms:
+                raise Violation(failure)
             self._world.run_until(self._world.now + STEP_MS)

@@ -16,7 +16,7 @@ from dynamo.testing.cluster.store import OPTIONS
 from dynamo.testing.faults.disk import LOSES_DISKS, NEEDS_FSYNC, DiskFaults
 from dynamo.testing.faults.scheduler import KINDS
 from dynamo.testing.runner.scenario import DEFAULT, QUORUMS, TABLES, TIMING, ScenarioConfig
-from dynamo.testing.workloads.ttl import LIFE_SKEW_MS
+from dynamo.testing.workloads.ttl import TTL_SKEW_MS
 from dynamo.testing.workloads.workload import DEFAULT_MIX, Mix
 
 ALL_KINDS_SHARE = 0.25
@@ -36,7 +36,7 @@ def drawn(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
         nodes=nodes,
         tracks=rng.choice((3, 3, 4, 6)),
         gap_ms=rng.choice((10.0, 20.0, 60.0, 60.0)),
-        hasty=rng.choice((0.0, 0.05, 0.05, 0.3)),
+        early_outcomes=rng.choice((0.0, 0.05, 0.05, 0.3)),
         kinds=_draw_fault_kinds(rng, interval) + _draw_silent_disk_faults(seed),
         mix=_draw_mix(rng)._replace(
             get_blocking=Random(f"{seed} blocking repair").choice((0.0, 0.0, 20.0)),
@@ -49,12 +49,12 @@ def drawn(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
         node_limits=_draw_node_limits(rng),
         timing=_draw_timing(rng),
         options=_draw_options(rng, interval),
-        browsers=Random(f"{seed} browsers").choice((0, 0, 2, 4)),
+        query_clients=Random(f"{seed} browsers").choice((0, 0, 2, 4)),
         documents=Random(f"{seed} documents").choice((0, 0, 4)),
         watchers=Random(f"{seed} watchers").choice((0, 0, 1, 2)),
         replays=Random(f"{seed} replays").random() < 0.1,
         duplicates=Random(f"{seed} duplicates").choice((0.0, 0.0, 0.0, 0.2)),
-        table_orders=Random(f"{seed} table orders").choice((0, 0, 6, 20)),
+        schema_changes=Random(f"{seed} table orders").choice((0, 0, 6, 20)),
     )
     config = config._replace(deaths=_draw_deaths(seed, config.tables))
     config = _add_ttl_clients(seed, config)
@@ -64,15 +64,16 @@ def drawn(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
     return config._replace(**overrides)
 
 
-def described(shape: ScenarioConfig) -> str:
+def describe_config(config: ScenarioConfig) -> str:
     """Summarize a configuration in one line."""
-    tables = ", ".join(f"{t.name} {t.n}/{t.r}/{t.w}" for t in shape.tables)
-    deaths = f" {shape.deaths} of them die," if shape.deaths else ""
+    tables = ", ".join(f"{t.name} {t.n}/{t.r}/{t.w}" for t in config.tables)
+    deaths = f" {config.deaths} of them die," if config.deaths else ""
     return (
-        f"{shape.nodes} nodes,{deaths} {shape.clients} clients, {shape.browsers} query clients, "
-        f"{shape.watchers} watchers, {shape.table_orders} schema changes, "
-        f"{shape.keys} keys, {tables}, "
-        f"{shape.options.durability}; {shape.tracks} tracks of {', '.join(shape.kinds)}"
+        f"{config.nodes} nodes,{deaths} {config.clients} clients, "
+        f"{config.query_clients} query clients, "
+        f"{config.watchers} watchers, {config.schema_changes} schema changes, "
+        f"{config.keys} keys, {tables}, "
+        f"{config.options.durability}; {config.tracks} tracks of {', '.join(config.kinds)}"
     )
 
 
@@ -99,15 +100,20 @@ def _draw_mix(rng: Random) -> Mix:
     return Mix(*weights)
 
 
-def _add_ttl_clients(seed: int, shape: ScenarioConfig) -> ScenarioConfig:
+def _add_ttl_clients(seed: int, config: ScenarioConfig) -> ScenarioConfig:
     """Add TTL clients to one seed in four. Their checks assume bounded clock skew."""
     rng = Random(f"{seed} lives")
     if rng.random() < 0.75:
-        return shape
-    kinds = tuple(kind for kind in shape.kinds if kind != "clock skew")
-    timing = replace(shape.timing, skew_ms_max=LIFE_SKEW_MS)
-    pages = 2 if shape.documents else 0
-    return shape._replace(lives=rng.choice((2, 6)), pages=pages, kinds=kinds, timing=timing)
+        return config
+    kinds = tuple(kind for kind in config.kinds if kind != "clock skew")
+    timing = replace(config.timing, skew_ms_max=TTL_SKEW_MS)
+    document_ttl_clients = 2 if config.documents else 0
+    return config._replace(
+        ttl_clients=rng.choice((2, 6)),
+        document_ttl_clients=document_ttl_clients,
+        kinds=kinds,
+        timing=timing,
+    )
 
 
 def _draw_tables(rng: Random, nodes: int) -> tuple[TableConfig, ...]:

@@ -43,10 +43,12 @@ class PendingRequest(NamedTuple):
     node: NodeId
     message: Any
     then: Then
-    patience_ms: float
+    timeout_ms: float
 
 
-def gathered(requests: list[PendingRequest], next_id: Callable[[], int]) -> list[PendingRequest]:
+def combine_requests(
+    requests: list[PendingRequest], next_id: Callable[[], int]
+) -> list[PendingRequest]:
     """Merge compatible requests into batches and leave the others unchanged."""
     groups: dict[Any, list[PendingRequest]] = {}
     for request in requests:
@@ -56,7 +58,7 @@ def gathered(requests: list[PendingRequest], next_id: Callable[[], int]) -> list
     ]
 
 
-def puts_of(raw: tuple[Any, ...]) -> list[Put]:
+def split_batch_put(raw: tuple[Any, ...]) -> list[Put]:
     """Split a raw BatchPut into single puts."""
     _, id, deadline_ms, epoch, table, writes, w, strict = raw
     head = (PUT, id, deadline_ms, epoch, table)
@@ -91,23 +93,25 @@ def _build_batch(group: list[PendingRequest], id: int) -> PendingRequest:
             REPLICA_GETS, id, digest_count, tuple(each.message.key for each in group)
         )
 
-    def answered(answer: Any) -> None:
+    def on_response(response: Any) -> None:
         for index, each in enumerate(group):
-            each.then(_extract_response(answer, index, group))
+            each.then(_extract_response(response, index, group))
 
-    return PendingRequest(group[0].node, message, answered, max(each.patience_ms for each in group))
+    return PendingRequest(
+        group[0].node, message, on_response, max(each.timeout_ms for each in group)
+    )
 
 
-def _extract_response(answer: Any, index: int, group: list[PendingRequest]) -> Any:
+def _extract_response(response: Any, index: int, group: list[PendingRequest]) -> Any:
     """Return one request's response. A failure of the batch applies to every request."""
-    if answer in (LOST, UNREACHABLE) or answer.kind not in (BATCH_RESPONSE, REPLICA_RECORDS):
-        return answer
-    if answer.kind == BATCH_RESPONSE:
-        return parse(answer.answers[index])
-    if index >= len(answer.found):
+    if response in (LOST, UNREACHABLE) or response.kind not in (BATCH_RESPONSE, REPLICA_RECORDS):
+        return response
+    if response.kind == BATCH_RESPONSE:
+        return parse(response.answers[index])
+    if index >= len(response.found):
         return LOST
-    if index in answer.refused:
+    if index in response.refused:
         return ReplicaRefused(REPLICA_REFUSED, 0, "refused")
     if group[index].message.known == DIGEST_ONLY:
-        return ReplicaDigest(REPLICA_DIGEST, 0, answer.found[index])
-    return ReplicaRecord(REPLICA_RECORD, 0, answer.found[index])
+        return ReplicaDigest(REPLICA_DIGEST, 0, response.found[index])
+    return ReplicaRecord(REPLICA_RECORD, 0, response.found[index])

@@ -12,7 +12,13 @@ from dynamo.messages.registry import Message, parse
 from dynamo.model.types import NodeId
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.network import DIALER, Connection, Messages
-from dynamo.testing.workloads.batches import LOST, UNREACHABLE, PendingRequest, Then, gathered
+from dynamo.testing.workloads.batches import (
+    LOST,
+    UNREACHABLE,
+    PendingRequest,
+    Then,
+    combine_requests,
+)
 
 
 class Calls:
@@ -29,26 +35,26 @@ class Calls:
         self._last_id += 1
         return self._last_id
 
-    def call(self, node: NodeId, message: Message, then: Then, patience_ms: float) -> None:
+    def call(self, node: NodeId, message: Message, then: Then, timeout_ms: float) -> None:
         """Send a request, connecting first if necessary."""
         if self._batch is not None:
-            self._batch.append(PendingRequest(node, message, then, patience_ms))
+            self._batch.append(PendingRequest(node, message, then, timeout_ms))
             return
         if node in self._connections:
-            self._send(node, message, then, patience_ms)
+            self._send(node, message, then, timeout_ms)
             return
         network = self._cluster.network
         latency = 3 * network.latency_ms(network.route(self.name, node))
-        self._world.at(latency, self._connect, node, message, then, patience_ms)
+        self._world.at(latency, self._connect, node, message, then, timeout_ms)
 
-    def together(self, begin: Callable[[], None]) -> None:
-        """Send the requests that `start` makes as batches."""
+    def send_batched(self, begin: Callable[[], None]) -> None:
+        """Send the requests that `begin` makes as batches."""
         self._batch = requests = list[PendingRequest]()
         try:
             begin()
         finally:
             self._batch = None
-        for request in gathered(requests, self.next_id):
+        for request in combine_requests(requests, self.next_id):
             self.call(*request)
 
     def tell(self, node: NodeId, message: Message) -> None:
@@ -56,7 +62,7 @@ class Calls:
         if (connection := self._connections.get(node)) is not None:
             connection.send(DIALER, (message,))
 
-    def speak_for(self, epoch: int) -> None:
+    def announce_epoch(self, epoch: int) -> None:
         """Announce the client's ring epoch on current and future connections."""
         self._epoch = epoch
         for connection in self._connections.values():
@@ -76,7 +82,7 @@ class Calls:
             for id in [id for id, (_, target) in self._pending.items() if target == node]:
                 self._pending.pop(id)[0](LOST)
 
-    def _connect(self, node: NodeId, message: Message, then: Then, patience_ms: float) -> None:
+    def _connect(self, node: NodeId, message: Message, then: Then, timeout_ms: float) -> None:
         if node not in self._connections:
             process = self._cluster.accepting(node)
             if process is None or not self._cluster.network.reaches(self.name, node):
@@ -86,12 +92,12 @@ class Calls:
             self._connections[node] = connection
             process.links.accept_client(connection)
             connection.send(DIALER, (ClientEpoch(CLIENT_EPOCH, self._epoch),))
-        self._send(node, message, then, patience_ms)
+        self._send(node, message, then, timeout_ms)
 
-    def _send(self, node: NodeId, message: Any, then: Then, patience_ms: float) -> None:
+    def _send(self, node: NodeId, message: Any, then: Then, timeout_ms: float) -> None:
         self._pending[message.id] = (then, node)
         self._connections[node].send(DIALER, (message,))
-        self._world.at(patience_ms, self._time_out, message.id)
+        self._world.at(timeout_ms, self._time_out, message.id)
 
     def _time_out(self, id: int) -> None:
         pending = self._pending.pop(id, None)

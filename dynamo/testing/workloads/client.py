@@ -51,7 +51,7 @@ from dynamo.testing.workloads.calls import Calls
 from dynamo.testing.workloads.replica_read import ReplicaRead
 
 DEADLINE_MS = 300
-PATIENCE_MS = 350.0
+TIMEOUT_MS = 350.0
 ATTEMPTS_MAX = 4
 RETRY_MS = 20.0
 DUPLICATE_AFTER_MS = (0.0, 0.0, 2.0, 150.0)
@@ -59,7 +59,7 @@ DUPLICATE_AFTER_MS = (0.0, 0.0, 2.0, 150.0)
 EARLY_TIMEOUT_MS = (0.1, 4.0)
 OWNER_SHARE, OWNER_SHARE_ON_RETRY = 0.9, 0.6
 """The probability of choosing an owner as coordinator; other nodes forward or act as fallbacks."""
-CALLERS_FAULT = (
+CALLER_ERRORS = (
     Code.UNKNOWN_TABLE,
     Code.KEY_TOO_LARGE,
     Code.VALUE_TOO_LARGE,
@@ -79,7 +79,7 @@ class Client:
         cluster: Cluster,
         number: int,
         counts: "Counter[str]",
-        hasty: float = 0.0,
+        early_outcomes: float = 0.0,
         duplicates: float = 0.0,
     ) -> None:
         """`early_outcomes` and `duplicates` are fractions of writes; see `ScenarioConfig`."""
@@ -90,7 +90,7 @@ class Client:
         self.clock = WallClock(cluster.world, self.rng.uniform(-40, 40))
         self._hybrid = HybridClock(cluster.config.timing.skew_ms_max)
         self._calls = Calls(cluster, self.name)
-        self._session, self._sequence, self._early_outcomes = number, 0, hasty
+        self._session, self._sequence, self._early_outcomes = number, 0, early_outcomes
         self._rings = Rings(cluster.ring)
         self._tables = {table.id: table for table in cluster.config.tables}
         self.counts = counts
@@ -99,9 +99,9 @@ class Client:
         self.sort_key_bytes_max = limits.sort_key_bytes_max
         self._window = RetryWindow(limits.operations_max, limits.retry_window_ms)
 
-    def together(self, begin: Done) -> None:
-        """Send the requests that `start` makes as batches."""
-        self._calls.together(begin)
+    def send_batched(self, begin: Done) -> None:
+        """Send the requests that `begin` makes as batches."""
+        self._calls.send_batched(begin)
 
     # writes
 
@@ -132,14 +132,14 @@ class Client:
         return write
 
     def _send_duplicate(self, write: Write, context: Context) -> None:
-        def answered(answer: Any) -> None:
-            if answer not in (LOST, UNREACHABLE) and answer.kind == PUT_RESPONSE:
+        def on_response(response: Any) -> None:
+            if response not in (LOST, UNREACHABLE) and response.kind == PUT_RESPONSE:
                 self.counts["duplicate acknowledged"] += 1
                 if write.status == "not applied":
                     raise Violation(f"a duplicate of {write} was acknowledged")
 
         put = self._build_put(write, context, retried=False)
-        self._calls.call(self._coordinator(write.key, ""), put, answered, PATIENCE_MS)
+        self._calls.call(self._choose_coordinator(write.key, ""), put, on_response, TIMEOUT_MS)
 
     def _build_put(self, write: Write, context: Context, *, retried: bool) -> Put:
         history, operation = write.key, write.operation
@@ -178,39 +178,39 @@ class Client:
     ) -> None:
         """Send one attempt through a coordinator other than `last`."""
         history = write.key
-        node = self._coordinator(history, last)
+        node = self._choose_coordinator(history, last)
         put = self._build_put(write, context, retried=write.uncertain > 0)
         write.attempts += 1
         write.uncertain += 1
 
-        def answered(answer: Any) -> None:
-            if answer not in (LOST, UNREACHABLE) and answer.kind == PUT_RESPONSE:
-                self._acknowledged(write, answer, then)
+        def on_response(response: Any) -> None:
+            if response not in (LOST, UNREACHABLE) and response.kind == PUT_RESPONSE:
+                self._acknowledged(write, response, then)
                 return
-            if self._is_certain(answer):
+            if self._is_definite_failure(response):
                 write.uncertain -= 1
-            self._look_at_ring(answer)
+            self._maybe_refresh_ring(response)
             if write.attempts < ATTEMPTS_MAX and not is_early:
                 delay = RETRY_MS * self.rng.random()
                 self.world.at(delay, self._attempt, write, context, then, node)
             else:
-                self._gave_up(write, then)
+                self._give_up(write, then)
 
         is_early = self.rng.random() < self._early_outcomes
-        patience = self.rng.uniform(*EARLY_TIMEOUT_MS) if is_early else self._draw_timeout_ms()
-        self._calls.call(node, put, answered, patience)
+        timeout_ms = self.rng.uniform(*EARLY_TIMEOUT_MS) if is_early else self._draw_timeout_ms()
+        self._calls.call(node, put, on_response, timeout_ms)
 
     def _acknowledged(
-        self, write: Write, answer: Any, then: Callable[[Context | None], None]
+        self, write: Write, response: Any, then: Callable[[Context | None], None]
     ) -> None:
-        self._hybrid.observe(answer.stamp, self.clock.wall_ms())
+        self._hybrid.observe(response.stamp, self.clock.wall_ms())
         write.heard = True
         write.key.acknowledge(write, self.world.now)
         self._count(write, "acknowledged")
         self.world.note(self.name, "completes", write)
-        then(Context(answer.context, write.replaces | write.bit, answer.stamp))
+        then(Context(response.context, write.replaces | write.bit, response.stamp))
 
-    def _gave_up(self, write: Write, then: Callable[[Context | None], None]) -> None:
+    def _give_up(self, write: Write, then: Callable[[Context | None], None]) -> None:
         self.world.note(self.name, "gives up", write)
         if not write.uncertain:
             write.key.deny(write, self.world.now)
@@ -219,25 +219,25 @@ class Client:
             return
         write.key.doubt(write, self.world.now)
         self._count(write, "unknown")
-        self.ask_outcome(write, lambda: then(None))
+        self.request_outcome(write, lambda: then(None))
 
     def _draw_timeout_ms(self) -> float:
         """Usually wait past the deadline; sometimes abandon an attempt that is still running."""
-        return PATIENCE_MS if self.rng.random() < 0.85 else self.rng.uniform(5, 60)
+        return TIMEOUT_MS if self.rng.random() < 0.85 else self.rng.uniform(5, 60)
 
-    def _is_certain(self, answer: Any) -> bool:
+    def _is_definite_failure(self, response: Any) -> bool:
         """Return whether a failed attempt definitely had no effect."""
-        if answer == LOST:
+        if response == LOST:
             return False
-        if answer == UNREACHABLE:
+        if response == UNREACHABLE:
             return True
-        assert answer.kind == FAILED, f"a put was answered by {answer}"
-        self.counts[f"refused {Code(answer.code).name.lower()}"] += 1
-        if answer.code in CALLERS_FAULT:
-            raise Violation(f"{self.name} sent a valid request but received {answer}")
-        return not answer.unknown
+        assert response.kind == FAILED, f"a put was answered by {response}"
+        self.counts[f"refused {Code(response.code).name.lower()}"] += 1
+        if response.code in CALLER_ERRORS:
+            raise Violation(f"{self.name} sent a valid request but received {response}")
+        return not response.unknown
 
-    def ask_outcome(self, write: Write, then: Done, node: NodeId | None = None) -> None:
+    def request_outcome(self, write: Write, then: Done, node: NodeId | None = None) -> None:
         """Request the outcome of a write and record it in the history."""
         history = write.key
         request = OutcomeRequest(
@@ -251,20 +251,22 @@ class Client:
             write.operation,
         )
 
-        def answered(answer: Any) -> None:
+        def on_response(response: Any) -> None:
             state = "lost"
-            if answer not in (LOST, UNREACHABLE) and answer.kind == OUTCOME_RESPONSE:
-                state = answer.state
+            if response not in (LOST, UNREACHABLE) and response.kind == OUTCOME_RESPONSE:
+                state = response.state
                 if state == APPLIED and write.status == "unknown":
                     history.acknowledge(write, self.world.now)
                 elif state == NOT_APPLIED and write.status == "unknown":
                     history.deny(write, self.world.now)
-            self._look_at_ring(answer)
+            self._maybe_refresh_ring(response)
             self.counts[f"outcome {state}"] += 1
             self.world.note(self.name, "outcome of", write, "is", state)
             then()
 
-        self._calls.call(node or self._coordinator(history, ""), request, answered, PATIENCE_MS)
+        self._calls.call(
+            node or self._choose_coordinator(history, ""), request, on_response, TIMEOUT_MS
+        )
 
     # reads
 
@@ -291,18 +293,20 @@ class Client:
         )
         kind = "blocking get" if blocking else "get"
 
-        def answered(answer: Any) -> None:
-            if answer in (LOST, UNREACHABLE) or answer.kind == FAILED:
-                self._look_at_ring(answer)
+        def on_response(response: Any) -> None:
+            if response in (LOST, UNREACHABLE) or response.kind == FAILED:
+                self._maybe_refresh_ring(response)
                 self.counts[f"{kind} failed"] += 1
                 then(None)
                 return
-            assert answer.kind == GET_RESPONSE, f"a get was answered by {answer}"
+            assert response.kind == GET_RESPONSE, f"a get was answered by {response}"
             self.counts[f"{kind} ok"] += 1
-            seen = answer.payloads, answer.stamp, answer.context
+            seen = response.payloads, response.stamp, response.context
             then(self.verify_read(history, read, *seen, blocking=blocking))
 
-        self._calls.call(node or self._coordinator(history, ""), get, answered, PATIENCE_MS)
+        self._calls.call(
+            node or self._choose_coordinator(history, ""), get, on_response, TIMEOUT_MS
+        )
 
     def read_replicas(self, history: KeyHistory, then: Callable[[Context | None], None]) -> None:
         """Read from the replicas directly, as the real client does."""
@@ -311,7 +315,7 @@ class Client:
 
         def done(quorum: QuorumRead | None) -> None:
             if quorum is None:
-                self.learn_ring()
+                self.refresh_ring()
                 self.counts["replica get failed"] += 1
                 then(None)
                 return
@@ -333,7 +337,7 @@ class Client:
             key,
             owners,
             r,
-            PATIENCE_MS,
+            TIMEOUT_MS,
             lambda: self._rings.epoch == epoch,
             done,
         ).begin()
@@ -344,38 +348,38 @@ class Client:
         """Query one page through any node. `then` gets None on failure."""
         head = (QUERY, self._calls.next_id(), DEADLINE_MS, self._rings.epoch)
 
-        def answered(answer: Any) -> None:
-            if answer in (LOST, UNREACHABLE) or answer.kind == FAILED:
-                self._look_at_ring(answer)
+        def on_response(response: Any) -> None:
+            if response in (LOST, UNREACHABLE) or response.kind == FAILED:
+                self._maybe_refresh_ring(response)
                 self.counts["page failed"] += 1
                 then(None)
                 return
-            assert answer.kind == QUERY_RESPONSE, f"a query was answered by {answer}"
-            self._hybrid.observe(answer.stamp, self.clock.wall_ms())
+            assert response.kind == QUERY_RESPONSE, f"a query was answered by {response}"
+            self._hybrid.observe(response.stamp, self.clock.wall_ms())
             self.counts["page ok"] += 1
-            then(answer)
+            then(response)
 
         node = self.rng.choice(self._rings.members)
-        self._calls.call(node, Query(*head, *span, limit, 0), answered, PATIENCE_MS)
+        self._calls.call(node, Query(*head, *span, limit, 0), on_response, TIMEOUT_MS)
 
     def watch(
         self, table: TableId, cursor: bytes, then: Callable[[WatchResponse | Code | None], None]
     ) -> None:
         """Fetch the keys changed after `cursor`. `then` gets a page, an error code, or None."""
 
-        def answered(answer: Any) -> None:
-            if answer in (LOST, UNREACHABLE) or answer.kind == FAILED:
-                self._look_at_ring(answer)
-                then(None if answer in (LOST, UNREACHABLE) else Code(answer.code))
+        def on_response(response: Any) -> None:
+            if response in (LOST, UNREACHABLE) or response.kind == FAILED:
+                self._maybe_refresh_ring(response)
+                then(None if response in (LOST, UNREACHABLE) else Code(response.code))
                 return
-            assert answer.kind == WATCH_RESPONSE, f"a watch was answered by {answer}"
-            then(answer)
+            assert response.kind == WATCH_RESPONSE, f"a watch was answered by {response}"
+            then(response)
 
         node = self.rng.choice(self._rings.members)
         watch = Watch(WATCH, self._calls.next_id(), DEADLINE_MS, table, cursor)
-        self._calls.call(node, watch, answered, PATIENCE_MS)
+        self._calls.call(node, watch, on_response, TIMEOUT_MS)
 
-    def learn_ring(self, newest: bool = False) -> None:
+    def refresh_ring(self, newest: bool = False) -> None:
         """Refresh the ring from a random running node, or take the newest that any node has."""
         processes = [self._cluster.accepting(name) for name in self._rings.members]
         cores = [process.core for process in processes if process is not None]
@@ -389,19 +393,19 @@ class Client:
         if topology.epoch > self._rings.epoch:
             self._rings = Rings(topology.ring, topology.target)
             self._tables = {table.id: table for table in topology.schema.in_force()}
-            self._calls.speak_for(topology.epoch)
+            self._calls.announce_epoch(topology.epoch)
 
-    def _look_at_ring(self, answer: Any) -> None:
-        if answer in (LOST, UNREACHABLE):
+    def _maybe_refresh_ring(self, response: Any) -> None:
+        if response in (LOST, UNREACHABLE):
             if self.rng.random() < 0.1:
-                self.learn_ring()
-        elif answer.kind == FAILED and answer.code == Code.WRONG_RING:
-            self.learn_ring()
+                self.refresh_ring()
+        elif response.kind == FAILED and response.code == Code.WRONG_RING:
+            self.refresh_ring()
 
-    def look_at(self, node: NodeId, key: ItemKey) -> None:
+    def probe_replica(self, node: NodeId, key: ItemKey) -> None:
         """Read a record from one replica and ignore the response."""
         request = ReplicaGet(REPLICA_GET, self._calls.next_id(), key, None)
-        self._calls.call(node, request, lambda _: None, PATIENCE_MS)
+        self._calls.call(node, request, lambda _: None, TIMEOUT_MS)
 
     def verify_read(
         self,
@@ -436,7 +440,7 @@ class Client:
         """Return the item's storage key."""
         return self._cluster.item(TableId(history.table), history.key, history.sort_key)
 
-    def _coordinator(self, history: KeyHistory, last: str) -> NodeId:
+    def _choose_coordinator(self, history: KeyHistory, last: str) -> NodeId:
         owner = self.rng.random() < (OWNER_SHARE_ON_RETRY if last else OWNER_SHARE)
         nodes = self.owners(history) if owner else self._rings.members
         return self.rng.choice([node for node in nodes if node != last])

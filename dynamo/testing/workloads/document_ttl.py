@@ -16,19 +16,19 @@ from dynamo.model.types import TableId
 from dynamo.records.codec import decode_shown
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
-from dynamo.testing.workloads.ttl import LIFE_SKEW_MS, OFFSET_MS, TTL_MS, Keeper
+from dynamo.testing.workloads.ttl import OFFSET_MS, TTL_MS, TTL_SKEW_MS, TtlClient
 
-LIFE_PAGE = TableConfig("ending-page", TableId(91), 3, 2, 2, "crdt", sloppy=False)
+DOCUMENT_TTL_TABLE = TableConfig("ending-page", TableId(91), 3, 2, 2, "crdt", sloppy=False)
 CHANGES_MAX = 6
 """Changes and touches per generation."""
 ELEMENT = b"life value %d"
 
 
-class PageKeeper(Keeper):
+class DocumentTtlClient(TtlClient):
     """Updates, touches and reads one expiring document."""
 
-    table, first_client = LIFE_PAGE, 1500
-    untouchable_ms = 2 * LIFE_SKEW_MS
+    table, first_client = DOCUMENT_TTL_TABLE, 1500
+    untouchable_ms = 2 * TTL_SKEW_MS
 
     def __init__(self, number: int, cluster: Cluster, counts: "Counter[str]", values: int) -> None:
         super().__init__(number, cluster, counts, values)
@@ -39,7 +39,7 @@ class PageKeeper(Keeper):
         """The numbers that may have started the current generation."""
 
     def _act(self) -> None:
-        has_expired = self.world.now > self._most_ms and self._gone_ms <= self.world.now
+        has_expired = self.world.now > self._expiry_max_ms and self._gone_ms <= self.world.now
         if has_expired:
             self.values += 1
             self._changes = 0
@@ -58,26 +58,29 @@ class PageKeeper(Keeper):
         self._changes += 1
         self._number += 1
         number, began_ms, ttl_ms = self._number, self.world.now, self.rng.choice(TTL_MS)
-        gone_for_sure = self._is_sure and began_ms > self._gone_ms + 2 * OFFSET_MS
-        begins = began_ms > self._most_ms or gone_for_sure
-        least_ms, was_sure = self._least_ms, self._is_sure or begins
+        gone_for_sure = self._all_answered and began_ms > self._gone_ms + 2 * OFFSET_MS
+        begins = began_ms > self._expiry_max_ms or gone_for_sure
+        expiry_min_ms, was_answered = self._expiry_min_ms, self._all_answered or begins
         self._possible_starts = {number} if begins else {*self._possible_starts, number}
-        self._ttl_ms, self._is_sure, self._gone_ms = ttl_ms, False, float("inf")
-        self._least_ms, self._most_ms = 0.0, max(self._most_ms, self._latest_ms(began_ms))
+        self._ttl_ms, self._all_answered, self._gone_ms = ttl_ms, False, float("inf")
+        self._expiry_min_ms, self._expiry_max_ms = (
+            0.0,
+            max(self._expiry_max_ms, self._latest_ms(began_ms)),
+        )
         self._unanswered.add(number)
         entry = packed(Entry((), Kind.SET, ELEMENT % number))
         written = None, entry, self._operation(), 0, True, False, ttl_ms
 
-        def answered(answer: Any) -> None:
-            if self._is_good(answer, "life change"):
+        def on_response(response: Any) -> None:
+            if self._record_response(response, "ttl change"):
                 self._unanswered.discard(number)
-                self._is_sure = was_sure
-                if self.world.now + LIFE_SKEW_MS + 2 * OFFSET_MS < least_ms:
+                self._all_answered = was_answered
+                if self.world.now + TTL_SKEW_MS + 2 * OFFSET_MS < expiry_min_ms:
                     self._possible_starts.discard(number)
-                self._least_ms = began_ms + ttl_ms - 2 * OFFSET_MS
+                self._expiry_min_ms = began_ms + ttl_ms - 2 * OFFSET_MS
             self.next()
 
-        self._ask(Put._make((PUT, *self._head(), *written)), answered)
+        self._send(Put._make((PUT, *self._head(), *written)), on_response)
 
     def _latest_ms(self, began_ms: float) -> float:
         """Allow for nodes rounding a document's expiry up."""
@@ -86,24 +89,24 @@ class PageKeeper(Keeper):
     def _read(self) -> None:
         began_ms, gone_ms = self.world.now, self._gone_ms
 
-        def answered(answer: Any) -> None:
-            if not self._is_good(answer, "life get"):
+        def on_response(response: Any) -> None:
+            if not self._record_response(response, "ttl get"):
                 self.next()
                 return
-            elements: set[bytes] = read(map(decode_shown, answer.payloads), (), Kind.SET, bytes)
+            elements: set[bytes] = read(map(decode_shown, response.payloads), (), Kind.SET, bytes)
             if elements:
-                if began_ms > self._most_ms or (
-                    self._is_sure and began_ms > gone_ms + 2 * OFFSET_MS
+                if began_ms > self._expiry_max_ms or (
+                    self._all_answered and began_ms > gone_ms + 2 * OFFSET_MS
                 ):
                     raise Violation(f"{self.name} read an expired document: {self._describe()}")
                 self._possible_starts = self._check_generation(elements)
-            elif self.world.now < self._least_ms:
+            elif self.world.now < self._expiry_min_ms:
                 raise Violation(f"{self.name}'s document expired early: {self._describe()}")
             else:
                 self._gone_ms = min(self._gone_ms, self.world.now)
             self.next()
 
-        self._ask(Get._make((GET, *self._head(), 0, True, False)), answered)
+        self._send(Get._make((GET, *self._head(), 0, True, False)), on_response)
 
     def _check_generation(self, elements: set[bytes]) -> set[int]:
         """Return the starts still possible. Raise Violation if the generation is incomplete."""
@@ -113,7 +116,9 @@ class PageKeeper(Keeper):
             if missing <= self._unanswered and elements <= {ELEMENT % number for number in numbers}:
                 # An unanswered request may have extended the TTL, reviving earlier elements.
                 return {
-                    each for each in self._possible_starts if each >= first or not self._is_sure
+                    each
+                    for each in self._possible_starts
+                    if each >= first or not self._all_answered
                 }
         raise Violation(f"{self.name} read only {sorted(elements)}: {self._describe()}")
 

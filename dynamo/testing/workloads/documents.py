@@ -30,7 +30,7 @@ FIRST_CLIENT = 500
 """Keeps session numbers distinct from other workloads."""
 
 
-class Documents:
+class DocumentWorkload:
     """The CRDT clients of a run and their histories."""
 
     def __init__(

@@ -14,7 +14,7 @@ from dynamo.testing.checkers.history import BLIND, Context, KeyHistory, Read
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.workloads.client import RETRY_MS, Client
 
-SHELF_ITEMS = 12
+QUERY_ITEMS = 12
 PAGE_ITEMS = (1, 2, 3, 5)
 THINK_MS = 8.0
 TRIES_MAX = 4
@@ -23,14 +23,14 @@ WRITE_SHARE, DELETE_SHARE = 0.5, 0.25
 """The share of writes among all steps, and of deletes among these."""
 
 
-class Browser:
+class QueryClient:
     """One client's loop of queries and writes."""
 
     def __init__(
-        self, client: Client, histories: list[KeyHistory], is_over: Callable[[], bool]
+        self, client: Client, histories: list[KeyHistory], should_stop: Callable[[], bool]
     ) -> None:
         """`histories` are the items of one partition key, in sort key order."""
-        self._client, self._histories, self._is_over = client, histories, is_over
+        self._client, self._histories, self._should_stop = client, histories, should_stop
         self._think_rng: Random = client.world.rng(f"{client.name} thinks")
         self._contexts: dict[str, Context] = {}
         self._steps = 0
@@ -41,7 +41,7 @@ class Browser:
         self._client.world.at(self._think_rng.expovariate(1 / THINK_MS), self._step)
 
     def _step(self) -> None:
-        if self._is_over():
+        if self._should_stop():
             self.done = True
             return
         self._steps += 1
@@ -100,9 +100,9 @@ class _Query:
 
     def fetch_page(self) -> None:
         self._tries += 1
-        self._client.read_page(self._scan.span, self._limit, self._answered)
+        self._client.read_page(self._scan.span, self._limit, self._on_response)
 
-    def _answered(self, page: QueryResponse | None) -> None:
+    def _on_response(self, page: QueryResponse | None) -> None:
         if page is None:
             if self._tries < TRIES_MAX:
                 self._client.world.at(RETRY_MS, self.fetch_page)

@@ -63,13 +63,13 @@ class Replays:
         table, key = self._rng.choice(self._tables).id, b"late-%d" % id
         operation = operation_id(self._clock.wall_ms() << LOGICAL_BITS, SESSION, id)
 
-        def answered(answer: object) -> None:
-            if isinstance(answer, OutcomeResponse) and answer.state == NOT_APPLIED:
+        def on_response(response: object) -> None:
+            if isinstance(response, OutcomeResponse) and response.state == NOT_APPLIED:
                 self._fenced.append(Put(PUT, 0, 0, 0, table, key, b"", None, b"late", operation, 0))
 
         request = OutcomeRequest(OUTCOME_REQUEST, id, 0, 0, table, key, b"", operation)
         node = self._rng.choice(self._cluster.topology.members)
-        self._calls.call(node, request, answered, self._timeout_ms)
+        self._calls.call(node, request, on_response, self._timeout_ms)
 
     def _replay(self, put: Put) -> None:
         self._counts[REPLAYED] += 1
@@ -78,6 +78,6 @@ class Replays:
             self._calls.call(node, request, partial(_check_rejected, node, put), self._timeout_ms)
 
 
-def _check_rejected(node: NodeId, put: Put, answer: object) -> None:
-    if isinstance(answer, PutResponse):
+def _check_rejected(node: NodeId, put: Put, response: object) -> None:
+    if isinstance(response, PutResponse):
         raise Violation(f"{node} applied {put.key!r} after it was reported as not applied")

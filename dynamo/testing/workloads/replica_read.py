@@ -32,13 +32,13 @@ class ReplicaRead:
         key: ItemKey,
         owners: list[NodeId],
         r: int,
-        patience_ms: float,
+        timeout_ms: float,
         is_current: Callable[[], bool],
         done: Callable[[QuorumRead | None], None],
     ) -> None:
         """Try `owners` from last to first while `is_current()`; a quorum cannot span two rings."""
         self._world, self._calls, self._key = world, calls, key
-        self._candidates, self._timeout_ms, self._done = owners, patience_ms, done
+        self._candidates, self._timeout_ms, self._done = owners, timeout_ms, done
         self._quorum, self._is_current = QuorumRead(r), is_current
         self._finished = False
 
@@ -65,21 +65,21 @@ class ReplicaRead:
     def _ask(self, node: NodeId, known: bytes | None) -> None:
         request = ReplicaGet(REPLICA_GET, self._calls.next_id(), self._key, known)
         self._calls.call(
-            node, request, lambda answer: self._answered(node, answer), self._timeout_ms
+            node, request, lambda response: self._on_response(node, response), self._timeout_ms
         )
 
-    def _answered(self, node: NodeId, answer: Any) -> None:
+    def _on_response(self, node: NodeId, response: Any) -> None:
         if self._finished:
             return
         quorum = self._quorum
-        if answer in (LOST, UNREACHABLE) or answer.kind not in (REPLICA_RECORD, REPLICA_DIGEST):
+        if response in (LOST, UNREACHABLE) or response.kind not in (REPLICA_RECORD, REPLICA_DIGEST):
             quorum.refuse(node, "no answer")
             self._ask_more()
             return
-        if answer.kind == REPLICA_RECORD:
-            complete = quorum.answer(node, answer.record)
+        if response.kind == REPLICA_RECORD:
+            complete = quorum.answer(node, response.record)
         else:
-            complete = quorum.answer_digest(node, answer.digest)
+            complete = quorum.answer_digest(node, response.digest)
         if complete:
             self._compare_digests()
 

@@ -17,7 +17,7 @@ from dynamo.operations.retries import Attempts, RetryStep
 from dynamo.testing.checkers.history import Context, Write
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.workloads.batches import LOST, UNREACHABLE
-from dynamo.testing.workloads.client import PATIENCE_MS, RETRY_MS, Client
+from dynamo.testing.workloads.client import RETRY_MS, TIMEOUT_MS, Client
 
 WRITE_TIMEOUT_MS = 500.0
 HEDGE_AFTER_MS = 60.0
@@ -63,7 +63,7 @@ class RetryPolicyClient(Client):
         attempts.sent(node)
         write.attempts += 1
         write.uncertain += 1
-        self._calls.call(node, put, partial(self._on_response, pending, node), PATIENCE_MS)
+        self._calls.call(node, put, partial(self._on_response, pending, node), TIMEOUT_MS)
         self.world.at(HEDGE_AFTER_MS, self._hedge, pending, write.attempts)
 
     def _hedge(self, pending: _PendingWrite, attempt: int) -> None:
@@ -81,9 +81,9 @@ class RetryPolicyClient(Client):
             pending.done = True
             self._acknowledged(pending.write, response, pending.then)
             return
-        if self._is_certain(response):
+        if self._is_definite_failure(response):
             pending.write.uncertain -= 1
-        self._look_at_ring(response)
+        self._maybe_refresh_ring(response)
         if response == LOST:
             step = pending.attempts.lost(node, "connection lost")
         else:
@@ -101,6 +101,8 @@ class RetryPolicyClient(Client):
         if pending.done:
             return
         pending.done = True
-        if pending.write.uncertain and not pending.attempts.verdict(None).unknown:
+        # A duplicate is sent outside the policy, which cannot account for it.
+        uncertain = pending.write.uncertain - pending.write.duplicated
+        if uncertain and not pending.attempts.verdict(None).unknown:
             raise Violation(f"{pending.write} is reported as not applied, but may have been")
-        self._gave_up(pending.write, pending.then)
+        self._give_up(pending.write, pending.then)

@@ -25,14 +25,14 @@ from dynamo.model.types import NodeId, OperationId, TableId
 from dynamo.records.idempotency import is_keyed, keyed_operation
 from dynamo.records.record import operation_id
 from dynamo.strong.register import ANY_VERSION, NEVER, NO_VALUE, Verdict
-from dynamo.testing.checkers.register_model import Asked, RegisterCall, Told
+from dynamo.testing.checkers.register_model import RegisterCall, RegisterRequest, RegisterResult
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.cluster.world import WallClock
 from dynamo.testing.workloads.batches import LOST, UNREACHABLE
 from dynamo.testing.workloads.calls import Calls
 
-DEADLINE_MS, PATIENCE_MS = 300, 350.0
+DEADLINE_MS, TIMEOUT_MS = 300, 350.0
 ATTEMPTS_MAX = 4
 RETRY_MS, THINK_MS = 20.0, 8.0
 CALLS_MAX, UNKNOWN_MAX = 150, 10
@@ -43,8 +43,8 @@ TOUCH_SHARE = 0.2
 """The fraction of reads that are touches."""
 FINAL_READS = 8
 """Calls reserved for the reads after healing."""
-TOUCH_REQUEST = Asked(touches=True)
-CALLERS_FAULT = (
+TOUCH_REQUEST = RegisterRequest(is_touch=True)
+CALLER_ERRORS = (
     Code.UNKNOWN_TABLE,
     Code.KEY_TOO_LARGE,
     Code.INVALID_REQUEST,
@@ -57,20 +57,22 @@ class ItemHistory:
     def __init__(self, table: TableId, key: bytes) -> None:
         self.table, self.key = table, key
         self.calls: list[RegisterCall] = []
-        self.endings: list[RegisterCall] = []
+        self.expiries: list[RegisterCall] = []
         """One optional pseudo-call for each value with a TTL."""
-        self.under_way = self.writes_in_flight = 0
+        self.in_flight = self.writes_in_flight = 0
 
     def has_room(self, *, change: bool) -> bool:
         """Return whether another call keeps the history small enough to check."""
         unknown = sum(call.ended == inf for call in self.calls)
         room = not change or unknown + self.writes_in_flight < UNKNOWN_MAX
-        return room and len(self.calls) + self.under_way < CALLS_MAX - FINAL_READS
+        return room and len(self.calls) + self.in_flight < CALLS_MAX - FINAL_READS
 
 
 class _PendingChange:
-    def __init__(self, history: ItemHistory, asked: Asked, operation: OperationId, now: float):
-        self.history, self.asked, self.operation, self.began = history, asked, operation, now
+    def __init__(
+        self, history: ItemHistory, request: RegisterRequest, operation: OperationId, now: float
+    ):
+        self.history, self.request, self.operation, self.began = history, request, operation, now
         self.attempts = self.uncertain = self.ttl_ms = 0
 
 
@@ -111,41 +113,41 @@ class StrongClient:
                 self._world.at(THINK_MS, self.work)
             return
         history = rng.choice(available)
-        history.under_way += 1
+        history.in_flight += 1
         if not change:
             self.read(history, lambda _: self._end(history))
             return
         seen = self._seen.get(history.key, NO_VALUE)
         expected = rng.choice((ANY_VERSION, NO_VALUE, seen, seen, seen))
         payload = None if rng.random() < 0.15 else b"%s-%d" % (self.name.encode(), self._sequence)
-        self._change(history, Asked(payload, expected))
+        self._change(history, RegisterRequest(payload, expected))
 
     def read(
         self, history: ItemHistory, then: Callable[[bool], None], node: NodeId | None = None
     ) -> None:
         """Read or touch an item. `then` gets whether the call succeeded."""
-        began, rng, asked = self._world.now, self._rng, Asked(is_read=True)
+        began, rng, request = self._world.now, self._rng, RegisterRequest(is_read=True)
         header = self._calls.next_id(), DEADLINE_MS, 0, history.table, history.key, b""
         message: StrongGet | StrongTouch = StrongGet(STRONG_GET, *header)
         if node is None and self._ttl_rng.random() < TOUCH_SHARE:
-            message, asked = StrongTouch(STRONG_TOUCH, *header, ANY_VERSION, 1000), TOUCH_REQUEST
+            message, request = StrongTouch(STRONG_TOUCH, *header, ANY_VERSION, 1000), TOUCH_REQUEST
 
-        def answered(answer: Any) -> None:
-            is_done = answer not in (LOST, UNREACHABLE) and answer.kind != FAILED
+        def on_response(response: Any) -> None:
+            is_done = response not in (LOST, UNREACHABLE) and response.kind != FAILED
             self._counts["get ok" if is_done else "get failed"] += 1
             if is_done:
-                told = Told(Verdict.READ, answer.version, answer.payload)
-                self._note(history, began, asked, told)
+                result = RegisterResult(Verdict.READ, response.version, response.payload)
+                self._record_call(history, began, request, result)
             then(is_done)
 
         node = node or rng.choice(self._cluster.topology.members)
-        self._calls.call(node, message, answered, PATIENCE_MS)
+        self._calls.call(node, message, on_response, TIMEOUT_MS)
 
     def _end(self, history: ItemHistory) -> None:
-        history.under_way -= 1
+        history.in_flight -= 1
         self._world.at(THINK_MS * self._rng.random(), self.work)
 
-    def _change(self, history: ItemHistory, asked: Asked) -> None:
+    def _change(self, history: ItemHistory, request: RegisterRequest) -> None:
         stamp = self._hybrid.next(self._clock.wall_ms())
         self._sequence += 1
         history.writes_in_flight += 1
@@ -153,19 +155,19 @@ class StrongClient:
         is_hedged = bool(self._duplicates) and self._rng.random() < self._duplicates
         if is_hedged and self._rng.random() < 0.5:
             operation = keyed_operation(stamp, operation)
-        change = _PendingChange(history, asked, operation, self._world.now)
+        change = _PendingChange(history, request, operation, self._world.now)
         change.ttl_ms = self._ttl_rng.choice(TTL_MS)
-        if change.ttl_ms and asked.payload is not None:
-            expiry = Asked(asked.payload, ends=True)
-            history.endings.append(RegisterCall(self._world.now, inf, expiry, None))
-        self._world.note(self.name, "begins", change.operation.hex()[-12:], history.key, asked)
+        if change.ttl_ms and request.payload is not None:
+            expiry = RegisterRequest(request.payload, is_expiry=True)
+            history.expiries.append(RegisterCall(self._world.now, inf, expiry, None))
+        self._world.note(self.name, "begins", change.operation.hex()[-12:], history.key, request)
         self._attempt(change)
         if is_hedged:
             self._hedge(change)
 
     def _hedge(self, change: _PendingChange) -> None:
         """Send an unmarked copy; only a definite refusal of it is taken into account."""
-        history, asked, operation = change.history, change.asked, change.operation
+        history, request, operation = change.history, change.request, change.operation
         if is_keyed(operation):
             stamp = self._hybrid.next(self._clock.wall_ms())
             operation = OperationId(stamp.to_bytes(8, "big") + operation[8:])
@@ -177,8 +179,8 @@ class StrongClient:
             table=history.table,
             key=history.key,
             sort_key=b"",
-            expected=asked.expected,
-            payload=asked.payload,
+            expected=request.expected,
+            payload=request.payload,
             operation=operation,
             ttl_ms=change.ttl_ms,
         )
@@ -187,16 +189,16 @@ class StrongClient:
         self._counts["change hedged"] += 1
         node = self._rng.choice(self._cluster.topology.members)
 
-        def answered(answer: Any) -> None:
-            has_failed = answer in (LOST, UNREACHABLE) or answer.kind == FAILED
-            if has_failed and self._is_certain(answer):
+        def on_response(response: Any) -> None:
+            has_failed = response in (LOST, UNREACHABLE) or response.kind == FAILED
+            if has_failed and self._is_definite_failure(response):
                 change.uncertain -= 1
 
-        self._calls.call(node, put, answered, PATIENCE_MS)
+        self._calls.call(node, put, on_response, TIMEOUT_MS)
 
     def _attempt(self, change: _PendingChange) -> None:
         """Send to any member, marked as a retry if an earlier attempt may have been applied."""
-        history, asked, retried = change.history, change.asked, change.uncertain > 0
+        history, request, retried = change.history, change.request, change.uncertain > 0
         outcome_only = change.attempts >= ATTEMPTS_MAX
         put = StrongPut(
             STRONG_PUT,
@@ -206,60 +208,64 @@ class StrongClient:
             history.table,
             history.key,
             b"",
-            NEVER if outcome_only else asked.expected,
-            asked.payload,
+            NEVER if outcome_only else request.expected,
+            request.payload,
             change.operation,
             retried or outcome_only,
             ttl_ms=change.ttl_ms,
         )
         change.attempts += 1
         change.uncertain += 1
-        patience = PATIENCE_MS if self._rng.random() < 0.8 else self._rng.uniform(2, 40)
+        timeout_ms = TIMEOUT_MS if self._rng.random() < 0.8 else self._rng.uniform(2, 40)
         node = self._rng.choice(self._cluster.topology.members)
-        self._calls.call(node, put, lambda answer: self._answered(change, answer), patience)
+        self._calls.call(
+            node, put, lambda response: self._on_response(change, response), timeout_ms
+        )
 
-    def _answered(self, change: _PendingChange, answer: Any) -> None:
-        if answer not in (LOST, UNREACHABLE) and answer.kind != FAILED:
-            if answer.verdict == Verdict.APPLIED or answer.final or change.uncertain == 1:
-                self._complete(change, answer)
+    def _on_response(self, change: _PendingChange, response: Any) -> None:
+        if response not in (LOST, UNREACHABLE) and response.kind != FAILED:
+            if response.verdict == Verdict.APPLIED or response.final or change.uncertain == 1:
+                self._complete(change, response)
                 return
-        elif self._is_certain(answer):
+        elif self._is_definite_failure(response):
             change.uncertain -= 1
         if change.attempts <= ATTEMPTS_MAX and (change.uncertain or change.attempts < ATTEMPTS_MAX):
             self._world.at(RETRY_MS * self._rng.random(), self._attempt, change)
             return
         self._counts["change unknown" if change.uncertain else "change not applied"] += 1
         if change.uncertain:
-            call = RegisterCall(change.began, inf, change.asked, None)
+            call = RegisterCall(change.began, inf, change.request, None)
             change.history.calls.append(call)
         change.history.writes_in_flight -= 1
         self._end(change.history)
 
-    def _complete(self, change: _PendingChange, answer: Any) -> None:
+    def _complete(self, change: _PendingChange, response: Any) -> None:
         """Record a known outcome.
 
         If an earlier attempt or Paxos round hit the conflict, the response shows a later state, so
         it is recorded as a read.
         """
-        history, verdict, asked = change.history, Verdict(answer.verdict), change.asked
+        history, verdict, request = change.history, Verdict(response.verdict), change.request
         self._counts[f"change {verdict.name.lower()}"] += 1
-        told = Told(verdict, answer.version, answer.payload)
-        is_later_state = change.attempts > 1 or answer.version == asked.expected
+        result = RegisterResult(verdict, response.version, response.payload)
+        is_later_state = change.attempts > 1 or response.version == request.expected
         if verdict is Verdict.CONFLICT and is_later_state:
-            asked, told = Asked(is_read=True), told._replace(verdict=Verdict.READ)
-        self._note(history, change.began, asked, told)
+            request, result = RegisterRequest(is_read=True), result._replace(verdict=Verdict.READ)
+        self._record_call(history, change.began, request, result)
         history.writes_in_flight -= 1
         self._end(history)
 
-    def _is_certain(self, answer: Any) -> bool:
-        if answer in (LOST, UNREACHABLE):
-            return bool(answer == UNREACHABLE)
-        self._counts[f"refused {Code(answer.code).name.lower()}"] += 1
-        if answer.code in CALLERS_FAULT:
-            raise Violation(f"{self.name} sent a valid request but received {answer}")
-        return not answer.unknown
+    def _is_definite_failure(self, response: Any) -> bool:
+        if response in (LOST, UNREACHABLE):
+            return bool(response == UNREACHABLE)
+        self._counts[f"refused {Code(response.code).name.lower()}"] += 1
+        if response.code in CALLER_ERRORS:
+            raise Violation(f"{self.name} sent a valid request but received {response}")
+        return not response.unknown
 
-    def _note(self, history: ItemHistory, began: float, asked: Asked, told: Told) -> None:
-        self._seen[history.key] = told.version
-        history.calls.append(RegisterCall(began, self._world.now, asked, told))
-        self._world.note(self.name, "receives", told, "for", history.key, asked)
+    def _record_call(
+        self, history: ItemHistory, began: float, request: RegisterRequest, result: RegisterResult
+    ) -> None:
+        self._seen[history.key] = result.version
+        history.calls.append(RegisterCall(began, self._world.now, request, result))
+        self._world.note(self.name, "receives", result, "for", history.key, request)

@@ -12,10 +12,10 @@ from dynamo.model.keys import item_key, table_bounds
 from dynamo.model.types import NodeId
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.strong.register import Verdict
-from dynamo.testing.checkers.register_model import Asked, Told
+from dynamo.testing.checkers.register_model import RegisterRequest, RegisterResult
 from dynamo.testing.cluster.store import Violation
-from dynamo.testing.runner.strong_scenario import CLIENTS, StrongScenario, strong_shape
-from dynamo.testing.workloads.strong import DEADLINE_MS, PATIENCE_MS, ItemHistory, StrongClient
+from dynamo.testing.runner.strong_scenario import CLIENTS, StrongScenario, draw_strong_config
+from dynamo.testing.workloads.strong import DEADLINE_MS, TIMEOUT_MS, ItemHistory, StrongClient
 
 QUERY_SHARE = 0.8
 PAGE_LIMIT = 100
@@ -38,7 +38,7 @@ class QueryingClient(StrongClient):
         partition = partition_of(token_of(table, history.key), self._cluster.config.partitions)
         key = item_key(partition, table, history.key, b"")
 
-        def answered(page: Any) -> None:
+        def on_response(page: Any) -> None:
             if not isinstance(page, QueryResponse):
                 self._counts["query failed"] += 1
                 then(False)
@@ -48,7 +48,7 @@ class QueryingClient(StrongClient):
             item = next((each for each in page.items if each[0] == key), None)
             if item is None:
                 self._counts["query omitted"] += 1
-                result = Told(Verdict.READ, 0, None)
+                result = RegisterResult(Verdict.READ, 0, None)
             else:
                 _, payloads, version = item
                 if not payloads:
@@ -56,18 +56,18 @@ class QueryingClient(StrongClient):
                     get(history, then, node)
                     return
                 self._counts["query resolved"] += 1
-                result = Told(Verdict.READ, int.from_bytes(version, "big"), payloads[0])
-            self._note(history, began, Asked(is_read=True), result)
+                result = RegisterResult(Verdict.READ, int.from_bytes(version, "big"), payloads[0])
+            self._record_call(history, began, RegisterRequest(is_read=True), result)
             then(True)
 
         after, until = table_bounds(partition, table)
         id = self._calls.next_id()
         query = QueryKeys(QUERY_KEYS, id, DEADLINE_MS, 0, after, until, False, PAGE_LIMIT)
         coordinator = node or self._rng.choice(self._cluster.topology.members)
-        self._calls.call(coordinator, query, answered, PATIENCE_MS)
+        self._calls.call(coordinator, query, on_response, TIMEOUT_MS)
 
     def _end(self, history: ItemHistory) -> None:
-        history.under_way -= 1
+        history.in_flight -= 1
         self._world.at(THINK_MS * self._rng.random(), self.work)
 
 
@@ -75,7 +75,7 @@ class StrongQueryScenario(StrongScenario):
     """One seeded run with querying clients."""
 
     def __init__(self, seed: int) -> None:
-        super().__init__(seed, strong_shape(seed)._replace(watchers=0))
+        super().__init__(seed, draw_strong_config(seed)._replace(watchers=0))
         self._clients = [
             QueryingClient(self._cluster, number, self.histories, self._counts)
             for number in range(CLIENTS)

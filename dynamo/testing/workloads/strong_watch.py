@@ -20,7 +20,7 @@ from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.workloads.batches import LOST, UNREACHABLE
 from dynamo.testing.workloads.calls import Calls
-from dynamo.testing.workloads.strong import DEADLINE_MS, PATIENCE_MS, ItemHistory
+from dynamo.testing.workloads.strong import DEADLINE_MS, TIMEOUT_MS, ItemHistory
 
 RETRY_MS = 20.0
 RESTART_SHARE = 0.1
@@ -62,9 +62,9 @@ class StrongWatcher:
         for key, history in self._items.items():
             delivered = self._delivered[key]
             for call in history.calls:
-                if call.told is None or call.told.verdict is not Verdict.APPLIED:
+                if call.result is None or call.result.verdict is not Verdict.APPLIED:
                     continue
-                version, payload = call.told.version, call.asked.payload
+                version, payload = call.result.version, call.request.payload
                 if delivered.get(version, payload) != payload:
                     raise Violation(f"{self.name} received {delivered[version]!r} for {call}")
                 if call.began > self._since_ms and version not in delivered:
@@ -83,16 +83,16 @@ class StrongWatcher:
     def _ask(self, message: Any, then: Callable[[Any], None]) -> None:
         """Send to any member, and retry the current step later on failure."""
 
-        def answered(answer: Any) -> None:
-            if answer in (LOST, UNREACHABLE) or answer.kind == FAILED:
-                if answer not in (LOST, UNREACHABLE) and answer.code == Code.CURSOR_TOO_OLD:
+        def on_response(response: Any) -> None:
+            if response in (LOST, UNREACHABLE) or response.kind == FAILED:
+                if response not in (LOST, UNREACHABLE) and response.code == Code.CURSOR_TOO_OLD:
                     self._reset_cursor()
                 self._world.at(RETRY_MS, self._advance)
             else:
-                then(answer)
+                then(response)
 
         node = self._rng.choice(self._cluster.topology.members)
-        self._calls.call(node, message, answered, PATIENCE_MS)
+        self._calls.call(node, message, on_response, TIMEOUT_MS)
 
     def _reset_cursor(self) -> None:
         self._counts["cursor too old"] += 1
@@ -133,12 +133,12 @@ class StrongWatcher:
             known,
             mark,
         )
-        self._ask(message, lambda answer: self._on_versions(key, answer))
+        self._ask(message, lambda response: self._on_versions(key, response))
 
-    def _on_versions(self, key: ItemKey, answer: VersionsResponse) -> None:
+    def _on_versions(self, key: ItemKey, response: VersionsResponse) -> None:
         last, _ = self._known.get(key, (0, UNKNOWN))
         delivered, history = self._delivered[key], self._items[key]
-        for number, payload in answer.versions:
+        for number, payload in response.versions:
             if number <= last:
                 continue
             if delivered and number > max(delivered) + 1:
@@ -149,7 +149,7 @@ class StrongWatcher:
                 raise Violation(f"{history.key!r} was {delivered[number]!r} and is {payload!r}")
             self._counts["versions delivered"] += 1
             last = number
-        self._known[key] = last, answer.upto
-        if not answer.left:
+        self._known[key] = last, response.upto
+        if not response.left:
             self._pending.popleft()
         self._advance()

@@ -19,10 +19,10 @@ from dynamo.testing.checkers.history import KeyHistory
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.workloads.batches import LOST, UNREACHABLE
-from dynamo.testing.workloads.client import DEADLINE_MS, PATIENCE_MS, Client
+from dynamo.testing.workloads.client import DEADLINE_MS, TIMEOUT_MS, Client
 
-LIFE = TableConfig("life", TableId(90), 3, 2, 2, "siblings", sloppy=False)
-LIFE_SKEW_MS = 250
+TTL_TABLE = TableConfig("life", TableId(90), 3, 2, 2, "siblings", sloppy=False)
+TTL_SKEW_MS = 250
 """The clock skew bound that nodes are configured with."""
 OFFSET_MS = 100.0
 """The largest actual error of each clock."""
@@ -32,10 +32,10 @@ TOUCHES_MAX = 6
 """Per value."""
 
 
-class Lives:
+class TtlWorkload:
     """The TTL clients of a run."""
 
-    def __init__(self, cluster: Cluster, clients: "Sequence[Keeper]") -> None:
+    def __init__(self, cluster: Cluster, clients: "Sequence[TtlClient]") -> None:
         self._cluster, self._clients = cluster, clients
 
     def begin(self) -> None:
@@ -51,17 +51,17 @@ class Lives:
     def done(self) -> bool:
         return all(client.is_done() for client in self._clients)
 
-    def are_over(self) -> bool:
+    def all_deleted(self) -> bool:
         """Return whether the owners have deleted every expired value."""
         return not any(client.is_stored() for client in self._clients)
 
 
-class Keeper(Client):
+class TtlClient(Client):
     """Writes, touches and reads one expiring item."""
 
-    table, first_client = LIFE, 1000
+    table, first_client = TTL_TABLE, 1000
     """`first_client` keeps session numbers distinct from other workloads."""
-    untouchable_ms = LIFE_SKEW_MS
+    untouchable_ms = TTL_SKEW_MS
     """A touch this close to the expiry may be refused."""
 
     def __init__(self, number: int, cluster: Cluster, counts: "Counter[str]", values: int) -> None:
@@ -73,10 +73,10 @@ class Keeper(Client):
         self._context: bytes | None = None
         self._payload = b""
         self._ttl_ms = self._touches = 0
-        self._least_ms = self._most_ms = 0.0
+        self._expiry_min_ms = self._expiry_max_ms = 0.0
         self._gone_ms = float("inf")
         """When a read first found the value expired."""
-        self._is_sure = True
+        self._all_answered = True
         """Whether the put and every touch were answered."""
 
     def is_done(self) -> bool:
@@ -84,7 +84,7 @@ class Keeper(Client):
 
     def is_stored(self) -> bool:
         """Return whether any owner still stores a value. All owners must be running."""
-        self.learn_ring(newest=True)
+        self.refresh_ring(newest=True)
         for owner in self.owners(self._history):
             process = self._cluster.machines[owner].process
             assert process is not None, "every node is up"
@@ -99,7 +99,7 @@ class Keeper(Client):
             self.world.at(self.rng.uniform(0, 2 * THINK_MS), self._act)
 
     def _act(self) -> None:
-        if self.world.now > self._most_ms and self._gone_ms <= self.world.now:
+        if self.world.now > self._expiry_max_ms and self._gone_ms <= self.world.now:
             self._put()
         elif self._touches < TOUCHES_MAX and self.rng.random() < 0.4:
             self._touch()
@@ -112,69 +112,74 @@ class Keeper(Client):
             return
         began_ms, ttl_ms = self.world.now, self.rng.choice(TTL_MS)
         self._payload = b"life value %d" % self.values
-        self._ttl_ms, self._is_sure, self._gone_ms = ttl_ms, False, float("inf")
+        self._ttl_ms, self._all_answered, self._gone_ms = ttl_ms, False, float("inf")
         self._touches = 0
-        self._least_ms, self._most_ms = 0.0, self._latest_ms(began_ms)
+        self._expiry_min_ms, self._expiry_max_ms = 0.0, self._latest_ms(began_ms)
         operation = self._operation()
         written = self._context, self._payload, operation, 0, True, False, ttl_ms
         put = Put._make((PUT, *self._head(), *written))
 
-        def answered(answer: Any) -> None:
-            if self._is_good(answer, "life put"):
-                self._least_ms = began_ms + ttl_ms - 2 * OFFSET_MS
-                self._context, self._is_sure = answer.context, True
+        def on_response(response: Any) -> None:
+            if self._record_response(response, "ttl put"):
+                self._expiry_min_ms = began_ms + ttl_ms - 2 * OFFSET_MS
+                self._context, self._all_answered = response.context, True
             self.next()
 
-        self._ask(put, answered)
+        self._send(put, on_response)
 
     def _touch(self) -> None:
         self._touches += 1
-        began_ms, least_ms, gone_ms = self.world.now, self._least_ms, self._gone_ms
-        was_sure, self._is_sure = self._is_sure, False
-        most_ms, self._most_ms = self._most_ms, max(self._most_ms, self._latest_ms(began_ms))
+        began_ms, expiry_min_ms, gone_ms = self.world.now, self._expiry_min_ms, self._gone_ms
+        was_answered, self._all_answered = self._all_answered, False
+        expiry_max_ms, self._expiry_max_ms = (
+            self._expiry_max_ms,
+            max(self._expiry_max_ms, self._latest_ms(began_ms)),
+        )
         touch = Touch._make((TOUCH, *self._head(), self._ttl_ms, 0))
 
-        def answered(answer: Any) -> None:
-            if not self._is_good(answer, "life touch"):
+        def on_response(response: Any) -> None:
+            if not self._record_response(response, "ttl touch"):
                 self.next()
                 return
-            self._is_sure, now_ms = was_sure, self.world.now
-            if answer.found:
-                if began_ms > most_ms or (was_sure and began_ms > gone_ms + 2 * OFFSET_MS):
+            self._all_answered, now_ms = was_answered, self.world.now
+            if response.found:
+                if began_ms > expiry_max_ms or (
+                    was_answered and began_ms > gone_ms + 2 * OFFSET_MS
+                ):
                     raise Violation(f"{self.name} touched an expired value: {self._describe()}")
-                self._least_ms = max(least_ms, began_ms + self._ttl_ms - 2 * OFFSET_MS)
+                self._expiry_min_ms = max(expiry_min_ms, began_ms + self._ttl_ms - 2 * OFFSET_MS)
             else:
-                self._most_ms = most_ms
-                if now_ms + self.untouchable_ms + 2 * OFFSET_MS < least_ms:
+                self._expiry_max_ms = expiry_max_ms
+                if now_ms + self.untouchable_ms + 2 * OFFSET_MS < expiry_min_ms:
                     raise Violation(f"{self.name} cannot touch a live value: {self._describe()}")
             self.next()
 
-        self._ask(touch, answered)
+        self._send(touch, on_response)
 
     def _read(self) -> None:
         began_ms, gone_ms = self.world.now, self._gone_ms
 
-        def answered(answer: Any) -> None:
-            if not self._is_good(answer, "life get"):
+        def on_response(response: Any) -> None:
+            if not self._record_response(response, "ttl get"):
                 self.next()
                 return
-            self._context, now_ms = answer.context or None, self.world.now
-            if any(payload != self._payload for payload in answer.payloads):
-                raise Violation(f"{self.name} reads {answer.payloads}: {self._describe()}")
-            if answer.payloads:
-                reappeared = self._is_sure and began_ms > gone_ms + 2 * OFFSET_MS
-                if began_ms > self._most_ms or reappeared:
+            self._context, now_ms = response.context or None, self.world.now
+            if any(payload != self._payload for payload in response.payloads):
+                raise Violation(f"{self.name} reads {response.payloads}: {self._describe()}")
+            if response.payloads:
+                reappeared = self._all_answered and began_ms > gone_ms + 2 * OFFSET_MS
+                if began_ms > self._expiry_max_ms or reappeared:
                     raise Violation(f"{self.name} read an expired value: {self._describe()}")
-            elif now_ms < self._least_ms:
+            elif now_ms < self._expiry_min_ms:
                 raise Violation(f"{self.name}'s value expired early: {self._describe()}")
             else:
                 self._gone_ms = min(self._gone_ms, now_ms)
             self.next()
 
-        self._ask(Get._make((GET, *self._head(), 0, True, False)), answered)
+        self._send(Get._make((GET, *self._head(), 0, True, False)), on_response)
 
-    def _ask(self, message: Any, then: Any) -> None:
-        self._calls.call(self._coordinator(self._history, ""), message, then, PATIENCE_MS)
+    def _send(self, message: Any, then: Any) -> None:
+        self._calls.call(self._choose_coordinator(self._history, ""), message, then, TIMEOUT_MS)
 
     def _head(self) -> tuple[Any, ...]:
         """Return the leading fields that Put, Get and Touch share."""
@@ -190,15 +195,15 @@ class Keeper(Client):
         """Return the latest expiry that a request sent at `began_ms` can set."""
         return began_ms + DEADLINE_MS + OLD_MS + self._ttl_ms + 2 * OFFSET_MS
 
-    def _is_good(self, answer: Any, kind: str) -> bool:
-        failed = answer in (LOST, UNREACHABLE) or answer.kind == FAILED
+    def _record_response(self, response: Any, kind: str) -> bool:
+        failed = response in (LOST, UNREACHABLE) or response.kind == FAILED
         self.counts[f"{kind} {'failed' if failed else 'ok'}"] += 1
         if failed:
-            self._look_at_ring(answer)
+            self._maybe_refresh_ring(response)
         return not failed
 
     def _describe(self) -> str:
         return (
-            f"{self._payload!r} expires between {self._least_ms:.1f} and {self._most_ms:.1f}, "
+            f"{self._payload!r} expires in {self._expiry_min_ms:.1f}..{self._expiry_max_ms:.1f}, "
             f"gone at {self._gone_ms:.1f}, now {self.world.now:.1f}"
         )

@@ -21,10 +21,10 @@ from dynamo.testing.workloads.client import RETRY_MS, Client
 
 class Watcher:
     def __init__(
-        self, client: Client, histories: list[KeyHistory], is_over: Callable[[], bool]
+        self, client: Client, histories: list[KeyHistory], should_stop: Callable[[], bool]
     ) -> None:
         """`histories` are all items of one table."""
-        self._client, self._is_over = client, is_over
+        self._client, self._should_stop = client, should_stop
         self._items = {client.item(history): history for history in histories}
         self._table = TableId(histories[0].table)
         self._cursor = self._next_cursor = b""
@@ -41,7 +41,7 @@ class Watcher:
 
     def end(self) -> None:
         """Resume until caught up. Call after the cluster has healed."""
-        self._client.learn_ring(newest=True)
+        self._client.refresh_ring(newest=True)
         self._draining, self.done = True, False
         self._advance()
 
@@ -56,7 +56,7 @@ class Watcher:
                 )
 
     def _advance(self) -> None:
-        if self._is_over() and not self._draining:
+        if self._should_stop() and not self._draining:
             self.done = True
         elif self._pending:
             history = self._items[self._pending[0]]
@@ -77,17 +77,17 @@ class Watcher:
             self._delivered[item] = opened_context(context.token).history
         self._advance()
 
-    def _on_page(self, answer: WatchResponse | Code | None) -> None:
-        if not isinstance(answer, WatchResponse):
-            if answer is Code.CURSOR_TOO_OLD:
+    def _on_page(self, response: WatchResponse | Code | None) -> None:
+        if not isinstance(response, WatchResponse):
+            if response is Code.CURSOR_TOO_OLD:
                 self._counts["cursor too old"] += 1
                 self._next_cursor = b""
             self._retry_later()
             return
-        self._counts["changes delivered"] += len(answer.keys)
-        self._pending.extend(answer.keys if self._cursor else self._items)
-        self._next_cursor = answer.cursor
-        if self._draining and self._cursor and not (answer.keys or answer.left):
+        self._counts["changes delivered"] += len(response.keys)
+        self._pending.extend(response.keys if self._cursor else self._items)
+        self._next_cursor = response.cursor
+        if self._draining and self._cursor and not (response.keys or response.left):
             self.done = True
         else:
             self._advance()

@@ -157,7 +157,7 @@ class _Session:
                     self._client.read_replicas(each, then)
 
         node = rng.choice(self._client.owners(history))
-        self._client.together(begin)
+        self._client.send_batched(begin)
 
     def _update(self, history: KeyHistory) -> None:
         read = self._client.read if self._rng.random() < 0.5 else self._client.read_replicas

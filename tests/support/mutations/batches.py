@@ -16,7 +16,7 @@ def _store_in_arrival_order(self: BatchCoordinator, answer: Any) -> list[Any]:
     return _settled(self, answer)
 
 
-BUGS = {
+MUTATIONS = {
     "a batch is answered in the order of arrival": Mutation(
         "A slow item's writer takes another item's acknowledgement for its own.",
         ((BatchCoordinator, "settled", _store_in_arrival_order),),

@@ -39,9 +39,9 @@ from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
 from dynamo.testing.workloads.client import Client
 from dynamo.testing.workloads.workload import Mix
 from mutations import batches, documents, reads, repairs, tables, ttl, watches
-from mutations.mutation import Mutation, planted
+from mutations.mutation import SMALL, Mutation, planted
 
-__all__ = ["BUGS", "RARE", "planted"]
+__all__ = ["MUTATIONS", "RARE", "planted"]
 
 # durability
 
@@ -255,21 +255,21 @@ def _new_operation(self: Client, write: Write, *rest: Any) -> None:
 _LONELY = ScenarioConfig(
     nodes=5, keys=80, tracks=4, kinds=("loss",), mix=Mix(get=60, delete_blind=0)
 )
-_AWAY = ScenarioConfig(
+_NO_OWNERS = ScenarioConfig(
     nodes=6,
     keys=4,
     tracks=6,
-    hasty=0.0,
+    early_outcomes=0.0,
     kinds=("partition", "one-way", "pause", "crash", "flapping", "partition", "crash", "restart"),
     gap_ms=10.0,
     tables=tuple(replace(t, n=2, r=2 if t.conflict_rule == "lww" else 1, w=2) for t in TABLES),
 )
-_BROWSED = ScenarioConfig(
+_QUERIES = ScenarioConfig(
     nodes=3,
     operations=600,
     tracks=4,
     kinds=("crash", "partition", "pause", "loss", "restart"),
-    browsers=6,
+    query_clients=6,
 )
 _CRASHES = ScenarioConfig(
     nodes=3, tracks=4, kinds=("crash", "crash", "loss", "delay", "slow disk", "pause")
@@ -291,7 +291,7 @@ _DELETES = ScenarioConfig(
     timing=replace(TIMING, exchange_interval_ms=200, tombstone_age_ms=300),
 )
 
-BUGS = {
+MUTATIONS = {
     "acknowledge before fsync": Mutation(
         "A power loss destroys acknowledged writes.",
         ((Store, "kick", _acknowledge_before_sync), (Store, "_synced", _finish_sync_silently)),
@@ -414,19 +414,19 @@ BUGS = {
     "fallback reuses its history after handoff": Mutation(
         "A non-owner coordinator's later write covers an earlier one that it never read.",
         ((Identity, "forget", lambda *_: None),),
-        _AWAY,
+        _NO_OWNERS,
         seed=111,
     ),
     "page ends where the furthest answer does": Mutation(
         "A query skips items that other replicas hold before that key.",
         ((query, "merged_page", _furthest_end),),
-        _BROWSED,
+        _QUERIES,
         seed=108,
     ),
     "not applied without a fence": Mutation(
         "A write in flight takes effect after it was reported as not applied.",
         ((OutcomeCoordinator, "_ship", _no_fence),),
-        ScenarioConfig(hasty=0.5),
+        ScenarioConfig(early_outcomes=0.5),
     ),
     "removal by clock": Mutation(
         "A tombstone is collected by age, and a stale replica restores the value.",
@@ -439,13 +439,13 @@ BUGS = {
         _DELETES,
         seed=7,
     ),
-    **ttl.BUGS,
-    **repairs.BUGS,
-    **reads.BUGS,
-    **documents.BUGS,
-    **watches.BUGS,
-    **batches.BUGS,
-    **tables.BUGS,
+    **ttl.MUTATIONS,
+    **repairs.MUTATIONS,
+    **reads.MUTATIONS,
+    **documents.MUTATIONS,
+    **watches.MUTATIONS,
+    **batches.MUTATIONS,
+    **tables.MUTATIONS,
 }
 
 RARE = {

@@ -20,7 +20,7 @@ def _fold_at_once(entries: Sequence[Value], since: Dot, confirmed: int) -> list[
     return [v for v in entries if v.actor == since.actor and v.counter > since.counter]
 
 
-BUGS = {
+MUTATIONS = {
     "counter folded across a history gap": Mutation(
         "A restarted node folds increments that a sum it has forgotten already includes.",
         # Only an unconfirmed fold depends on this guard; the lower bound makes those frequent.

@@ -21,16 +21,16 @@ class Mutation(NamedTuple):
 
     effect: str
     patches: tuple[Patch, ...]
-    shape: ScenarioConfig = DEFAULT
+    config: ScenarioConfig = DEFAULT
     seed: int = 0
 
 
 @contextmanager
-def planted(bug: Mutation) -> Iterator[None]:
+def planted(mutation: Mutation) -> Iterator[None]:
     """Apply the patches temporarily. Raises AttributeError if a patched name no longer exists."""
-    originals = [(target, name, getattr(target, name)) for target, name, _ in bug.patches]
+    originals = [(target, name, getattr(target, name)) for target, name, _ in mutation.patches]
     try:
-        for target, name, replacement in bug.patches:
+        for target, name, replacement in mutation.patches:
             setattr(target, name, replacement)
         yield
     finally:

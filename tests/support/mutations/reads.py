@@ -30,7 +30,7 @@ _ATOMIC = ScenarioConfig(
     spares=0,
 )
 
-BUGS = {
+MUTATIONS = {
     "read returns before its repair": Mutation(
         "The second of two consecutive reads returns an older value.",
         ((GetCoordinator, "_holders", _count_stale_replicas),),

@@ -148,7 +148,7 @@ _LOST = ScenarioConfig(
     nodes=3, tracks=4, kinds=("lost disk", "lost disk", "crash", "delay", "loss")
 )
 
-BUGS = {
+MUTATIONS = {
     "delete forgets the history": Mutation(
         "A record that is removed at once comes back from a replica that has missed the delete.",
         ((record_builder, "written", _delete_forgets),),

@@ -8,8 +8,7 @@ from dynamo.model.keys import partition_bounds, register_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.records.record import RetryWindow
 from dynamo.replica.replica import PAGE_ITEMS_MAX, Replica
-from dynamo.strong import proposers
-from dynamo.strong import service
+from dynamo.strong import proposers, service
 from dynamo.strong.acceptor import UNTOUCHED, Acceptor, Ballot
 from dynamo.strong.acceptor_store import Acceptors
 from dynamo.strong.ballot_round import ReadRound, Round, VoterSet
@@ -108,12 +107,12 @@ _CHANGES = ScenarioConfig(
     kinds=("join", "leave", "weight", "partition"),
 )
 _MOVES = _CHANGES._replace(kinds=("lost disk", "lost disk", "weight", "join"), gap_ms=5.0)
-DAMAGES = _SMALL._replace(
+CORRUPTION = _SMALL._replace(
     kinds=("damaged value", "damaged value", "crash", "partition", "delay", "slow disk")
 )
 _LOSSES = _SMALL._replace(kinds=("lost disk", "delay", "partition", "pause"))
 
-BUGS: dict[str, Mutation] = {
+MUTATIONS: dict[str, Mutation] = {
     "acceptor ignores its promise": Mutation(
         "Two changes get the same version.",
         ((Acceptor, "accept", _accept_anything),),
@@ -149,7 +148,7 @@ BUGS: dict[str, Mutation] = {
     "corrupt register treated as absent": Mutation(
         "An owner votes although it has lost its earlier votes.",
         ((Acceptors, "_read", _damaged_is_none),),
-        DAMAGES,
+        CORRUPTION,
         seed=10,
     ),
     "accepted value assumed decided": Mutation(

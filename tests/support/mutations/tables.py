@@ -24,10 +24,10 @@ _ALTERED = ScenarioConfig(
     tracks=4,
     kinds=("loss", "one-way", "partition", "delay"),
     spares=0,
-    table_orders=40,
+    schema_changes=40,
 )
 
-BUGS = {
+MUTATIONS = {
     "new quorums apply immediately": Mutation(
         "N is raised, and reads ask owners that have nothing yet.",
         ((Schema, "in_force", _skip_transition),),
@@ -45,7 +45,7 @@ BUGS = {
             gap_ms=300.0,
             tables=TABLES[:1],
             timing=replace(TIMING, exchange_interval_ms=5000),
-            table_orders=60,
+            schema_changes=60,
         ),
         seed=8,
     ),

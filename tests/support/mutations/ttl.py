@@ -4,15 +4,14 @@ from dataclasses import replace
 from typing import Any
 
 from dynamo.coordination.reads.quorum_read import QuorumRead
-from dynamo.coordination.writes import documents
-from dynamo.coordination.writes import touch
+from dynamo.coordination.writes import documents, touch
 from dynamo.records import codec
 from dynamo.records import record as records
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import Record, Value
 from dynamo.repair.gc.ttl_reaper import TtlReaper
 from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
-from dynamo.testing.workloads.ttl import LIFE_SKEW_MS
+from dynamo.testing.workloads.ttl import TTL_SKEW_MS
 from mutations.mutation import Mutation
 
 _look = TtlReaper.look
@@ -39,8 +38,8 @@ def _include_expired(record: Record, after_ms: int) -> list[Value]:
 
 
 def _extend_expired(record: Record, after_ms: int, until_ms: int) -> Record:
-    ends = {each: max(end, until_ms) for each, end in record.expiries.items()}
-    return record._replace(expiries={each: end for each, end in ends.items() if end < NEVER})
+    expiries = {each: max(end, until_ms) for each, end in record.expiries.items()}
+    return record._replace(expiries={each: end for each, end in expiries.items() if end < NEVER})
 
 
 _VALUES = ScenarioConfig(
@@ -48,19 +47,17 @@ _VALUES = ScenarioConfig(
     clients=2,
     keys=4,
     nodes=3,
-    lives=8,
-    ends=4,
+    ttl_clients=8,
+    expiries=4,
     gap_ms=200.0,
     kinds=("pause", "loss", "delay", "partition", "one-way"),
-    timing=replace(
-        TIMING, exchange_interval_ms=200, tombstone_age_ms=300, skew_ms_max=LIFE_SKEW_MS
-    ),
+    timing=replace(TIMING, exchange_interval_ms=200, tombstone_age_ms=300, skew_ms_max=TTL_SKEW_MS),
     spares=0,
 )
 
-_DOCUMENTS = _VALUES._replace(lives=0, pages=8)
+_DOCUMENTS = _VALUES._replace(ttl_clients=0, document_ttl_clients=8)
 
-BUGS = {
+MUTATIONS = {
     "value reaped without comparing replicas": Mutation(
         "An owner that has missed a touch deletes the value for all others.",
         ((TtlReaper, "look", _reap_without_comparing),),
@@ -75,7 +72,7 @@ BUGS = {
     "Merkle trees ignore expiries": Mutation(
         "An owner that missed a touch appears in sync, and deletes the value.",
         ((codec, "mark_of", _hash_without_expiries),),
-        _VALUES._replace(lives=24, gap_ms=40.0),
+        _VALUES._replace(ttl_clients=24, gap_ms=40.0),
         seed=6,
     ),
     "touch reads one replica": Mutation(

@@ -19,7 +19,7 @@ def _keep_first_keys_only(
     )
 
 
-BUGS = {
+MUTATIONS = {
     "stream uses one member's changes": Mutation(
         "Writes that this member missed are never delivered.",
         ((WatchCoordinator, "_told", _keep_first_keys_only),),

@@ -2,7 +2,7 @@
 
 from quiet_run import QuietRun
 
-from dynamo.testing.checkers.convergence import damaged
+from dynamo.testing.checkers.convergence import list_corrupt_records
 from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.faults.network import Episode
 
@@ -44,12 +44,12 @@ def test_full_disk_refuses_puts_until_healed() -> None:
 def test_corrupt_record_is_repaired_when_read() -> None:
     run, faults = start_filled_cluster(2)
     start_fault(faults, "damaged_value")
-    ((node, key),) = damaged(run.cluster)
-    assert not run.cluster.machines[node].is_whole()
+    ((node, key),) = list_corrupt_records(run.cluster)
+    assert not run.cluster.machines[node].is_intact()
     assert faults.damaged_value() is faults.lost_disk() is faults.old_image() is None
-    run.scenario.clients[0].look_at(node, key)
-    run.pass_until(lambda: not damaged(run.cluster))
-    assert run.cluster.machines[node].is_whole()
+    run.scenario.clients[0].probe_replica(node, key)
+    run.pass_until(lambda: not list_corrupt_records(run.cluster))
+    assert run.cluster.machines[node].is_intact()
 
 
 def test_rolled_back_disk_is_detected_and_rebuilt() -> None:
@@ -62,9 +62,9 @@ def test_rolled_back_disk_is_detected_and_rebuilt() -> None:
     run.settle()
     run.world.run_until(run.world.now + 300.0)
     _, start = start_fault(faults, "old_image")
-    (old,) = [machine for machine in run.cluster.machines.values() if machine.disk.is_old]
-    assert not old.is_whole()
+    (old,) = [machine for machine in run.cluster.machines.values() if machine.disk.is_rolled_back]
+    assert not old.is_intact()
     start()
-    run.pass_until(old.is_whole)
+    run.pass_until(old.is_intact)
     run.settle()
-    assert not old.disk.is_old
+    assert not old.disk.is_rolled_back

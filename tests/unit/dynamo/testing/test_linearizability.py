@@ -9,30 +9,34 @@ import pytest
 from dynamo.strong.register import ANY_VERSION, Verdict
 from dynamo.testing.checkers.linearizability import Undecided, is_linearizable
 from dynamo.testing.checkers.register_model import (
-    NEVER_CHANGED,
-    Asked,
+    INITIAL_STATE,
     RegisterCall,
-    Shown,
-    Told,
+    RegisterRequest,
+    RegisterResult,
+    RegisterState,
     step,
 )
 
 
 def put(began: float, ended: float, payload: bytes, version: int, expected: int = ANY_VERSION):
-    return RegisterCall(began, ended, Asked(payload, expected), Told(Verdict.APPLIED, version))
+    return RegisterCall(
+        began, ended, RegisterRequest(payload, expected), RegisterResult(Verdict.APPLIED, version)
+    )
 
 
 def lost(began: float, payload: bytes | None, expected: int = ANY_VERSION) -> RegisterCall:
-    return RegisterCall(began, inf, Asked(payload, expected), None)
+    return RegisterCall(began, inf, RegisterRequest(payload, expected), None)
 
 
 def get(began: float, ended: float, payload: bytes | None, version: int) -> RegisterCall:
-    return RegisterCall(began, ended, Asked(is_read=True), Told(Verdict.READ, version, payload))
+    return RegisterCall(
+        began, ended, RegisterRequest(is_read=True), RegisterResult(Verdict.READ, version, payload)
+    )
 
 
 def conflict(began: float, ended: float, expected: int, current: bytes | None, version: int):
-    told = Told(Verdict.CONFLICT, version, current)
-    return RegisterCall(began, ended, Asked(b"?", expected), told)
+    result = RegisterResult(Verdict.CONFLICT, version, current)
+    return RegisterCall(began, ended, RegisterRequest(b"?", expected), result)
 
 
 GOOD = {
@@ -106,18 +110,18 @@ BAD = {
 
 @pytest.mark.parametrize("name", GOOD)
 def test_good_histories(name: str) -> None:
-    assert is_linearizable(GOOD[name], NEVER_CHANGED, step)
+    assert is_linearizable(GOOD[name], INITIAL_STATE, step)
 
 
 @pytest.mark.parametrize("name", BAD)
 def test_bad_histories(name: str) -> None:
-    assert not is_linearizable(BAD[name], NEVER_CHANGED, step)
+    assert not is_linearizable(BAD[name], INITIAL_STATE, step)
 
 
 def test_search_limit_raises_undecided() -> None:
     many = [put(0, 100, b"%d" % number, 30) for number in range(20)]
     with pytest.raises(Undecided):
-        is_linearizable([*many, *map(lost, range(20), [b"x"] * 20)], NEVER_CHANGED, step, 1000)
+        is_linearizable([*many, *map(lost, range(20), [b"x"] * 20)], INITIAL_STATE, step, 1000)
 
 
 def any_order_explains(calls: list[RegisterCall]) -> bool:
@@ -132,7 +136,7 @@ def any_order_explains(calls: list[RegisterCall]) -> bool:
 
 
 def _explains(order: tuple[RegisterCall, ...]) -> bool:
-    state: Shown | None = NEVER_CHANGED
+    state: RegisterState | None = INITIAL_STATE
     for at, call in enumerate(order):
         if any(later.ended < call.began for later in order[at + 1 :]):
             return False
@@ -166,6 +170,6 @@ def test_checker_agrees_with_brute_force() -> None:
     for _ in range(400):
         calls = draw_calls(rng)
         expected = any_order_explains(calls)
-        assert is_linearizable(calls, NEVER_CHANGED, step) == expected, calls
+        assert is_linearizable(calls, INITIAL_STATE, step) == expected, calls
         verdicts[expected] += 1
     assert min(verdicts) > 20

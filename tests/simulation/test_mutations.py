@@ -5,19 +5,19 @@ from mutations import catalog, strong
 from mutations.mutation import Mutation, planted
 
 from dynamo.testing.cluster.store import Store
-from dynamo.testing.runner.scenario import DEFAULT, Result, Scenario
+from dynamo.testing.runner.scenario import DEFAULT, RunResult, Scenario
 from dynamo.testing.runner.strong_scenario import StrongResult, StrongScenario
 
-BUGS = catalog.BUGS | strong.BUGS
-QUICK = [*catalog.BUGS][::3] + [*strong.BUGS]
+MUTATIONS = catalog.MUTATIONS | strong.MUTATIONS
+QUICK = {*list(catalog.MUTATIONS)[::3], *strong.MUTATIONS}
 SEARCH_SEEDS = 200
 LIMIT_MS = 40_000.0
 """Twice the virtual time of a healthy run."""
 
 
-def run_scenario(name: str, seed: int) -> Result | StrongResult:
-    config = BUGS[name].shape
-    if name in strong.BUGS:
+def run_scenario(name: str, seed: int) -> RunResult | StrongResult:
+    config = MUTATIONS[name].config
+    if name in strong.MUTATIONS:
         return StrongScenario(seed, None if config == DEFAULT else config).run()
     return Scenario(seed, config._replace(limit_ms=LIMIT_MS)).run()
 
@@ -25,21 +25,23 @@ def run_scenario(name: str, seed: int) -> Result | StrongResult:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
-    [name if name in QUICK else pytest.param(name, marks=pytest.mark.long) for name in BUGS],
+    [name if name in QUICK else pytest.param(name, marks=pytest.mark.long) for name in MUTATIONS],
 )
 def test_mutation_is_detected(name: str) -> None:
-    bug = BUGS[name]
-    with planted(bug):
-        for seed in (bug.seed, *range(SEARCH_SEEDS)):
+    mutation = MUTATIONS[name]
+    with planted(mutation):
+        for seed in (mutation.seed, *range(SEARCH_SEEDS)):
             result = run_scenario(name, seed)
             if result.violation:
                 break
         else:
-            pytest.fail(f"{SEARCH_SEEDS} seeds did not detect: {bug.effect}")
+            pytest.fail(f"{SEARCH_SEEDS} seeds did not detect: {mutation.effect}")
     assert not result.crashed, f"the patch no longer fits the code: {result.violation}"
     assert "the cluster never" not in result.violation, "the patch only stalls the cluster"
     assert not run_scenario(name, seed).violation, f"seed {seed} fails without the mutation too"
-    assert seed == bug.seed, f"seed {bug.seed} no longer detects {name!r}; set seed={seed}"
+    assert seed == mutation.seed, (
+        f"seed {mutation.seed} no longer detects {name!r}; set seed={seed}"
+    )
 
 
 def test_stale_patch_is_reported_as_a_crash() -> None:
@@ -50,8 +52,8 @@ def test_stale_patch_is_reported_as_a_crash() -> None:
 
 
 def test_patch_targets_exist_and_are_restored() -> None:
-    for bug in (BUGS | catalog.RARE).values():
-        before = [getattr(target, name) for target, name, _ in bug.patches]
-        with planted(bug):
+    for mutation in (MUTATIONS | catalog.RARE).values():
+        before = [getattr(target, name) for target, name, _ in mutation.patches]
+        with planted(mutation):
             pass
-        assert [getattr(target, name) for target, name, _ in bug.patches] == before
+        assert [getattr(target, name) for target, name, _ in mutation.patches] == before
