@@ -164,6 +164,7 @@ def test_4_6_a_write_is_on_w_distinct_nodes_and_outlives_all_but_one_of_them() -
     done(cluster.put("n1", KEY, b"v"))
     cluster.lose_disk("n1")
     cluster.start("n1")
+    cluster.pass_ms(1000)
     assert not cluster.kernel("n1").missing_partitions(), "it has copied from both others"
     cluster.crash("n2")
     assert cluster.values("n1", KEY) == [b"v"]
