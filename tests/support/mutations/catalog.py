@@ -39,7 +39,7 @@ from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
 from dynamo.testing.workloads.client import Client
 from dynamo.testing.workloads.workload import Mix
 from mutations import batches, documents, reads, repairs, tables, ttl, watches
-from mutations.mutation import SMALL, Mutation, planted
+from mutations.mutation import READ_ONE, SLOW_REPAIR, SMALL, Mutation, planted
 
 __all__ = ["MUTATIONS", "RARE", "planted"]
 
@@ -252,30 +252,20 @@ def _new_operation(self: Client, write: Write, *rest: Any) -> None:
     _attempt(self, write, *rest)
 
 
-_LONELY = ScenarioConfig(
-    nodes=5, keys=80, tracks=4, kinds=("loss",), mix=Mix(get=60, delete_blind=0)
-)
-_NO_OWNERS = ScenarioConfig(
-    nodes=6,
-    keys=4,
-    tracks=6,
-    early_outcomes=0.0,
-    kinds=("partition", "one-way", "pause", "crash", "flapping", "partition", "crash", "restart"),
-    gap_ms=10.0,
-    tables=tuple(replace(t, n=2, r=2 if t.conflict_rule == "lww" else 1, w=2) for t in TABLES),
-)
-_QUERIES = ScenarioConfig(
-    nodes=3,
-    operations=600,
+_NO_OPERATIONS = Mix._make([0] * len(Mix._fields))
+_FAST_GC = replace(TIMING, exchange_interval_ms=200, tombstone_age_ms=300)
+_UNSYNCED_CRASHES = SMALL._replace(
+    keys=12,
+    operations=1500,
     tracks=4,
-    kinds=("crash", "partition", "pause", "loss", "restart"),
-    query_clients=6,
+    kinds=("crash", "slow disk", "slow disk"),
+    mix=_NO_OPERATIONS._replace(get=20, put_newest=40, put_blind=2),
+)
+_LOST_DISKS = SMALL._replace(
+    tables=READ_ONE, operations=1500, tracks=1, gap_ms=300.0, kinds=("lost disk",), mix=Mix(get=100)
 )
 _CRASHES = ScenarioConfig(
     nodes=3, tracks=4, kinds=("crash", "crash", "loss", "delay", "slow disk", "pause")
-)
-_DISKS = ScenarioConfig(
-    nodes=3, tracks=4, kinds=("lost disk", "lost disk", "crash", "delay", "loss", "slow disk")
 )
 _CHANGES = ScenarioConfig(
     nodes=3,
@@ -288,7 +278,7 @@ _DELETES = ScenarioConfig(
     keys=120,
     tracks=4,
     kinds=("crash", "pause", "loss", "delay", "partition"),
-    timing=replace(TIMING, exchange_interval_ms=200, tombstone_age_ms=300),
+    timing=_FAST_GC,
 )
 
 MUTATIONS = {
@@ -309,36 +299,44 @@ MUTATIONS = {
     "dot reissued after a crash": Mutation(
         "A new write reuses a dot, and replicas drop it as known (Riak's kv679).",
         ((node, "Identity", _reuse_counters),),
-        _CRASHES,
+        _UNSYNCED_CRASHES,
     ),
     "no gap after an unclean start": Mutation(
         "A restarted coordinator claims to have seen what it shipped and forgot (kv679).",
         ((node, "boot", _no_gap),),
-        _CRASHES,
-        seed=1,
+        _UNSYNCED_CRASHES,
+        seed=2,
     ),
     "lost disk keeps its incarnation": Mutation(
         "An empty disk issues the dots of the lost one once more.",
         ((node, "Identity", _reuse_actor),),
-        _DISKS,
-        seed=7,
+        SMALL._replace(
+            keys=300,
+            operations=2500,
+            clients=3,
+            tracks=1,
+            gap_ms=2500.0,
+            kinds=("lost disk",),
+            timing=_FAST_GC,
+            mix=Mix(delete=40),
+        ),
     ),
     "lost disk counts at once": Mutation(
         "A node with an empty disk answers reads before it has rebuilt.",
         ((node, "boot", _nothing_missing),),
-        _DISKS,
-        seed=5,
+        _LOST_DISKS,
     ),
     "rebuilding node counts for reads": Mutation(
         "Partitions that are not copied yet count towards R.",
         ((Kernel, "__init__", _always_ready), (RequestRouter, "_counts", lambda *_: True)),
-        _DISKS,
-        seed=5,
+        _LOST_DISKS,
     ),
     "rebuilt from one source": Mutation(
         "The single source may lack a write that the lost disk acknowledged.",
         ((Rebuild, "__init__", _one_source),),
-        _DISKS,
+        SMALL._replace(
+            keys=100, operations=2000, tracks=4, kinds=("lost disk", "flapping"), timing=SLOW_REPAIR
+        ),
     ),
     "bare dot shipped": Mutation(
         "The history is replicated without the siblings that it covers, so they vanish.",
@@ -351,7 +349,7 @@ MUTATIONS = {
     "repair overwrites": Mutation(
         "Read repair restores an older record.",
         ((Replica, "put", _repair_overwrites),),
-        seed=4,
+        SMALL._replace(keys=2, kinds=("flapping", "delay")),
     ),
     "put returns a context of unseen siblings": Mutation(
         "The writer's next put replaces what it never saw.",
@@ -368,7 +366,9 @@ MUTATIONS = {
     "retry policy forgets a lost attempt": Mutation(
         "A write that may have been applied is reported as not applied.",
         ((Attempts, "is_open", property(lambda self: bool(self.pending))),),
-        SMALL._replace(policy_clients=12, kinds=("crash", "loss")),
+        SMALL._replace(
+            policy_clients=12, operations=1500, kinds=("crash", "partition", "slow disk")
+        ),
     ),
     "lww by arrival": Mutation(
         "Replicas keep whichever value they met first.",
@@ -377,8 +377,7 @@ MUTATIONS = {
     "gaps closed too early": Mutation(
         "A gap is declared seen although a replica may hold something in it.",
         ((PutCoordinator, "_settle", _agree_too_early),),
-        _CRASHES,
-        seed=1,
+        _UNSYNCED_CRASHES._replace(kinds=("crash", "slow disk", "flapping")),
     ),
     "acknowledgement counted twice": Mutation(
         "A message that arrives twice makes a quorum of one.",
@@ -393,8 +392,18 @@ MUTATIONS = {
     "ring change ends before its transfers": Mutation(
         "A change ends while a new owner still lacks what only former owners hold.",
         ((Transfers, "lacking", lambda _: {}),),
-        _CHANGES,
-        seed=3,
+        SMALL._replace(
+            spares=2,
+            keys=200,
+            tables=(replace(TABLES[0], n=2, r=1, w=2),),
+            operations=2500,
+            clients=6,
+            tracks=2,
+            gap_ms=400.0,
+            kinds=("join", "leave"),
+            timing=SLOW_REPAIR,
+            mix=Mix(get=100),
+        ),
     ),
     "hint dropped before its owner has it": Mutation(
         "If the owner crashes, an acknowledged copy is lost.",
@@ -403,25 +412,50 @@ MUTATIONS = {
     "newer hint dropped with the delivered one": Mutation(
         "A write merged into a hint during its delivery is deleted with it.",
         ((Hints, "delivered", _drop_current_hint),),
-        seed=73,
+        SMALL._replace(
+            nodes=4, keys=2, tables=TABLES[2:3], tracks=5, kinds=("flapping", "loss", "slow disk")
+        ),
     ),
     "fallback without a hint counts for reads": Mutation(
         "A fallback node reports not found for an item that the owner has.",
         ((Hints, "get", _answer_without_hint),),
-        _LONELY,
-        seed=2,
+        SMALL._replace(
+            nodes=5,
+            operations=1500,
+            tables=(replace(TABLES[2], n=2, r=1, w=2),),
+            kinds=("partition",),
+            tracks=1,
+            gap_ms=300.0,
+            mix=_NO_OPERATIONS._replace(get=100, put_newest=3),
+        ),
     ),
     "fallback reuses its history after handoff": Mutation(
         "A non-owner coordinator's later write covers an earlier one that it never read.",
         ((Identity, "forget", lambda *_: None),),
-        _NO_OWNERS,
-        seed=111,
+        SMALL._replace(
+            keys=16,
+            tracks=1,
+            early_outcomes=0.0,
+            clients=4,
+            kinds=("partition",),
+            gap_ms=600.0,
+            tables=(replace(TABLES[2], n=2, r=2, w=1),),
+            mix=_NO_OPERATIONS._replace(get=15, put_blind=5),
+            operations=2500,
+        ),
     ),
     "page ends where the furthest answer does": Mutation(
         "A query skips items that other replicas hold before that key.",
         ((query, "merged_page", _furthest_end),),
-        _QUERIES,
-        seed=108,
+        SMALL._replace(
+            operations=100,
+            clients=2,
+            query_clients=8,
+            gap_ms=1.0,
+            tracks=2,
+            kinds=("flapping",),
+            timing=SLOW_REPAIR,
+        ),
     ),
     "not applied without a fence": Mutation(
         "A write in flight takes effect after it was reported as not applied.",

@@ -10,7 +10,9 @@ from dynamo.testing.runner.scenario import DEFAULT, TABLES, TIMING, ScenarioConf
 SMALL = ScenarioConfig(nodes=3, spares=0, operations=600, gap_ms=5.0, tables=TABLES[:1])
 READ_ONE = (replace(TABLES[0], r=1, w=3),)
 """With R = 1, no second replica hides a wrong response."""
-SLOW_REPAIR = replace(TIMING, repair_delay_ms=2000, exchange_interval_ms=3000)
+SLOW_REPAIR = replace(TIMING, repair_delay_ms=200, exchange_interval_ms=3000)
+FREQUENT_CHECKPOINTS = DEFAULT.options._replace(log_bytes_max=8 << 10)
+"""Only checkpointed records can be corrupted."""
 
 Patch = tuple[Any, str, Any]
 """(object, attribute name, replacement)"""

@@ -19,8 +19,9 @@ from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.anti_entropy.trees import Trees
 from dynamo.storage import engine
 from dynamo.storage.files import DiskFull
-from dynamo.testing.runner.scenario import TABLES, ScenarioConfig
-from mutations.mutation import Mutation
+from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
+from dynamo.testing.workloads.workload import Mix
+from mutations.mutation import FREQUENT_CHECKPOINTS, READ_ONE, SLOW_REPAIR, SMALL, Mutation
 
 # writes
 
@@ -109,22 +110,6 @@ def _admit_all(self: AdmissionControl, source: Source) -> Any:
     return entered
 
 
-_READ_ONE = tuple(replace(table, r=1, w=3) for table in TABLES)
-_OLD = ScenarioConfig(
-    nodes=3,
-    tracks=4,
-    kinds=("old image", "old image", "crash", "one-way", "partition", "pause"),
-    tables=_READ_ONE,
-    spares=0,
-)
-_DAMAGE = ScenarioConfig(
-    nodes=3,
-    tracks=4,
-    keys=60,
-    kinds=("damaged value", "damaged value", "one-way", "partition", "loss", "delay", "slow disk"),
-    tables=_READ_ONE,
-    spares=0,
-)
 _FULL = ScenarioConfig(
     nodes=3, tracks=4, kinds=("full disk", "full disk", "crash", "loss", "delay")
 )
@@ -144,9 +129,6 @@ _CUT_OFF = ScenarioConfig(
     limits=Limits(operations_max=8),
     spares=0,
 )
-_LOST = ScenarioConfig(
-    nodes=3, tracks=4, kinds=("lost disk", "lost disk", "crash", "delay", "loss")
-)
 
 MUTATIONS = {
     "delete forgets the history": Mutation(
@@ -161,8 +143,14 @@ MUTATIONS = {
     "refusal counted as nothing found": Mutation(
         "A replica that refuses a read counts as having no record.",
         ((GetCoordinator, "refuse", _refused_is_nothing),),
-        _LOST,
-        seed=1,
+        SMALL._replace(
+            keys=4,
+            operations=1000,
+            tracks=6,
+            mix=Mix(get=100, get_replicas=0),
+            kinds=("flapping", "flapping", "delay"),
+            timing=SLOW_REPAIR,
+        ),
     ),
     "disk full error ignored": Mutation(
         "An unwritten record is acknowledged, and lost in the next crash.",
@@ -173,14 +161,27 @@ MUTATIONS = {
     "corrupt record treated as absent": Mutation(
         "A replica reports a corrupt record as not found.",
         ((Trees, "get", _damaged_is_missing),),
-        _DAMAGE,
-        seed=35,
+        SMALL._replace(
+            tables=READ_ONE,
+            kinds=("damaged value",),
+            mix=Mix(get=100),
+            options=FREQUENT_CHECKPOINTS,
+        ),
     ),
     "rolled-back disk serves immediately": Mutation(
         "A node serves stale reads before a peer can detect the rollback.",
         ((Kernel, "__init__", _counts_unconfirmed),),
-        _OLD,
-        seed=102,
+        SMALL._replace(
+            keys=4,
+            tables=READ_ONE,
+            tracks=2,
+            operations=2000,
+            clients=4,
+            kinds=("old image", "old image", "restart"),
+            gap_ms=200.0,
+            mix=Mix(get=100),
+            timing=replace(TIMING, reconnect_delay_ms_min=100),
+        ),
     ),
     "retry taken for a first attempt": Mutation(
         "A coordinator that was cut off comes back with a value that was replaced meanwhile.",

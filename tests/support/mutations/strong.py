@@ -1,6 +1,7 @@
 """Mutations of strong tables, detected by `StrongScenario`."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 from dynamo.component import OnDurable
@@ -18,7 +19,7 @@ from dynamo.strong.requests import read
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.runner.strong_scenario import TABLES
 from dynamo.util.clock_skew import ClockSkew
-from mutations.mutation import Mutation
+from mutations.mutation import FREQUENT_CHECKPOINTS, Mutation
 
 
 def _accept_anything(self: Acceptor, ballot: Ballot, value: bytes, next_counter: int) -> Acceptor:
@@ -97,16 +98,9 @@ def _read_local_expiry(version: int, payload: bytes | None) -> Decided:
 
 
 _SMALL = ScenarioConfig(tables=TABLES, keys=4, nodes=3, spares=0, gap_ms=5.0, tracks=4)
-_CRASHES = _SMALL._replace(kinds=("crash", "slow disk", "partition"))
-_CHANGES = ScenarioConfig(
-    tables=TABLES,
-    keys=4,
-    nodes=3,
-    gap_ms=10.0,
-    tracks=4,
-    kinds=("join", "leave", "weight", "partition"),
-)
-_MOVES = _CHANGES._replace(kinds=("lost disk", "lost disk", "weight", "join"), gap_ms=5.0)
+_ONE_REPLICA = _SMALL._replace(tables=(replace(TABLES[0], n=1, r=1, w=1),))
+"""No second acceptor hides a lost vote."""
+_MOVES = _ONE_REPLICA._replace(spares=2, keys=6, kinds=("join", "leave", "delay"))
 CORRUPTION = _SMALL._replace(
     kinds=("damaged value", "damaged value", "crash", "partition", "delay", "slow disk")
 )
@@ -125,8 +119,7 @@ MUTATIONS: dict[str, Mutation] = {
     "vote sent before fsync": Mutation(
         "Power fails, and an owner forgets what it voted for.",
         ((Acceptors, "_keep", _vote_before_sync),),
-        _CRASHES,
-        seed=10,
+        _ONE_REPLICA._replace(kinds=("crash", "slow disk")),
     ),
     "strong retry is not deduplicated": Mutation(
         "A retry after a lost response changes the item twice.",
@@ -136,29 +129,32 @@ MUTATIONS: dict[str, Mutation] = {
     "joint consensus ignores the new owners": Mutation(
         "During a ring change, the old owners decide alone.",
         ((VoterSet, "is_enough", _first_side),),
-        _CHANGES,
-        seed=15,
+        _MOVES,
     ),
     "partition copy omits registers": Mutation(
         "New owners lack earlier decisions.",
         ((Replica, "_rows", _records_only),),
         _MOVES,
-        seed=4,
     ),
     "corrupt register treated as absent": Mutation(
         "An owner votes although it has lost its earlier votes.",
         ((Acceptors, "_read", _damaged_is_none),),
-        CORRUPTION,
-        seed=10,
+        _SMALL._replace(
+            keys=8,
+            tracks=6,
+            kinds=("damaged value", "flapping", "loss"),
+            options=FREQUENT_CHECKPOINTS,
+        ),
     ),
     "accepted value assumed decided": Mutation(
         "A version stays on one disk, so streams may miss it.",
         ((Round, "promised", _assume_decided),),
-        seed=3,
+        _SMALL._replace(keys=2, watchers=2, kinds=("flapping", "delay"), tracks=6),
     ),
     "missing version assumed delivered": Mutation(
         "A stream skips a version that a stale owner lacks.",
         ((Chain, "_was_told", lambda *_: True),),
+        _SMALL._replace(keys=2, watchers=4, kinds=("flapping",), tracks=2),
     ),
     "rebuilding node votes": Mutation(
         "An owner that lost its disk reports that it accepted nothing.",
@@ -173,6 +169,6 @@ MUTATIONS: dict[str, Mutation] = {
             (service, "read", _read_local_expiry),
             (ClockSkew, "earliest_ms", lambda _, wall_ms: wall_ms),
         ),
-        seed=5,
+        _SMALL._replace(kinds=("clock skew",)),
     ),
 }

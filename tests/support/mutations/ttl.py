@@ -54,15 +54,22 @@ _VALUES = ScenarioConfig(
     timing=replace(TIMING, exchange_interval_ms=200, tombstone_age_ms=300, skew_ms_max=TTL_SKEW_MS),
     spares=0,
 )
-
+_MISSED_TOUCHES = _VALUES._replace(
+    ttl_clients=30,
+    expiries=2,
+    operations=0,
+    tracks=2,
+    gap_ms=400.0,
+    kinds=("partition",),
+    timing=replace(_VALUES.timing, repair_delay_ms=1000, exchange_interval_ms=50),
+)
 _DOCUMENTS = _VALUES._replace(ttl_clients=0, document_ttl_clients=8)
 
 MUTATIONS = {
     "value reaped without comparing replicas": Mutation(
         "An owner that has missed a touch deletes the value for all others.",
         ((TtlReaper, "look", _reap_without_comparing),),
-        _VALUES,
-        seed=2,
+        _MISSED_TOUCHES,
     ),
     "last received expiry wins": Mutation(
         "A repair from an owner that missed a touch undoes it.",
@@ -72,8 +79,7 @@ MUTATIONS = {
     "Merkle trees ignore expiries": Mutation(
         "An owner that missed a touch appears in sync, and deletes the value.",
         ((codec, "mark_of", _hash_without_expiries),),
-        _VALUES._replace(ttl_clients=24, gap_ms=40.0),
-        seed=6,
+        _MISSED_TOUCHES,
     ),
     "touch reads one replica": Mutation(
         "The coordinator has missed the newest value, and extends the one before.",
