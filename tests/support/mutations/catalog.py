@@ -451,6 +451,7 @@ MUTATIONS = {
             operations=100,
             clients=2,
             query_clients=8,
+            query_items=100,
             gap_ms=1.0,
             tracks=2,
             kinds=("flapping",),

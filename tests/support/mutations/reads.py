@@ -1,12 +1,13 @@
 """Mutations of blocking read repair that let a later read return older data."""
 
+from dataclasses import replace
 from typing import Any
 
 from dynamo.coordination.reads.get import GetCoordinator
 from dynamo.replica.replica import Replica
-from dynamo.testing.runner.scenario import ScenarioConfig
+from dynamo.testing.runner.scenario import TABLES
 from dynamo.testing.workloads.workload import Mix
-from mutations.mutation import Mutation
+from mutations.mutation import SMALL, Mutation
 
 
 def _count_stale_replicas(self: GetCoordinator, get: Any, behind: Any) -> list[Any]:
@@ -21,21 +22,19 @@ def _respond_before_sync(self: Replica, key: Any, answer: Any) -> list[Any]:
     return [answer]
 
 
-_ATOMIC = ScenarioConfig(
-    nodes=3,
-    keys=4,
-    tracks=4,
-    kinds=("delay", "loss", "pause", "crash", "slow disk", "one-way"),
-    mix=Mix(get_blocking=80),
-    spares=0,
-)
-
 MUTATIONS = {
     "read returns before its repair": Mutation(
         "The second of two consecutive reads returns an older value.",
         ((GetCoordinator, "_holders", _count_stale_replicas),),
-        _ATOMIC,
-        seed=9,
+        SMALL._replace(
+            nodes=5,
+            keys=1,
+            operations=1000,
+            tracks=4,
+            kinds=("delay",),
+            mix=Mix(get_blocking=200),
+            tables=(replace(TABLES[0], n=5, r=2, w=4),),
+        ),
     ),
     "read returns an unsynced value": Mutation(
         "A power loss removes a value that was already read.",
@@ -43,7 +42,15 @@ MUTATIONS = {
             (Replica, "once_durable", _respond_before_sync),
             (GetCoordinator, "_holders", _count_unsynced_replicas),
         ),
-        _ATOMIC,
-        seed=4,
+        SMALL._replace(
+            keys=4,
+            operations=1500,
+            clients=30,
+            tracks=10,
+            gap_ms=100.0,
+            kinds=("crash",) + ("slow disk",) * 6,
+            mix=Mix(get_blocking=400),
+            tables=(replace(TABLES[0], n=2, r=1, w=2),),
+        ),
     ),
 }

@@ -61,7 +61,7 @@ _MISSED_TOUCHES = _VALUES._replace(
     tracks=2,
     gap_ms=400.0,
     kinds=("partition",),
-    timing=replace(_VALUES.timing, repair_delay_ms=1000, exchange_interval_ms=50),
+    timing=replace(_VALUES.timing, repair_delay_ms=3000, exchange_interval_ms=50),
 )
 _DOCUMENTS = _VALUES._replace(ttl_clients=0, document_ttl_clients=8)
 
