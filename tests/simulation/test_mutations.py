@@ -19,7 +19,9 @@ def run_scenario(name: str, seed: int) -> RunResult | StrongResult:
     config = MUTATIONS[name].config
     if name in strong.MUTATIONS:
         return StrongScenario(seed, None if config == DEFAULT else config).run()
-    return Scenario(seed, config._replace(limit_ms=LIMIT_MS)).run()
+    if config.limit_ms == DEFAULT.limit_ms:
+        config = config._replace(limit_ms=LIMIT_MS)
+    return Scenario(seed, config).run()
 
 
 @pytest.mark.slow

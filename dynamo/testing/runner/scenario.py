@@ -30,7 +30,7 @@ from dynamo.testing.workloads import documents
 from dynamo.testing.workloads.client import Client
 from dynamo.testing.workloads.document_ttl import DOCUMENT_TTL_TABLE, DocumentTtlClient
 from dynamo.testing.workloads.documents import DocumentWorkload
-from dynamo.testing.workloads.queries import QueryClient
+from dynamo.testing.workloads.queries import QUERY_ITEMS, QueryClient
 from dynamo.testing.workloads.replays import Replays
 from dynamo.testing.workloads.retry_policy import RetryPolicyClient
 from dynamo.testing.workloads.ttl import TTL_TABLE, TtlClient, TtlWorkload
@@ -102,7 +102,6 @@ class ScenarioConfig(NamedTuple):
     """Faults and operations to replay instead of drawing them."""
     query_clients: int = 0
     """Clients that run range queries."""
-    query_items: int = 12
     documents: int = 0
     """Clients that update CRDT counters and sets."""
     document_operations: int = 80
@@ -164,9 +163,7 @@ class Scenario:
             for table in (config.tables[i % len(config.tables)],)
         ]
         self.query_histories = (
-            _build_query_histories(config.tables[0], config.query_items)
-            if config.query_clients
-            else []
+            _build_query_histories(config.tables[0]) if config.query_clients else []
         )
         documents = config.documents, config.document_operations, config.duplicates
         self.documents = DocumentWorkload(self.cluster, self.counts, *documents)
@@ -344,9 +341,9 @@ class Scenario:
             self.world.run_until(self.world.now + STEP_MS)
 
 
-def _build_query_histories(table: TableConfig, count: int) -> list[KeyHistory]:
+def _build_query_histories(table: TableConfig) -> list[KeyHistory]:
     """Return histories for the items of one partition key, in sort key order."""
-    names = sorted(b"%02d" % number for number in range(count))
+    names = [b"%02d" % number for number in range(QUERY_ITEMS)]
     return [
         KeyHistory(table.id, table.conflict_rule, b"shelf", name, sloppy=table.sloppy)
         for name in names

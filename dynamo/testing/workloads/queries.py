@@ -14,6 +14,7 @@ from dynamo.testing.checkers.history import BLIND, Context, KeyHistory, Read
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.workloads.client import RETRY_MS, Client
 
+QUERY_ITEMS = 12
 PAGE_ITEMS = (1, 2, 3, 5)
 THINK_MS = 8.0
 TRIES_MAX = 4

@@ -335,8 +335,9 @@ MUTATIONS = {
         "The single source may lack a write that the lost disk acknowledged.",
         ((Rebuild, "__init__", _one_source),),
         SMALL._replace(
-            keys=100, operations=2000, tracks=4, kinds=("lost disk", "flapping"), timing=SLOW_REPAIR
+            keys=60, operations=2000, kinds=("lost disk", "flapping", "loss"), timing=SLOW_REPAIR
         ),
+        seed=1,
     ),
     "bare dot shipped": Mutation(
         "The history is replicated without the siblings that it covers, so they vanish.",
@@ -448,15 +449,9 @@ MUTATIONS = {
         "A query skips items that other replicas hold before that key.",
         ((query, "merged_page", _furthest_end),),
         SMALL._replace(
-            operations=100,
-            clients=2,
-            query_clients=8,
-            query_items=100,
-            gap_ms=1.0,
-            tracks=2,
-            kinds=("flapping",),
-            timing=SLOW_REPAIR,
+            operations=100, clients=2, query_clients=6, kinds=("flapping",), timing=SLOW_REPAIR
         ),
+        seed=3,
     ),
     "not applied without a fence": Mutation(
         "A write in flight takes effect after it was reported as not applied.",

@@ -56,6 +56,7 @@ _VALUES = ScenarioConfig(
 )
 _MISSED_TOUCHES = _VALUES._replace(
     ttl_clients=30,
+    limit_ms=200_000.0,  # repair is slow
     expiries=2,
     operations=0,
     tracks=2,
@@ -69,7 +70,7 @@ MUTATIONS = {
     "value reaped without comparing replicas": Mutation(
         "An owner that has missed a touch deletes the value for all others.",
         ((TtlReaper, "look", _reap_without_comparing),),
-        _MISSED_TOUCHES,
+        _MISSED_TOUCHES._replace(timing=_VALUES.timing),
     ),
     "last received expiry wins": Mutation(
         "A repair from an owner that missed a touch undoes it.",
