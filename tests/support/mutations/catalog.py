@@ -39,9 +39,8 @@ from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
 from dynamo.testing.workloads.client import Client
 from dynamo.testing.workloads.workload import Mix
 from mutations import batches, documents, reads, repairs, tables, ttl, watches
-from mutations.mutation import READ_ONE, SLOW_REPAIR, SMALL, Mutation, planted
-
-__all__ = ["MUTATIONS", "RARE", "planted"]
+from mutations.mutation import READ_ONE, SLOW_REPAIR, SMALL, Mutation
+from mutations.mutation import planted as planted
 
 # durability
 
