@@ -167,7 +167,7 @@ class Client:
     def _start_write(
         self, write: Write, context: Context, then: Callable[[Context | None], None]
     ) -> None:
-        self._attempt(write, context, then, last="")
+        self._attempt(write, context, then, "")
 
     def _attempt(
         self,
