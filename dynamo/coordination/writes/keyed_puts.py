@@ -9,17 +9,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from dynamo.component import Component
-from dynamo.coordination.decisions import (
-    KEYED_PUTS,
-    TIMER_GRAIN_MS,
-    Decision,
-    RequestIds,
-    short_of_quorum,
-)
+from dynamo.component import Component, Decision
+from dynamo.coordination.decisions import SHARED
+from dynamo.coordination.failures import RING_CHANGED, TIMED_OUT, UNREACHABLE, quorum_error_code
 from dynamo.coordination.reads.quorum_read import QuorumRead
-from dynamo.coordination.state import CoordinatorState
-from dynamo.coordination.writes.put import UNREACHABLE, PutCoordinator
+from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
+from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.coordination.writes.record_builder import is_future_stamp, refusal
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, CorruptData, Failure
@@ -58,49 +53,49 @@ class _Lookup:
 class KeyedPuts(Component):
     """Looks for an earlier attempt of each keyed put, then hands the put to `PutCoordinator`."""
 
-    tag = KEYED_PUTS
+    tag = SHARED
 
     def __init__(
         self,
-        scope: CoordinatorState,
+        state: CoordinatorState,
         puts: PutCoordinator,
         replica: LocalReplica,
         now: Callable[[], Instant],
     ) -> None:
-        self._scope, self._puts, self._replica, self._now = scope, puts, replica, now
-        self._ids = RequestIds(KEYED_PUTS, scope.identity.first_request())
+        self._state, self._puts, self._replica, self._now = state, puts, replica, now
+        self._ids = state.shared_ids
         self._open: dict[int, _Lookup] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
 
     def begin(self, source: Source, request: Put, now: Instant) -> list[Decision]:
         """Ask the reachable owners for the item."""
-        scope = self._scope
-        if (failure := refusal(scope, request, now.wall_ms)) is not None:
+        state = self._state
+        if (failure := refusal(state, request, now.wall_ms)) is not None:
             return self._fail(source, request, failure)
-        table = scope.tables[request.table]
-        partition, key = scope.place(request.table, request.key, request.sort_key)
-        owners = scope.owners(partition, table)
-        if scope.me not in owners:
+        table = state.tables[request.table]
+        partition, key = state.place(request.table, request.key, request.sort_key)
+        owners = state.owners(partition, table)
+        if state.me not in owners:
             failure = Failure(Code.NOT_SERVING, "no owner is reachable to look up the key; retry")
-        if (failure := failure or scope.gate.enter(source)) is not None:
+        if (failure := failure or state.gate.enter(source)) is not None:
             return self._fail(source, request, failure)
         if table.conflict_rule == "crdt" and increments_counter(request.payload or b""):
             request = request._replace(operation=flag_increment(request.operation))
         w = request.w or table.w
-        read = QuorumRead(scope.needed(partition, table, table.n - table.extra - w + 1))
+        read = QuorumRead(state.needed(partition, table, table.n - table.extra - w + 1))
         for node in owners:
-            if node == scope.me or node in scope.peers.up:
+            if node == state.me or node in state.peers.up:
                 read.ask(node)
             else:
                 read.causes.append((node, UNREACHABLE))
         answers_min = 1 if table.sloppy and not request.strict else min(w, read.needed)
-        id, timeout_ms = self._ids.next(), scope.timeout_ms(request.deadline_ms)
+        id, timeout_ms = self._ids.next(), state.timeout_ms(request.deadline_ms)
         deadline_ms = now.monotonic_ms + timeout_ms
         self._open[id] = _Lookup(source, request, key, read, answers_min, deadline_ms)
         self._timers.add(now.monotonic_ms + timeout_ms / 2, id)
         get = ReplicaGet(REPLICA_GET, id, key, None)
-        peers = tuple(node for node in read.pending if node != scope.me)
-        return [Broadcast(peers, get), Send(scope.me, self._replica.get(get))]
+        peers = tuple(node for node in read.pending if node != state.me)
+        return [Broadcast(peers, get), Send(state.me, self._replica.get(get))]
 
     def answered(
         self, node: NodeId, id: int, record: bytes | None, now_ms: float
@@ -120,69 +115,68 @@ class KeyedPuts(Component):
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
         """Stop waiting for a disconnected owner."""
-        return [made for id in list(self._open) for made in self.refused(node, id, reason, now_ms)]
+        return [each for id in list(self._open) for each in self.refused(node, id, reason, now_ms)]
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Finish the lookups that have used half of their request's time."""
         due = [id for id in self._timers.due(now_ms) if id in self._open]
-        return [made for id in due for made in self._finish(id)]
+        return [each for id in due for each in self._finish(id)]
 
     def give_up(self, now_ms: float) -> list[Decision]:
-        """Fail all lookups on a ring change; clients retry against the new ring."""
-        failure = Failure(Code.WRONG_RING, "the ring has changed")
-        closed = [self._close(id) for id in list(self._open)]
-        return [made for each in closed for made in self._fail(each.source, each.request, failure)]
+        decisions: list[Decision] = []
+        for id in list(self._open):
+            lookup = self._close(id)
+            decisions += self._fail(lookup.source, lookup.request, RING_CHANGED)
+        return decisions
 
     def deadline(self) -> float | None:
-        """Return the next timer deadline in ms, or None."""
         return self._timers.deadline()
 
     def admitted(self) -> int:
-        """Return the number of lookups in flight."""
         return len(self._open)
 
     def _is_complete(self, lookup: _Lookup) -> bool:
-        read, silent = lookup.read, self._scope.peers.silent
+        read, silent = lookup.read, self._state.peers.silent
         if read.reached or not read.pending:
             return True
         return len(read.answers) >= lookup.answers_min and all(n in silent for n in read.pending)
 
     def _finish(self, id: int) -> list[Decision]:
-        scope, lookup, now = self._scope, self._close(id), self._now()
+        state, lookup, now = self._state, self._close(id), self._now()
         source, request, read = lookup.source, lookup.request, lookup.read
         left_ms = int(lookup.deadline_ms - now.monotonic_ms)
         if len(read.answers) < lookup.answers_min or left_ms <= 0:
             failure = Failure(
-                short_of_quorum(read.causes) if left_ms > 0 else Code.DEADLINE_EXCEEDED,
+                quorum_error_code(read.causes) if left_ms > 0 else Code.DEADLINE_EXCEEDED,
                 needed=lookup.answers_min,
                 got=len(read.answers),
                 asked=len(read.asked),
-                causes=(*read.causes, *[(node, "no answer in time") for node in read.pending]),
+                causes=(*read.causes, *[(node, TIMED_OUT) for node in read.pending]),
             )
             return self._fail(source, request, failure)
         try:
-            record, _ = read.merged(scope.tables[request.table].conflict_rule, scope.window)
+            record, _ = read.merged(state.tables[request.table].conflict_rule, state.window)
         except CorruptData as error:
             return self._fail(source, request, Failure(Code.CORRUPT_DATA, str(error)))
         operation = resolve_operation(record, request.operation)
         is_repeat, newest = fate(record, operation) is not None, newest_stamp(record)
-        is_ahead = is_future_stamp(scope, newest, now.wall_ms)
+        is_ahead = is_future_stamp(state, newest, now.wall_ms)
         if is_ahead and not is_repeat:
             # With a current stamp the key would be the item's oldest id and be forgotten first.
             operation = restamp(operation, newest + 1)
         if is_repeat or is_ahead:
             # Best effort: without the merge the put adds a second dot under the same id.
             repair = ReplicaPut(REPLICA_PUT, id, lookup.key, encode_record(record), b"")
-            self._replica.put(scope.me, repair, now.monotonic_ms)
+            self._replica.put(state.me, repair, now.monotonic_ms)
         request = request._replace(operation=operation, deadline_ms=left_ms, retried=True)
         return self._puts.begin(source, request, now)
 
     def _close(self, id: int) -> _Lookup:
         lookup = self._open.pop(id)
-        self._scope.gate.leave(lookup.source)
+        self._state.gate.leave(lookup.source)
         return lookup
 
     def _fail(self, source: Source, request: Put, failure: Failure) -> list[Decision]:
-        self._scope.metrics.put_failed.observe(0.0)
-        self._scope.count_refusal(failure)
+        self._state.metrics.put_failed.observe(0.0)
+        self._state.count_refusal(failure)
         return [Send(source, failed(request.id, failure))]

@@ -1,8 +1,11 @@
 """Admission control by size: large writes queue until earlier ones are answered (decision 071).
 
-Invariant: the admitted, unanswered large writes exceed the window by at most one message. A
+Invariant: the admitted, unanswered large writes exceed the window by at most two messages. A
 coordinator sends each value to every replica, and a link that exceeds its send buffer is closed, so
 without the window a burst of large values would disconnect healthy peers.
+
+One write forwarded by a peer is admitted even when the window is full. Otherwise two nodes whose
+windows are full of writes forwarded to each other would wait until those writes time out.
 
 To the rest of the node a queued write is one that spent longer in the network: it is released with
 its age, and `dynamo.coordination.deadlines` rejects it if its deadline has passed.
@@ -49,6 +52,10 @@ class WriteWindow:
         self._admitted: dict[tuple[Source, int], int] = {}
         self._queue: dict[tuple[Source, int], _QueuedWrite] = {}
         self._queued_bytes = 0
+        self._forwarded: dict[tuple[Source, int], None] = {}
+        """The queued writes that came from peers, oldest first."""
+        self._overdraft: tuple[Source, int] | None = None
+        """The latest write admitted into a full window."""
 
     def admit(self, event: Received, now_ms: float) -> tuple[Received, list[Effect]]:
         """Return the messages to process now, and rejections of writes that overflow the queue."""
@@ -72,12 +79,19 @@ class WriteWindow:
             self._free_bytes += self._admitted.pop(request)
         for request in [each for each in self._queue if each[0] == source]:
             self._queued_bytes -= self._queue.pop(request).size
+            self._forwarded.pop(request, None)
 
     def release(self, now_ms: float) -> Received | None:
-        """Admit and return the oldest queued write, if the window has space."""
-        if not self._queue or self._free_bytes <= 0:
+        """Admit and return the next queued write, if one may start."""
+        if not self._queue:
             return None
-        request = next(iter(self._queue))
+        if self._free_bytes > 0:
+            request = next(iter(self._queue))
+        elif self._forwarded and self._overdraft not in self._admitted:
+            request = self._overdraft = next(iter(self._forwarded))
+        else:
+            return None
+        self._forwarded.pop(request, None)
         write = self._queue.pop(request)
         self._queued_bytes -= write.size
         self._reserve(request, write.size)
@@ -100,6 +114,8 @@ class WriteWindow:
             elif self._queued_bytes + size <= QUEUED_BYTES_MAX:
                 self._queue[request] = _QueuedWrite(message, size, now_ms - event.age_ms)
                 self._queued_bytes += size
+                if not isinstance(event.source, int):
+                    self._forwarded[request] = None
             else:
                 rejections.append(Send(event.source, failed(message[1], _QUEUE_FULL)))
         return Received(event.source, admitted, event.age_ms), rejections

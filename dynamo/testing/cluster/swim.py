@@ -4,7 +4,7 @@ Links are FIFO. As in TCP, a lost segment is retransmitted with exponential back
 everything behind it. `story` logs every change in a node's view of another.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from heapq import heappop, heappush
 from itertools import count
 from random import Random
@@ -151,8 +151,9 @@ class Neighbourhood:
         node.swim.validate()
         self._perform(node, effects)
 
-    def _perform(self, node: SwimNode, effects: list[Send]) -> None:
+    def _perform(self, node: SwimNode, effects: Sequence[object]) -> None:
         for effect in effects:
+            assert isinstance(effect, Send)
             to = NodeId(str(effect.to))
             if to in node.up and (node.name, to) not in self.cut:
                 self._send(node.name, to, effect.message)

@@ -7,19 +7,19 @@ from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.workloads.workload import Mix
 from mutations.mutation import Mutation
 
-_settled = BatchCoordinator.settled
+_complete_item = BatchCoordinator.complete_item
 
 
 def _store_in_arrival_order(self: BatchCoordinator, answer: Any) -> list[Any]:
     batch, _ = self._items[answer.id]
     self._items[answer.id] = batch, len(batch.answers) - batch.left
-    return _settled(self, answer)
+    return _complete_item(self, answer)
 
 
 MUTATIONS = {
     "a batch is answered in the order of arrival": Mutation(
         "A slow item's writer takes another item's acknowledgement for its own.",
-        ((BatchCoordinator, "settled", _store_in_arrival_order),),
+        ((BatchCoordinator, "complete_item", _store_in_arrival_order),),
         ScenarioConfig(mix=Mix(batch=80)),
     ),
 }

@@ -4,8 +4,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
+from dynamo.component import AllAgree
 from dynamo.config import ConflictRule
-from dynamo.coordination.decisions import REPAIRS, TAG_MASK, AllAgree
+from dynamo.coordination.decisions import REPAIRS, TAG_MASK
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.reads import query
 from dynamo.coordination.reads.pages import Answer, Page, merged_page
@@ -174,10 +175,10 @@ _new_kernel = Kernel.__init__
 
 def _always_ready(self: Kernel, *arguments: Any) -> None:
     _new_kernel(self, *arguments)
-    self._counting.ready |= self._mine
+    self._readable.ready |= self.components.owned
 
 
-_ship = OutcomeCoordinator._ship
+_ship = OutcomeCoordinator._replicate
 
 
 def _no_fence(
@@ -327,7 +328,7 @@ MUTATIONS = {
     ),
     "rebuilding node counts for reads": Mutation(
         "Partitions that are not copied yet count towards R.",
-        ((Kernel, "__init__", _always_ready), (RequestRouter, "_counts", lambda *_: True)),
+        ((Kernel, "__init__", _always_ready), (RequestRouter, "_is_readable", lambda *_: True)),
         _LOST_DISKS,
     ),
     "rebuilt from one source": Mutation(
@@ -454,7 +455,7 @@ MUTATIONS = {
     ),
     "not applied without a fence": Mutation(
         "A write in flight takes effect after it was reported as not applied.",
-        ((OutcomeCoordinator, "_ship", _no_fence),),
+        ((OutcomeCoordinator, "_replicate", _no_fence),),
         ScenarioConfig(early_outcomes=0.5),
     ),
     "removal by clock": Mutation(

@@ -80,7 +80,7 @@ def _refusal_counts(
 def _refused_is_nothing(
     self: GetCoordinator, node: Any, id: int, cause: str, now_ms: float
 ) -> list[Any]:
-    return self.answer(node, id, None, False, now_ms)
+    return self.answered(node, id, None, now_ms)
 
 
 _new_kernel = Kernel.__init__
@@ -88,7 +88,7 @@ _new_kernel = Kernel.__init__
 
 def _counts_unconfirmed(self: Kernel, *arguments: Any) -> None:
     _new_kernel(self, *arguments)
-    self._counting.confirm()
+    self._readable.confirm()
 
 
 # bounds
@@ -96,7 +96,7 @@ def _counts_unconfirmed(self: Kernel, *arguments: Any) -> None:
 
 def _queue_unbounded(self: ReadRepair, key: Any, now_ms: float) -> None:
     if key not in self._waiting:
-        self._waiting[key] = now_ms + self._scope.timing.repair_delay_ms
+        self._waiting[key] = now_ms + self._state.timing.repair_delay_ms
         self._timers.add(self._waiting[key], 0)
 
 
@@ -104,9 +104,9 @@ _enter = AdmissionControl.enter
 
 
 def _admit_all(self: AdmissionControl, source: Source) -> Any:
-    bounds, self._most, self._most_each = (self._most, self._most_each), 1 << 30, 1 << 30
+    bounds, self._limit, self._client_limit = (self._limit, self._client_limit), 1 << 30, 1 << 30
     entered = _enter(self, source)
-    self._most, self._most_each = bounds
+    self._limit, self._client_limit = bounds
     return entered
 
 
@@ -137,12 +137,12 @@ MUTATIONS = {
     ),
     "refusal counted as an acknowledgement": Mutation(
         "A write that a full replica refused counts towards W.",
-        ((PutCoordinator, "refuse", _refusal_counts),),
+        ((PutCoordinator, "refused", _refusal_counts),),
         _FULL,
     ),
     "refusal counted as nothing found": Mutation(
         "A replica that refuses a read counts as having no record.",
-        ((GetCoordinator, "refuse", _refused_is_nothing),),
+        ((GetCoordinator, "refused", _refused_is_nothing),),
         SMALL._replace(
             keys=4,
             operations=1000,

@@ -6,7 +6,7 @@ from dynamo.coordination.reads.watch import WatchCoordinator
 from dynamo.testing.runner.scenario import ScenarioConfig
 from mutations.mutation import Mutation
 
-_told = WatchCoordinator._told
+_receive_changes = WatchCoordinator._receive_changes
 
 
 def _keep_first_keys_only(
@@ -14,7 +14,7 @@ def _keep_first_keys_only(
 ) -> list[Any]:
     """Advance every member's cursor, but deliver only the first responder's keys."""
     watch = self._open.get(response.id)
-    return _told(
+    return _receive_changes(
         self, source, response._replace(keys=()) if watch and watch.answers else response, now
     )
 
@@ -22,7 +22,7 @@ def _keep_first_keys_only(
 MUTATIONS = {
     "stream uses one member's changes": Mutation(
         "Writes that this member missed are never delivered.",
-        ((WatchCoordinator, "_told", _keep_first_keys_only),),
+        ((WatchCoordinator, "_receive_changes", _keep_first_keys_only),),
         ScenarioConfig(
             nodes=5, keys=12, tracks=4, kinds=("pause", "loss", "partition", "crash"), watchers=2
         ),
