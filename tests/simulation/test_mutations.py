@@ -19,9 +19,7 @@ def run_scenario(name: str, seed: int) -> RunResult | StrongResult:
     config = MUTATIONS[name].config
     if name in strong.MUTATIONS:
         return StrongScenario(seed, None if config == DEFAULT else config).run()
-    if config.limit_ms == DEFAULT.limit_ms:
-        config = config._replace(limit_ms=LIMIT_MS)
-    return Scenario(seed, config).run()
+    return Scenario(seed, config._replace(limit_ms=LIMIT_MS)).run()
 
 
 @pytest.mark.slow

@@ -33,7 +33,7 @@ from dynamo.repair.anti_entropy.merkle_diff import (
     MerkleDiff,
     Pause,
 )
-from dynamo.repair.anti_entropy.responder import AntiEntropyResponder
+from dynamo.repair.anti_entropy.responder import SERVING_MS, AntiEntropyResponder
 from dynamo.repair.state import RepairState
 
 PAUSE_MS = 5.0
@@ -203,7 +203,8 @@ class AntiEntropy(Component):
             self._next_id,
             self._metrics,
             lambda name: self._in_sync.equal(peer, name, self._hashed_ms),
-            float(self._timing.repair_delay_ms),
+            # A pause that outlasts the responder's reservation lets comparisons abort each other.
+            min(float(self._timing.repair_delay_ms), SERVING_MS / 2),
             lambda: self._pause_ms,
         )
         self._session = _Session(peer, diff.walk(names), now_ms)

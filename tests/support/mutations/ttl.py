@@ -56,7 +56,6 @@ _VALUES = ScenarioConfig(
 )
 _MISSED_TOUCHES = _VALUES._replace(
     ttl_clients=30,
-    limit_ms=200_000.0,  # repair is slow
     expiries=2,
     operations=0,
     tracks=2,
