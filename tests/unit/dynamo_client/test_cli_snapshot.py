@@ -1,4 +1,4 @@
-"""`dynamo snapshot` and `dynamo restore`: what they say, and what they refuse."""
+"""`dynamo snapshot` and `dynamo restore`: output, resuming and errors."""
 
 import json
 import os
@@ -17,7 +17,7 @@ from dynamo.messages.snapshot import DIGESTS_REQUEST, END_RESTORE
 from dynamo.model.types import NodeId
 from dynamo_client import Database, sync
 from dynamo_client.backups import manifest as snapshot_files
-from dynamo_client.backups.snapshot_writer import Nodes
+from dynamo_client.backups.snapshot_writer import SnapshotSources
 from dynamo_client.cli import app
 
 
@@ -37,28 +37,28 @@ def dynamo(cluster: ClusterThread, *words: object) -> Any:
     return CliRunner().invoke(app, ["--seeds", cluster.seeds, *map(str, words)])
 
 
-def test_from_one_cluster_into_another(
+def test_snapshot_restores_into_another_cluster(
     old: ClusterThread, new: ClusterThread, tmp_path: Path
 ) -> None:
     backup = tmp_path / "backup"
     for number in range(30):
         dynamo(old, "put", "cart", f"k{number}", number)
-    made = json.loads(dynamo(old, "--json", "snapshot", backup).stdout)
+    report = json.loads(dynamo(old, "--json", "snapshot", backup).stdout)
     size = (backup / "records").stat().st_size
-    assert made == {"directory": str(backup), "items": 30, "bytes": size, "lacking": {}}
+    assert report == {"directory": str(backup), "items": 30, "bytes": size, "lacking": {}}
     again = dynamo(old, "snapshot", backup)
     assert (again.exit_code, "exists already" in again.stderr) == (2, True)
     restored = dynamo(new, "restore", backup)
     assert (restored.exit_code, restored.stdout[:15]) == (0, "30 items, as of")
     assert dynamo(new, "get", "cart", "k7").stdout == "7\n"
     refused = dynamo(new, "restore", backup)
-    assert (refused.exit_code, "records are here already" in refused.stderr) == (2, True)
+    assert (refused.exit_code, "already fully restored" in refused.stderr) == (2, True)
 
 
-def test_a_restore_that_was_cut_off_at_its_very_end_is_ended(
+def test_restore_interrupted_in_its_last_step_resumes(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Some nodes have heard that it is over. The others would keep their tombstones for ever."""
+    """Nodes that missed the end of the restore would otherwise never resume tombstone GC."""
     dynamo(old, "put", "cart", "k", "v")
     dynamo(old, "snapshot", tmp_path / "backup")
     ask = Database.ask
@@ -77,10 +77,10 @@ def test_a_restore_that_was_cut_off_at_its_very_end_is_ended(
     assert restoring(new) == set()
 
 
-def test_a_node_that_is_away_when_all_is_compared_is_waited_for(
+def test_digest_comparison_waits_for_an_unreachable_node(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As when it is sent records: else all of these are sent again."""
+    """Failing here would force the whole snapshot to be sent again."""
     dynamo(old, "put", "cart", "k", "v")
     dynamo(old, "snapshot", tmp_path / "backup")
     ask, away = Database.ask, ["n2", "n3"]
@@ -99,13 +99,11 @@ def test_a_node_that_is_away_when_all_is_compared_is_waited_for(
 def restoring(cluster: ClusterThread) -> set[str]:
     """The nodes that still expect records."""
     with sync.connect(cluster.seeds) as db:
-        return {name for name, told in db.status()["nodes"].items() if told["restoring"]}
+        return {name for name, node in db.status()["nodes"].items() if node["restoring"]}
 
 
-def test_a_power_loss_takes_no_snapshot_that_was_told_to_be_there(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Not its name either: under the other one the next attempt would remove it."""
+def test_completed_snapshot_is_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The rename must be durable too, because the next run deletes a partial directory."""
     manifest = snapshot_files.Manifest("now", "", 16, [], {}, {})
     synced: list[tuple[str, list[str]]] = []
     fsync = os.fsync
@@ -122,7 +120,7 @@ def test_a_power_loss_takes_no_snapshot_that_was_told_to_be_there(
     assert synced[-1] == (tmp_path.name, ["backup"])
 
 
-def test_a_cluster_without_the_tables_is_told_which(
+def test_restore_names_missing_tables(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     dynamo(old, "snapshot", tmp_path / "backup")
@@ -134,7 +132,7 @@ def test_a_cluster_without_the_tables_is_told_which(
     assert (refused.exit_code, needed in refused.stderr) == (2, True)
 
 
-def test_who_writes_while_it_is_restored_is_noticed(
+def test_restore_detects_concurrent_writes(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     dynamo(old, "put", "cart", "k", "old")
@@ -148,7 +146,7 @@ def test_who_writes_while_it_is_restored_is_noticed(
 
     monkeypatch.setattr("dynamo_client.backups.restorer.read_records", meanwhile)
     restored = dynamo(new, "restore", tmp_path / "backup")
-    assert "1 partitions hold" in restored.stderr, restored.stderr
+    assert "1 partitions differ" in restored.stderr, restored.stderr
     assert restored.exit_code == 1
     with sync.connect(new.seeds) as db:
         assert sorted(db.table("cart").get("k").values) == ["new", "old"]
@@ -159,4 +157,4 @@ def test_a_cluster_without_tables_can_have_a_snapshot() -> None:
         def view(self) -> Any:
             return SimpleNamespace(tables={})
 
-    assert not Nodes(Empty()).lacking  # type: ignore[arg-type]
+    assert not SnapshotSources(Empty()).lacking  # type: ignore[arg-type]

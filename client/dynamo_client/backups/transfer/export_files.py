@@ -15,28 +15,23 @@ from dynamo.inputs.source import RECORD_CHARS_MAX
 from dynamo_client.backups.manifest import sync_directory, sync_file
 from dynamo_client.backups.transfer.formats import choose_format, convert
 from dynamo_client.backups.transfer.parquet_format import parquet_rows
-from dynamo_client.backups.transfer.rows import Row, line_of, row_of
+from dynamo_client.backups.transfer.rows import Row, format_line, parse_line
 
-STANDARD = "-"
-"""Instead of a file's name: stdout or stdin, as JSON Lines."""
+STDIO = "-"
+"""The file name that means stdin or stdout."""
 
 
-class Rows(Protocol):
-    """Where rows go."""
-
+class RowWriter(Protocol):
     def write(self, row: Row) -> None:
-        """Add one."""
+        """Append a row."""
 
 
-class Lines:
-    """JSON Lines."""
-
+class JsonLinesWriter:
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
 
     def write(self, row: Row) -> None:
-        """Add a line."""
-        self._file.write(line_of(row))
+        self._file.write(format_line(row))
 
 
 def is_parquet(name: str) -> bool:
@@ -45,47 +40,51 @@ def is_parquet(name: str) -> bool:
 
 
 def can_resume(name: str) -> bool:
-    """Whether what an interrupted export leaves is of use: a Parquet file has its end first."""
-    return name != STANDARD and not is_parquet(name)
+    """Return whether an interrupted export is usable. Parquet is unreadable without its footer."""
+    return name != STDIO and not is_parquet(name)
 
 
-def partial(name: str) -> Path:
-    """What a file is called until it is whole."""
+def partial_path(name: str) -> Path:
+    """Return the path of an export until it is complete."""
     return Path(f"{name}.partial")
 
 
 @contextmanager
-def written(name: str, *, resume: bool) -> Iterator[Rows]:
-    """A new file; with `resume` behind the lines that an earlier attempt has left. It gets its name
-    at the end, unless something is raised. Raises InvalidRequest if there is one already."""
-    if name == STANDARD:
-        yield Lines(sys.stdout.buffer)
+def open_export(name: str, *, resume: bool) -> Iterator[RowWriter]:
+    """Create an export or, with `resume`, append to a partial one; publish it on success.
+
+    Raises InvalidRequest if the file exists or cannot be written.
+    """
+    if name == STDIO:
+        yield JsonLinesWriter(sys.stdout.buffer)
         sys.stdout.buffer.flush()
         return
     if Path(name).exists():
-        raise InvalidRequest(f"{name} exists already")
+        raise InvalidRequest(f"{name} exists already; remove it or choose another name")
     writes_parquet = is_parquet(name)
     with translate_os_errors(name):
-        with partial(name).open("ab" if resume else "wb") as file:
-            with parquet_rows(file) if writes_parquet else nullcontext(Lines(file)) as rows:
+        with partial_path(name).open("ab" if resume else "wb") as file:
+            with (
+                parquet_rows(file) if writes_parquet else nullcontext(JsonLinesWriter(file)) as rows
+            ):
                 yield rows
             sync_file(file)
         _publish(name)
 
 
-def last_row(name: str) -> Row | None:
-    """How far an earlier attempt came; a line that it began is cut off. Raises InvalidRequest."""
+def recover_last_row(name: str) -> Row | None:
+    """Return a partial export's last row, truncating an incomplete line. Raises InvalidRequest."""
     if not can_resume(name):
         raise InvalidRequest(f"cannot resume {name}: Parquet and stdout exports must start again")
-    if not partial(name).exists():
+    if not partial_path(name).exists():
         return None
-    with translate_os_errors(name), partial(name).open("r+b") as file:
+    with translate_os_errors(name), partial_path(name).open("r+b") as file:
         first = max(0, file.seek(0, os.SEEK_END) - 2 * RECORD_CHARS_MAX)
         file.seek(first)
         tail = file.read()
         end = tail.rfind(b"\n") + 1
         file.truncate(first + end)
-        return row_of(tail[tail.rfind(b"\n", 0, max(end - 1, 0)) + 1 : end]) if end else None
+        return parse_line(tail[tail.rfind(b"\n", 0, max(end - 1, 0)) + 1 : end]) if end else None
 
 
 def _publish(name: str) -> None:
@@ -94,21 +93,21 @@ def _publish(name: str) -> None:
     if form.needs_conversion:
         converted = Path(f"{name}.converting")
         try:
-            with partial(name).open("rb") as source, converted.open("wb") as target:
+            with partial_path(name).open("rb") as source, converted.open("wb") as target:
                 convert(source, target, form)
                 sync_file(target)
             converted.rename(name)
         finally:
             converted.unlink(missing_ok=True)
     else:
-        partial(name).rename(name)
+        partial_path(name).rename(name)
     sync_directory(Path(name).parent)
-    partial(name).unlink(missing_ok=True)
+    partial_path(name).unlink(missing_ok=True)
 
 
 @contextmanager
 def translate_os_errors(name: str) -> Iterator[None]:
-    """The system's refusals as ours."""
+    """Convert OSError to InvalidRequest."""
     try:
         yield
     except OSError as error:
