@@ -1,16 +1,16 @@
-"""A coordinator that stood still goes on with what waited for it (decision 017)."""
+"""A paused coordinator resumes with stale requests in its queue (decision 017)."""
 
 import math
 
 import pytest
-from mutations.catalog import BUGS, planted
+from mutations.catalog import MUTATIONS, planted
 
 from dynamo.config import Limits
 from dynamo.kernel import node_core
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 
 SEED = 19
-SHAPE = ScenarioConfig(
+CONFIG = ScenarioConfig(
     nodes=3,
     keys=4,
     tracks=6,
@@ -26,7 +26,7 @@ SHAPE = ScenarioConfig(
     ("ages_are_used", "retries_are_marked", "comes_back"),
     [(True, False, False), (False, True, False), (False, False, True)],
 )
-def test_a_replaced_value_does_not_come_back_by_an_attempt_that_waited(
+def test_deadline_check_or_retry_mark_prevents_resurrection(
     ages_are_used: bool,
     retries_are_marked: bool,
     comes_back: bool,
@@ -34,7 +34,7 @@ def test_a_replaced_value_does_not_come_back_by_an_attempt_that_waited(
 ) -> None:
     if not ages_are_used:
         monkeypatch.setattr(node_core, "OLD_MS", math.inf)
-    unmarked = BUGS["retry taken for a first attempt"]
+    unmarked = MUTATIONS["retry taken for a first attempt"]
     with planted(unmarked if not retries_are_marked else unmarked._replace(patches=())):
-        violation = Scenario(SEED, SHAPE).run().violation
+        violation = Scenario(SEED, CONFIG).run().violation
     assert ("is back" in violation) is comes_back

@@ -1,7 +1,7 @@
-"""P7 in one run from one seed: clients of strong items under faults, and a verdict on each item.
+"""One simulated run against a strong table (P7).
 
-clients work under faults ─▶ all healed ─▶ every member reads every item ─▶ linearizable?
-followers are told meanwhile ──────────────────────────────────────────────▶ all of its versions?
+Clients and watchers work under faults. After healing, every member reads every item. Each item's
+history must be linearizable, and the watchers must have received every version.
 """
 
 from collections import Counter
@@ -12,9 +12,9 @@ from dynamo.config import TableConfig
 from dynamo.coordination.state import CoordinatorState
 from dynamo.messages.kv import OutcomeRequest, Put
 from dynamo.model.types import NodeId, TableId
-from dynamo.testing.checkers.convergence import damaged
+from dynamo.testing.checkers.convergence import list_corrupt_records
 from dynamo.testing.checkers.linearizability import is_linearizable
-from dynamo.testing.checkers.register_model import NEVER_CHANGED, step
+from dynamo.testing.checkers.register_model import INITIAL_STATE, step
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.cluster.world import Trace, World
@@ -27,119 +27,122 @@ from dynamo.testing.workloads.strong_watch import StrongWatcher
 CLIENTS, WATCHERS, KEYS = 8, 2, 2
 LEDGER = TableId(1)
 TABLES = (TableConfig("ledger", LEDGER, 3, conflict_rule="strong"),)
-CLOCKS_MS, CLOCKS_RATE = 1000.0, 40.0
-"""Nodes' clocks are wrong by so much at most, and run so much faster than all else, that values end
-while clients are at work: they cannot live for less than a second."""
+CLOCK_OFFSET_MS_MAX, CLOCK_RATE = 1000.0, 40.0
+"""Wall clocks run fast so that values expire during a run; the minimum TTL is one second."""
 READS_MAX, RETRY_MS = 20, 100.0
 
 
 class StrongResult(NamedTuple):
-    """What a run was like."""
+    """The outcome and statistics of a run."""
 
     seed: int
     violation: str
-    """Empty when all items were linearizable."""
+    """Empty if the run passed."""
     calls: int
     faults: dict[str, int]
     outcomes: dict[str, int]
+    crashed: bool = False
+    """Whether the run ended with an unexpected exception rather than a failed check."""
 
 
-def strong_shape(seed: int) -> ScenarioConfig:
-    """A cluster as any seed has it, with strong tables and disks that sync."""
-    shape = drawn(seed, ScenarioConfig(tables=TABLES, keys=KEYS))
-    options = shape.options._replace(durability="fsync")
-    return shape._replace(options=options, watchers=WATCHERS)
+def draw_strong_config(seed: int) -> ScenarioConfig:
+    """Draw a configuration with one strong table and `fsync` durability."""
+    config = drawn(seed, ScenarioConfig(tables=TABLES, keys=KEYS))
+    options = config.options._replace(durability="fsync")
+    return config._replace(options=options, watchers=WATCHERS)
 
 
 class StrongScenario:
-    """A seed's run."""
-
     def __init__(
-        self, seed: int, shape: ScenarioConfig | None = None, trace: Trace | None = None
+        self, seed: int, config: ScenarioConfig | None = None, trace: Trace | None = None
     ) -> None:
         self.seed = seed
-        self._shape = shape = shape or strong_shape(seed)
+        self._config = config = config or draw_strong_config(seed)
         self._world = World(seed, trace)
-        nodes = shape.nodes or 3
-        config = config_of(shape, nodes + shape.spares)
-        self._cluster = Cluster(self._world, config, self, shape.options, shape.spares)
-        self.histories = [ItemHistory(LEDGER, b"k%d" % number) for number in range(shape.keys)]
+        nodes = config.nodes or 3
+        cluster_config = config_of(config, nodes + config.spares)
+        self._cluster = Cluster(self._world, cluster_config, self, config.options, config.spares)
+        self.histories = [ItemHistory(LEDGER, b"k%d" % number) for number in range(config.keys)]
         self._counts: Counter[str] = Counter()
         self._clients = [
-            StrongClient(self._cluster, number, self.histories, self._counts, shape.duplicates)
+            StrongClient(self._cluster, number, self.histories, self._counts, config.duplicates)
             for number in range(CLIENTS)
         ]
         self._watchers = [
             StrongWatcher(self._cluster, number, self.histories, self._counts)
-            for number in range(shape.watchers)
+            for number in range(config.watchers)
         ]
-        self._faults = Faults(self._cluster, shape.tracks, shape.kinds, shape.gap_ms)
+        self._faults = Faults(self._cluster, config.tracks, config.kinds, config.gap_ms)
 
-    def told(self, scope: CoordinatorState, asked: Put | OutcomeRequest, applied: bool) -> None:
-        """Nobody writes records here."""
-        raise Violation(f"{scope.me} answers {asked}, which nobody asked")
+    def told(self, scope: CoordinatorState, request: Put | OutcomeRequest, applied: bool) -> None:
+        raise Violation(f"{scope.me} responded to {request}, which no client sent")
 
     def run(self) -> StrongResult:
-        """Everything, from the first start to the verdicts."""
-        violation = ""
+        """Run to completion or to the first violation."""
+        violation, crashed = "", False
         try:
             self._run()
-        except Exception as error:  # whatever a node raises ends it, which no fault asked for
+        except Exception as error:
+            crashed = not isinstance(error, AssertionError)
             violation = f"at {self._world.now:.1f} ms: {type(error).__name__}: {error}"
         calls = sum(len(history.calls) for history in self.histories)
         faults, outcomes = dict(self._faults.counts), dict(self._counts)
-        return StrongResult(self.seed, violation, calls, faults, outcomes)
+        return StrongResult(self.seed, violation, calls, faults, outcomes, crashed)
 
     def _run(self) -> None:
         rng = self._world.rng("strong clocks")
         for machine in self._cluster.machines.values():
-            machine.clock.offset_ms = rng.uniform(-CLOCKS_MS, CLOCKS_MS)
-            machine.clock.rate = CLOCKS_RATE
+            machine.clock.offset_ms = rng.uniform(-CLOCK_OFFSET_MS_MAX, CLOCK_OFFSET_MS_MAX)
+            machine.clock.rate = CLOCK_RATE
             machine.start()
-        self._until(self._cluster.is_quiet, "the cluster never starts")
+        self._run_until(self._cluster.is_quiet, "the cluster never starts")
         self._faults.begin([client.name for client in self._clients])
         for client in self._clients:
             client.work()
         for watcher in self._watchers:
             watcher.begin()
-        self._until(lambda: all(each.done for each in self._clients), "the clients never finish")
+        self._run_until(
+            lambda: all(each.done for each in self._clients), "the clients never finish"
+        )
         self._faults.stop()
-        self._until(self._cluster.is_quiet, "the cluster never heals")
-        while damaged(self._cluster):
+        self._run_until(self._cluster.is_quiet, "the cluster never heals")
+        while list_corrupt_records(self._cluster):
             self._read_all()
         self._read_all()
         for history in self.histories:
-            if not is_linearizable([*history.calls, *history.endings], NEVER_CHANGED, step):
+            if not is_linearizable([*history.calls, *history.expiries], INITIAL_STATE, step):
                 raise Violation(f"the history of {history.key!r} is not linearizable")
         for watcher in self._watchers:
             watcher.end()
-        self._until(lambda: all(each.done for each in self._watchers), "changes never end")
+        self._run_until(
+            lambda: all(each.done for each in self._watchers), "a watcher never catches up"
+        )
         for watcher in self._watchers:
             watcher.check()
 
     def _read_all(self) -> None:
-        """Every member tells every item."""
+        """Read every item through every member."""
         waiting = len(self.histories) * len(self._cluster.topology.members)
 
-        def ask(history: ItemHistory, node: NodeId, left: int) -> None:
-            def answered(is_done: bool) -> None:
+        def read(history: ItemHistory, node: NodeId, left: int) -> None:
+            def on_response(is_done: bool) -> None:
                 nonlocal waiting
                 if is_done:
                     waiting -= 1
                 elif left:
-                    self._world.at(RETRY_MS, ask, history, node, left - 1)
+                    self._world.at(RETRY_MS, read, history, node, left - 1)
                 else:
-                    raise Violation(f"a healed cluster does not tell {history.key!r} at {node}")
+                    raise Violation(f"{node} cannot read {history.key!r} after healing")
 
-            self._clients[0].read(history, answered, node)
+            self._clients[0].read(history, on_response, node)
 
         for node in self._cluster.topology.members:
             for history in self.histories:
-                ask(history, node, READS_MAX)
-        self._until(lambda: not waiting, "the last reads are never answered")
+                read(history, node, READS_MAX)
+        self._run_until(lambda: not waiting, "the final reads never complete")
 
-    def _until(self, happened: Callable[[], bool], else_: str) -> None:
-        while not happened():
-            if self._world.now > self._shape.limit_ms:
-                raise Violation(else_)
+    def _run_until(self, condition: Callable[[], bool], failure: str) -> None:
+        while not condition():
+            if self._world.now > self._config.limit_ms:
+                raise Violation(failure)
             self._world.run_until(self._world.now + STEP_MS)

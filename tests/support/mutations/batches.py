@@ -1,4 +1,4 @@
-"""Planted bugs of batches (`planted`): what one item is told is another's."""
+"""Mutations of batch coordination."""
 
 from typing import Any
 
@@ -7,21 +7,19 @@ from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.workloads.workload import Mix
 from mutations.mutation import Mutation
 
-_settled = BatchCoordinator.complete_item
+_complete_item = BatchCoordinator.complete_item
 
 
-def _as_they_come(self: BatchCoordinator, answer: Any) -> list[Any]:
-    """The first answer in the first place, whosever it is."""
+def _store_in_arrival_order(self: BatchCoordinator, answer: Any) -> list[Any]:
     batch, _ = self._items[answer.id]
     self._items[answer.id] = batch, len(batch.answers) - batch.left
-    return _settled(self, answer)
+    return _complete_item(self, answer)
 
 
-BUGS = {
+MUTATIONS = {
     "a batch is answered in the order of arrival": Mutation(
         "A slow item's writer takes another item's acknowledgement for its own.",
-        ((BatchCoordinator, "complete_item", _as_they_come),),
+        ((BatchCoordinator, "complete_item", _store_in_arrival_order),),
         ScenarioConfig(mix=Mix(batch=80)),
     ),
 }
-"""By their names."""

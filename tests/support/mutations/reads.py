@@ -1,48 +1,56 @@
-"""Planted bugs of reads with blocking repair (`planted`): each lets a later one show less."""
+"""Mutations of blocking read repair that let a later read return older data."""
 
+from dataclasses import replace
 from typing import Any
 
 from dynamo.coordination.reads.get import GetCoordinator
 from dynamo.replica.replica import Replica
-from dynamo.testing.runner.scenario import ScenarioConfig
+from dynamo.testing.runner.scenario import TABLES
 from dynamo.testing.workloads.workload import Mix
-from mutations.mutation import Mutation
+from mutations.mutation import SMALL, Mutation
 
 
-def _repaired_later(self: GetCoordinator, get: Any, behind: Any) -> list[Any]:
-    """Everybody counts, so that the answer goes out and the usual read repair comes after it."""
+def _count_stale_replicas(self: GetCoordinator, get: Any, behind: Any) -> list[Any]:
     return [node for node, _ in get.read.answers]
 
 
-def _all_that_know(self: GetCoordinator, get: Any, behind: Any) -> list[Any]:
+def _count_unsynced_replicas(self: GetCoordinator, get: Any, behind: Any) -> list[Any]:
     return [node for node, _ in get.read.answers if node not in behind]
 
 
-def _at_once(self: Replica, key: Any, answer: Any) -> list[Any]:
+def _respond_before_sync(self: Replica, key: Any, answer: Any) -> list[Any]:
     return [answer]
 
 
-_ATOMIC = ScenarioConfig(
-    nodes=3,
-    keys=4,
-    tracks=4,
-    kinds=("delay", "loss", "pause", "crash", "slow disk", "one-way"),
-    mix=Mix(get_blocking=80),
-    spares=0,
-)
-
-BUGS = {
-    "told before it is written back": Mutation(
-        "Two reads of one user, one after the other: the second shows the older value.",
-        ((GetCoordinator, "_holders", _repaired_later),),
-        _ATOMIC,
-        seed=9,
+MUTATIONS = {
+    "read returns before its repair": Mutation(
+        "The second of two consecutive reads returns an older value.",
+        ((GetCoordinator, "_holders", _count_stale_replicas),),
+        SMALL._replace(
+            nodes=5,
+            keys=1,
+            operations=1000,
+            tracks=4,
+            kinds=("delay",),
+            mix=Mix(get_blocking=200),
+            tables=(replace(TABLES[0], n=5, r=2, w=4),),
+        ),
     ),
-    "shown before it is durable": Mutation(
-        "All owners show a value that a power loss takes from all of them.",
-        ((Replica, "once_durable", _at_once), (GetCoordinator, "_holders", _all_that_know)),
-        _ATOMIC,
-        seed=4,
+    "read returns an unsynced value": Mutation(
+        "A power loss removes a value that was already read.",
+        (
+            (Replica, "once_durable", _respond_before_sync),
+            (GetCoordinator, "_holders", _count_unsynced_replicas),
+        ),
+        SMALL._replace(
+            keys=4,
+            operations=1500,
+            clients=30,
+            tracks=10,
+            gap_ms=100.0,
+            kinds=("crash",) + ("slow disk",) * 6,
+            mix=Mix(get_blocking=400),
+            tables=(replace(TABLES[0], n=2, r=1, w=2),),
+        ),
     ),
 }
-"""By their names."""

@@ -1,4 +1,4 @@
-"""Planted bugs of disks that fail, of what repairs them, of quorums and bounds (`planted`)."""
+"""Mutations of disk error handling, repair, quorum counting and resource bounds."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -8,7 +8,7 @@ from dynamo.config import Limits, NodeLimits
 from dynamo.coordination.admission import AdmissionControl
 from dynamo.coordination.reads.get import GetCoordinator
 from dynamo.coordination.reads.read_repair import ReadRepair
-from dynamo.coordination.writes import record_builder as composing
+from dynamo.coordination.writes import record_builder
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.errors import CorruptData
 from dynamo.kernel.kernel import Kernel
@@ -17,12 +17,13 @@ from dynamo.records import record as records
 from dynamo.records.record import CausalContext, Record, Value
 from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.anti_entropy.trees import Trees
-from dynamo.storage import engine as engines
+from dynamo.storage import engine
 from dynamo.storage.files import DiskFull
-from dynamo.testing.runner.scenario import TABLES, ScenarioConfig
-from mutations.mutation import Mutation
+from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
+from dynamo.testing.workloads.workload import Mix
+from mutations.mutation import FREQUENT_CHECKPOINTS, READ_ONE, SLOW_REPAIR, SMALL, Mutation
 
-# what is written
+# writes
 
 _written = records.written
 
@@ -49,10 +50,10 @@ def _put_unhashed(self: Trees, key: Any, record: bytes, token: Any) -> None:
 
 # disks
 
-_run_group = engines.Group.run
+_run_group = engine.Group.run
 
 
-def _full_is_fine(self: engines.Group) -> None:
+def _ignore_full_disk(self: engine.Group) -> None:
     with suppress(DiskFull):
         _run_group(self)
 
@@ -67,7 +68,7 @@ def _damaged_is_missing(self: Trees, key: Any) -> bytes | None:
         return None
 
 
-# who is counted
+# quorums
 
 
 def _refusal_counts(
@@ -93,7 +94,7 @@ def _counts_unconfirmed(self: Kernel, *arguments: Any) -> None:
 # bounds
 
 
-def _queue_without_end(self: ReadRepair, key: Any, now_ms: float) -> None:
+def _queue_unbounded(self: ReadRepair, key: Any, now_ms: float) -> None:
     if key not in self._waiting:
         self._waiting[key] = now_ms + self._state.timing.repair_delay_ms
         self._timers.add(self._waiting[key], 0)
@@ -102,29 +103,13 @@ def _queue_without_end(self: ReadRepair, key: Any, now_ms: float) -> None:
 _enter = AdmissionControl.enter
 
 
-def _let_all_in(self: AdmissionControl, source: Source) -> Any:
+def _admit_all(self: AdmissionControl, source: Source) -> Any:
     bounds, self._limit, self._client_limit = (self._limit, self._client_limit), 1 << 30, 1 << 30
     entered = _enter(self, source)
     self._limit, self._client_limit = bounds
     return entered
 
 
-_READ_ONE = tuple(replace(table, r=1, w=3) for table in TABLES)
-_OLD = ScenarioConfig(
-    nodes=3,
-    tracks=4,
-    kinds=("old image", "old image", "crash", "one-way", "partition", "pause"),
-    tables=_READ_ONE,
-    spares=0,
-)
-_DAMAGE = ScenarioConfig(
-    nodes=3,
-    tracks=4,
-    keys=60,
-    kinds=("damaged value", "damaged value", "one-way", "partition", "loss", "delay", "slow disk"),
-    tables=_READ_ONE,
-    spares=0,
-)
 _FULL = ScenarioConfig(
     nodes=3, tracks=4, kinds=("full disk", "full disk", "crash", "loss", "delay")
 )
@@ -144,43 +129,59 @@ _CUT_OFF = ScenarioConfig(
     limits=Limits(operations_max=8),
     spares=0,
 )
-_LOST = ScenarioConfig(
-    nodes=3, tracks=4, kinds=("lost disk", "lost disk", "crash", "delay", "loss")
-)
 
-BUGS = {
+MUTATIONS = {
     "delete forgets the history": Mutation(
         "A record that is removed at once comes back from a replica that has missed the delete.",
-        ((composing, "written", _delete_forgets),),
+        ((record_builder, "written", _delete_forgets),),
     ),
     "refusal counted as an acknowledgement": Mutation(
-        "A replica that is full says no, and the writer is told that it has the write.",
+        "A write that a full replica refused counts towards W.",
         ((PutCoordinator, "refused", _refusal_counts),),
         _FULL,
     ),
     "refusal counted as nothing found": Mutation(
-        "A replica that may not answer a read answers that there is nothing.",
+        "A replica that refuses a read counts as having no record.",
         ((GetCoordinator, "refused", _refused_is_nothing),),
-        _LOST,
-        seed=1,
+        SMALL._replace(
+            keys=4,
+            operations=1000,
+            tracks=6,
+            mix=Mix(get=100, get_replicas=0),
+            kinds=("flapping", "flapping", "delay"),
+            timing=SLOW_REPAIR,
+        ),
     ),
-    "full disk taken for a written one": Mutation(
-        "What found no room is acknowledged, and gone at the next crash.",
-        ((engines.Group, "run", _full_is_fine),),
+    "disk full error ignored": Mutation(
+        "An unwritten record is acknowledged, and lost in the next crash.",
+        ((engine.Group, "run", _ignore_full_disk),),
         _FULL,
         seed=5,
     ),
-    "damaged value taken for none": Mutation(
-        "A replica says `not found` of what its disk no longer reads.",
+    "corrupt record treated as absent": Mutation(
+        "A replica reports a corrupt record as not found.",
         ((Trees, "get", _damaged_is_missing),),
-        _DAMAGE,
-        seed=35,
+        SMALL._replace(
+            tables=READ_ONE,
+            kinds=("damaged value",),
+            mix=Mix(get=100),
+            options=FREQUENT_CHECKPOINTS,
+        ),
     ),
-    "old image serves at once": Mutation(
-        "A disk from the past answers reads before anybody could say what it is.",
+    "rolled-back disk serves immediately": Mutation(
+        "A node serves stale reads before a peer can detect the rollback.",
         ((Kernel, "__init__", _counts_unconfirmed),),
-        _OLD,
-        seed=102,
+        SMALL._replace(
+            keys=4,
+            tables=READ_ONE,
+            tracks=2,
+            operations=2000,
+            clients=4,
+            kinds=("old image", "old image", "restart"),
+            gap_ms=200.0,
+            mix=Mix(get=100),
+            timing=replace(TIMING, reconnect_delay_ms_min=100),
+        ),
     ),
     "retry taken for a first attempt": Mutation(
         "A coordinator that was cut off comes back with a value that was replaced meanwhile.",
@@ -188,24 +189,23 @@ BUGS = {
         _CUT_OFF,
         seed=6,
     ),
-    "no exchange": Mutation(
-        "Replicas that missed a write keep missing it until somebody reads.",
+    "no anti-entropy": Mutation(
+        "Replicas that missed a write stay stale until it is read.",
         ((AntiEntropy, "advance", _no_exchange),),
         seed=1,
     ),
-    "puts unseen by the hash trees": Mutation(
-        "Owners that differ compare alike.",
+    "Merkle trees ignore puts": Mutation(
+        "Different replicas appear in sync.",
         ((Trees, "put", _put_unhashed),),
     ),
     "repairs without a bound": Mutation(
-        "Every difference seen is remembered until memory ends.",
-        ((ReadRepair, "request", _queue_without_end),),
+        "The read repair queue grows until memory runs out.",
+        ((ReadRepair, "request", _queue_unbounded),),
         _BOUNDED,
     ),
     "operations without a bound": Mutation(
-        "A burst is taken in whole, and everybody waits.",
-        ((AdmissionControl, "enter", _let_all_in),),
+        "A whole burst is admitted, and every request slows down.",
+        ((AdmissionControl, "enter", _admit_all),),
         _BOUNDED,
     ),
 }
-"""By their names."""

@@ -1,0 +1,59 @@
+"""A checker detects each mutation at its pinned seed, and that seed passes without the mutation."""
+
+import pytest
+from mutations import catalog, strong
+from mutations.mutation import Mutation, planted
+
+from dynamo.testing.cluster.store import Store
+from dynamo.testing.runner.scenario import DEFAULT, RunResult, Scenario
+from dynamo.testing.runner.strong_scenario import StrongResult, StrongScenario
+
+MUTATIONS = catalog.MUTATIONS | strong.MUTATIONS
+QUICK = {*list(catalog.MUTATIONS)[::3], *strong.MUTATIONS}
+SEARCH_SEEDS = 200
+LIMIT_MS = 40_000.0
+"""Twice the virtual time of a healthy run."""
+
+
+def run_scenario(name: str, seed: int) -> RunResult | StrongResult:
+    config = MUTATIONS[name].config
+    if name in strong.MUTATIONS:
+        return StrongScenario(seed, None if config == DEFAULT else config).run()
+    return Scenario(seed, config._replace(limit_ms=LIMIT_MS)).run()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "name",
+    [name if name in QUICK else pytest.param(name, marks=pytest.mark.long) for name in MUTATIONS],
+)
+def test_mutation_is_detected(name: str) -> None:
+    mutation = MUTATIONS[name]
+    with planted(mutation):
+        for seed in (mutation.seed, *range(SEARCH_SEEDS)):
+            result = run_scenario(name, seed)
+            if result.violation:
+                break
+        else:
+            pytest.fail(f"{SEARCH_SEEDS} seeds did not detect: {mutation.effect}")
+    assert not result.crashed, f"the patch no longer fits the code: {result.violation}"
+    assert "the cluster never" not in result.violation, "the patch only stalls the cluster"
+    assert not run_scenario(name, seed).violation, f"seed {seed} fails without the mutation too"
+    assert seed == mutation.seed, (
+        f"seed {mutation.seed} no longer detects {name!r}; set seed={seed}"
+    )
+
+
+def test_stale_patch_is_reported_as_a_crash() -> None:
+    stale = Mutation("Uses a missing attribute.", ((Store, "kick", lambda self: self.missing),))
+    with planted(stale):
+        assert Scenario(0).run().crashed
+        assert StrongScenario(0).run().crashed
+
+
+def test_patch_targets_exist_and_are_restored() -> None:
+    for mutation in (MUTATIONS | catalog.RARE).values():
+        before = [getattr(target, name) for target, name, _ in mutation.patches]
+        with planted(mutation):
+            pass
+        assert [getattr(target, name) for target, name, _ in mutation.patches] == before
