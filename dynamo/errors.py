@@ -1,14 +1,12 @@
-"""Everything that can go wrong, by whose fault it is, in one table for every interface.
+"""The error hierarchy, wire codes and gRPC statuses shared by all interfaces.
 
-The world's wrongs travel as values (`Failure`, with its counts); an edge turns one into the
-exception of the same row. The gRPC status beside each row is the only such table: the server
-renders with it, other clients read it.
+The core passes errors as `Failure` values; clients and API servers turn them into exceptions.
 
-    whose fault      exception             a retry elsewhere may help
-    caller           InvalidRequest        no
-    world            Unavailable           yes
-    disk             CorruptData           yes (another replica)
-    peer             ProtocolViolation     no
+    at fault    exception            a retry on another node may help
+    caller      InvalidRequest       no
+    cluster     Unavailable          yes
+    disk        CorruptData          yes
+    peer        ProtocolViolation    no
 """
 
 from enum import IntEnum
@@ -16,7 +14,7 @@ from typing import NamedTuple
 
 
 class DynamoError(Exception):
-    """The root of all errors of this product; `kind` is a short stable word for scripts."""
+    """The base of all dynamo-kv errors. `kind` is a stable label for scripts."""
 
     kind = "error"
 
@@ -32,7 +30,7 @@ def _restore_error(error_type: type[DynamoError], args: tuple[object, ...]) -> D
 
 
 class InvalidRequest(DynamoError):
-    """The caller asked for what cannot be; nothing was changed."""
+    """The request is invalid; nothing was changed."""
 
     kind = "invalid request"
 
@@ -50,19 +48,19 @@ class KeyTooLarge(InvalidRequest):
 
 
 class ValueTooLarge(InvalidRequest):
-    """The value, or the record it would make, is over its limit."""
+    """The value, or the record that would hold it, exceeds its size limit."""
 
     kind = "value too large"
 
 
 class TooManySiblings(InvalidRequest):
-    """The record holds the maximum of siblings: read it, merge them, write with the context."""
+    """The item is at its sibling limit: read it, merge the values, and write with the context."""
 
     kind = "too many siblings"
 
 
 class InvalidContext(InvalidRequest):
-    """The context was not made by this cluster for this table, or was altered."""
+    """The context is corrupt or belongs to another item or cluster."""
 
     kind = "invalid context"
 
@@ -74,7 +72,7 @@ class InvalidQuorum(InvalidRequest):
 
 
 class Unavailable(DynamoError):
-    """The world is in the way; `outcome` says what became of a write."""
+    """The cluster could not complete the request. For a write, check `outcome`."""
 
     kind = "unavailable"
 
@@ -95,37 +93,37 @@ class QuorumNotReached(Unavailable):
 
 
 class DeadlineExceeded(Unavailable):
-    """The time the caller gave ran out."""
+    """The request's timeout expired."""
 
     kind = "deadline exceeded"
 
 
 class Overloaded(Unavailable):
-    """A bound was reached; try again after `failure.retry_after_ms`."""
+    """A node is at a capacity limit; retry after `failure.retry_after_ms`."""
 
     kind = "overloaded"
 
 
 class CorruptData(DynamoError):
-    """Bytes on a disk are not what was written there."""
+    """Stored data failed its checksum or cannot be decoded."""
 
     kind = "corrupt data"
 
 
 class StorageFailed(DynamoError):
-    """The disk refused; after a failed fsync the process must end."""
+    """A disk operation failed. After a failed fsync the process must exit."""
 
     kind = "storage failed"
 
 
 class ProtocolViolation(DynamoError):
-    """A peer sent what no peer may send."""
+    """A peer sent a malformed or unexpected message."""
 
     kind = "protocol violation"
 
 
 class IncompatiblePeer(ProtocolViolation):
-    """The other side shares no protocol version with us."""
+    """The peer supports none of this side's protocol versions."""
 
     kind = "incompatible peer"
 
@@ -137,7 +135,7 @@ class WrongCluster(ProtocolViolation):
 
 
 class CursorTooOld(InvalidRequest):
-    """Changes behind the cursor may not be known any more: read the items, and follow anew."""
+    """Changes after the cursor were discarded: take a new cursor and reread the items."""
 
     kind = "cursor too old"
 
@@ -163,7 +161,7 @@ class Code(IntEnum):
 
 
 class Failure(NamedTuple):
-    """Why a request was not answered as asked, with its counts (a value, not an exception)."""
+    """An error as a value, with the quorum counts of the failed request."""
 
     code: Code
     message: str = ""
@@ -171,13 +169,13 @@ class Failure(NamedTuple):
     got: int = 0
     asked: int = 0
     causes: tuple[tuple[str, str], ...] = ()
-    """(node, cause) for each replica that did not answer well."""
+    """(node, cause) for each replica that failed or did not answer."""
     unknown: bool = False
-    """Whether a replica may hold the write all the same."""
+    """Whether the write may have been applied despite the failure."""
     retry_after_ms: int = 0
 
     def sentence(self) -> str:
-        """The failure in one line for a person."""
+        """Format the failure as one line."""
         text = self.message or self.code.name.lower().replace("_", " ")
         if self.needed:
             text += f": needed {self.needed}, got {self.got} of {self.asked} asked"
@@ -186,7 +184,7 @@ class Failure(NamedTuple):
         return text
 
     def error(self) -> DynamoError:
-        """The exception of this failure's row."""
+        """Return the exception for this failure."""
         kind = ERRORS[self.code]
         return kind(self) if issubclass(kind, Unavailable) else kind(self.sentence())
 
@@ -226,4 +224,4 @@ GRPC_STATUS: dict[Code, str] = {
     Code.WRITE_TOO_OLD: "ABORTED",
     Code.CURSOR_TOO_OLD: "OUT_OF_RANGE",
 }
-"""The status names of grpc, as words, so that this floor needs no grpc."""
+"""Statuses are given by name so that the core does not import grpc."""

@@ -1,1 +1,1 @@
-"""Documents that merge by themselves: counters, sets, registers, flags, extremes, maps of them."""
+"""CRDT documents: counters, sets, registers, flags, minima, maxima and maps of them."""

@@ -1,21 +1,16 @@
-"""What a change does to the entries that its coordinator holds: which go, and what comes.
+"""Which entries a CRDT change removes and adds at its coordinator.
 
-    change            goes                                    comes
-    ----------------  --------------------------------------  -----------------------------
-    add to a counter  nothing                                 the increment
-    add to a set      the same element, if it is there        the element
-    put a register    all values                              the value
-    raise a flag      all entries                             an entry
-    put an extreme    all numbers that the new one outdoes    the number, unless one is held
-                                                              that outdoes it
+    change            removes                               adds
+    ----------------  ------------------------------------  ---------------------------------
+    increment         nothing                               the increment
+    add to a set      the same element                      the element
+    put a register    all values                            the value
+    enable a flag     all entries                           one entry
+    put a min or max  the numbers that it equals or beats   the number, unless one beats it
+    removal           the entries that its context covers   nothing
 
-    removal           what is there and its author saw        nothing
-
-What goes was seen, by the coordinator or by who removes it, so nothing is replaced that was not
-observed; what others write meanwhile stands beside it, and reading adds it up
-(`dynamo.crdt.documents`).
-
-An entry holds only what its operation said, so two dots of one operation are the same event.
+Invariant: only observed entries are removed. Concurrent ones remain and are combined on read
+(`dynamo.crdt.documents`). An entry depends only on its request, so duplicates are identical.
 `dynamo.coordination.writes.counters` later folds increments into sums.
 """
 
@@ -37,12 +32,12 @@ from dynamo.errors import InvalidRequest
 
 
 class Step(NamedTuple):
-    """What a change does here."""
+    """The effect of one change on a list of entries."""
 
     replaced: tuple[int, ...]
-    """Which of the entries held go, by their places."""
+    """The indexes of the entries to remove."""
     payload: bytes | None
-    """What comes; None: the change is outdone already."""
+    """The entry to add, if any."""
 
 
 def counts(change: Change) -> bool:
@@ -58,40 +53,39 @@ def increments_counter(payload: bytes) -> bool:
         return False
 
 
-def applied(change: Change, held: Sequence[bytes], seen: Sequence[bool]) -> Step:
-    """What a change does where these entries are held.
+def applied(change: Change, stored: Sequence[bytes], seen: Sequence[bool]) -> Step:
+    """Return the effect of a change on the `stored` entries.
 
-    `seen`: for each, whether the author of a removal saw it. Raises InvalidRequest if something
-    else is at that address.
+    `seen` flags the entries that a removal's context covers. Raises InvalidRequest if the path
+    holds another type.
     """
     if isinstance(change, Removal):
         where = change.where()
-        there = [i for i, payload in enumerate(held) if lies_at(payload, where)]
-        return Step(tuple(i for i in there if seen[i]), None)
-    return _come(change, held)
+        matching = [i for i, payload in enumerate(stored) if lies_at(payload, where)]
+        return Step(tuple(i for i in matching if seen[i]), None)
+    return _plan_addition(change, stored)
 
 
-def _come(entry: Entry, held: Sequence[bytes]) -> Step:
-    """An entry comes."""
+def _plan_addition(entry: Entry, stored: Sequence[bytes]) -> Step:
     path, kind, _ = entry
     where = address(path, kind)
     change = packed(entry)
-    _refuse_another_kind(entry, where, held)
-    there = [i for i, payload in enumerate(held) if payload.startswith(where, 1)]
+    _check_kind(entry, where, stored)
+    matching = [i for i, payload in enumerate(stored) if payload.startswith(where, 1)]
     match kind:
         case Kind.COUNTER:
             return Step((), change)
         case Kind.SET:
-            return Step(tuple(i for i in there if held[i] == change), change)
+            return Step(tuple(i for i in matching if stored[i] == change), change)
         case Kind.REGISTER | Kind.FLAG:
-            return Step(tuple(there), change)
+            return Step(tuple(matching), change)
         case Kind.MAX | Kind.MIN:
             sign = 1 if kind is Kind.MAX else -1
-            numbers = {i: sign * _number(entry_of(held[i])) for i in there}
-            mark = sign * _number(entry)
-            outdone = any(number > mark for number in numbers.values())
-            below = tuple(i for i, number in numbers.items() if number <= mark)
-            return Step(() if outdone else below, None if outdone else change)
+            numbers = {i: sign * _number(entry_of(stored[i])) for i in matching}
+            candidate = sign * _number(entry)
+            is_beaten = any(number > candidate for number in numbers.values())
+            below = tuple(i for i, number in numbers.items() if number <= candidate)
+            return Step(() if is_beaten else below, None if is_beaten else change)
 
 
 def _number(entry: Entry) -> float:
@@ -99,25 +93,28 @@ def _number(entry: Entry) -> float:
     return entry.content
 
 
-def _refuse_another_kind(entry: Entry, where: bytes, held: Sequence[bytes]) -> None:
-    """A name means one thing: what is a counter here is no set, and no map. Two sides that do not
-    see each other may still make both; then each is read by its kind."""
-    above = [address(entry.path[:depth]) for depth in range(len(entry.path))]
+def _check_kind(entry: Entry, where: bytes, stored: Sequence[bytes]) -> None:
+    """Raise InvalidRequest if the path, a parent or a child holds another type.
+
+    Concurrent writers can still create both types; each is then readable by its kind.
+    """
+    parents = [address(entry.path[:depth]) for depth in range(len(entry.path))]
     here, field = address(entry.path), address(entry.path[:1])
-    for payload in [each for each in held if each.startswith(field, 1) or each[1:2] < _NAMES]:
+    for payload in [each for each in stored if each.startswith(field, 1) or each[1:2] < _NAMES]:
         if lies_at(payload, where):
             continue
-        if lies_at(payload, here) or any(_is_just_at(payload, path) for path in above):
+        if lies_at(payload, here) or any(_is_exactly_at(payload, path) for path in parents):
             other = entry_of(payload)
-            there = f"in the field {'.'.join(other.path)}" if other.path else "in this item"
-            raise InvalidRequest(f"there is a {other.kind.name.lower()} {there}")
+            place = f"in the field {'.'.join(other.path)}" if other.path else "in this item"
+            kind = other.kind.name.lower()
+            raise InvalidRequest(f"there is a {kind} {place}; remove it to change the type")
 
 
-def _is_just_at(payload: bytes, path: bytes) -> bool:
-    """Whether an entry is of the path itself, not of a field below it."""
-    behind = 1 + len(path)
-    return lies_at(payload, path) and payload[behind : behind + 1] < _NAMES
+def _is_exactly_at(payload: bytes, path: bytes) -> bool:
+    """Return whether the entry is at the path itself rather than below it."""
+    end = 1 + len(path)
+    return lies_at(payload, path) and payload[end : end + 1] < _NAMES
 
 
 _NAMES = b"\x80"
-"""Where msgpack's text begins; a kind is a small number."""
+"""Packed names start at or above this byte; packed kinds are below it."""

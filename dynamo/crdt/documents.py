@@ -1,7 +1,6 @@
-"""A document as a reader sees it: its entries added up.
+"""Compute a document's value from its entries.
 
-Law: what is read depends on the set of entries alone, not on their order, so replicas that hold the
-same record read the same; and records are joined like all others (dynamo.records.record).
+Invariant: the result depends only on the set of entries, so replicas with equal records agree.
 """
 
 from collections.abc import Callable, Iterable
@@ -11,7 +10,7 @@ from dynamo.crdt.entries import Entry, Kind, Path, address, entry_of, lies_at
 
 
 class Live(Protocol):
-    """An entry that nobody has replaced, as the store keeps it."""
+    """A stored entry that has not been replaced."""
 
     @property
     def payload(self) -> bytes | None:
@@ -19,67 +18,66 @@ class Live(Protocol):
 
     @property
     def stamp(self) -> int:
-        """When it was written; with the operation, the order of registers."""
+        """The write's stamp. Registers are ordered by (stamp, operation)."""
 
     @property
     def operation(self) -> bytes:
-        """Which operation wrote it."""
+        """The write's operation id."""
 
 
 Decode = Callable[[bytes], Any]
-"""From the bytes of an element, or of a register's value, to what the application put there."""
-_Found = tuple[Live, Entry]
+"""Decodes a set element or register value."""
+_DecodedEntry = tuple[Live, Entry]
 
 
 def below(live: Iterable[Live], path: Path, kind: Kind | None = None) -> list[Live]:
-    """The entries at an address; without a kind, those below it too."""
+    """Return the entries of a kind at a path or, without a kind, all at and below it."""
     where = address(path, kind)
     return [each for each in live if each.payload is not None and lies_at(each.payload, where)]
 
 
 def read(live: Iterable[Live], path: Path, kind: Kind, decode: Decode) -> Any:
-    """What is at an address: a number, a set, a value or None, True or False; a number or None."""
-    found = [(each, entry_of(each.payload)) for each in below(live, path, kind)]
-    return _shown(found, kind, decode)
+    """Return the value of one CRDT. An empty register, minimum or maximum is None."""
+    entries = [(each, entry_of(each.payload)) for each in below(live, path, kind)]
+    return _combine(entries, kind, decode)
 
 
 def parts(live: Iterable[Live], decode: Decode) -> list[tuple[Path, Kind, Any]]:
-    """All addresses at which there is anything, in order, and what is there."""
-    there: dict[tuple[Path, Kind], list[_Found]] = {}
+    """Return (path, kind, value) for every CRDT in the document, sorted."""
+    by_address: dict[tuple[Path, Kind], list[_DecodedEntry]] = {}
     for each in live:
         entry = entry_of(each.payload)
-        there.setdefault((entry.path, entry.kind), []).append((each, entry))
-    return [(*where, _shown(there[where], where[1], decode)) for where in sorted(there)]
+        by_address.setdefault((entry.path, entry.kind), []).append((each, entry))
+    return [(*where, _combine(by_address[where], where[1], decode)) for where in sorted(by_address)]
 
 
 def plain(live: Iterable[Live], path: Path, decode: Decode, element: Decode | None = None) -> Any:
-    """What is at a path, whatever it is, as plain values: a map is a dict of all that is in it.
-    None if there is nothing. `element` decodes what is in sets.
+    """Return the content of a path as Python values, with maps as dicts, or None if it is empty.
 
-    If two sides made different things of one name, the first kind is shown, a map last; each can be
-    read by its kind.
+    `element` decodes set elements. If concurrent writers gave one name several types, the lowest
+    kind is returned, and a map last.
     """
-    found = [(each, entry_of(each.payload)) for each in below(live, path)]
-    return _plain(found, len(path), decode, element or decode)
+    entries = [(each, entry_of(each.payload)) for each in below(live, path)]
+    return _to_python(entries, len(path), decode, element or decode)
 
 
-def _plain(found: list[_Found], depth: int, decode: Decode, element: Decode) -> Any:
-    """The same of entries whose paths begin alike, for so many names."""
-    kinds = [entry.kind for _, entry in found if len(entry.path) == depth]
+def _to_python(entries: list[_DecodedEntry], depth: int, decode: Decode, element: Decode) -> Any:
+    """Convert entries whose paths share the first `depth` names."""
+    kinds = [entry.kind for _, entry in entries if len(entry.path) == depth]
     if kinds:
         kind = min(kinds)
-        here = [one for one in found if len(one[1].path) == depth and one[1].kind is kind]
-        return _shown(here, kind, element if kind is Kind.SET else decode)
-    fields: dict[str, list[_Found]] = {}
-    for one in found:
-        fields.setdefault(one[1].path[depth], []).append(one)
-    shown = {name: _plain(fields[name], depth + 1, decode, element) for name in sorted(fields)}
-    return shown or None
+        here = [pair for pair in entries if len(pair[1].path) == depth and pair[1].kind is kind]
+        return _combine(here, kind, element if kind is Kind.SET else decode)
+    fields: dict[str, list[_DecodedEntry]] = {}
+    for pair in entries:
+        fields.setdefault(pair[1].path[depth], []).append(pair)
+    values = {name: _to_python(fields[name], depth + 1, decode, element) for name in sorted(fields)}
+    return values or None
 
 
-def _shown(found: list[_Found], kind: Kind, decode: Decode) -> Any:
-    """What entries of one address add up to."""
-    contents: list[Any] = [entry.content for _, entry in found]
+def _combine(entries: list[_DecodedEntry], kind: Kind, decode: Decode) -> Any:
+    """Combine the entries of one CRDT into its value."""
+    contents: list[Any] = [entry.content for _, entry in entries]
     match kind:
         case Kind.COUNTER:
             return sum(contents)
@@ -92,5 +90,5 @@ def _shown(found: list[_Found], kind: Kind, decode: Decode) -> Any:
         case Kind.MIN:
             return min(contents, default=None)
         case Kind.REGISTER:
-            latest = max(found, key=lambda one: (one[0].stamp, one[0].operation), default=None)
+            latest = max(entries, key=lambda pair: (pair[0].stamp, pair[0].operation), default=None)
             return None if latest is None else decode(latest[1].content)  # type: ignore[arg-type]

@@ -1,18 +1,14 @@
-"""What a document is made of: entries, each at an address. The store keeps each under its own dot.
+"""The encoding of document entries and removals, each one msgpack array.
 
-    payload = [name, …, kind, content]       one msgpack array
+    ["visits", COUNTER, 3]                   an increment or share of the counter `visits`
+    ["address", "city", REGISTER, b"Oslo"]   a register in a nested map
+    [SET, b"apples"]                         an element of an item that is itself a set
+    ["tags", 0, SET, b"red"]                 remove one element
+    ["address", 0, None, None]               remove everything at or below a path
 
-    ["visits", COUNTER, 3]                   of the counter `visits` in a map: one writer's share
-    ["address", "city", REGISTER, b"Oslo"]   of a register in a map in a map
-    [SET, b"apples"]                         the item itself is a set, and this is in it
-    ["tags", 0, SET, b"red"]                 a removal: of this element, of all that `kind` has
-    ["address", 0, None, None]               there, or of all that is there or below
-
-Several changes that are one are sent as a list of such payloads.
-
-A map is nothing of its own: it is there as long as anything is in it. No msgpack object begins with
-another one, so all that lies at an address, or below it, begins with the same bytes (behind the
-array's head), and finding it decodes nothing.
+Several atomic changes are sent as a list of such payloads. A map exists only through its fields.
+msgpack is prefix-free, so all entries at or below an address share a byte prefix after the array
+header and are found without decoding.
 """
 
 from collections.abc import Sequence
@@ -24,14 +20,13 @@ import msgpack
 from dynamo.errors import InvalidRequest
 
 DEPTH_MAX = 8
-"""Names in a path: maps in maps."""
+"""The maximum nesting of maps."""
 NAME_BYTES_MAX = 255
 INTEGER_MAX = (1 << 63) - 1
-"""Of a counter's share and of an extreme, on either side of zero."""
+"""The largest magnitude of a counter share, minimum or maximum."""
 CHANGES_MAX = 64
-"""That are applied as one. Raising it: a node is busy with them for longer (1 ms for each in a
-document of 1,000 entries), and once they are replaced a record forgets more operations of others;
-lowering it: who has more to change does it in several steps."""
+"""Changes per atomic request. Raising it: a request blocks the node for longer (1 ms per change at
+1,000 entries) and uses more of the retry window; lowering it: callers must split updates."""
 
 Path: TypeAlias = tuple[str, ...]
 """Names of fields, from the item down; empty for the item itself."""
@@ -39,22 +34,22 @@ Content: TypeAlias = int | float | bytes | bool
 
 
 class Kind(IntEnum):
-    """How entries at one address add up; a number keeps its meaning for ever."""
+    """The CRDT type. The numbers are stored and must never change."""
 
     COUNTER = 1
-    """Shares, by writer: their sum."""
+    """The sum of its entries."""
     SET = 2
-    """Elements. One that is added while it is removed stays."""
+    """Observed-remove set: an add wins over a concurrent removal."""
     REGISTER = 3
-    """Values: the latest."""
+    """The last write wins."""
     FLAG = 4
-    """Up while there is any entry. One that is raised while it is lowered stays up."""
+    """True while it has an entry: enabling wins over concurrent disabling."""
     MAX = 5
     MIN = 6
 
 
 class Entry(NamedTuple):
-    """One entry; as a change: what is to come."""
+    """A stored entry, or a change that adds it."""
 
     path: Path
     kind: Kind
@@ -62,37 +57,36 @@ class Entry(NamedTuple):
 
 
 class Removal(NamedTuple):
-    """A change that takes out what its author has seen at an address."""
+    """A change that removes the observed entries at an address."""
 
     path: Path
     kind: Kind | None = None
-    """Of whatever kind, and all below, without one."""
+    """None removes every kind, and all fields below the path."""
     element: bytes | None = None
-    """Of a set; all of them without one."""
+    """The set element to remove; None removes all."""
 
     def where(self) -> bytes:
-        """How the entries begin that it is about (`lies_at`)."""
-        begins = address(self.path, self.kind)
-        return begins if self.element is None else begins + _pack(self.element)
+        """Return the byte prefix of the affected entries."""
+        prefix = address(self.path, self.kind)
+        return prefix if self.element is None else prefix + _pack(self.element)
 
 
 Change: TypeAlias = Entry | Removal
 
 
 def address(path: Path, kind: Kind | None = None) -> bytes:
-    """How everything of this kind at the path begins, behind the head; without a kind, everything
-    at and below it."""
+    """Return the byte prefix of a kind at a path or, without a kind, of all at and below it."""
     packed = b"".join([_pack(name) for name in path])
     return packed if kind is None else packed + _pack(int(kind))
 
 
 def lies_at(payload: bytes, where: bytes) -> bool:
-    """Whether an entry is at this address."""
+    """Return whether an entry has the prefix returned by `address`."""
     return payload.startswith(where, 1)
 
 
 def packed(change: Change) -> bytes:
-    """The bytes of an entry, or of a removal. Raises InvalidRequest for what cannot be."""
+    """Validate and encode a change. Raises InvalidRequest."""
     try:
         if isinstance(change, Removal):
             _check_path(change.path)
@@ -101,15 +95,15 @@ def packed(change: Change) -> bytes:
             kind = None if change.kind is None else int(change.kind)
             data: bytes = _pack((*change.path, _REMOVAL, kind, change.element))
         else:
-            _check(*change)
+            _check_entry(*change)
             data = _pack((*change.path, int(change.kind), change.content))
     except (ValueError, TypeError, OverflowError) as error:
-        raise InvalidRequest(f"no change of a document: {error}") from None
+        raise InvalidRequest(f"invalid document change: {error}") from None
     return data
 
 
 def unpacked(payload: bytes) -> Change:
-    """The inverse. Raises InvalidRequest for bytes that `packed` did not make."""
+    """Decode one change. Raises InvalidRequest unless it is in canonical form."""
     change: Change
     try:
         parts = msgpack.unpackb(payload, use_list=False)
@@ -120,41 +114,41 @@ def unpacked(payload: bytes) -> Change:
             *path, number, content = parts
             change = Entry(tuple(path), Kind(number), content)
     except Exception as error:
-        raise InvalidRequest(f"these bytes are no change of a document: {error}") from None
+        raise InvalidRequest(f"the value is not a document change: {error}") from None
     if packed(change) != payload:
-        raise InvalidRequest("these bytes are a change of a document in another form")
+        raise InvalidRequest("the document change must use the shortest msgpack encoding")
     return change
 
 
 def packed_as_one(changes: Sequence[Change]) -> bytes:
-    """The bytes of changes that are applied together or not at all. Raises InvalidRequest."""
+    """Encode changes that are applied atomically. Raises InvalidRequest."""
     if not 0 < len(changes) <= CHANGES_MAX:
-        raise InvalidRequest(f"{len(changes)} changes are no change; 1 to {CHANGES_MAX} are one")
+        raise InvalidRequest(f"a request must have 1 to {CHANGES_MAX} changes, got {len(changes)}")
     each = [packed(change) for change in changes]
     data: bytes = each[0] if len(each) == 1 else _pack(each)
     return data
 
 
 def changes_of(payload: bytes) -> tuple[Change, ...]:
-    """The inverse. Raises InvalidRequest for bytes that `packed_as_one` did not make."""
+    """Decode a request's changes. Raises InvalidRequest unless they are in canonical form."""
     try:
         several = msgpack.unpackb(payload, use_list=False)
-        is_one = type(several[0]) is not bytes
+        is_single = type(several[0]) is not bytes
     except Exception:
-        is_one = True  # or none, which is said below
-    if is_one:
+        is_single = True  # decoding it below reports the error
+    if is_single:
         return (unpacked(payload),)
     changes = tuple(map(unpacked, several))
     if packed_as_one(changes) != payload:
-        raise InvalidRequest("these bytes are changes of a document in another form")
+        raise InvalidRequest("the list of document changes must use the shortest encoding")
     return changes
 
 
 def entry_of(payload: bytes | None) -> Entry:
-    """An entry that the store holds. Raises InvalidRequest if it is none."""
+    """Decode a stored entry. Raises InvalidRequest."""
     entry = unpacked(payload or b"")
     if isinstance(entry, Removal):
-        raise InvalidRequest("a removal leaves no entry")
+        raise InvalidRequest("expected a document entry, got a removal")
     return entry
 
 
@@ -163,17 +157,17 @@ def is_counter(payload: bytes | None) -> bool:
     return entry_of(payload).kind is Kind.COUNTER
 
 
-def _check(path: Path, kind: Kind, content: Content) -> None:
-    """Raise ValueError for an entry that cannot be."""
+def _check_entry(path: Path, kind: Kind, content: Content) -> None:
+    """Raise ValueError for an invalid entry."""
     _check_path(path)
     if type(content) not in _CONTENTS[kind]:
-        raise ValueError(f"a {kind.name.lower()} holds no {type(content).__name__}")
+        raise ValueError(f"a {kind.name.lower()} cannot hold {type(content).__name__}")
     if type(content) is int and abs(content) > INTEGER_MAX:
-        raise ValueError(f"{content} is beyond 64 bits")
-    if content != content:  # NaN is the one number that is in no order
-        raise ValueError("NaN is neither above nor below any number")
+        raise ValueError(f"{content} does not fit in 64 bits")
+    if content != content:
+        raise ValueError("NaN cannot be ordered")
     if kind is Kind.FLAG and content is not True:
-        raise ValueError("a flag is raised; lowering it takes its entries away")
+        raise ValueError("a flag entry must be True; disable the flag with a removal")
 
 
 def _check_path(path: Path) -> None:
@@ -181,11 +175,11 @@ def _check_path(path: Path) -> None:
         raise ValueError(f"a path has {len(path)} names, at most {DEPTH_MAX}")
     for name in path:
         if type(name) is not str or not 0 < len(name.encode()) <= NAME_BYTES_MAX:
-            raise ValueError(f"a field's name is text of 1 to {NAME_BYTES_MAX} bytes")
+            raise ValueError(f"a field name must be a string of 1 to {NAME_BYTES_MAX} bytes")
 
 
 _REMOVAL = 0
-"""Where an entry has its kind."""
+"""Marks a removal, in the position where an entry has its kind."""
 _CONTENTS: dict[Kind, tuple[type, ...]] = {
     Kind.COUNTER: (int,),
     Kind.SET: (bytes,),

@@ -1,19 +1,14 @@
-"""One hash tree over a set of items, to find where two replicas differ (the paper's section 4.7).
+"""An incremental Merkle tree that locates differences between replicas (Dynamo paper, 4.7).
 
                     0                           the root
           1         2    …    32                32 branches
        33 … 64   65 … 96      … 1056            1,024 leaves
 
-    node = XOR of the hashes of all items below it
+Invariant: a node is the XOR of the item hashes below it, so the tree depends only on the current
+items. Barring collisions (1 in 2**62), the differing leaves are those of the differing items.
 
-An item lies below the leaf that a hash of its key chooses, so hot ranges of keys spread out, and
-inserting never moves others. A change is one XOR in one leaf: the old hash out, the new hash in, in
-any order. The root changes with it; the branches are folded from the leaves where roots differ,
-which is rare.
-
-Laws (tests/properties/test_merkle_laws.py), but for hashes that collide, one pair in 2**62:
-equal sets of items have equal roots and unequal sets unequal ones; the leaves that differ are the
-leaves of the items that differ; a tree of any history of changes is the tree of what is left.
+A hash of the key selects the leaf, which spreads hot ranges. An update changes one leaf and the
+root; branches are recomputed only when they are requested.
 """
 
 import struct
@@ -32,18 +27,17 @@ ROOT: Final = 0
 FIRST_LEAF: Final = 1 + FANOUT
 NODES: Final = FIRST_LEAF + LEAVES
 TREE_BYTES: Final = 8 * NODES
-"""What a tree takes, however many items it covers: 8.3 KiB, so 2.1 MiB for 256 partitions."""
+"""8.3 KiB regardless of the item count, or 2.1 MiB for 256 partitions."""
 CHILDREN_BYTES: Final = 8 * FANOUT
-"""The hashes of a node's children as they travel."""
+"""The wire size of one node's child hashes."""
 
 _CHILDREN: Final = struct.Struct(f">{FANOUT}Q")
 _EMPTY: Final = array("Q", bytes(TREE_BYTES))
-"""What every tree begins with and none changes: a new epoch makes hundreds of them, and of a small
-store many partitions hold nothing."""
+"""Shared and copied on first write, because each epoch creates hundreds of often empty trees."""
 
 
 class HashTree:
-    """The hashes over one set of items; it does not know the items."""
+    """The hashes of a set of items; the items themselves are not stored."""
 
     __slots__ = ("_folded", "_hashes", "_root")
 
@@ -53,44 +47,40 @@ class HashTree:
         self._folded = True
 
     def change(self, leaf: int, before: int, after: int) -> None:
-        """An item below `leaf` (0 <= leaf < LEAVES) had the hash `before` and has `after`; 0 is
-        the hash of no item."""
-        both = before ^ after
+        """Replace an item's hash in a leaf (0 <= leaf < LEAVES). An absent item has hash 0."""
+        delta = before ^ after
         if self._hashes is _EMPTY:
             self._hashes = _EMPTY[:]
-        self._hashes[FIRST_LEAF + leaf] ^= both
-        self._root ^= both
+        self._hashes[FIRST_LEAF + leaf] ^= delta
+        self._root ^= delta
         self._folded = False
 
     def clear(self) -> None:
-        """Cover no item any more."""
         self._hashes, self._root, self._folded = _EMPTY, 0, True
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, HashTree) and self._nodes() == other._nodes()
 
     def hash(self, node: int) -> int:
-        """The hash of a node, 0 <= node < NODES. The root's, for which all trees are asked in
-        every exchange, is always there."""
+        """Return a node's hash (0 <= node < NODES). The root needs no recomputation."""
         return self._root if node == ROOT else self._nodes()[node]
 
     def children(self, node: int) -> bytes:
-        """The hashes of an inner node's children, for `differing` on another replica."""
-        return _CHILDREN.pack(*self._below(node))
+        """Pack an inner node's child hashes, for `differing` on another replica."""
+        return _CHILDREN.pack(*self._child_hashes(node))
 
     def differing(self, node: int, theirs: bytes) -> list[int]:
         """The children of an inner node whose hash differs from that in `theirs`."""
         first = first_child(node)
-        both = zip(self._below(node), _CHILDREN.unpack(theirs), strict=True)
-        return [first + place for place, (one, other) in enumerate(both) if one != other]
+        pairs = zip(self._child_hashes(node), _CHILDREN.unpack(theirs), strict=True)
+        return [first + index for index, (one, other) in enumerate(pairs) if one != other]
 
-    def _below(self, node: int) -> "array[int]":
-        """The hashes of an inner node's children; leaves need no folding."""
+    def _child_hashes(self, node: int) -> "array[int]":
         first = first_child(node)
         return (self._hashes if is_leaf(first) else self._nodes())[first : first + FANOUT]
 
     def _nodes(self) -> "array[int]":
-        """All hashes, those of inner nodes folded from the leaves' (about 50 us after a change)."""
+        """Return all hashes, recomputing inner nodes after a change (about 50 µs)."""
         hashes = self._hashes
         if not self._folded:
             for node in reversed(range(FIRST_LEAF)):
@@ -101,19 +91,17 @@ class HashTree:
 
 
 def leaf_of(key: bytes) -> int:
-    """The leaf of an item; a hash of its own, so that it has nothing to do with the partition."""
+    """Return a key's leaf, using a hash independent of the partition hash."""
     hashed: int = _hash(key, _SEED)
     return hashed % LEAVES
 
 
 def first_child(node: int) -> int:
-    """The first of an inner node's FANOUT children."""
     assert ROOT <= node < FIRST_LEAF, f"node {node} has no children"
     return 1 + node * FANOUT
 
 
 def is_leaf(node: int) -> bool:
-    """Whether a node is on the lowest level."""
     return node >= FIRST_LEAF
 
 

@@ -1,0 +1,1 @@
+"""The data model: keys, tables, causal histories, clocks and cursors."""

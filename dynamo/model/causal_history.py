@@ -1,19 +1,16 @@
-"""Causal histories: the vector clock of the paper's section 4.4, exact about what was not seen.
+"""Causal histories: version vectors with gaps (Dynamo paper, section 4.4).
 
-A *dot* is one write: (actor, counter). A history is a set of dots, held as a version vector
-(actor -> highest counter) and the *gaps* below it:
+Invariant: each method equals the same operation on a set of dots. A dot is one write, (actor,
+counter). The set is stored as each actor's highest counter plus the gaps below it:
 
     n1 ■■■■■□□□■■      vector {n1: 10}, gaps {n1: ((6, 8),)}      □ = not seen
 
-Almost every history has no gap; then it is a plain version vector and every operation takes the
-short way. Gaps say the truth in two places where a plain vector would lie, and where a lie loses
-an acknowledged write:
+Most histories have no gaps and take a fast path. In two cases a plain vector would claim unseen
+dots and lose acknowledged writes:
 
-- A coordinator that crashed may have shipped dots that it no longer remembers. After an unclean
-  start its new dots leave a gap over all that it may have forgotten (Riak's kv679 family).
-- A put's returned context covers its own dot but not siblings that the writer never saw.
-
-Law: every method equals the same operation on the sets of dots (tests/properties/test_history_laws.py).
+  - A crashed coordinator may have replicated dots that it no longer has. After an unclean start,
+    its new dots leave a gap over them (Riak's kv679).
+  - The context returned by a put covers its own dot, but not siblings that the writer never saw.
 """
 
 from collections.abc import Mapping
@@ -26,11 +23,11 @@ Interval = tuple[int, int]
 """First and last counter, both included."""
 
 ENDLESS: Final = 1 << 64
-"""Above every counter: `missing` ends with an interval that reaches it."""
+"""Greater than any counter; the upper end of the last `missing` interval."""
 
 
 class Dot(NamedTuple):
-    """One write: the counter-th of an actor in one partition (never reused)."""
+    """One write. Counters are per actor and partition, and never reused."""
 
     actor: Actor
     counter: int
@@ -61,7 +58,6 @@ class History(NamedTuple):
         )
 
     def union(self, other: "History") -> "History":
-        """All dots of both."""
         if not self.gaps and not other.gaps:
             vector = dict(self.vector)
             for actor, counter in other.vector.items():
@@ -76,27 +72,25 @@ class History(NamedTuple):
         )
 
     def with_dot(self, actor: Actor, counter: int, forgotten_up_to: int = 0) -> "History":
-        """This set and a new dot, the actor's highest.
+        """Return the history with a new highest dot of `actor`.
 
-        What lies between the actor's highest dot here and the new one is taken as seen, because
-        the actor itself issues in order, except what it may have forgotten: up to
-        `forgotten_up_to` (its counter at its last unclean start).
+        An actor issues dots in order, so the skipped ones count as seen, except those up to
+        `forgotten_up_to`, which it may have lost in a crash.
         """
         highest = self.vector.get(actor, 0)
         assert counter > highest, f"dot {actor}:{counter} is issued twice"
         vector = {**self.vector, actor: counter}
         if highest >= forgotten_up_to:
             return made(History, (vector, self.gaps))
-        hole = (highest + 1, min(forgotten_up_to, counter - 1))
-        return History(vector, {**self.gaps, actor: (*self.gaps.get(actor, ()), hole)})
+        gap = (highest + 1, min(forgotten_up_to, counter - 1))
+        return History(vector, {**self.gaps, actor: (*self.gaps.get(actor, ()), gap)})
 
     def with_lone_dot(self, actor: Actor, counter: int) -> "History":
-        """This set and one more dot, nothing else: dots between them stay unseen."""
-        alone = _from_missing({actor: ((1, counter - 1), (counter + 1, ENDLESS))})
-        return self.union(alone)
+        """Return the history with exactly one more dot; skipped dots become a gap."""
+        single = _from_missing({actor: ((1, counter - 1), (counter + 1, ENDLESS))})
+        return self.union(single)
 
     def without(self, dots: list[Dot]) -> "History":
-        """This set less the given dots."""
         if not dots:
             return self
         missing = {actor: self.missing(actor) for actor in self.vector}
@@ -106,11 +100,11 @@ class History(NamedTuple):
         return _from_missing(missing)
 
     def whole(self) -> "History":
-        """Every gap closed. Only for a record that all owners are known to hold alike."""
+        """Return the history without gaps. Safe only if all owners hold the same record."""
         return History(self.vector, NO_GAPS)
 
     def missing(self, actor: Actor) -> tuple[Interval, ...]:
-        """The complement for one actor, as intervals in order; the last one is endless."""
+        """Return the actor's unseen counters as sorted intervals; the last is unbounded."""
         return (*self.gaps.get(actor, ()), (self.vector.get(actor, 0) + 1, ENDLESS))
 
 
@@ -119,7 +113,7 @@ EMPTY: Final = History({}, NO_GAPS)
 
 
 def _from_missing(missing: Mapping[Actor, tuple[Interval, ...]]) -> History:
-    """The history whose complement is given. Actors without a dot disappear."""
+    """Build a history from its complement, omitting actors without dots."""
     vector, gaps = {}, {}
     for actor in sorted(missing):
         intervals = tuple(interval for interval in missing[actor] if interval[0] <= interval[1])
@@ -132,7 +126,7 @@ def _from_missing(missing: Mapping[Actor, tuple[Interval, ...]]) -> History:
 
 
 def _intersection(one: tuple[Interval, ...], other: tuple[Interval, ...]) -> tuple[Interval, ...]:
-    """What is in both, of two ordered lists of disjoint, non-touching intervals."""
+    """Intersect two sorted lists of disjoint, non-adjacent intervals."""
     found: list[Interval] = []
     i = j = 0
     while i < len(one) and j < len(other):
@@ -148,7 +142,7 @@ def _intersection(one: tuple[Interval, ...], other: tuple[Interval, ...]) -> tup
 
 
 def _with_interval(intervals: tuple[Interval, ...], added: Interval) -> tuple[Interval, ...]:
-    """One interval more; those that touch or overlap become one."""
+    """Add an interval, merging those that overlap or are adjacent."""
     merged: list[Interval] = []
     for first, last in sorted((*intervals, added)):
         if merged and first <= merged[-1][1] + 1:

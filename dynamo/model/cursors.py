@@ -1,24 +1,20 @@
-"""Who follows the changes of a table: how far, and from whom it can go on.
+"""Change stream cursors: a consumer's position in each member's log.
 
-    cursor = {n1/a: 812, n2/c: 97, n3/b: 430}      a vector of dots: who made it durable, and when
+    cursor = {n1/a: 812, n2/c: 97, n3/b: 430}      actor -> log position
 
-Each member numbers what it makes durable, in one order for all its partitions (`ports.Changed`). A
-cursor says how far each member's order was told. It names no coordinator and no owner, so any node
-goes on from it, by any ring.
+Invariant: every change that a member stored before its position was delivered, or is superseded by
+a later change of the item. This relies on owners repairing each other.
 
-Law: let every change that a member made durable before its number in the cursor have been told, or
-be held by a later one of the item. Then `advanced` keeps that true, as long as owners take over
-from each other what they lack.
+Each member has one order for all its partitions (`ports.Changed`). A cursor names no coordinator or
+owner, so any node can resume it under any ring.
 
-A member that cannot say any more what followed its number (a lost disk, a newcomer, an absence that
-was too long) is taken up again at its end, once others have told all they have; for an owner of
-every partition goes on, and it tells whatever reaches it later. Without such an owner the cursor is
-too old: something may have been missed that nobody will tell.
+A member that cannot resume (it lost its disk, has just joined, or has discarded the position)
+rejoins at the end of its log once the others are drained. That is safe while every partition has an
+owner that can resume, because repair brings missed writes to that owner. Otherwise the cursor is
+too old.
 
-Who owns a partition now may have been none when it was written to, and then tells nothing of what
-it was given as a new owner. So after a change of owners a cursor is too old as soon as N members
-cannot go on: they may be all that a write was with. And it is where nobody who has a number in it
-owns a partition any more.
+A new owner does not report the data transferred to it. After an ownership change the cursor is
+therefore also too old once N members cannot resume: they may be all the replicas of a write.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -33,41 +29,41 @@ from dynamo.errors import InvalidRequest
 from dynamo.model.types import Actor, NodeId
 
 CURSOR_FORMAT = b"\x03"
-"""Another one than that of a place between two items (dynamo.model.ranges)."""
+"""Distinct from the format of query cursors (dynamo.model.ranges)."""
 CURSOR_BYTES_MAX = 64 << 10
-"""Some 30 bytes for each member, so more than any honest one has."""
+"""Larger than any valid cursor, which takes about 30 bytes per member."""
 NUMBER_MAX = (1 << 63) - 1
 _CHECK_BYTES = 4
 
 
 class Cursor(NamedTuple):
-    """How far each member's order was told."""
+    """The log position up to which each member's changes were delivered."""
 
     numbers: Mapping[Actor, int]
     epoch: int = 0
-    """Of the ring by which it was made: by an older one owners would be passed over."""
+    """The ring epoch at creation. Resuming under an older ring would skip owners."""
     whole: int = 0
-    """Of the ring when all who have a number here had last told all they had."""
+    """The last epoch in which all members in the cursor were drained."""
     gone: int = 0
-    """How many have lost theirs since, for they could not go on."""
+    """How many members have lost their position since that epoch."""
 
 
 NOTHING_TOLD = Cursor({})
-"""Of who begins now."""
+"""Starts a stream at the current end of each log."""
 
 
 class Owning(NamedTuple):
-    """Who holds the items of a table, by the ring in force."""
+    """A table's replica placement under the current ring."""
 
     epoch: int
     n: int
     quorum: int
-    """Of so many owners of an item one has each acknowledged write."""
+    """Among this many owners, at least one holds each acknowledged write."""
     fewest: Callable[[AbstractSet[NodeId]], int]
-    """How many of some nodes own a partition: that one of which it is the fewest."""
+    """Return the minimum, over all partitions, of owners among the given nodes."""
     needed: int = 1
-    """So many owners of an item must go on: one where it is told in time what the others have, the
-    quorum where nobody repairs it (strong tables)."""
+    """Owners per partition that must be able to resume: one with anti-entropy, a quorum without
+    (strong tables)."""
 
     def covered(self, nodes: AbstractSet[NodeId]) -> bool:
         """Whether enough owners of every partition are among these nodes."""
@@ -75,98 +71,104 @@ class Owning(NamedTuple):
 
 
 class MemberChanges(NamedTuple):
-    """How far a member has told its changes."""
+    """One member's progress, from its response to a watch."""
 
     actor: Actor
     upto: int
     left: int
-    """How many are behind that."""
+    """Changes remaining after `upto`."""
     reaches: bool
-    """Whether these are all since the cursor's number; if not, `upto` is the end."""
+    """Whether the member could resume from the cursor. If not, `upto` is the end of its log."""
 
 
 class Missing(Enum):
-    """Why there is no next cursor."""
+    """Why a cursor cannot advance."""
 
-    UNREACHED = "who could go on from the cursor is not reached"
-    TOO_OLD = "the cursor is too old: changes behind it may not be known any more"
+    UNREACHED = "the nodes that can resume this cursor are unreachable; retry"
+    TOO_OLD = "the cursor is too old: later changes were discarded; take a new cursor and rescan"
 
 
 def advanced(
-    cursor: Cursor, told: Mapping[NodeId, MemberChanges], members: Iterable[NodeId], owning: Owning
+    cursor: Cursor,
+    responses: Mapping[NodeId, MemberChanges],
+    members: Iterable[NodeId],
+    ownership: Owning,
 ) -> Cursor | Missing:
-    """The cursor behind what was told. Who told nothing keeps its number."""
-    numbers, epoch = cursor.numbers, owning.epoch
+    """Return the cursor after these responses. Silent members keep their positions."""
+    numbers, epoch = cursor.numbers, ownership.epoch
     if not numbers:
-        begun = {each.actor: each.upto for each in told.values()}
-        enough = owning.fewest(told.keys()) >= owning.quorum
-        return Cursor(begun, epoch, epoch) if enough else Missing.UNREACHED
-    next_ = {each.actor: each.upto for each in told.values() if each.reaches}
-    went_on = {node for node, each in told.items() if each.reaches}
-    silent = set(members) - told.keys()
-    kept = {actor: at for actor, at in numbers.items() if node_of(actor) in silent}
-    next_ |= kept
-    lost = len(numbers.keys() - next_.keys())
+        ends = {each.actor: each.upto for each in responses.values()}
+        enough = ownership.fewest(responses.keys()) >= ownership.quorum
+        return Cursor(ends, epoch, epoch) if enough else Missing.UNREACHED
+    positions = {each.actor: each.upto for each in responses.values() if each.reaches}
+    resumed = {node for node, each in responses.items() if each.reaches}
+    silent = set(members) - responses.keys()
+    kept = {actor: position for actor, position in numbers.items() if node_of(actor) in silent}
+    positions |= kept
+    lost = len(numbers.keys() - positions.keys())
     whole, gone = cursor.whole, cursor.gone + lost
-    may_be_lost = lost and gone >= owning.n and whole < epoch - 1  # owners change in two epochs
-    if may_be_lost or not owning.covered(went_on | {node_of(actor) for actor in kept}):
+    may_be_lost = (
+        lost and gone >= ownership.n and whole < epoch - 1
+    )  # a ring change takes two epochs
+    if may_be_lost or not ownership.covered(resumed | {node_of(actor) for actor in kept}):
         return Missing.TOO_OLD
-    if lost and not owning.covered(went_on):
+    if lost and not ownership.covered(resumed):
         return Missing.UNREACHED
-    at_end = {node for node in went_on if not told[node].left}
-    if at_end == went_on and not kept:
+    drained = {node for node in resumed if not responses[node].left}
+    if drained == resumed and not kept:
         whole, gone = epoch, 0
-    if at_end == went_on and owning.covered(at_end):
-        next_ |= {each.actor: each.upto for each in told.values()}
-    return Cursor(next_, epoch, whole, gone)
+    if drained == resumed and ownership.covered(drained):
+        positions |= {each.actor: each.upto for each in responses.values()}
+    return Cursor(positions, epoch, whole, gone)
 
 
 def node_of(actor: Actor) -> NodeId:
-    """The node in one of its lives."""
+    """Return the node name in `node/incarnation`."""
     return NodeId(actor.rpartition("/")[0])
 
 
 def number_in(cursor: Cursor, node: NodeId) -> tuple[Actor, int]:
-    """A node's life and number; of none if it has no place in the cursor."""
+    """Return the node's actor and position in the cursor, or an empty actor and 0."""
     numbers = cursor.numbers.items()
-    return next(((actor, at) for actor, at in numbers if node_of(actor) == node), NOBODY)
+    return next(
+        ((actor, position) for actor, position in numbers if node_of(actor) == node), NOBODY
+    )
 
 
 NOBODY: tuple[Actor, int] = (Actor(""), 0)
 
 
 def encode_cursor(cursor: Cursor) -> bytes:
-    """Opaque for who holds it; equal for equal cursors."""
+    """Encode a cursor; equal cursors give equal bytes."""
     return sealed(msgpack.packb((dict(sorted(cursor.numbers.items())), *cursor[1:])))
 
 
 def sealed(packed: bytes) -> bytes:
-    """What is in a cursor, with its format and a check."""
+    """Add the format byte and checksum to a packed cursor."""
     body = CURSOR_FORMAT + packed
     return body + crc32(body).to_bytes(_CHECK_BYTES, "big")
 
 
 def decode_cursor(data: bytes) -> Cursor:
-    """The inverse; of no bytes NOTHING_TOLD. Raises InvalidRequest for what was cut, altered or
-    forged."""
+    """Decode a cursor; empty bytes start a new stream. Raises InvalidRequest."""
     if not data:
         return NOTHING_TOLD
     body, check = data[:-_CHECK_BYTES], data[-_CHECK_BYTES:]
-    whole = crc32(body).to_bytes(_CHECK_BYTES, "big") == check
-    if len(data) > CURSOR_BYTES_MAX or not whole or body[:1] != CURSOR_FORMAT:
-        raise InvalidRequest(_NO_CURSOR)
+    is_intact = crc32(body).to_bytes(_CHECK_BYTES, "big") == check
+    if len(data) > CURSOR_BYTES_MAX or not is_intact or body[:1] != CURSOR_FORMAT:
+        raise InvalidRequest(_INVALID_CURSOR)
     try:
         numbers, epoch, whole, gone = msgpack.unpackb(body[1:])
         named = all(type(actor) is str for actor in numbers)
         if named and all(map(_is_number, (*numbers.values(), epoch, whole, gone))):
             return Cursor(numbers, epoch, whole, gone)
-    except (ValueError, TypeError, AttributeError):  # other parts, or of another kind
+    except (ValueError, TypeError, AttributeError):  # wrong shape or types
         pass
-    raise InvalidRequest(_NO_CURSOR)
+    raise InvalidRequest(_INVALID_CURSOR)
 
 
-def _is_number(at: object) -> bool:
-    return type(at) is int and 0 <= at <= NUMBER_MAX
+def _is_number(position: object) -> bool:
+    return type(position) is int and 0 <= position <= NUMBER_MAX
 
 
-_NO_CURSOR = "a cursor is what an earlier watch of a table has given"
+_INVALID_CURSOR = "invalid cursor; pass one returned by an earlier watch, unchanged"

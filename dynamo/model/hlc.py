@@ -1,12 +1,11 @@
-"""Hybrid logical clock: stamps that follow causality and stay near the wall clock.
+"""Hybrid logical clock (Kulkarni et al., "Logical Physical Clocks", 2014, section 3).
 
-    stamp = max(wall << 16, highest seen + 1)
+    stamp = max(wall_ms << 16, highest observed + 1)
 
-A stamp orders the values of `lww` tables and bounds retry windows. It never decides what a vector
-already knows. The skew bound applies only where a stamp is made: a clock that another node's stamp
-would drag further than `skew_ms_max` ahead of its own wall does not follow it (Kulkarni et al.,
-"Logical Physical Clocks", 2014, section 3; scylladb#10966 is what happens without). Once the wall
-clock was set back by much more than that, stamps follow it: nobody would take those from before.
+Stamps order concurrent `lww` writes and bound retry windows; they never override version vectors.
+The clock ignores stamps more than `skew_ms_max` ahead of wall time, so one wrong clock cannot drag
+the others along (see scylladb#10966). After a large backward step it follows wall time again,
+because nodes would refuse its stamps otherwise.
 """
 
 from typing import Final
@@ -15,38 +14,38 @@ from dynamo.model.types import Stamp
 
 LOGICAL_BITS: Final = 16
 SET_BACK_MS: Final = 2_000
-"""A wall clock that is so much behind what it was, beyond the skew bound, was set back. Raising it:
-writes are refused for longer until time has caught up; lowering it: more stamps that go back."""
+"""A backward step larger than this plus the skew bound resets the clock. Raising it: writes are
+refused for longer after a step; lowering it: stamps go backward more often."""
 ABSURD_MS: Final = 366 * 86_400_000
-"""A stamp so far ahead of all clocks that a node knows is garbage, not the effect of a jump.
-Lowering it: honest writers are blamed after smaller jumps."""
+"""A stamp this far ahead of all known clocks is an invalid request rather than a clock jump.
+Lowering it: smaller jumps cause errors that clients do not retry."""
 STAMP_AHEAD: Final = "ahead of this node's clock"
-"""In the refusal of a stamp beyond the skew bound; a client that reads it compares clocks anew."""
+"""A protocol value: a client that finds it in a failure resynchronizes its clock."""
 
 
 class HybridClock:
-    """Makes stamps; one per node and per client."""
+    """The stamp generator of one node or client."""
 
-    __slots__ = ("_highest", "_skew", "_trust")
+    __slots__ = ("_highest", "_reset_beyond", "_skew")
 
     def __init__(self, skew_ms_max: int) -> None:
         self._highest = 0
         self._skew = skew_ms_max << LOGICAL_BITS
-        self._trust = skew_ms_max + SET_BACK_MS << LOGICAL_BITS
+        self._reset_beyond = skew_ms_max + SET_BACK_MS << LOGICAL_BITS
 
     def next(self, wall_ms: int, above: int = 0) -> Stamp:
-        """A stamp above every one made here since the wall clock was last set back, above `above`,
-        and not behind the wall clock.
+        """Return a stamp that is at least wall time and above all others since the last reset.
 
-        `above` is a stamp that the new one must exceed because its value is overwritten
-        (causality first), however far ahead it is.
+        It also exceeds `above`, the stamp of a value being replaced, however far ahead that is.
         """
         wall = wall_ms << LOGICAL_BITS
-        self._highest = wall if self._highest > wall + self._trust else max(self._highest + 1, wall)
+        self._highest = (
+            wall if self._highest > wall + self._reset_beyond else max(self._highest + 1, wall)
+        )
         return Stamp(max(self._highest, above + 1))
 
     def observe(self, stamp: int, wall_ms: int) -> None:
-        """Learn another's stamp, unless it is further ahead than the skew bound."""
+        """Advance to a remote stamp unless it is beyond the skew bound."""
         if self._highest < stamp <= (wall_ms << LOGICAL_BITS) + self._skew:
             self._highest = stamp
 

@@ -1,13 +1,12 @@
-r"""Item keys: one ordered byte string for partition, table, partition key and sort key.
+"""Item keys: partition, table, partition key and sort key in one ordered byte string.
 
     partition (2 bytes) · table (4 bytes) · partition key, escaped · 00 01 · sort key
 
-Escaping writes each 00 of the partition key as 00 FF, so that the order of item keys is the order
-of (partition, table, partition key, sort key), and all items of one partition key lie together.
-The sort key comes last and needs no escape.
+Each 00 in the partition key is escaped as 00 FF, so byte order equals tuple order and the items of
+one partition key are contiguous. The sort key comes last and needs no escaping.
 
-What an owner remembers of an item of a strong table lies apart from all records (dynamo.strong), so
-that nobody who merges, compares or hands over records meets it:
+The Paxos registers of strong tables have their own prefix, which hides them from record merging,
+anti-entropy and handoff:
 
     FF FF FF FF FF FE · item key
 """
@@ -18,30 +17,29 @@ from dynamo.limits import Limits
 from dynamo.model.types import ItemKey, PartitionId, TableId
 
 TABLE_ID_MAX: Final = (1 << 32) - 3
-"""The number above it bounds the last partition's keys, so no table has it; hints and registers are
-kept under the numbers from there on."""
+"""Higher ids are reserved: in the last partition they are the prefixes of registers and hints."""
 
 ITEM_KEY_BYTES_MIN: Final = 8
-"""Partition, table and the end of an empty partition key."""
+"""Partition, table and the terminator of an empty partition key."""
 
 _END: Final = b"\x00\x01"
 _REGISTERS: Final = b"\xff" * 5 + b"\xfe"
 REGISTERS: Final = ItemKey(_REGISTERS), ItemKey(b"\xff" * 6)
-"""(after, until), both excluded, of all keys of registers."""
+"""The exclusive bounds of all register keys."""
 
 
 def item_key(
     partition: PartitionId, table: TableId, partition_key: bytes, sort_key: bytes
 ) -> ItemKey:
-    """The item's key in logs, tables and messages between nodes."""
-    if 0 in partition_key:  # the number: bytes are five times as slow to look for
+    """Return the key that identifies an item on disk and between nodes."""
+    if 0 in partition_key:  # five times faster than searching for b"\x00"
         partition_key = partition_key.replace(b"\x00", b"\x00\xff")
     prefix = partition << 32 | table
     return ItemKey(prefix.to_bytes(6, "big") + partition_key + _END + sort_key)
 
 
 def item_key_bytes_max(limits: Limits) -> int:
-    """No legal item has a longer key: every byte of the partition key may need an escape."""
+    """Return the longest possible item key, in which every partition key byte is escaped."""
     return 6 + 2 * limits.key_bytes_max + len(_END) + limits.sort_key_bytes_max
 
 
@@ -53,17 +51,15 @@ def parse_item_key(key: ItemKey) -> tuple[PartitionId, TableId, bytes, bytes]:
 
 
 def partition_of_key(key: ItemKey) -> PartitionId:
-    """The partition in an item key."""
     return PartitionId(key[0] << 8 | key[1])
 
 
 def table_of_key(key: ItemKey) -> TableId:
-    """The table in an item key."""
     return TableId(key[2] << 24 | key[3] << 16 | key[4] << 8 | key[5])
 
 
 def partition_bounds(partition: PartitionId) -> tuple[ItemKey, ItemKey]:
-    """(after, until), both excluded, between which all item keys of the partition lie."""
+    """Return the exclusive bounds of a partition's item keys."""
     prefix = partition.to_bytes(2, "big")
     return ItemKey(prefix), ItemKey(
         (partition + 1).to_bytes(3, "big")[-2:]
@@ -73,18 +69,17 @@ def partition_bounds(partition: PartitionId) -> tuple[ItemKey, ItemKey]:
 
 
 def table_bounds(partition: PartitionId, table: TableId) -> tuple[ItemKey, ItemKey]:
-    """The same for the items of one table in a partition."""
+    """Return the exclusive bounds of one table's item keys in a partition."""
     prefix = partition << 32 | table
     return ItemKey(prefix.to_bytes(6, "big")), ItemKey((prefix + 1).to_bytes(6, "big"))
 
 
 def register_key(key: ItemKey) -> ItemKey:
-    """Where an owner remembers what it accepted for an item of a strong table."""
+    """Return the key of a strong item's acceptor state."""
     return ItemKey(_REGISTERS + key)
 
 
 def is_register_key(key: bytes) -> bool:
-    """Whether `register_key` made it."""
     return key.startswith(_REGISTERS)
 
 
@@ -94,6 +89,6 @@ def item_of_register(key: ItemKey) -> ItemKey:
 
 
 def register_bounds(partition: PartitionId) -> tuple[ItemKey, ItemKey]:
-    """(after, until) of all registers of a partition, as `partition_bounds`."""
+    """Return the exclusive bounds of a partition's register keys."""
     first, until = partition_bounds(partition)
     return register_key(first), register_key(until)

@@ -1,12 +1,8 @@
-"""Items in the order of their keys: which are asked for, and how far one has come.
+"""Key ranges and cursors for queries (one partition key) and scans (all partitions in order).
 
-    query   the items of one partition key          after ──item─item─item──▶ until
-    scan    those of a table, by partitions         partition 0 ─▶ 1 ─▶ ... ─▶ Q-1
-
-Law: a span is an open interval of item keys in one partition of one table, so what is left behind
-any item is a span again.
-
-A cursor is a place between two items and names no node: it holds through every change of the ring.
+Invariant: a range is an open interval of item keys within one partition of one table, so the
+remainder after any item is again a range. A cursor is a key and names no node, so it survives ring
+changes.
 """
 
 from itertools import pairwise
@@ -22,41 +18,41 @@ _CHECK_BYTES = 4
 
 
 class KeyRange(NamedTuple):
-    """All item keys with after < key < until, from the last one down if `reverse`."""
+    """The item keys with after < key < until, descending if `reverse`."""
 
     after: ItemKey
     until: ItemKey
     reverse: bool = False
 
     def behind(self, key: ItemKey) -> "KeyRange":
-        """What is left when everything as far as `key` was seen."""
+        """Return the remainder after `key`."""
         return self._replace(until=key) if self.reverse else self._replace(after=key)
 
     @property
     def edge(self) -> ItemKey:
-        """Where it begins, in its direction."""
+        """The bound at which iteration starts."""
         return self.until if self.reverse else self.after
 
     @property
     def end(self) -> ItemKey:
-        """Where it ends."""
+        """The bound at which iteration stops."""
         return self.after if self.reverse else self.until
 
     def holds(self, keys: list[ItemKey]) -> bool:
-        """Whether the keys lie in it, in its order, each once."""
-        places = [self.after, *(reversed(keys) if self.reverse else keys), self.until]
-        return not keys or all(one < next_ for one, next_ in pairwise(places))
+        """Return whether the keys are within the range, distinct and in its order."""
+        bounded = [self.after, *(reversed(keys) if self.reverse else keys), self.until]
+        return not keys or all(one < next_ for one, next_ in pairwise(bounded))
 
 
 class RangeScan(NamedTuple):
-    """What is still to be read: this span, and then the partitions up to `partitions`."""
+    """The unread part of a query or scan: `span`, then any remaining partitions."""
 
     span: KeyRange
     partitions: int = 0
-    """Of a scan: Q. Zero for a query, which has one span only."""
+    """The ring's partition count for a scan; 0 for a query."""
 
     def behind(self, upto: ItemKey) -> "RangeScan | None":
-        """What is left after a page that ended at `upto`, or (empty) with its span, if anything."""
+        """Return the remainder after a page, or None. An empty `upto` means the range ended."""
         if upto:
             return self._replace(span=self.span.behind(upto))
         partition = PartitionId(partition_of_key(self.span.after) + 1)
@@ -65,17 +61,17 @@ class RangeScan(NamedTuple):
         return self._replace(span=KeyRange(*table_bounds(partition, table_of_key(self.span.after))))
 
     def resumed(self, cursor: bytes) -> "RangeScan":
-        """Going on where an earlier one of the same kind was left. Raises InvalidRequest."""
-        place = decode_cursor(cursor)
+        """Return the remainder after a cursor of the same query or scan. Raises InvalidRequest."""
+        position = decode_cursor(cursor)
         span = self.span
         if self.partitions:
-            partition = partition_of_key(place)
+            partition = partition_of_key(position)
             span = KeyRange(*table_bounds(partition, table_of_key(span.after)))
             if partition >= self.partitions:
-                raise InvalidRequest("the cursor was made by another cluster")
-        if not span.after <= place <= span.until:
-            raise InvalidRequest("the cursor was made for another query")
-        return self._replace(span=span.behind(place))
+                raise InvalidRequest("the cursor belongs to another cluster; restart the scan")
+        if not span.after <= position <= span.until:
+            raise InvalidRequest("the cursor belongs to another query; use the same key and range")
+        return self._replace(span=span.behind(position))
 
 
 def query_of(
@@ -89,45 +85,45 @@ def query_of(
     reverse: bool = False,
     sort_key_bytes_max: int,
 ) -> RangeScan:
-    """The items of one partition key with start <= sort key < stop that begin with `prefix`."""
-    every = item_key(partition, table, key, b"")
+    """Select the sort keys of one partition key that are in [start, stop) and have `prefix`."""
+    base = item_key(partition, table, key, b"")
     first = max(start, prefix)
-    # Without a first one: nothing sorts between the end of the partition key and half of that end.
-    after = every + _before(first, sort_key_bytes_max) if first else every[:-1]
-    until = _above(every + prefix)
+    # Without a lower bound, cut the terminator in half: no key sorts between that and the first
+    # item.
+    after = base + _predecessor(first, sort_key_bytes_max) if first else base[:-1]
+    until = _prefix_end(base + prefix)
     if stop is not None:
-        until = min(until, every + stop)
+        until = min(until, base + stop)
     return RangeScan(KeyRange(ItemKey(after), ItemKey(until), reverse))
 
 
 def scan_of(table: TableId, partitions: int) -> RangeScan:
-    """All items of a table."""
+    """Select all items of a table."""
     return RangeScan(KeyRange(*table_bounds(PartitionId(0), table)), partitions)
 
 
-def encode_cursor(place: ItemKey) -> bytes:
-    """Opaque for who holds it."""
-    body = CURSOR_FORMAT + place
+def encode_cursor(position: ItemKey) -> bytes:
+    body = CURSOR_FORMAT + position
     return body + crc32(body).to_bytes(_CHECK_BYTES, "big")
 
 
 def decode_cursor(cursor: bytes) -> ItemKey:
-    """The inverse. Raises InvalidRequest for what was cut or altered."""
+    """Return the key in a cursor. Raises InvalidRequest if the cursor is corrupt."""
     body, check = cursor[:-_CHECK_BYTES], cursor[-_CHECK_BYTES:]
-    whole = crc32(body).to_bytes(_CHECK_BYTES, "big") == check
-    if not whole or body[:1] != CURSOR_FORMAT or len(body) < 7:
-        raise InvalidRequest("a cursor is what an earlier query or scan has given")
+    is_intact = crc32(body).to_bytes(_CHECK_BYTES, "big") == check
+    if not is_intact or body[:1] != CURSOR_FORMAT or len(body) < 7:
+        raise InvalidRequest("invalid cursor; pass one returned by an earlier query or scan")
     return ItemKey(body[1:])
 
 
-def _before(key: bytes, bytes_max: int) -> bytes:
-    """The greatest string of at most so many bytes that is less than `key`, which is not empty."""
+def _predecessor(key: bytes, bytes_max: int) -> bytes:
+    """Return the greatest string of at most `bytes_max` bytes below the non-empty `key`."""
     if key[-1] == 0:
         return key[:-1]
     return key[:-1] + bytes([key[-1] - 1]) + b"\xff" * (bytes_max - len(key))
 
 
-def _above(key: bytes) -> bytes:
-    """The least string that is greater than all that begin with `key`, which is not all FF."""
+def _prefix_end(key: bytes) -> bytes:
+    """Return the least string above all with the prefix `key`, which must not be all FF."""
     key = key.rstrip(b"\xff")
     return key[:-1] + bytes([key[-1] + 1])

@@ -1,15 +1,14 @@
-"""Which tables a cluster has: one value, agreed on like its ring and under its epoch's number.
+"""The cluster's tables: an immutable value agreed on with the ring, per epoch (decision 025).
 
-    create ─▶ an id that no table ever had ─▶ there
-    alter  ─▶ the stricter of before and after ─▶ all owners in sync ─▶ settled: as it was wanted
-    drop   ─▶ gone; the id is spent, and whatever arrives for it is refused
+    create ─▶ a table id that was never used
+    alter  ─▶ the stricter of the old and new quorums ─▶ owners in sync ─▶ the new quorums
+    drop   ─▶ the id is retired, and requests for it are refused
 
-Law, while a table settles: with N = max(N, N'), a quorum of k before is k + N - N(before) now, and
-likewise after. So it is one of the old owners and one of the new at once, whoever answers, and who
-still goes by the table as it was meets whoever goes by it as it will be.
+Invariant: during a transition from N to N', a quorum of k out of N becomes k + max(N, N') - N, and
+likewise for N'. It is then a quorum of both the old and the new owners, so requests under either
+definition overlap.
 
-The tables of cluster.yml are those of the first epoch; later ones are changed by orders alone
-(`dynamo.membership.reconfiguration.member_commands`, decision 025).
+cluster.yml defines the tables of the first epoch only; admin commands make all later changes.
 """
 
 from collections.abc import Iterable, Mapping
@@ -24,11 +23,11 @@ from dynamo.model.keys import TABLE_ID_MAX
 from dynamo.model.types import TableId
 
 TABLES_MAX = 256
-"""Of a cluster. Raising it: every epoch and every answer to a client that asks for them is longer,
-by about 150 bytes a table."""
+"""Tables per cluster. Raising it: each epoch and discovery response grows by about 150 bytes per
+table."""
 FIXED = ("id", "name", "conflict_rule")
-"""What a table has for ever: data is kept under its id, clients know its name, and records that
-were merged by one rule would lose by another."""
+"""Immutable fields: data is keyed by the id, clients use the name, and another conflict rule would
+drop values from existing records."""
 
 Options: TypeAlias = Mapping[str, Any]
 """Fields of a `TableConfig` by name."""
@@ -36,36 +35,35 @@ Options: TypeAlias = Mapping[str, Any]
 
 @dataclass(frozen=True, kw_only=True)
 class SettlingTable(TableConfig):
-    """A table that was altered, in force until its owners are in sync: the stricter of both."""
+    """An altered table with the stricter of its old and new quorums, until owners are in sync."""
 
     extra: int = 0
     w_least: int = 0
 
 
 class Schema(NamedTuple):
-    """All tables, and what must not be forgotten of those that were."""
+    """The table definitions and the ids of dropped tables."""
 
     version: int
-    """The epoch in which they became these; 0: nobody has said yet."""
+    """The epoch of the last change; 0 if no schema was agreed on yet."""
     tables: tuple[TableConfig, ...] = ()
-    """As they are wanted, by id."""
+    """The target definitions, sorted by id."""
     before: tuple[TableConfig, ...] = ()
-    """As those were that were altered since their owners were last in sync."""
+    """The previous definitions of tables in a quorum transition."""
     next_id: int = 1
-    """No table ever had it, nor any above it."""
+    """This id and all higher ones are unused."""
     dropped: tuple[tuple[int, int], ...] = ()
-    """First and last of the ids whose data is to be removed, ascending; none touches another."""
+    """The ids of dropped tables, as sorted, inclusive, non-adjacent ranges."""
 
     def in_force(self) -> tuple[TableConfig, ...]:
-        """The tables as everybody must go by them now."""
-        return _in_force(self.tables, self.before)
+        """Return the definitions that requests must use now."""
+        return _effective_tables(self.tables, self.before)
 
     def is_dropped(self, id: int) -> bool:
-        """Whether a table had this id and is gone."""
         return any(first <= id <= last for first, last in self.dropped)
 
     def table(self, name: str) -> TableConfig:
-        """The table called `name`, as it is wanted. Raises InvalidRequest."""
+        """Return a table's target definition. Raises InvalidRequest."""
         for table in self.tables:
             if table.name == name:
                 return table
@@ -73,68 +71,74 @@ class Schema(NamedTuple):
         raise InvalidRequest(f"no table is called {name!r}; there are {known}")
 
     def created(self, name: str, options: Options, holders: int, limits: Limits) -> "Schema":
-        """With one more table; what `options` do not say is chosen for the `holders`, the nodes
-        that hold data. Raises InvalidRequest with the reason."""
+        """Return the schema with a new table. Raises InvalidRequest.
+
+        `holders`, the number of nodes that store data, bounds N and its default.
+        """
         if any(table.name == name for table in self.tables):
-            raise InvalidRequest(f"there is a table {name} already")
+            raise InvalidRequest(f"table {name} already exists; choose another name")
         if len(self.tables) >= TABLES_MAX:
-            raise InvalidRequest(f"there are {TABLES_MAX} tables, no more can be")
+            raise InvalidRequest(f"the limit of {TABLES_MAX} tables is reached; drop one first")
         if self.next_id > TABLE_ID_MAX:
-            raise InvalidRequest("all ids of tables are spent")
+            raise InvalidRequest("all table ids are used up; reuse a table or start a new cluster")
         if "id" in options or "name" in options:
-            raise InvalidRequest("a table's id is given to it, and its name is said once")
+            raise InvalidRequest("id and name are not table options; remove them")
         n = options.get("n", min(3, holders))
         majority = n // 2 + 1 if type(n) is int else 1
-        wanted = {"n": n, "r": majority, "w": majority, **options}
-        table = _made({"name": name, "id": self.next_id, **wanted}, holders, limits)
+        settings = {"n": n, "r": majority, "w": majority, **options}
+        table = _build_table({"name": name, "id": self.next_id, **settings}, holders, limits)
         return self._replace(tables=(*self.tables, table), next_id=self.next_id + 1)
 
     def altered(self, name: str, options: Options, holders: int, limits: Limits) -> "Schema":
-        """With other values of a table's fields; those that make it answer differently settle
-        first. Raises InvalidRequest with the reason."""
+        """Return the schema with changed options; new quorums start a transition.
+
+        Raises InvalidRequest.
+        """
         old = self.table(name)
         for field in FIXED:
             if field in options and options[field] != getattr(old, field):
                 raise InvalidRequest(
-                    f"the {field} of {name} is {getattr(old, field)} for ever: data is kept by it; "
-                    "create another table and copy what is to stay"
+                    f"the {field} of {name} is {getattr(old, field)} and cannot be changed; "
+                    "create another table and copy the data"
                 )
-        table = _made({**_fields_of(old), **options}, holders, limits)
+        table = _build_table({**_fields_of(old), **options}, holders, limits)
         if table == old:
-            raise InvalidRequest(f"{name} is like that already")
+            raise InvalidRequest(f"{name} already has these settings")
         if table.n != old.n and old.is_strong:
-            raise InvalidRequest("the N of a strong table stays: its owners vote on each item")
+            raise InvalidRequest("the N of a strong table cannot be changed; copy to a new table")
         tables = tuple(table if each.id == old.id else each for each in self.tables)
-        was = next((each for each in self.before if each.id == old.id), old)
+        previous = next((each for each in self.before if each.id == old.id), old)
         before = [each for each in self.before if each.id != old.id]
-        if _quorums(was) != _quorums(table):
-            before.append(was)
+        if _quorums(previous) != _quorums(table):
+            before.append(previous)
         return self._replace(tables=tables, before=_sorted(before))
 
     def without(self, name: str, id: int = 0) -> "Schema":
-        """After a table was dropped. `id`: which one was meant, if that is known: its name may be
-        another's by now. Raises InvalidRequest."""
-        gone = self.table(name).id
-        if id not in (0, gone):
-            raise InvalidRequest(f"{name} is another table by now: its id is {gone}, not {id}")
+        """Return the schema without a table. Raises InvalidRequest.
+
+        A nonzero `id` guards against dropping a newer table of the same name.
+        """
+        dropped_id = self.table(name).id
+        if id not in (0, dropped_id):
+            raise InvalidRequest(f"{name} was recreated: its id is {dropped_id}, not {id}")
         return self._replace(
-            tables=tuple(each for each in self.tables if each.id != gone),
-            before=tuple(each for each in self.before if each.id != gone),
-            dropped=_with_id(self.dropped, gone),
+            tables=tuple(each for each in self.tables if each.id != dropped_id),
+            before=tuple(each for each in self.before if each.id != dropped_id),
+            dropped=_with_id(self.dropped, dropped_id),
         )
 
     def settled(self) -> "Schema":
-        """All owners are in sync: every table is as it is wanted."""
+        """Return the schema with all quorum transitions finished."""
         return self._replace(before=())
 
     def as_value(self) -> tuple[Any, ...]:
-        """For msgpack."""
+        """Convert to plain values for msgpack."""
         tables, before = ([table_as_value(t) for t in each] for each in (self.tables, self.before))
         return self.version, tables, before, self.next_id, self.dropped
 
     @staticmethod
     def from_value(value: Any) -> "Schema":
-        """The inverse, lists or tuples. Raises InvalidRequest with the reason."""
+        """Parse the result of `as_value`, as lists or tuples. Raises InvalidRequest."""
         try:
             version, tables, before, next_id, dropped = value
             return Schema(
@@ -145,21 +149,21 @@ class Schema(NamedTuple):
                 tuple((int(first), int(last)) for first, last in dropped),
             )
         except (TypeError, ValueError) as error:
-            raise InvalidRequest(f"no tables: {error}") from error
+            raise InvalidRequest(f"malformed schema: {error}") from error
 
 
 NO_SCHEMA = Schema(0)
-"""Of an epoch that was kept before tables were agreed on."""
+"""The schema of a stored epoch that has none."""
 
 
 def founding_schema(tables: Iterable[TableConfig]) -> Schema:
-    """That of the first epoch, with the tables of cluster.yml."""
+    """Return the first epoch's schema, given the tables of cluster.yml."""
     listed = _sorted(tables)
     return Schema(1, listed, next_id=max((table.id for table in listed), default=0) + 1)
 
 
 def stricter(before: TableConfig, after: TableConfig) -> SettlingTable:
-    """The table whose every quorum is one before and one after (the law above)."""
+    """Return a table whose quorums satisfy both definitions."""
     n, least = max(before.n, after.n), min(before.n, after.n)
     stricter = {
         letter: max(getattr(table, letter) - (table.n - least) for table in (before, after))
@@ -171,15 +175,13 @@ def stricter(before: TableConfig, after: TableConfig) -> SettlingTable:
 
 
 def table_as_value(table: TableConfig) -> dict[str, Any]:
-    """A table for msgpack: its fields by name."""
     return asdict(table)
 
 
 def table_from(value: Any) -> TableConfig:
-    """The inverse. What a later version may have added is left alone; InvalidRequest for the
-    rest."""
+    """Parse a table, ignoring fields added by later versions. Raises InvalidRequest."""
     if not isinstance(value, Mapping):
-        raise InvalidRequest("a table is its fields by name")
+        raise InvalidRequest(f"a table must be a mapping, got {type(value).__name__}")
     kind = SettlingTable if "extra" in value else TableConfig
     known = {field.name for field in fields(kind)}
     try:
@@ -189,34 +191,34 @@ def table_from(value: Any) -> TableConfig:
 
 
 @lru_cache(maxsize=4)
-def _in_force(
+def _effective_tables(
     tables: tuple[TableConfig, ...], before: tuple[TableConfig, ...]
 ) -> tuple[TableConfig, ...]:
-    was = {table.id: table for table in before}
-    return tuple(stricter(was[t.id], t) if t.id in was else t for t in tables)
+    previous = {table.id: table for table in before}
+    return tuple(stricter(previous[t.id], t) if t.id in previous else t for t in tables)
 
 
 def _quorums(table: TableConfig) -> tuple[int, int, int, bool]:
-    """What must settle before another is in force."""
+    """Return the settings whose change needs a transition."""
     return table.n, table.r, table.w, table.sloppy
 
 
-def _made(wanted: dict[str, Any], holders: int, limits: Limits) -> TableConfig:
-    """The table with these fields. Raises InvalidRequest with what is wrong with them."""
+def _build_table(settings: dict[str, Any], holders: int, limits: Limits) -> TableConfig:
+    """Validate the settings and build the table. Raises InvalidRequest."""
     known = [field.name for field in fields(TableConfig)]
-    for name in wanted:
+    for name in settings:
         if name not in known:
-            raise InvalidRequest(f"a table has no {name}; it has {', '.join(known)}")
+            raise InvalidRequest(f"unknown table option {name}; use one of {', '.join(known)}")
     try:
-        table = TableConfig(**wanted)
+        table = TableConfig(**settings)
         for name in ("value_bytes_max", "siblings_max"):
-            bound, most = getattr(table, name), getattr(limits, name)
-            if bound is not None and bound > most:
-                raise ConfigError(f"tables.{table.name}.{name}", f"{bound} is above {most}")
+            bound, limit = getattr(table, name), getattr(limits, name)
+            if bound is not None and bound > limit:
+                raise ConfigError(f"tables.{table.name}.{name}", f"{bound} is above {limit}")
     except (ConfigError, TypeError, ValueError) as error:
         raise InvalidRequest(str(error)) from error
     if table.n > holders:
-        raise InvalidRequest(f"N={table.n} is above the {holders} nodes that hold data")
+        raise InvalidRequest(f"N={table.n} is above the {holders} nodes that hold data; lower N")
     return table
 
 
@@ -229,12 +231,11 @@ def _sorted(tables: Iterable[TableConfig]) -> tuple[TableConfig, ...]:
 
 
 def _with_id(ranges: tuple[tuple[int, int], ...], id: TableId) -> tuple[tuple[int, int], ...]:
-    """The ranges with one more id; neighbours become one, so there are never more of them than
-    tables and gaps between these."""
-    made: list[tuple[int, int]] = []
+    """Add an id and merge adjacent ranges, so that their number is bounded by the live tables."""
+    merged: list[tuple[int, int]] = []
     for first, last in sorted((*ranges, (id, id))):
-        if made and made[-1][1] + 1 >= first:
-            made[-1] = (made[-1][0], max(last, made[-1][1]))
+        if merged and merged[-1][1] + 1 >= first:
+            merged[-1] = (merged[-1][0], max(last, merged[-1][1]))
         else:
-            made.append((first, last))
-    return tuple(made)
+            merged.append((first, last))
+    return tuple(merged)

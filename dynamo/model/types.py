@@ -1,4 +1,4 @@
-"""The field's nouns as types: who, where, when. Every floor speaks these."""
+"""Identifier and time types shared by all layers."""
 
 from typing import NamedTuple, NewType
 
@@ -6,7 +6,7 @@ NodeId = NewType("NodeId", str)
 """A member's name as written in cluster.yml, such as `n1`."""
 
 Actor = NewType("Actor", str)
-"""One life of a member's disk, `node/incarnation`: the writer that a dot names."""
+"""`node/incarnation`: the writer named in a dot. A node gets a new incarnation with a new disk."""
 
 PartitionId = NewType("PartitionId", int)
 """One of the ring's Q equal ranges, 0 <= id < Q."""
@@ -28,9 +28,9 @@ ItemKey = NewType("ItemKey", bytes)
 
 
 class Instant(NamedTuple):
-    """One reading of both clocks, taken by a shell once per batch of events."""
+    """Both clocks, read by the runtime once per batch of events."""
 
     monotonic_ms: float
     """For deadlines and latencies; never goes back."""
     wall_ms: int
-    """For hybrid stamps only; may jump."""
+    """For stamps and expiry; may jump."""

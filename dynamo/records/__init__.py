@@ -1,1 +1,1 @@
-"""Items: siblings under a causal history, operation ids, conflict rules, and their bytes."""
+"""Item records: siblings, deduplication, expiry and their encodings."""

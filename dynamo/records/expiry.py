@@ -1,13 +1,11 @@
-"""Values that end (decision 028): who is shown them, who extends them, how they become tombstones.
+"""TTL rules: which values are visible, how they are extended and reaped (decision 028).
 
-    put, ttl ──▶ ends at E ──▶ touched while nobody's clock has reached E ──▶ ends at E' > E
-                     └── E is over by the reader's clock ──▶ shown to nobody
-                     └── E is over by all clocks, and all owners hold it alike ──▶ buried: a delete
+    put with TTL ─▶ expires at E ─▶ touched before any clock reaches E ─▶ expires later
+                         ├─ E has passed on the reader's clock ─▶ hidden
+                         └─ E has passed on all clocks and all owners agree ─▶ tombstone
 
-The entries of a document end together (`ending_together`): an item is there as a whole, or not.
-
-Replicas never judge by their own clocks; a record says the same at any time. Who coordinates an
-operation judges the merged record with one `now`.
+Invariant: replicas never consult their own clocks. The coordinator evaluates the merged record at a
+single time. The entries of a CRDT document expire together.
 """
 
 from collections.abc import Set as AbstractSet
@@ -29,15 +27,14 @@ from dynamo.records.record import (
 
 
 def living(record: Record, now_ms: int) -> list[Value]:
-    """The values that readers are shown at this moment: one for each operation, no tombstones."""
-    ends = record.expiries
+    """Return the unexpired values, one per write and without tombstones."""
+    expiries = record.expiries
     values = [value for value in siblings(record) if value.payload is not None]
-    return [v for v in values if ends.get(v.operation, NEVER) > now_ms] if ends else values
+    return [v for v in values if expiries.get(v.operation, NEVER) > now_ms] if expiries else values
 
 
 def extended(record: Record, after_ms: int, until_ms: int) -> Record:
-    """The record with all values that live beyond `after_ms` living until then at least. What has
-    ended stays so."""
+    """Extend the values that expire after `after_ms` to at least `until_ms`."""
     later = {
         operation: max(end, until_ms) if end > after_ms else end
         for operation, end in record.expiries.items()
@@ -46,68 +43,70 @@ def extended(record: Record, after_ms: int, until_ms: int) -> Record:
 
 
 def ended(record: Record, now_ms: int) -> frozenset[OperationId]:
-    """The operations whose values are over."""
+    """Return the ids of the expired values."""
     return frozenset(operation for operation, end in record.expiries.items() if end <= now_ms)
 
 
 def ending_together(record: Record) -> Record:
-    """A document's record with the ends that its readers go by. What was there at one time is one
-    life, which lasts until the last of it ends:
+    """Give document entries with overlapping lifetimes, a generation, their latest expiry.
 
         apples ├────────┤
-        pears        ├────────┤                      apples and pears end with the pears
-        plums                        ├────────┤      and are not there beside the plums
+        pears        ├────────┤                      apples expire with pears
+        plums                        ├────────┤      plums start a new generation
 
-    So what two sides of a partition have added ends together once both are known, whichever of them
-    has extended what.
+    Entries added on two sides of a partition thus expire together once they are merged.
     """
-    ends = record.expiries
-    if not ends or (len(ends) == len(record.values) and len(set(ends.values())) == 1):
+    expiries = record.expiries
+    if not expiries or (len(expiries) == len(record.values) and len(set(expiries.values())) == 1):
         return record
-    spans = sorted(
-        [(stamp_ms(v.stamp), ends.get(v.operation, NEVER), v.operation) for v in record.values]
+    lifetimes = sorted(
+        [(stamp_ms(v.stamp), expiries.get(v.operation, NEVER), v.operation) for v in record.values]
     )
     last_ms = -1
-    life: list[OperationId] = []
-    together: dict[OperationId, int] = {}
-    for written_ms, end_ms, operation in spans:
+    generation: list[OperationId] = []
+    aligned: dict[OperationId, int] = {}
+    for written_ms, end_ms, operation in lifetimes:
         if written_ms >= last_ms:
-            together |= dict.fromkeys(life, last_ms)
-            life = []
+            aligned |= dict.fromkeys(generation, last_ms)
+            generation = []
         last_ms = max(last_ms, end_ms)
-        life.append(operation)
-    together |= dict.fromkeys(life, last_ms)
+        generation.append(operation)
+    aligned |= dict.fromkeys(generation, last_ms)
     return record._replace(
-        expiries={each: together[each] for each in sorted(together) if together[each] < NEVER}
+        expiries={each: aligned[each] for each in sorted(aligned) if aligned[each] < NEVER}
     )
 
 
 def judged_at(record: Record, now_ms: int) -> int:
-    """The time by which a document is judged whose entries end together: now, or when its last life
-    but one ends, if that is later. Who began the newest took the others for ended, up to the skew
-    before their end. So they are over for all who know of it, also where clocks are behind."""
-    ends = {record.expiries.get(value.operation, NEVER) for value in record.values}
-    return max([now_ms, *sorted(ends)[-2:-1]])
+    """Return the time at which to evaluate a document whose expiries are aligned.
+
+    A writer may start a new generation up to the skew bound before the previous one expires. Every
+    node that sees the new one must treat the previous one as expired, even if its clock is behind.
+    """
+    expiries = {record.expiries.get(value.operation, NEVER) for value in record.values}
+    return max([now_ms, *sorted(expiries)[-2:-1]])
 
 
 def buried(
     record: Record,
-    over: AbstractSet[OperationId],
+    expired: AbstractSet[OperationId],
     dot: Dot,
     operation: OperationId,
     rule: ConflictRule,
     window: RetryWindow,
     forgotten_up_to: int,
 ) -> Record:
-    """The record after a delete of the values that are `over`, and of nothing else.
+    """Return the record with only the `expired` values deleted.
 
-    Under `lww` the tombstone has the stamp of what it buries: it hides what that had hidden, and no
-    write that came later.
+    Under `lww` the tombstone takes the stamp of the expired value, so it beats the writes that the
+    value beat and no later one.
     """
-    assert over, "nothing is over"
+    assert expired, "there is no expired value to delete"
     dots = [
-        Dot(value.actor, value.counter) for value in record.values if value.operation not in over
+        Dot(value.actor, value.counter) for value in record.values if value.operation not in expired
     ]
-    seen = CausalContext(record.history.without(dots), highest_stamp(record), tuple(sorted(over)))
-    grave = Value(dot.actor, dot.counter, highest_stamp(record), operation, None)
-    return written(record, seen, grave, rule, window, forgotten_up_to)
+    seen = CausalContext(
+        record.history.without(dots), highest_stamp(record), tuple(sorted(expired))
+    )
+    tombstone = Value(dot.actor, dot.counter, highest_stamp(record), operation, None)
+    return written(record, seen, tombstone, rule, window, forgotten_up_to)

@@ -1,10 +1,9 @@
-"""When values end: a join for each operation, beside that of the record.
+"""Merging of expiry times, per operation.
 
-    not held  <  ends at 5  <  ends at 9  <  never (not named)
+    value absent  <  expires at 5  <  expires at 9  <  never expires (no entry)
 
-Of two records that both hold a value the one counts in which it lives longer. So an extension is
-never undone by whoever has not heard of it, whatever the order in which records meet. All dots of
-one operation end together, for they are one event (decision 005 says the same of stamps).
+Invariant: the later expiry wins, so no merge order undoes an extension. All dots of one operation
+share one expiry.
 """
 
 from collections.abc import Mapping
@@ -14,18 +13,18 @@ from typing import Final, TypeAlias
 from dynamo.model.types import OperationId
 
 Expiries: TypeAlias = Mapping[OperationId, int]
-"""Live operation -> wall-clock milliseconds, in order. Never changed after its making."""
+"""Live operation -> wall-clock ms, sorted by id. Never mutated."""
 
 NO_EXPIRIES: Final[Expiries] = {}
 NEVER: Final = 1 << 62
-"""After every end."""
+"""Later than any expiry."""
 
-Ended: TypeAlias = tuple[AbstractSet[OperationId], Expiries]
-"""The live operations of a record, and when those end that do."""
+LiveExpiries: TypeAlias = tuple[AbstractSet[OperationId], Expiries]
+"""A record's live operations and their expiries."""
 
 
-def joined_ends(one: Ended, other: Ended, live: AbstractSet[OperationId]) -> Expiries:
-    """When those that are still `live` end, as of both."""
+def joined_ends(one: LiveExpiries, other: LiveExpiries, live: AbstractSet[OperationId]) -> Expiries:
+    """Return the later of both sides' expiries for each `live` operation."""
     latest = {
         operation: max(
             [ends.get(operation, NEVER) for held, ends in (one, other) if operation in held]
@@ -35,8 +34,8 @@ def joined_ends(one: Ended, other: Ended, live: AbstractSet[OperationId]) -> Exp
     return {operation: end for operation, end in latest.items() if end != NEVER}
 
 
-def last_as_long(one: Ended, other: Ended) -> bool:
-    """Whether what both hold lives as long by `one` as by the other."""
+def last_as_long(one: LiveExpiries, other: LiveExpiries) -> bool:
+    """Return whether no shared value expires earlier in `one` than in `other`."""
     (mine, my_ends), (theirs, their_ends) = one, other
     return all(
         my_ends.get(operation, NEVER) >= their_ends.get(operation, NEVER)
@@ -45,12 +44,12 @@ def last_as_long(one: Ended, other: Ended) -> bool:
 
 
 def ends_of(expiries: Expiries, live: AbstractSet[OperationId]) -> Expiries:
-    """Those of the operations that are still `live`."""
+    """Return the expiries of the `live` operations only."""
     return {operation: expiries[operation] for operation in sorted(expiries) if operation in live}
 
 
 def are_ends(expiries: Expiries, live: AbstractSet[OperationId]) -> bool:
-    """Whether decoded bytes are such a mapping."""
+    """Validate a decoded expiry map."""
     return (
         type(expiries) is dict
         and expiries.keys() <= live

@@ -1,9 +1,7 @@
-"""An item as 62 bits, for hash trees: equal on two replicas if neither can teach the other.
+"""The Merkle tree hash of an item: mmh3 of its key and its record's version mark.
 
-    fingerprint = mmh3(key, the record's mark (dynamo.records.codec))
-
-A put is hashed by every replica; the mark makes that one look at twelve bytes and one hash. With
-two bits more it would be a number that a compiled node calculates with slowly.
+Every replica hashes every put, so the record is not decoded. The hash has 62 bits because mypyc
+boxes larger integers.
 """
 
 from typing import Final
@@ -18,8 +16,7 @@ _hash: Final = mmh3.mmh3_x64_128_uintdigest
 
 
 def fingerprint(key: ItemKey, record: bytes | None) -> int:
-    """The item's hash; 0 for none. What is no record has some hash, most likely another one than
-    what other replicas hold, and is found to differ."""
+    """Return the item's hash, or 0 without a record. Malformed records hash without error."""
     if record is None:
         return 0
     hashed: int = _hash(key + record[MARK_AT : MARK_AT + MARK_BYTES], _SEED) >> 66

@@ -1,10 +1,9 @@
-"""Operation ids as clients see them: one word that says which write on which item.
+"""The text form of operation ids: unpadded URL-safe base64 of
 
-    url-safe base64, unpadded, of:  format 01 · table (4) · key length (2) · key
-                                    · sort key length (2) · sort key · operation (20)
+    format 01 · table (4) · key length (2) · key · sort key length (2) · sort key · operation (20)
 
-Numbers are big-endian. The word names its item, so that `outcome` needs nothing else, and the
-layout is fixed, so that a client in any language can make an id before its first attempt.
+Numbers are big-endian. The token names its item, so an outcome lookup needs nothing else. The
+layout is fixed, so a client in any language can build an id before its first attempt.
 """
 
 import struct
@@ -18,7 +17,7 @@ OPERATION_BYTES = 20
 KEY_BYTES_MAX = 16 << 10
 """No configuration allows longer keys."""
 TOKEN_CHARS_MAX = 48 << 10
-"""Above the longest id of two such keys; a longer word is refused unread."""
+"""Longer than any valid token; longer input is rejected before decoding."""
 
 _HEAD = struct.Struct(">BIH")
 _LENGTH = struct.Struct(">H")
@@ -35,10 +34,10 @@ class OperationToken(NamedTuple):
 
 
 def encode_operation(table: int, key: bytes, sort_key: bytes, operation: bytes) -> str:
-    """The word for one write. Raises KeyTooLarge if a key is longer than any item's."""
+    """Return the token of a write. Raises KeyTooLarge."""
     if max(len(key), len(sort_key)) > KEY_BYTES_MAX:
         longest = max(len(key), len(sort_key))
-        raise KeyTooLarge(f"a key has {longest} bytes, none has above {KEY_BYTES_MAX}")
+        raise KeyTooLarge(f"a key has {longest} bytes, at most {KEY_BYTES_MAX}")
     assert len(operation) == OPERATION_BYTES, "an operation has 20 bytes"
     head = _HEAD.pack(_FORMAT, table, len(key))
     body = b"".join((head, key, _LENGTH.pack(len(sort_key)), sort_key, operation))
@@ -46,9 +45,9 @@ def encode_operation(table: int, key: bytes, sort_key: bytes, operation: bytes) 
 
 
 def decode_operation(text: str) -> OperationToken:
-    """The inverse. Raises InvalidRequest for any word that `encode_operation` did not make."""
+    """Parse a token. Raises InvalidRequest unless it is in canonical form."""
     try:
-        token = _decoded(text)
+        token = _parse_token(text)
         if encode_operation(*token) == text:
             return token
     except (ValueError, struct.error):
@@ -56,7 +55,7 @@ def decode_operation(text: str) -> OperationToken:
     raise InvalidRequest(f"{text[:40]!r} is not an operation id")
 
 
-def _decoded(text: str) -> OperationToken:
+def _parse_token(text: str) -> OperationToken:
     if len(text) > TOKEN_CHARS_MAX:
         raise ValueError("longer than any operation id")
     data = urlsafe_b64decode(text.encode("ascii") + b"=" * (-len(text) % 4))
@@ -65,6 +64,6 @@ def _decoded(text: str) -> OperationToken:
     sort_size, *_ = _LENGTH.unpack_from(data, start)
     end = start + _LENGTH.size + sort_size
     if form != _FORMAT or len(data) != end + OPERATION_BYTES:
-        raise ValueError("another format or length")
+        raise ValueError("wrong format or length")
     key, sort_key = data[_HEAD.size : start], data[start + _LENGTH.size : end]
     return OperationToken(TableId(table), key, sort_key, OperationId(data[end:]))

@@ -1,11 +1,10 @@
-"""The most usual write, made on a record's bytes: one value, replaced by a writer who saw it.
+"""Fast path for the most common write: replacing an item's only value (decision 059).
 
-    [vector, floor, ids,           (old value)]
-    [vector + dot, floor, ids + old id, (new value)]       ids and old payload are never decoded
+    [vector,       floor, ids,          (old value)]
+    [vector + dot, floor, ids + old id, (new value)]     ids and old payload are not decoded
 
-Law: record and context are, byte for byte, what `written`, `encode_record` and `encode_context`
-make (tests/properties/test_overwrite_laws.py). It decides nothing: siblings, gaps, retries, ends and
-deletes are theirs alone. Decision 059 has what it saves.
+Invariant: the record and context equal those of the general path, byte for byte. Siblings, gaps,
+retries, expiries and deletes always take the general path.
 """
 
 from typing import Any, Final
@@ -24,12 +23,12 @@ from dynamo.records.record import (
     outdated,
 )
 
-_PLAIN: Final = bytes((0x97, RECORD_FORMAT))
-"""How a record begins, behind its digest, of which nothing ends or was tried twice."""
+_PLAIN_HEADER: Final = bytes((0x97, RECORD_FORMAT))
+"""The bytes after the digest in a record without retry marks or expiries."""
 _ID: Final = bytes((0xC4, OPERATION_BYTES))
-_GONE: Final = bytes((OVERWRITTEN,))
+_OVERWRITTEN: Final = bytes((OVERWRITTEN,))
 _ENTRY_BYTES: Final = OPERATION_BYTES + 3
-"""Of a remembered operation: `_ID`, the id, its state."""
+"""The size of one packed operation: header, id and state."""
 _SHAPE: Final[Any] = tuple[
     int, Raw, dict[str, int], None, int, Raw, tuple[tuple[Raw, Raw, int, bytes, Raw]]
 ]
@@ -37,41 +36,41 @@ _decode: Final = Decoder(_SHAPE).decode
 
 
 class Sole:
-    """A record of one value and without gaps, for one write."""
+    """A partly decoded record with one value and no gaps. `overwrite` mutates it."""
 
     __slots__ = ("_floor", "_ids", "_operation", "stamp", "vector")
 
     def __init__(
         self, vector: dict[Actor, int], floor: int, ids: bytes, stamp: int, operation: OperationId
     ) -> None:
-        """`ids`: the remembered operations as they are packed; the others are the value's."""
+        """`ids` holds the packed operations; `stamp` and `operation` belong to the value."""
         self.vector, self._floor, self._ids = vector, floor, ids
         self.stamp, self._operation = stamp, operation
 
     def context(self, item: ItemKey) -> bytes:
-        """That of who has read it, or written it."""
+        """Return the context that covers this record."""
         return context_of(item, (self.vector, None, self.stamp, (self._operation,)))
 
     def takes(self, operation: OperationId) -> bool:
-        """Whether the operation is certainly neither known here nor forgotten."""
+        """Return whether the operation is certainly new: unknown and above the watermark."""
         is_known = operation == self._operation or self._ids.find(operation) >= 0
         return not is_known and operation_stamp(operation) > self._floor
 
     def overwrite(
         self, value: tuple[Actor, int, int, OperationId, bytes], window: RetryWindow
     ) -> bytes:
-        """Put a value, with the fields of a `Value`, in the place of the one; the new record."""
+        """Replace the value, given the fields of a `Value`, and return the encoded record."""
         actor, counter, stamp, operation, _ = value
-        self._ids = b"".join([self._ids, _ID, self._operation, _GONE])
+        self._ids = b"".join([self._ids, _ID, self._operation, _OVERWRITTEN])
         if is_cut_due(len(self._ids) // _ENTRY_BYTES, window):
-            self._cut(window)
+            self._prune_ids(window)
         self.vector[actor], self.stamp, self._operation = counter, stamp, operation
         mark = marked((sorted(self.vector.items()), None, ((actor, counter),)))
         ids = Raw(_map_header(len(self._ids) // _ENTRY_BYTES) + self._ids)
         return with_digest((RECORD_FORMAT, mark, self.vector, None, self._floor, ids, (value,)))
 
-    def _cut(self, window: RetryWindow) -> None:
-        """Forget the oldest ids; with its state behind it each sorts and tells its stamp alike."""
+    def _prune_ids(self, window: RetryWindow) -> None:
+        """Drop the oldest ids. The trailing state byte affects neither order nor stamp."""
         ids, starts = self._ids, range(0, len(self._ids), _ENTRY_BYTES)
         ordered = sorted([OperationId(ids[at + len(_ID) : at + _ENTRY_BYTES]) for at in starts])
         cut = outdated(ordered, operation_stamp(ordered[-1]), window)
@@ -81,8 +80,8 @@ class Sole:
 
 
 def sole_of(data: bytes) -> Sole | None:
-    """A stored record, if it is of that kind."""
-    if data[DIGEST_BYTES : DIGEST_BYTES + 2] != _PLAIN:
+    """Partly decode a record, or return None if it needs the general path."""
+    if data[DIGEST_BYTES : DIGEST_BYTES + 2] != _PLAIN_HEADER:
         return None
     try:
         parts: tuple[Any, ...] = _decode(data[DIGEST_BYTES:])
@@ -99,7 +98,7 @@ def sole_of(data: bytes) -> Sole | None:
 
 
 def _map_header(count: int) -> bytes:
-    """What msgpack writes before so many entries."""
+    """Return the msgpack header of a map with `count` entries."""
     if count < 16:
         return (0x80 | count).to_bytes(1, "big")
     if count < 1 << 16:

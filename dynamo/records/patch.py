@@ -1,12 +1,11 @@
-"""What has changed in a large record, for a replica that holds the one before.
+"""Binary deltas of large records, for replicas that hold the previous version.
 
-    patch  = digest (8 bytes) + msgpack [format, pieces]
-    pieces   bytes that are new, or (first, length) of what is taken from the record before
+    patch = digest (8 bytes) + msgpack [format, pieces]
+    piece = new bytes, or (offset, length) to copy from the previous record
 
-A document of a thousand entries has tens of kilobytes, and a change adds some sixty bytes to it and
-alters a few at its beginning. Replicas hold the very bytes that coordinators made, so what one of
-them has in common with the next is found by comparing bytes, without a look inside. A patch is
-checked as records are, and so is what comes of it: a record whose own digest fits.
+A change adds about 60 bytes to a document that may have tens of kilobytes. Replicas store the
+coordinator's bytes verbatim, so common runs are found without decoding. Digests protect both the
+patch and its result.
 """
 
 from typing import TypeAlias
@@ -18,13 +17,13 @@ from dynamo.errors import CorruptData
 from dynamo.records.codec import DIGEST_BYTES, verified
 
 PATCH_FORMAT = 64
-"""Where a record has its own, which are small numbers."""
+"""Distinct from all record formats, which occupy the same position."""
 PATCHED_BYTES_MIN = 1 << 10
-"""Smaller records travel whole."""
+"""Smaller records are sent in full."""
 ANCHOR_BYTES = 32
-"""Longer than an operation's id, which stands in every entry: found once or nowhere."""
-RUNS_DEEP = 3
-"""How often what is left on either side of a run is looked through again: up to seven runs."""
+"""The length of a search probe; longer than the id in every entry, so matches are unique."""
+SEARCH_DEPTH = 3
+"""The recursion depth of the search: 3 finds up to seven runs."""
 
 Piece: TypeAlias = bytes | tuple[int, int]
 
@@ -33,27 +32,25 @@ _HEAD: bytes = _pack((PATCH_FORMAT, ()))[:2]
 
 
 def patch_of(before: bytes, record: bytes) -> bytes:
-    """The patch that makes `record` of the one before; empty if it would save less than half."""
+    """Return a patch from `before` to `record`, or b"" if it would save less than half."""
     if len(record) < PATCHED_BYTES_MIN:
         return b""
-    patch = encode_patch(_pieces(before, 0, record, RUNS_DEEP))
+    patch = encode_patch(_diff(before, 0, record, SEARCH_DEPTH))
     return patch if len(patch) * 2 < len(record) else b""
 
 
 def encode_patch(pieces: list[Piece]) -> bytes:
-    """The patch of these pieces."""
     body: bytes = _pack((PATCH_FORMAT, pieces))
     digest: bytes = mmh3.mmh3_x64_128_digest(body)[:DIGEST_BYTES]
     return digest + body
 
 
 def is_patch(data: bytes) -> bool:
-    """Whether these bytes are a patch and no record."""
     return data[DIGEST_BYTES : DIGEST_BYTES + 2] == _HEAD
 
 
 def patched(before: bytes, patch: bytes) -> bytes:
-    """The record that the patch makes of the one before. Raises CorruptData."""
+    """Apply a patch and verify the result. Raises CorruptData."""
     try:
         _, pieces = msgpack.unpackb(memoryview(patch)[DIGEST_BYTES:], use_list=False)
         parts = [
@@ -62,44 +59,44 @@ def patched(before: bytes, patch: bytes) -> bytes:
         ]
         record = b"".join(parts)
     except Exception as error:
-        raise CorruptData(f"no patch of a record: {error}") from error
+        raise CorruptData(f"cannot decode a record patch: {error}") from error
     if not verified(record):
-        raise CorruptData("a patch makes no record of the one before")
+        raise CorruptData("the patched record fails its checksum")
     return record
 
 
-def _pieces(before: bytes, offset: int, record: bytes, depth: int) -> list[Piece]:
-    """The longest run that both have, and the same of what is before and behind it. `offset`: of
-    these bytes in the whole record before."""
-    here, there, length = _run(before, record) if depth else (0, 0, 0)
+def _diff(before: bytes, offset: int, record: bytes, depth: int) -> list[Piece]:
+    """Find a long common run and recurse on both sides. `offset` locates `before` in its record."""
+    source, target, length = _find_common_run(before, record) if depth else (0, 0, 0)
     if not length:
         return [record] if record else []
     return [
-        *_pieces(before[:here], offset, record[:there], depth - 1),
-        (offset + here, length),
-        *_pieces(
-            before[here + length :], offset + here + length, record[there + length :], depth - 1
+        *_diff(before[:source], offset, record[:target], depth - 1),
+        (offset + source, length),
+        *_diff(
+            before[source + length :],
+            offset + source + length,
+            record[target + length :],
+            depth - 1,
         ),
     ]
 
 
-def _run(one: bytes, other: bytes) -> tuple[int, int, int]:
-    """(where in one, where in the other, length) of a long run that both have; length 0 if none
-    is found."""
+def _find_common_run(one: bytes, other: bytes) -> tuple[int, int, int]:
+    """Return (offset in one, offset in other, length) of a long common run; length 0 if none."""
     best = (0, 0, 0)
     for eighth in (0, 2, 4, 6, 8):
-        here = max(0, (len(one) - ANCHOR_BYTES) * eighth // 8)
-        there = other.find(one[here : here + ANCHOR_BYTES])
-        if there >= 0 and len(one) >= ANCHOR_BYTES:
-            before = _alike_at_end(one[:here], other[:there])
-            after = _alike_at_end(one[here:][::-1], other[there:][::-1])
+        source = max(0, (len(one) - ANCHOR_BYTES) * eighth // 8)
+        target = other.find(one[source : source + ANCHOR_BYTES])
+        if target >= 0 and len(one) >= ANCHOR_BYTES:
+            before = _common_suffix_length(one[:source], other[:target])
+            after = _common_suffix_length(one[source:][::-1], other[target:][::-1])
             if before + after > best[2]:
-                best = (here - before, there - before, before + after)
+                best = (source - before, target - before, before + after)
     return best
 
 
-def _alike_at_end(one: bytes, other: bytes) -> int:
-    """How many of the last bytes are the same."""
+def _common_suffix_length(one: bytes, other: bytes) -> int:
     low, high = 0, min(len(one), len(other))
     while low < high:
         middle = (low + high + 1) // 2

@@ -1,23 +1,15 @@
-"""An item's record: a dotted version vector set that also remembers operations.
+"""An item's record: a dotted version vector set that also deduplicates operations.
 
-    Record = history (all dots ever seen here)
-           + values  (those not yet overwritten, each under its own dot)
-           + operations (recent ids whose value is gone) and a floor for the forgotten ones
-           + retried (ids that may have a second dot somewhere, which are remembered for longer)
-           + expiries (when live values end, where they do: dynamo.records.expiry)
+Invariant: `merge` is commutative, associative and idempotent. A value survives it if and only if
+each side either holds the value or has not seen its dot, so siblings never outnumber concurrent
+writes (Preguiça et al., "Dotted Version Vectors", 2010; Dynamo paper, section 4.4).
 
-The law is that of a join: `merge` is commutative, associative and idempotent, and a value survives
-it if and only if each side either holds the value or has never seen its dot (Preguiça, Baquero et
-al., "Dotted Version Vectors", 2010; the paper's section 4.4 with the defect of plain vector clocks
-removed: siblings are never more than the concurrent writes).
+Retries through several coordinators give one operation several dots. The record keeps them all,
+readers see one, and replacing one replaces all. The ids of replaced values are kept for a bounded
+window; a retry at or below the low watermark (`floor`) is refused rather than applied twice.
 
-A client's retry may give one operation several dots, by several coordinators. They are one event:
-readers are shown one of them, and if any of them was overwritten all are. The record keeps every
-dot: one that it covers and does not hold was overwritten. The ids of overwritten values are
-remembered for a bounded window; below the `floor` a retry is answered `unknown` instead of being
-applied twice. A coordinator that is cut off keeps its attempt until it is back; only the id tells
-then that the value was replaced. So the ids of operations that were tried more than once stay for
-an hour of the item's own time, however many others there are (decision 018).
+A partitioned coordinator can deliver its attempt much later, when only the id shows that the value
+was replaced. Retried ids therefore have a separate, longer window (decision 018).
 """
 
 import struct
@@ -33,27 +25,25 @@ from dynamo.records.idempotency import is_increment, is_keyed, write_identity
 from dynamo.util.tuples import made
 
 OVERWRITTEN: Final = 1
-"""State of a remembered operation: it was applied, and its value is gone."""
+"""Operation state: applied, and its value was since replaced."""
 VOID: Final = 2
-"""State of a remembered operation: a fence, it shall not be applied here. The weakest fact: where
-the operation was applied before, the fence has not reached all, and gives way."""
+"""Operation state: fenced, so it must not be applied. Evidence that it was applied overrides this:
+the fence then did not reach all owners in time."""
 
 OPERATION_BYTES: Final = 20
 
 OPERATIONS_MIN: Final = 8
-"""So many ids stay however old they are: `outcome` of a cool key answers hours later."""
+"""Ids kept regardless of age, so that outcome lookups on a cold item work hours later."""
 
 CUT_EVERY: Final = 8
-"""The list of ids is looked through, and cut by so many, at every so many writes of an item, for
-that takes as long as the rest of a write. Raising it: hot items cost less; the ids of the oldest
-writes go a little earlier."""
+"""Ids are pruned once per this many writes, because pruning costs as much as the rest of a write.
+Raising it: hot items are cheaper, and old ids are dropped slightly earlier."""
 
 RETRIED_MAX: Final = 256
-"""So many ids that were tried more than once stay, however many others come. Raising it: more of
-the writes that a partition hides may be replaced before one comes back as a sibling; lowering
-it: smaller records where clients retry much."""
+"""Retried ids kept per item. Raising it: a replaced value is less likely to return as a sibling
+after a partition; lowering it: smaller records when clients retry often."""
 RETRIED_MS: Final = 3_600_000
-"""For so long, against the newest of the item's operations."""
+"""How long retried ids are kept, measured against the item's newest operation."""
 
 
 class Value(NamedTuple):
@@ -67,28 +57,28 @@ class Value(NamedTuple):
 
 
 class Record(NamedTuple):
-    """Everything one replica knows of one item. Immutable."""
+    """One replica's state of one item. Immutable."""
 
     history: History
     floor: int
-    """Stamp of the newest forgotten operation."""
+    """The low watermark: the stamp of the newest pruned operation id."""
     operations: Mapping[OperationId, int]
+    """Recent ids without a live value: OVERWRITTEN or VOID."""
     values: tuple[Value, ...]
     retried: tuple[OperationId, ...] = ()
-    """Those of its operations, live or gone, that were tried more than once; in order."""
+    """The sorted ids, live or not, that may have another dot elsewhere."""
     expiries: Expiries = NO_EXPIRIES
-    """When live values end, by operation; those not named never do."""
+    """Expiry times by operation; a value without an entry never expires."""
 
 
 class CausalContext(NamedTuple):
-    """What a writer has seen of an item: the content of its context."""
+    """A decoded context: the versions of an item that a writer has seen."""
 
     history: History
     stamp: int
     """The highest stamp seen; a write with this context gets a higher one."""
     operations: tuple[OperationId, ...]
-    """Of the values seen. A retry may have given one of them another dot elsewhere, of which the
-    history tells nothing; whoever saw the operation has seen that dot as well."""
+    """The ids of the values seen. They also cover dots that retries created elsewhere."""
 
 
 UNSEEN: Final = CausalContext(EMPTY, 0, ())
@@ -106,40 +96,40 @@ NOTHING: Final = Record(EMPTY, 0, {}, ())
 
 
 def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -> Record:
-    """What is known by knowing both records."""
+    """Return the join of two records."""
     if supersedes(one, other):
         return one
     if supersedes(other, one):
         return other
-    gone = _joined_operations(one.operations, other.operations)
+    retired = _joined_operations(one.operations, other.operations)
     survivors = _survivors(one, other)
     for value in (*one.values, *other.values):
         if value not in survivors:
-            gone[value.operation] = OVERWRITTEN
-        elif gone.get(value.operation) == VOID:
-            del gone[value.operation]
-    live = [value for value in survivors if value.operation not in gone]
+            retired[value.operation] = OVERWRITTEN
+        elif retired.get(value.operation) == VOID:
+            del retired[value.operation]
+    live = [value for value in survivors if value.operation not in retired]
     if rule == "lww":
-        live = _latest(live, gone)
+        live = _keep_latest(live, retired)
     elif one.retried or other.retried:
-        live = _drop_replaced_attempts(live, gone, rule)
+        live = _drop_replaced_attempts(live, retired, rule)
     values = tuple(sorted(live))
     floor, retried = max(one.floor, other.floor), one.retried
     if other.retried and other.retried != retried:
         retried = tuple(sorted({*retried, *other.retried}))
-    history, ends = one.history.union(other.history), NO_EXPIRIES
+    history, expiries = one.history.union(other.history), NO_EXPIRIES
     if one.expiries or other.expiries:
-        ends = joined_ends(_ended(one), _ended(other), _live(values))
-    return _bounded(history, floor, gone, values, window, retried, ends)
+        expiries = joined_ends(_live_expiries(one), _live_expiries(other), _operation_ids(values))
+    return _prune_ids(history, floor, retired, values, window, retried, expiries)
 
 
 def supersedes(one: Record, other: Record) -> bool:
-    """Whether `one` knows all that `other` knows: its dots, its operation ids, which of them were
-    tried more than once, which of the values are gone, and for how long the others were extended.
-    """
+    """Return whether `other` adds no dot, id, retry mark, replacement or TTL extension to `one`."""
     if not one.history.descends(other.history):
         return False
-    if (one.expiries or other.expiries) and not last_as_long(_ended(one), _ended(other)):
+    if (one.expiries or other.expiries) and not last_as_long(
+        _live_expiries(one), _live_expiries(other)
+    ):
         return False
     marks = other.retried
     if marks and marks != one.retried and not set(one.retried).issuperset(marks):
@@ -179,46 +169,45 @@ def written(
     retried: bool = False,
     expires_ms: int = 0,
 ) -> Record:
-    """The record after a coordinator's put of `value` (payload None: delete) by a writer who
-    had `seen` that much. Values it saw are replaced, others stay as siblings. `retried`: it is not
-    the operation's first attempt. `expires_ms`: when the value ends; 0: never.
+    """Return the record after writing `value`; a payload of None deletes.
 
-    Under `lww` the latest of all stays, and that need not be the new one.
+    Values covered by `seen` are replaced and others stay as siblings. Under `lww` only the latest
+    stays, which need not be the new one. An `expires_ms` of 0 means no expiry.
     """
-    known, floor, operations, values, marked, ends = record
-    (seen_history, _, seen_operations), gone = seen, dict(operations)
+    known, floor, operations, values, marked, expiries = record
+    (seen_history, _, seen_operations), retired = seen, dict(operations)
     for operation in seen_operations:
-        gone[operation] = OVERWRITTEN
+        retired[operation] = OVERWRITTEN
     for old in values:
         if seen_history is known or seen_history.covers(old.actor, old.counter):
-            gone[old.operation] = OVERWRITTEN
-    kept = [old for old in values if old.operation not in gone]
+            retired[old.operation] = OVERWRITTEN
+    kept = [old for old in values if old.operation not in retired]
     if value.payload is not None or rule == "lww":
         kept.append(value)
         kept.sort()
     else:
-        gone[value.operation] = OVERWRITTEN
+        retired[value.operation] = OVERWRITTEN
     if rule == "lww":
-        kept = _latest(kept, gone)
+        kept = _keep_latest(kept, retired)
     elif marked:
-        kept = _drop_replaced_attempts(kept, gone, rule)
+        kept = _drop_replaced_attempts(kept, retired, rule)
     if seen is not UNSEEN and seen_history is not known:
         known = known.union(seen_history)
     history = known.with_dot(value.actor, value.counter, forgotten_up_to)
     if retried:
         marked = _with(marked, value.operation)
     if expires_ms:
-        ends = {**ends, value.operation: expires_ms}
-    if ends:
-        ends = ends_of(ends, _live(kept))
-    return _bounded(history, floor, gone, tuple(kept), window, marked, ends)
+        expiries = {**expiries, value.operation: expires_ms}
+    if expiries:
+        expiries = ends_of(expiries, _operation_ids(kept))
+    return _prune_ids(history, floor, retired, tuple(kept), window, marked, expiries)
 
 
 def tried_again(record: Record, operation: OperationId, window: RetryWindow) -> Record:
-    """The record, which knows the operation, once it knows that it was tried more than once."""
-    history, floor, operations, values, retried, ends = record
+    """Return the record with a known operation marked as retried."""
+    history, floor, operations, values, retried, expiries = record
     marked = _with(retried, operation)
-    return _bounded(history, floor, operations, values, window, marked, ends)
+    return _prune_ids(history, floor, operations, values, window, marked, expiries)
 
 
 def voided(
@@ -229,25 +218,28 @@ def voided(
     window: RetryWindow,
     forgotten_up_to: int = 0,
 ) -> Record:
-    """The record that refuses `operation` for ever (within the window). It takes a dot of its
-    own, so that a history tells who knows of the refusal."""
+    """Return the record with a fence that refuses `operation`.
+
+    The fence takes a dot, so that histories show which replicas have it.
+    """
     history = record.history.with_dot(actor, counter, forgotten_up_to)
-    gone = {**record.operations, operation: VOID}
+    retired = {**record.operations, operation: VOID}
     retried = _with(record.retried, operation) if is_keyed(operation) else record.retried
-    known = record.values, window, retried, record.expiries
-    return _bounded(history, record.floor, gone, *known)
+    return _prune_ids(
+        history, record.floor, retired, record.values, window, retried, record.expiries
+    )
 
 
 def reduced(
     record: Record, values: tuple[Value, ...], operations: Mapping[OperationId, int]
 ) -> Record:
-    """The record with only these of its values, and these operations."""
-    ends = record.expiries and ends_of(record.expiries, _live(values))
-    return record._replace(values=values, operations=operations, expiries=ends)
+    """Return the record restricted to the given values and operations."""
+    expiries = record.expiries and ends_of(record.expiries, _operation_ids(values))
+    return record._replace(values=values, operations=operations, expiries=expiries)
 
 
 def fate(record: Record, operation: OperationId) -> int | None:
-    """OVERWRITTEN, VOID, 0 for a live value, or None if the record knows nothing of it."""
+    """Return 0 if the operation's value is live, OVERWRITTEN, VOID, or None if it is unknown."""
     _, _, operations, values, _, _ = record
     for _, _, _, live, _ in values:
         if live == operation:
@@ -274,7 +266,7 @@ def resolve_operation(record: Record, operation: OperationId) -> OperationId:
 
 
 def forgotten(record: Record, operation: OperationId) -> bool:
-    """Whether the operation, if it was ever applied here, may have been forgotten since."""
+    """Return whether the id is at or below the watermark and so may have been pruned."""
     return operation_stamp(operation) <= record.floor
 
 
@@ -284,7 +276,7 @@ def may_be_forgotten(record: Record, operation: OperationId) -> bool:
 
 
 def siblings(record: Record) -> list[Value]:
-    """The live values as readers are shown them: one for each operation."""
+    """Return the live values, one per write."""
     values = record.values
     if len(values) < 2:
         return list(values)
@@ -293,7 +285,7 @@ def siblings(record: Record) -> list[Value]:
 
 
 def seen_by_reader(record: Record) -> CausalContext:
-    """What a reader of this record has seen: everything."""
+    """Return the context for a reader, which covers the whole record."""
     if len(record.values) == 1:
         _, _, stamp, operation, _ = record.values[0]
         return made(CausalContext, (record.history, stamp, (operation,)))
@@ -302,8 +294,7 @@ def seen_by_reader(record: Record) -> CausalContext:
 
 
 def seen_by_writer(record: Record, seen: CausalContext, operation: OperationId) -> CausalContext:
-    """What a writer knows who had `seen` that much and whose `operation` is in `record`: all of
-    the record's history but the dots of siblings that it never saw."""
+    """Return the context for the writer of `operation`: all but the siblings it has not seen."""
     history, _, _, values, _, _ = record
     if len(values) == 1:
         _, _, stamp, live, _ = values[0]
@@ -318,30 +309,29 @@ def seen_by_writer(record: Record, seen: CausalContext, operation: OperationId) 
 
 
 def highest_stamp(record: Record) -> Stamp:
-    """Of all live values; 0 without any."""
+    """Return the highest stamp of the live values, or 0."""
     if len(record.values) == 1:
         return record.values[0].stamp
     return max([value.stamp for value in record.values], default=Stamp(0))
 
 
 def operation_id(stamp: int, session: int, sequence: int) -> OperationId:
-    """The 20 bytes that name one operation, sorted by stamp."""
+    """Pack a 20-byte id; ids sort by stamp."""
     return OperationId(_OPERATION.pack(stamp, session, sequence))
 
 
 def operation_stamp(operation: OperationId) -> int:
-    """The stamp of the first attempt."""
-    stamp: int = _first_word(operation)[0]
+    stamp: int = _unpack_stamp(operation)[0]
     return stamp
 
 
 def is_cut_due(count: int, window: RetryWindow) -> bool:
-    """Whether a list of so many ids is looked through."""
+    """Return whether a record with `count` ids should be pruned."""
     return count > OPERATIONS_MIN and (count % CUT_EVERY == 0 or count > window.operations_max)
 
 
 def outdated(ordered: list[OperationId], newest: int, window: RetryWindow) -> int:
-    """How many of these ids, the oldest first, are forgotten; `newest`: the item's last stamp."""
+    """Return how many of the sorted ids to prune; `newest` is the item's latest stamp."""
     excess = len(ordered) - OPERATIONS_MIN
     oldest = max(0, newest - (window.retry_window_ms << LOGICAL_BITS)).to_bytes(8, "big")
     cut = 0
@@ -354,20 +344,19 @@ def outdated(ordered: list[OperationId], newest: int, window: RetryWindow) -> in
 
 
 _OPERATION: Final = struct.Struct(">QQI")
-_first_word: Final = struct.Struct(">Q").unpack_from
+_unpack_stamp: Final = struct.Struct(">Q").unpack_from
 
 
-def _live(values: Iterable[Value]) -> set[OperationId]:
+def _operation_ids(values: Iterable[Value]) -> set[OperationId]:
     return {value.operation for value in values}
 
 
-def _ended(record: Record) -> tuple[set[OperationId], Expiries]:
-    """The live operations, and when those end that do."""
-    return _live(record.values), record.expiries
+def _live_expiries(record: Record) -> tuple[set[OperationId], Expiries]:
+    return _operation_ids(record.values), record.expiries
 
 
 def _survivors(one: Record, other: Record) -> list[Value]:
-    """Values that each side either holds or has never seen."""
+    """Return the values that each side either holds or has not seen."""
     both = set(one.values).intersection(other.values)
     covered_by_one, covered_by_other = one.history.covers, other.history.covers
     return [
@@ -382,45 +371,47 @@ def _survivors(one: Record, other: Record) -> list[Value]:
 
 
 def _drop_replaced_attempts(
-    values: list[Value], gone: dict[OperationId, int], rule: ConflictRule
+    values: list[Value], retired: dict[OperationId, int], rule: ConflictRule
 ) -> list[Value]:
-    """Move keyed values to `gone` if another attempt of the same write was replaced.
+    """Retire keyed values if another attempt of the same write was replaced.
 
     Not for values that replace each other by stamp (`lww`, CRDT entries other than counters):
-    attempts differ in their stamps, so two writes could each remove the other."""
+    attempts differ in their stamps, so two writes could each remove the other.
+    """
     if not any(is_keyed(value.operation) for value in values):
         return values
-    replaced = {write_identity(each) for each, state in gone.items() if state == OVERWRITTEN}
+    replaced = {write_identity(each) for each, state in retired.items() if state == OVERWRITTEN}
     kept: list[Value] = []
     for value in values:
         is_replaced = write_identity(value.operation) in replaced
         if is_replaced and (rule != "crdt" or is_increment(value.operation)):
-            gone[value.operation] = OVERWRITTEN
+            retired[value.operation] = OVERWRITTEN
         else:
             kept.append(value)
     return kept
 
 
-def _latest(values: list[Value], gone: dict[OperationId, int]) -> list[Value]:
-    """Under `lww`: the dots of the latest operation. The others join those that are `gone`."""
+def _keep_latest(values: list[Value], retired: dict[OperationId, int]) -> list[Value]:
+    """Return the dots of the `lww` winner and add the losers to `retired`."""
     if not values:
         return values
     latest = max(values, key=_lateness).operation
     for value in values:
         if value.operation != latest:
-            gone[value.operation] = OVERWRITTEN
+            retired[value.operation] = OVERWRITTEN
     return [value for value in values if value.operation == latest]
 
 
 def _lateness(value: Value) -> tuple[Stamp, OperationId]:
-    """The order of `lww`: one order of operations, the same on every replica, in which a write
-    stands behind all that it replaced. Anything that two dots of one operation could differ in
-    would let two writes each overwrite the other, and both would be gone."""
+    """Return the `lww` sort key, which is equal for all dots of one operation.
+
+    If it were not, two writes could each replace the other on different replicas, losing both.
+    """
     return value.stamp, value.operation
 
 
 def was_applied(fences: Mapping[OperationId, int], other: Record) -> bool:
-    """Whether the other record knows an operation as applied that is fenced off here."""
+    """Return whether `other` has applied an operation that is fenced in `fences`."""
     applied = {value.operation for value in other.values}
     applied.update(key for key, state in other.operations.items() if state != VOID)
     return any(state == VOID and key in applied for key, state in fences.items())
@@ -429,7 +420,7 @@ def was_applied(fences: Mapping[OperationId, int], other: Record) -> bool:
 def _joined_operations(
     one: Mapping[OperationId, int], other: Mapping[OperationId, int]
 ) -> dict[OperationId, int]:
-    """All ids of both; that it was applied is the stronger fact."""
+    """Merge operation states; OVERWRITTEN wins over VOID."""
     joined = {**one, **other}
     for operation, state in joined.items():
         if state == VOID and one.get(operation) == OVERWRITTEN:
@@ -441,41 +432,41 @@ def _with(retried: tuple[OperationId, ...], operation: OperationId) -> tuple[Ope
     return retried if operation in retried else tuple(sorted((*retried, operation)))
 
 
-def _bounded(
+def _prune_ids(
     history: History,
     floor: int,
     operations: Mapping[OperationId, int],
     values: tuple[Value, ...],
     window: RetryWindow,
     retried: tuple[OperationId, ...],
-    ends: Expiries,
+    expiries: Expiries,
 ) -> Record:
-    """The record with its list of ids cut to the window, and the floor raised to the cut."""
+    """Build a record, pruning ids outside the window and raising the watermark to match."""
     if not retried and not is_cut_due(len(operations), window):
-        return made(Record, (history, floor, operations, values, retried, ends))
+        return made(Record, (history, floor, operations, values, retried, expiries))
     ordered = sorted(operations)
     newest = operation_stamp(ordered[-1]) if ordered else 0
     if retried:
-        retried = _still_kept(operations, values, retried)
+        retried = _prune_retried(operations, values, retried)
         kept = set(retried)
         ordered = [operation for operation in ordered if operation not in kept]
     cut = outdated(ordered, newest, window)
     if not cut:
-        return made(Record, (history, floor, operations, values, retried, ends))
+        return made(Record, (history, floor, operations, values, retried, expiries))
     floor = max(floor, operation_stamp(ordered[cut - 1]))
     left = ordered[cut:]
     if retried:
         left = sorted([*left, *[each for each in retried if each in operations]])
     remembered = {key: operations[key] for key in left}
-    return made(Record, (history, floor, remembered, values, retried, ends))
+    return made(Record, (history, floor, remembered, values, retried, expiries))
 
 
-def _still_kept(
+def _prune_retried(
     operations: Mapping[OperationId, int],
     values: tuple[Value, ...],
     retried: tuple[OperationId, ...],
 ) -> tuple[OperationId, ...]:
-    """Those that are known at all and are not too old, the newest if they are too many."""
+    """Return the known retried ids that are within RETRIED_MS and RETRIED_MAX."""
     live = {value.operation for value in values}
     newest = max(map(operation_stamp, (*operations, *live)), default=0)
     oldest = newest - (RETRIED_MS << LOGICAL_BITS)

@@ -1,7 +1,4 @@
-"""Floor F1: where data lives. Hashing, the ring as a value, and the planner that places replicas.
-
-Dynamo paper, section 4.2 and 6.2 (strategy 3: Q equal partitions, placement apart from them).
-"""
+"""Key hashing, the ring and replica placement (Dynamo paper, 4.2 and 6.2, strategy 3)."""
 
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.placement import Plan, plan

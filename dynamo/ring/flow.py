@@ -1,16 +1,10 @@
-"""The cheapest way to push all that fits from a source to a sink.
+"""Minimum-cost maximum flow by the primal-dual method of Ford and Fulkerson.
 
-Law:      of all flows of greatest size, the one found has the least sum of cost times flow. No
-          cycle of negative cost is ever left in the residual network (that is the optimality
-          criterion, and the invariant between two rounds).
+Invariant: between rounds the residual network has no negative cycle, so the flow is optimal.
 
-Picture:            ┌─ cheapest distance to every node (Dijkstra over reduced costs)
-          round ────┤
-                    └─ fill every path of exactly that distance (Dinic within those arcs)
-
-The primal-dual method of Ford and Fulkerson: as many rounds as there are distinct path costs. The
-planner's costs are a handful of tiers, so the rounds are few. The result depends only on the order
-in which nodes and arcs were added: nothing here iterates over a set or hashes a string.
+Each round runs Dijkstra over reduced costs, then saturates all shortest paths (Dinic). There is one
+round per distinct path cost, and the planner uses few. The result depends only on insertion order,
+never on hash order.
 """
 
 from collections import deque
@@ -30,13 +24,12 @@ class Network:
         self.potential: list[int] = []
 
     def add_node(self) -> int:
-        """A new node's number."""
         self.arcs_of.append([])
         self.potential.append(0)
         return len(self.arcs_of) - 1
 
     def add_arc(self, tail: int, head: int, capacity: int, cost: int = 0) -> int:
-        """A new arc's number. Earlier arcs of a tail are tried first among equals."""
+        """Add an arc and return its number. Earlier arcs win ties."""
         assert cost >= 0, "a negative cost would break the first round's distances"
         arc = len(self.head)
         self.arcs_of[tail].append(arc)
@@ -47,19 +40,19 @@ class Network:
         return arc
 
     def flow(self, arc: int) -> int:
-        """How much an arc carries: what its reverse could take back."""
+        """Return the flow on an arc, which is the residual capacity of its reverse."""
         return self.capacity[arc ^ 1]
 
     def fill(self, source: int, sink: int) -> int:
-        """Push all that fits at the least cost; the size of the flow."""
+        """Compute the minimum-cost maximum flow and return its size."""
         pushed = 0
-        while self._measure(source, sink):
+        while self._update_potentials(source, sink):
             while levels := self._levels(source, sink):
-                pushed += self._push_all(source, sink, levels)
+                pushed += self._push_blocking_flow(source, sink, levels)
         return pushed
 
-    def _measure(self, source: int, sink: int) -> bool:
-        """Raise the potentials by the distances from `source`; whether `sink` is in reach."""
+    def _update_potentials(self, source: int, sink: int) -> bool:
+        """Add the distances from `source` to the potentials; return whether `sink` is reachable."""
         distance = self._distances(source, sink)
         to_sink = distance[sink]
         if to_sink < 0:
@@ -103,7 +96,7 @@ class Network:
         return distance
 
     def _levels(self, source: int, sink: int) -> list[int]:
-        """Hops from `source` over open arcs of no reduced cost; empty if they miss `sink`."""
+        """Return BFS levels over admissible arcs, or [] if they do not reach `sink`."""
         arcs_of, head, capacity = self.arcs_of, self.head, self.capacity
         cost, potential = self.cost, self.potential
         level = [-1] * len(arcs_of)
@@ -124,8 +117,8 @@ class Network:
                     queue.append(other)
         return []
 
-    def _push_all(self, source: int, sink: int, level: list[int]) -> int:
-        """Fill every shortest path that `level` shows (a blocking flow); how much went."""
+    def _push_blocking_flow(self, source: int, sink: int, level: list[int]) -> int:
+        """Push a blocking flow through the level graph and return its size."""
         arcs_of, head = self.arcs_of, self.head
         next_arc = [0] * len(arcs_of)
         path: list[int] = []
@@ -137,7 +130,7 @@ class Network:
             arcs = arcs_of[node]
             while next_arc[node] < len(arcs):
                 arc = arcs[next_arc[node]]
-                if level[head[arc]] == level[node] + 1 and self._open(arc, node):
+                if level[head[arc]] == level[node] + 1 and self._is_admissible(arc, node):
                     path.append(arc)
                     node = head[arc]
                     break
@@ -148,7 +141,7 @@ class Network:
                 node = head[path.pop() ^ 1]
                 next_arc[node] += 1
 
-    def _open(self, arc: int, tail: int) -> bool:
+    def _is_admissible(self, arc: int, tail: int) -> bool:
         """Whether an arc has room and lies on a cheapest path."""
         potential = self.potential
         return (
@@ -156,7 +149,7 @@ class Network:
         )
 
     def _push(self, path: list[int]) -> int:
-        """Send along `path` what its narrowest arc takes."""
+        """Push the bottleneck capacity along `path`."""
         capacity = self.capacity
         amount = min(capacity[arc] for arc in path)
         for arc in path:

@@ -1,19 +1,17 @@
-"""Which position on the ring a key has. Dynamo paper, section 4.2.
+"""Map keys to tokens and partitions (Dynamo paper, section 4.2).
 
-Law:      the token depends on table id and partition key alone, so all items of one partition
-          key share one replica set; clients and nodes of any language compute the same token.
+    token     = h1 of MurmurHash3 x64 128(partition key, seed = table id), unsigned
+    partition = token >> (64 - log2 Q)
 
-Picture:  partition key ──MurmurHash3 x64 128, seed = table id──▶ 16 bytes: h1 (8) │ h2 (8)
-          token     = h1, unsigned       (the digest's first 8 bytes, read little-endian)
-          partition = token >> (64 - log2 Q)                                (the top bits)
+Invariant: the sort key takes no part, so all items of a partition key share their replicas.
 
-Byte layout, for clients in other languages: the hashed bytes are exactly the partition key as it
-travels on the wire, nothing before it and nothing after it, no length and no terminator; the sort
-key takes no part. The table id is the seed, an unsigned 32-bit number that initialises both h1
-and h2 (a library with a signed seed takes the same 32 bits). It is the seed and not a prefix
-because a seed costs nothing, while a prefix copies every key on the hot path of client and node.
-Tables differ in their seeds, so one key's hot partition in one table is not hot in all of them.
-The vectors in `tests/unit/dynamo/ring/test_hashing.py` pin all of this.
+For other languages: hash exactly the bytes of the partition key, without length or terminator. h1
+is the first 8 digest bytes, little-endian. The unsigned 32-bit seed initializes h1 and h2; pass the
+same bits if the library takes a signed seed. `tests/unit/dynamo/ring/test_hashing.py` has test
+vectors.
+
+The table id keeps a hot key from hitting the same partition in every table. It is a seed because a
+prefix would copy each key.
 """
 
 from typing import Final
@@ -26,19 +24,19 @@ TOKEN_BITS: Final = 64
 """The width of a token; the ring is the numbers 0 <= token < 2 ** TOKEN_BITS."""
 
 TABLE_ID_MAX: Final = 2**32 - 1
-"""The largest table id, because it travels as a 32-bit seed. Above it, `token_of` raises."""
+"""The table id is a 32-bit seed; `token_of` raises for larger ones."""
 
 PARTITIONS_MAX: Final = 2**16
-"""The largest Q. More would make the ring's value and every placement needlessly heavy."""
+"""The largest Q. More would make rings large and planning slow."""
 
 
 _hash: Final = mmh3.mmh3_x64_128_uintdigest
 _H1: Final = (1 << 64) - 1
-"""The first half of the hash, of which the digest is the little-endian form."""
+"""The mask for the first half of the hash."""
 
 
 def token_of(table: TableId, partition_key: bytes) -> Token:
-    """The position of a partition key on the ring; 0.2 us. Needs 0 <= table <= TABLE_ID_MAX."""
+    """Return a partition key's position on the ring."""
     return Token(_hash(partition_key, table) & _H1)
 
 

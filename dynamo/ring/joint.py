@@ -1,16 +1,13 @@
-"""Two rings at once: who holds a partition while it changes hands, and how many answers count.
+"""Joint quorums while partitions move between owners.
 
-Law:      owners = old | new,   extra = |owners| - min(|old|, |new|);
-          any k + extra of the owners hold k of the old and k of the new, so that two quorums of
-          R + W > N meet among the old owners and among the new;
-          as many owners may be missing as at any other time: |owners| - (k + extra) = N - k.
+    old   n1 n2 n3          owners = old | new = n1 n2 n3 n4
+    new   n1    n3 n4       extra  = |owners| - min(|old|, |new|) = 1
 
-Picture:  old   n1 n2 n3          owners n1 n2 n3 n4, extra 1
-          new   n1    n3 n4       W = 2 asks for 3 of the 4: at least 2 of either side
+Invariant: any k + extra owners include k old and k new ones, and N - k may still fail. Here W = 2
+needs 3 of the 4.
 
-During a change some still count in the old owners alone, some in both, some in the new alone. The
-first and the last never exist at once (`dynamo.membership.reconfiguration.change`), and whoever counts in both
-meets either.
+During a change, nodes use old, joint or new quorums. Old and new are never in use at the same time
+(`dynamo.membership.reconfiguration.change`), and a joint quorum overlaps either.
 """
 
 from typing import NamedTuple
@@ -20,14 +17,14 @@ from dynamo.ring.ring import Ring
 
 
 class Owners(NamedTuple):
-    """The owners of one partition before and after, and how many answers more than R or W count."""
+    """A partition's old and new owners, and the responses needed in addition to R or W."""
 
     nodes: tuple[NodeId, ...]
     extra: int
 
 
 def joint_owners(old: tuple[NodeId, ...], new: tuple[NodeId, ...]) -> Owners:
-    """Those of both sides first, then the leaving, then the coming."""
+    """Combine two preference lists: staying owners first, then leaving, then joining."""
     both = [node for node in old if node in new]
     rest = [node for node in (*old, *new) if node not in both]
     nodes = (*both, *rest) if rest else old
@@ -35,7 +32,7 @@ def joint_owners(old: tuple[NodeId, ...], new: tuple[NodeId, ...]) -> Owners:
 
 
 def leaving(ring: Ring, target: Ring | None) -> tuple[NodeId, ...]:
-    """The members that are none any more when a change to `target` ends."""
+    """Return the members that `target` removes."""
     if target is None:
         return ()
     staying = {member.node for member in target.members}
@@ -43,7 +40,7 @@ def leaving(ring: Ring, target: Ring | None) -> tuple[NodeId, ...]:
 
 
 class Rings:
-    """The ring in force and, while a change is under way, the one that it leads to. A value."""
+    """The current ring and, during a change, its target. Immutable."""
 
     __slots__ = ("_moving", "given_up", "never_changed", "ring", "target")
 
@@ -54,13 +51,15 @@ class Rings:
         moved: bool | None = None,
         given_up: tuple[NodeId, ...] = (),
     ) -> None:
-        """`target` has the same epoch, Q and n_max as `ring`; `moved`: whether owners were ever
-        others (None: in every epoch but the first); `given_up`: members whose lost disks nobody
-        waits for."""
+        """`target` must have the epoch, Q and n_max of `ring`.
+
+        `moved` says whether ownership ever changed; None assumes so after the first epoch.
+        `given_up` lists members whose lost data is no longer waited for.
+        """
         self.ring, self.target = ring, target
         self.given_up = frozenset(given_up)
         self.never_changed = target is None and not (ring.epoch > 1 if moved is None else moved)
-        """Whether nobody but its owners ever held a partition."""
+        """Whether every partition still has its original owners."""
         self._moving: dict[tuple[PartitionId, int], Owners] = {}
         if target is not None:
             self._moving = {
@@ -74,33 +73,32 @@ class Rings:
 
     @property
     def epoch(self) -> int:
-        """Of both."""
         return self.ring.epoch
 
     @property
     def both(self) -> tuple[Ring, ...]:
-        """Every ring by which R and W count."""
+        """The rings in which a quorum must hold."""
         return (self.ring,) if self.target is None else (self.ring, self.target)
 
     @property
     def members(self) -> tuple[NodeId, ...]:
-        """All that take part, the coming and the going included."""
+        """All members, including joining and leaving ones."""
         old = [member.node for member in self.ring.members]
         new = [member.node for member in self.target.members] if self.target else []
         return (*old, *(node for node in new if node not in old))
 
     def owners(self, partition: PartitionId, n: int) -> tuple[NodeId, ...]:
-        """Whom the readers and writers of a table of this N ask."""
+        """Return the nodes to read and write for a table with this N."""
         moving = self._moving.get((partition, n)) if self._moving else None
         return self.ring.preference_list(partition, n) if moving is None else moving.nodes
 
     def extra(self, partition: PartitionId, n: int) -> int:
-        """How many more than R or W must answer."""
+        """Return the responses needed in addition to R or W."""
         moving = self._moving.get((partition, n)) if self._moving else None
         return 0 if moving is None else moving.extra
 
     def fallbacks(self, partition: PartitionId, n: int) -> tuple[NodeId, ...]:
-        """Who stands in for an owner, in order: all other members, the coming ones last."""
+        """Return the non-owners in fallback order, with joining members last."""
         moving = self._moving.get((partition, n)) if self._moving else None
         if moving is None:
             return self.ring.fallbacks(partition, n)
@@ -112,6 +110,6 @@ class Rings:
         return len(self.of(node, n)) == self.ring.partitions
 
     def of(self, node: NodeId, n: int) -> frozenset[PartitionId]:
-        """The partitions of which `node` is one of the first n, on either side."""
+        """Return the partitions that `node` owns in either ring."""
         old = self.ring.primaries_of(node, n)
         return frozenset(old if self.target is None else (*old, *self.target.primaries_of(node, n)))

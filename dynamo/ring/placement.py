@@ -1,19 +1,15 @@
-"""Who should hold what: the pure, deterministic planner. Dynamo paper, sections 4.2, 4.3 and 6.2.
+"""The deterministic replica placement planner (Dynamo paper, sections 4.2, 4.3 and 6.2).
 
-Law, for every prefix k of the preference lists, 1 <= k <= n:
-  spread    it uses as many zones as there are, then as many hosts, as evenly as they allow;
-  balance   a member stands in its fair share of prefixes (`shares`), rounded down or up;
-  movement  of all such placements, it is one that differs from `previous` in the fewest slots.
-Spread is certain. Balance and movement are certain for k = n. A shorter prefix is the best that
-the next longer one contains, and never costs that one anything; where a member then misses its
-share by more than one slot, `unsatisfied` says so.
+A slot is one replica of one partition. Goals for each prefix length k <= n of the preference lists,
+by priority:
 
-Picture:  members, Q, n, previous ──▶ prefixes (cheapest flows) ──▶ n3 n1 n4 │ n2 n5 │ n6
-                                      fallbacks (ranks, spread) ────────────────┘
-          ──▶ Plan(ring of the next epoch, moved slots per prefix, what could not be had)
+    spread    use as many zones as possible, then as many hosts, evenly
+    balance   give each member its fair share of slots (`shares`), rounded down or up
+    movement  change the fewest slots of the previous ring
 
-The same members, Q, n and previous ring give the same plan on every machine. A plan on the ring
-that a plan made, with the same members, moves nothing.
+Spread always holds; balance and movement are optimal for k = n. Each shorter prefix is the best
+subset of the next longer one, and `unsatisfied` reports shares missed by more than one slot. Equal
+inputs give the same plan on every machine, and replanning with the same members moves nothing.
 """
 
 from collections.abc import Sequence
@@ -23,35 +19,35 @@ import mmh3
 
 from dynamo.errors import InvalidRequest
 from dynamo.model.types import NodeId, PartitionId
-from dynamo.ring.hashing import partitions_are_legal
+from dynamo.ring.hashing import PARTITIONS_MAX, partitions_are_legal
 from dynamo.ring.prefixes import choose_prefixes
 from dynamo.ring.ring import N_LIMIT, Member, Ring, check_members
 from dynamo.ring.shares import fair_shares, spread
 
 PARTITIONS_PER_MEMBER_MIN = 4
-"""With fewer, within one slot of the share is far from balanced. A warning, not a refusal."""
+"""With fewer, rounding to whole slots unbalances the load, and the plan warns."""
 
 
 class Plan(NamedTuple):
-    """What a change of members comes to, shown before it is committed."""
+    """A proposed ring, with its cost and warnings."""
 
     ring: Ring
     moved: tuple[int, ...]
     """moved[k - 1]: the slots of prefix k that get a new owner; all 0 for a first ring."""
     unsatisfied: tuple[str, ...]
-    """What could not be had, one sentence each."""
+    """One warning per placement goal that was not met."""
 
 
 def plan(members: Sequence[Member], partitions: int, n: int, previous: Ring | None = None) -> Plan:
     """Place `n` replicas of each partition; the order of `members` does not matter.
 
-    Raises InvalidRequest with a sentence if no ring can have these members, Q or n.
+    Raises InvalidRequest for invalid members, Q or n.
     """
     check_members(members)
     _check_sizes(partitions, n, previous)
     ordered = tuple(sorted(members, key=lambda member: member.node))
     holders = [member for member in ordered if member.weight > 0]
-    orders = [_order(partition, ordered) for partition in range(partitions)]
+    orders = [_rank_members(partition, ordered) for partition in range(partitions)]
     holding = [[member.node for member in order if member.weight > 0] for order in orders]
     prefixes = choose_prefixes(holders, holding, min(n, len(holders)), previous)
     owners = tuple(
@@ -60,11 +56,13 @@ def plan(members: Sequence[Member], partitions: int, n: int, previous: Ring | No
     )
     ring = Ring(previous.epoch + 1 if previous else 1, partitions, ordered, owners, n)
     ring.validate()
-    return Plan(ring, _moved(ring, previous), (*_missing(ring), *_unbalanced(ring)))
+    return Plan(
+        ring, _count_moves(ring, previous), (*_size_warnings(ring), *_balance_warnings(ring))
+    )
 
 
 def slots_of(ring: Ring, k: int) -> dict[NodeId, int]:
-    """How many prefixes of length k each member stands in."""
+    """Return each member's slot count in the prefixes of length k."""
     counts = {member.node: 0 for member in ring.members}
     for partition in range(ring.partitions):
         for node in ring.preference_list(PartitionId(partition), k):
@@ -73,18 +71,17 @@ def slots_of(ring: Ring, k: int) -> dict[NodeId, int]:
 
 
 def shares_of(ring: Ring, k: int) -> dict[NodeId, float]:
-    """How many prefixes of length k each member ought to stand in."""
+    """Return each member's fair slot count in the prefixes of length k."""
     holders = [member for member in ring.members if member.weight > 0]
     fair = fair_shares(spread(holders, min(k, len(holders))))
     return {m.node: fair.get(m.node, 0.0) * ring.partitions for m in ring.members}
 
 
-def _order(partition: int, members: Sequence[Member]) -> list[Member]:
-    """A fixed pseudo-random order of members for each partition (rendezvous hashing).
+def _rank_members(partition: int, members: Sequence[Member]) -> list[Member]:
+    """Rank the members for a partition by weighted rendezvous hashing, weight 0 last.
 
-    It mixes who shares partitions with whom, so that a lost member's load falls on many, and two
-    members keep their order when a third comes or goes. Heavy members tend to come early; those
-    of weight 0 stand last.
+    This spreads a failed member's load over many others, and keeps the relative order of members
+    when another joins or leaves.
     """
 
     def rank(member: Member) -> tuple[bool, float, NodeId]:
@@ -96,20 +93,20 @@ def _order(partition: int, members: Sequence[Member]) -> list[Member]:
 
 
 def _owner_list(prefixes: Sequence[Sequence[NodeId]], order: list[Member]) -> tuple[NodeId, ...]:
-    """The places of the prefixes, then everybody else, zones and hosts taking turns."""
+    """Return the primaries, then the fallbacks with zones and hosts interleaved."""
     owners: list[NodeId] = []
     for prefix in prefixes:
         owners += [node for node in prefix if node not in owners]
     member_of = {member.node: member for member in order}
     in_use = [member_of[node] for node in owners]
     rest = [member for member in order if member.node not in owners]
-    rest = _taking_turns([m.host for m in in_use], [m.host for m in rest], rest)
-    rest = _taking_turns([m.zone for m in in_use], [m.zone for m in rest], rest)
+    rest = _interleave([m.host for m in in_use], [m.host for m in rest], rest)
+    rest = _interleave([m.zone for m in in_use], [m.zone for m in rest], rest)
     return (*owners, *(member.node for member in rest))
 
 
-def _taking_turns(in_use: list[str], labels: list[str], members: list[Member]) -> list[Member]:
-    """`members` reordered so that labels rarely used so far come first; drained ones last."""
+def _interleave(in_use: list[str], labels: list[str], members: list[Member]) -> list[Member]:
+    """Order members so that the least used labels come first and drained members last."""
     uses: dict[str, int] = {}
     for label in in_use:
         uses[label] = uses.get(label, 0) + 1
@@ -120,34 +117,36 @@ def _taking_turns(in_use: list[str], labels: list[str], members: list[Member]) -
     return [members[index] for _, _, index in sorted(turns)]
 
 
-def _moved(ring: Ring, previous: Ring | None) -> tuple[int, ...]:
+def _count_moves(ring: Ring, previous: Ring | None) -> tuple[int, ...]:
     if previous is None:
         return (0,) * ring.n_max
     return tuple(len(ring.gains(previous, k)) for k in range(1, ring.n_max + 1))
 
 
-def _missing(ring: Ring) -> list[str]:
-    """Where the cluster is too small for what is asked, or too lopsided for its weights."""
+def _size_warnings(ring: Ring) -> list[str]:
+    """Warn if the cluster has too few zones, hosts, members or partitions."""
     holders = [member for member in ring.members if member.weight > 0]
-    n, found = ring.n_max, []
+    n, warnings = ring.n_max, []
     for count, name in (
         (len({member.zone for member in holders}), "zone"),
         (len({member.host for member in holders}), "host"),
         (len(holders), "data-holding member"),
     ):
-        if count < n and (count > 1 or name != "zone"):  # one zone only: nobody asked for more
-            so_many = f"is only 1 {name}" if count == 1 else f"are only {count} {name}s"
-            found.append(f"n = {n}, but there {so_many}")
+        if count < n and (
+            count > 1 or name != "zone"
+        ):  # a single zone means that zones are not in use
+            shortage = f"is only 1 {name}" if count == 1 else f"are only {count} {name}s"
+            warnings.append(f"n = {n}, but there {shortage}")
     if ring.partitions < PARTITIONS_PER_MEMBER_MIN * len(holders):
-        found.append(
+        warnings.append(
             f"{len(holders)} members share {ring.partitions} partitions, fewer than "
             f"{PARTITIONS_PER_MEMBER_MIN} each: load will be uneven"
         )
-    return found + _capped(ring, holders)
+    return warnings + _weight_warnings(ring, holders)
 
 
-def _capped(ring: Ring, holders: Sequence[Member]) -> list[str]:
-    """Where spread, or one replica per partition, keeps weights from being followed."""
+def _weight_warnings(ring: Ring, holders: Sequence[Member]) -> list[str]:
+    """Warn if spread or the limit of one replica per member overrides weights."""
     slots = min(ring.n_max, len(holders)) * ring.partitions
     total = sum(member.weight for member in holders)
     shares = shares_of(ring, ring.n_max)
@@ -159,26 +158,28 @@ def _capped(ring: Ring, holders: Sequence[Member]) -> list[str]:
     ]
 
 
-def _unbalanced(ring: Ring) -> list[str]:
-    """Members that miss their share of a prefix by more than one slot."""
-    found: list[str] = []
+def _balance_warnings(ring: Ring) -> list[str]:
+    """Warn about members that miss their share by more than one slot."""
+    warnings: list[str] = []
     for k in range(1, ring.n_max + 1):
         shares = shares_of(ring, k)
-        found += [
-            f"{node} stands in {count} prefixes of {k}, its share is {shares[node]:.1f}"
+        warnings += [
+            f"{node} holds {count} slots at N={k}, but its share is {shares[node]:.1f}"
             for node, count in slots_of(ring, k).items()
             if abs(count - shares[node]) > 1 + 1e-6
         ]
-    return found
+    return warnings
 
 
 def _check_sizes(partitions: int, n: int, previous: Ring | None) -> None:
     if not partitions_are_legal(partitions):
-        raise InvalidRequest(f"{partitions} partitions are not a power of two in range")
+        raise InvalidRequest(
+            f"partitions must be a power of two up to {PARTITIONS_MAX}, got {partitions}"
+        )
     if not 1 <= n <= N_LIMIT:
-        raise InvalidRequest(f"n = {n} is not from 1 to {N_LIMIT}")
+        raise InvalidRequest(f"n must be from 1 to {N_LIMIT}, got {n}")
     if previous is not None and previous.partitions != partitions:
         raise InvalidRequest(
             f"the ring has {previous.partitions} partitions, fixed when the cluster was created; "
-            f"{partitions} were asked for"
+            f"it cannot be changed to {partitions}"
         )

@@ -1,21 +1,15 @@
-"""Which members hold each partition: the sets of every prefix length, as cheapest flows.
+"""Choose each partition's replica sets by minimum-cost flow; `placement` lists the goals.
 
-Law, for every prefix length k, in this order of importance:
-  spread    the bounds of `shares.spread` hold in every partition;
-  balance   a member stands in its fair share of prefixes, rounded down or up;
-  movement  of all such choices, one with the fewest slots that the previous ring had not.
+    source ─▶ partition ─▶ zone ─▶ host ─▶ member ─▶ sink
 
-Picture:            ┌─ p0 ──┬─ zone a ─┬─ n1 ─┐   source → partition: k replicas
-          source ───┼─ p1   └─ zone b ─┼─ n2 ─┼─── sink        → zone → host: bounds of spread
-                    └─ p2 …            └─ n3 ─┘   → member: 1; costs if it is a move
-                                                  → sink: free to the share rounded down,
-                                                    dear to the share rounded up, dearest above
-          One flow chooses the sets of n among all; the next those of n-1 among them; down to 1.
+    into a partition      capacity k
+    into a zone or host   the bounds of `shares.spread`
+    into a member         capacity 1, at a cost if the slot moves
+    into the sink         free up to the member's share rounded down, then increasingly costly
 
-Peeling from the longest prefix down, and not building up from the first place, cannot run into a
-dead end: a set of k always has subsets of k-1, while chosen sets of k-1 may have no balanced k
-above them. A bound is an arc that costs a tier more beyond it, so a flow that cannot meet a bound
-still comes as near as it can, and the caller counts what was met.
+One flow picks n members, the next n-1 of those, and so on. Going down cannot fail, whereas sets of
+k-1 may have no balanced superset. Bounds are soft: exceeding one costs a higher tier, so the flow
+comes as close as it can and the caller reports the rest.
 """
 
 from collections.abc import Sequence
@@ -27,37 +21,39 @@ from dynamo.ring.ring import Member, Ring
 from dynamo.ring.shares import Group, fair_shares, slot_bounds, spread
 
 NodeLists = list[list[NodeId]]
-"""Per partition some nodes; an earlier one is preferred where all else is equal."""
+"""A list of nodes per partition; earlier nodes win ties."""
 
 
 def choose_prefixes(
     holders: Sequence[Member], orders: NodeLists, n: int, previous: Ring | None
 ) -> list[NodeLists]:
-    """The sets of prefix k at index k - 1, each contained in the next, for 1 <= k <= n.
+    """Return the nested replica sets for k = 1..n, at index k - 1.
 
-    `orders` has all holders for each partition and breaks ties: mixed orders mix the sets.
+    `orders` ranks all data-holding members for each partition and breaks ties.
     """
-    aims = [_Aim.of(holders, len(orders), k) for k in range(1, n + 1)]
-    found: list[NodeLists] = []
+    targets = [_PrefixTarget.of(holders, len(orders), k) for k in range(1, n + 1)]
+    prefixes: list[NodeLists] = []
     candidates = orders
     for k in range(n, 0, -1):
-        candidates = _Choice(aims[:k], candidates, previous).made()
-        found.append(candidates)
-    return found[::-1]
+        candidates = _PrefixFlow(targets[:k], candidates, previous).solve()
+        prefixes.append(candidates)
+    return prefixes[::-1]
 
 
-class _Aim(NamedTuple):
-    """What prefixes of one length should look like."""
+class _PrefixTarget(NamedTuple):
+    """The spread and balance targets for one prefix length."""
 
     cluster: Group
     bounds: dict[NodeId, tuple[int, int]]
     """Every holder's fair share of slots, rounded down and up."""
 
     @staticmethod
-    def of(holders: Sequence[Member], partitions: int, k: int) -> "_Aim":
+    def of(holders: Sequence[Member], partitions: int, k: int) -> "_PrefixTarget":
         cluster = spread(holders, k)
         shares = fair_shares(cluster).items()
-        return _Aim(cluster, {node: slot_bounds(share, partitions) for node, share in shares})
+        return _PrefixTarget(
+            cluster, {node: slot_bounds(share, partitions) for node, share in shares}
+        )
 
 
 class _Costs(NamedTuple):
@@ -76,21 +72,23 @@ class _Costs(NamedTuple):
         return _Costs(move, balance, (3 * slots + 1) * balance)
 
 
-class _Choice:
+class _PrefixFlow:
     """The flow that chooses k of each partition's candidates."""
 
-    def __init__(self, aims: Sequence[_Aim], candidates: NodeLists, previous: Ring | None) -> None:
-        self._aims, self._k, self._previous = aims, len(aims), previous
+    def __init__(
+        self, targets: Sequence[_PrefixTarget], candidates: NodeLists, previous: Ring | None
+    ) -> None:
+        self._targets, self._k, self._previous = targets, len(targets), previous
         self._candidates = candidates
         self._costs = _Costs.of(len(candidates) * self._k, self._k)
         self._net = Network()
         self._source, self._sink = self._net.add_node(), self._net.add_node()
-        self._doors = {node: self._add_member(node) for node in aims[-1].bounds}
+        self._entries = {node: self._add_member(node) for node in targets[-1].bounds}
         self._slots: list[dict[NodeId, int]] = []
         for partition in range(len(candidates)):
             self._add_partition(partition)
 
-    def made(self) -> NodeLists:
+    def solve(self) -> NodeLists:
         """The chosen sets, in the candidates' order."""
         size = self._net.fill(self._source, self._sink)
         assert size == self._k * len(self._candidates), "a prefix could not be filled"
@@ -100,39 +98,39 @@ class _Choice:
         ]
 
     def _add_member(self, node: NodeId) -> list[int]:
-        """The member's doors: the last for new slots, door p for slots it held at place p.
+        """Add a member's entry nodes: one per previous position, the last also for new slots.
 
-        Whoever held more first places (or first two, ...) than its share will be gives up such
-        places first: then a newcomer takes them as they are, and no third node has to move.
+        A member with more than its share of early positions gives those up first, so that a joining
+        member can take them without displacing a third.
         """
-        doors = [self._net.add_node() for _ in range(self._k)]
+        entries = [self._net.add_node() for _ in range(self._k)]
         partitions = len(self._candidates)
-        for place, aim in enumerate(self._aims[:-1]):
-            high = aim.bounds[node][1]
-            self._net.add_arc(doors[place], doors[place + 1], high)
-            self._net.add_arc(doors[place], doors[place + 1], partitions - high, self._k)
-        low, high = self._aims[-1].bounds[node]
-        self._net.add_arc(doors[-1], self._sink, low)
-        self._net.add_arc(doors[-1], self._sink, high - low, self._costs.balance)
-        self._net.add_arc(doors[-1], self._sink, partitions - high, 3 * self._costs.balance)
-        return doors
+        for position, target in enumerate(self._targets[:-1]):
+            high = target.bounds[node][1]
+            self._net.add_arc(entries[position], entries[position + 1], high)
+            self._net.add_arc(entries[position], entries[position + 1], partitions - high, self._k)
+        low, high = self._targets[-1].bounds[node]
+        self._net.add_arc(entries[-1], self._sink, low)
+        self._net.add_arc(entries[-1], self._sink, high - low, self._costs.balance)
+        self._net.add_arc(entries[-1], self._sink, partitions - high, 3 * self._costs.balance)
+        return entries
 
     def _add_partition(self, partition: int) -> None:
         top = self._net.add_node()
         self._net.add_arc(self._source, top, self._k)
-        places = self._places_before(partition)
+        positions = self._previous_positions(partition)
         self._slots.append({})
-        # The only zone of a cluster bounds nothing, and a node in between costs time.
-        cluster = self._aims[-1].cluster
+        # A single zone constrains nothing, so skip its node.
+        cluster = self._targets[-1].cluster
         only = cluster.children[0] if len(cluster.children) == 1 else cluster
-        self._add_group(top, only, self._candidates[partition], places)
+        self._add_group(top, only, self._candidates[partition], positions)
 
     def _add_group(
-        self, tail: int, group: Group, candidates: list[NodeId], places: dict[NodeId, int]
+        self, tail: int, group: Group, candidates: list[NodeId], positions: dict[NodeId, int]
     ) -> None:
-        """Arcs from `tail` to the candidates that stand in `group`, the preferred ones first.
+        """Add arcs from `tail` to the candidates in `group`, in order of preference.
 
-        If a child must give some, what any child gives beyond its `lo` costs a unit of spread.
+        If any child has a lower bound, flow above a child's `lo` costs one unit of spread.
         """
         beyond = self._costs.spread if any(child.lo for child in group.children) else 0
         bounded: dict[NodeId, tuple[Group, list[NodeId]]] = {}
@@ -144,30 +142,30 @@ class _Choice:
             if node not in group.nodes:
                 continue
             if node not in bounded:
-                self._add_slot(tail, node, places, beyond)
+                self._add_slot(tail, node, positions, beyond)
             elif bounded[node][1][0] == node:
                 child, inside = bounded[node]
                 head = self._net.add_node()
                 self._net.add_arc(tail, head, child.lo)
                 self._net.add_arc(tail, head, child.hi - child.lo, beyond)
-                self._add_group(head, child, inside, places)
+                self._add_group(head, child, inside, positions)
 
-    def _add_slot(self, tail: int, node: NodeId, places: dict[NodeId, int], extra: int) -> None:
-        """The arc that puts `node` into the prefix, through the door that fits its past."""
-        doors = self._doors[node]
-        place = places.get(node)
-        if place is None:
-            arc = self._net.add_arc(tail, doors[-1], 1, extra + self._costs.move)
+    def _add_slot(self, tail: int, node: NodeId, positions: dict[NodeId, int], extra: int) -> None:
+        """Add the arc that selects `node`, priced by its previous position."""
+        entries = self._entries[node]
+        position = positions.get(node)
+        if position is None:
+            arc = self._net.add_arc(tail, entries[-1], 1, extra + self._costs.move)
         else:
-            # A late place is given up before an early one, because whoever takes over may then
-            # stand in any place before it without a second move.
-            arc = self._net.add_arc(tail, doors[place], 1, extra + place)
+            # Give up late positions first: the new owner can then take any earlier position without
+            # a second move.
+            arc = self._net.add_arc(tail, entries[position], 1, extra + position)
         self._slots[-1][node] = arc
 
-    def _places_before(self, partition: int) -> dict[NodeId, int]:
-        """The place, from 0, of each node that held the prefix in the previous ring."""
+    def _previous_positions(self, partition: int) -> dict[NodeId, int]:
+        """Return each node's index in the previous ring's prefix."""
         if self._previous is None:
             return {}
         k = min(self._k, self._previous.n_max)
         owners = self._previous.preference_list(PartitionId(partition), k)
-        return {node: place for place, node in enumerate(owners)}
+        return {node: position for position, node in enumerate(owners)}

@@ -1,16 +1,11 @@
-"""The ring: which members hold which partition, as one immutable value with an epoch.
+"""The ring: an immutable map from partitions to members (Dynamo paper, 4.3 and 6.2).
 
-Law:      two members with the same epoch have the same ring (promise P10): `digest()` is equal
-          if and only if the content is. Every partition lists every member exactly once.
+    owners[partition] = n3 n1 n4 │ n2 n5 n6
+                        primaries  fallbacks
 
-Picture:  owners[partition] = n3 n1 n4 │ n2 n5 │ n6
-                              primaries  fallbacks  (members of weight 0 stand last)
-                              ├ N = 1 ┘
-                              ├── N = 2 ┘           every table's primaries are a prefix, and
-                              ├───── N = 3 = n_max  every prefix is balanced by `placement`
-
-Dynamo paper, section 4.3 (the preference list) and 6.2 (strategy 3). A table of any n <= n_max
-is served by one ring. A member of weight 0 is being drained: it is never a primary.
+Invariant: members at the same epoch have the same ring, and each partition lists every member once.
+A table's primaries are the first N, so one ring serves every N <= n_max. Members of weight 0 are
+being drained: they come last and are never primaries.
 """
 
 import hashlib
@@ -25,10 +20,10 @@ from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.hashing import PARTITIONS_MAX, partitions_are_legal
 
 FORMAT_VERSION = 1
-"""Stands first in the ring's value, so that a reader knows what it may not understand."""
+"""The first field of a serialized ring."""
 
 MEMBERS_MAX = 1024
-"""A ring with more members is refused: every request would carry too large a ring to replace."""
+"""Bounds the size of the ring that nodes and clients exchange."""
 
 N_LIMIT = 32
 """The largest n_max: beyond it more replicas only make every write slower."""
@@ -43,7 +38,7 @@ class Member(NamedTuple):
     zone: str
     """Replicas avoid a shared zone (a rack, a data centre) before they avoid a host."""
     weight: float
-    """Raise it: the node holds more slots in proportion. Lower it: fewer; 0 holds nothing."""
+    """The node's relative share of the data; 0 stores nothing."""
 
 
 class Move(NamedTuple):
@@ -55,7 +50,7 @@ class Move(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Ring:
-    """Who holds what, at one epoch."""
+    """The replica placement of one epoch."""
 
     epoch: int
     partitions: int
@@ -92,7 +87,7 @@ class Ring:
         return self._primaries[n][partition]
 
     def fallbacks(self, partition: PartitionId, n: int) -> tuple[NodeId, ...]:
-        """Who stands in for a primary, in order: all other members."""
+        """Return the non-primaries in fallback order."""
         return self.owners[partition][len(self._primaries[n][partition]) :]
 
     def primaries_of(self, node: NodeId, n: int) -> tuple[PartitionId, ...]:
@@ -101,12 +96,11 @@ class Ring:
         return tuple([PartitionId(partition) for partition, owners in lists if node in owners])
 
     def at(self, epoch: int, n_max: int | None = None) -> "Ring":
-        """The same ring under another epoch; with `n_max`, for tables of another largest N: who
-        stood in for an owner first is one, or the last owners stand in."""
+        """Return the same placement under another epoch and, optionally, another `n_max`."""
         return Ring(epoch, self.partitions, self.members, self.owners, n_max or self.n_max)
 
     def gains(self, before: "Ring", n: int) -> tuple[Move, ...]:
-        """The slots of prefix n that this ring has and `before` had not: data to be copied."""
+        """Return the replicas, for N = n, that are new since `before` and need a transfer."""
         return tuple(
             Move(PartitionId(partition), node)
             for partition, (was, now) in enumerate(
@@ -128,18 +122,20 @@ class Ring:
 
     @staticmethod
     def from_value(value: object) -> "Ring":
-        """The ring that `as_value` made, lists or tuples. Raises InvalidRequest with the reason."""
+        """Parse the result of `as_value`, as lists or tuples. Raises InvalidRequest."""
         match value:
             case [int(version), int(epoch), int(partitions), int(n_max), members, owners]:
                 _require(version == FORMAT_VERSION, f"ring format {version} is unknown")
-                _require(partitions_are_legal(partitions), _not_legal(partitions))
-                listed = _members_from(members)
-                named = _owners_from(owners, listed)
-                # Before the value exists, because it slices n_max tables when it is made.
+                _require(partitions_are_legal(partitions), _partitions_error(partitions))
+                listed = _parse_members(members)
+                named = _parse_owners(owners, listed)
+                # Checked first, because the constructor builds n_max lookup tables.
                 _require(1 <= n_max <= N_LIMIT, f"n_max = {n_max} is out of range")
                 ring = Ring(epoch, partitions, listed, named, n_max)
             case _:
-                raise InvalidRequest("a ring is a list of six fields, four of them whole numbers")
+                raise InvalidRequest(
+                    "a ring must be a list of six fields, starting with four integers"
+                )
         ring.validate()
         return ring
 
@@ -149,10 +145,10 @@ class Ring:
         return hashlib.blake2b(text.encode(), digest_size=16).digest()
 
     def validate(self) -> None:
-        """Raise InvalidRequest with a sentence unless the value is a legal ring."""
+        """Raise InvalidRequest unless the ring is valid."""
         _require(self.epoch >= 1, f"epoch {self.epoch} is below 1")
         _require(1 <= self.n_max <= N_LIMIT, f"n_max = {self.n_max} is out of range")
-        _require(partitions_are_legal(self.partitions), _not_legal(self.partitions))
+        _require(partitions_are_legal(self.partitions), _partitions_error(self.partitions))
         check_members(self.members)
         listed = len(self.owners)
         _require(listed == self.partitions, f"{listed} owner lists for {self.partitions}")
@@ -170,27 +166,28 @@ class Ring:
 
 
 def check_members(members: Sequence[Member]) -> None:
-    """Raise InvalidRequest with a sentence unless the members can form a ring."""
+    """Raise InvalidRequest unless the members can form a ring."""
     _require(0 < len(members) <= MEMBERS_MAX, f"{len(members)} members cannot form a ring")
     zone_of: dict[str, str] = {}
     for member in members:
         legal = math.isfinite(member.weight) and member.weight >= 0
         _require(
-            legal, f"{member.node} has the weight {member.weight}, which is below 0 or no number"
+            legal,
+            f"{member.node} has the weight {member.weight}; use a finite number of at least 0",
         )
         _require(bool(member.node), "a member has no name")
         zone = zone_of.setdefault(member.host, member.zone)
         _require(
             zone == member.zone,
-            f"host {member.host} stands in two zones, {zone} and {member.zone}",
+            f"host {member.host} is in two zones, {zone} and {member.zone}; give it one",
         )
     names = len({member.node for member in members})
-    _require(names == len(members), "two members have one name")
+    _require(names == len(members), "two members have the same name; names must be unique")
     _require(any(member.weight > 0 for member in members), "no member has a weight above 0")
 
 
-def _members_from(value: object) -> tuple[Member, ...]:
-    """Members out of a value that anybody may have sent."""
+def _parse_members(value: object) -> tuple[Member, ...]:
+    """Parse untrusted members."""
     _require(isinstance(value, list | tuple), "the ring's members are not a list")
     assert isinstance(value, list | tuple)
     members: list[Member] = []
@@ -199,12 +196,12 @@ def _members_from(value: object) -> tuple[Member, ...]:
             case [str(node), str(host), str(zone), float(weight)]:
                 members.append(Member(NodeId(node), host, zone, weight))
             case _:
-                raise InvalidRequest("a member is node, host, zone and weight")
+                raise InvalidRequest("a member must be a list of node, host, zone and weight")
     return tuple(members)
 
 
-def _owners_from(value: object, members: tuple[Member, ...]) -> tuple[tuple[NodeId, ...], ...]:
-    """Owner lists out of indexes that anybody may have sent."""
+def _parse_owners(value: object, members: tuple[Member, ...]) -> tuple[tuple[NodeId, ...], ...]:
+    """Parse untrusted owner lists."""
     _require(isinstance(value, list | tuple), "the ring's owners are not a list")
     assert isinstance(value, list | tuple)
     names = {index: member.node for index, member in enumerate(members)}
@@ -214,14 +211,14 @@ def _owners_from(value: object, members: tuple[Member, ...]) -> tuple[tuple[Node
         try:
             owners.append(tuple(names[index] for index in entry))
         except (KeyError, TypeError):
-            raise InvalidRequest("an owner list names a member that there is not") from None
+            raise InvalidRequest("an owner list names an unknown member") from None
     return tuple(owners)
 
 
-def _not_legal(partitions: int) -> str:
-    return f"{partitions} partitions are not a power of two up to {PARTITIONS_MAX}"
+def _partitions_error(partitions: int) -> str:
+    return f"partitions must be a power of two up to {PARTITIONS_MAX}, got {partitions}"
 
 
-def _require(condition: bool, sentence: str) -> None:
+def _require(condition: bool, message: str) -> None:
     if not condition:
-        raise InvalidRequest(sentence)
+        raise InvalidRequest(message)

@@ -1,16 +1,14 @@
-"""How many slots each member ought to hold: the weighted share under the rule of spread.
+"""Each member's fair share of replicas, given weights and zone and host spread.
 
-Law:      a prefix of k replicas spreads over zones as evenly as they have hosts, then over hosts
-          as evenly as they have nodes; within that, every member's share is in proportion to its
-          weight, and nobody holds a partition twice.
+    cluster ─┬─ zone a [lo, hi] ─┬─ host 1 [lo, hi] ─── n1    share = min(1, λ · weight)
+             │                   └─ host 2 [lo, hi] ─┬─ n2
+             └─ zone b [lo, hi] ─── …                └─ n3
 
-Picture:  cluster ─┬─ zone a [lo, hi] ─┬─ host 1 [lo, hi] ─── n1   share = min(1, λ · weight)
-                   │                   └─ host 2 [lo, hi] ─┬─ n2
-                   └─ zone b [lo, hi] ─── …                └─ n3
+Invariant: k replicas spread as evenly as possible over zones, then hosts. Within those bounds
+shares are proportional to weights, and no member holds a partition twice.
 
-lo and hi bound how many of the k replicas of one partition may stand in a group. One λ serves the
-cluster (that is what fair means); a group at its bound gets a λ of its own (a cap takes from the
-heavy and gives to the rest in proportion: water filling). Shares are per partition, 0 to 1.
+lo and hi bound one partition's replicas in a group. Shares are found by water filling: all groups
+use the same λ, except those at a bound. A share is per partition, from 0 to 1.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -23,15 +21,14 @@ from dynamo.ring.ring import Member
 
 _BISECTIONS = 200
 _ROUNDING = 1e-6
-"""Float noise to take for a whole number: far below one slot, far above 200 bisections' error."""
+"""The rounding tolerance: far below one slot, far above the bisection error."""
 
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """A zone, a host or the whole cluster, for prefixes of one length.
+    """A cluster, zone, host or member that holds `lo` to `hi` replicas of each partition.
 
-    `lo` and `hi` bound how many replicas of one partition stand in it. A group without children
-    is a single member: `member` is set, lo is 0 and hi is 1.
+    A leaf has `member` set and bounds of 0 and 1.
     """
 
     lo: int
@@ -39,7 +36,7 @@ class Group:
     children: tuple["Group", ...] = ()
     member: Member | None = None
     nodes: frozenset[NodeId] = frozenset()
-    """The members' names, for looking up only."""
+    """The names of all members in the group."""
 
     def amount(self, level: float) -> float:
         """The replicas per partition that the group takes at λ = `level`."""
@@ -49,9 +46,9 @@ class Group:
 
 
 def spread(members: Sequence[Member], k: int) -> Group:
-    """The tree of bounds for prefixes of `k` among members of positive weight, k <= members.
+    """Return the tree of bounds for `k` replicas on at least k members of positive weight.
 
-    As long as hosts suffice (k <= all hosts), no host is taken twice; beyond, all are taken.
+    A host gets a second replica only if every host has one.
     """
     zones: dict[str, dict[str, list[Member]]] = {}
     for member in members:
@@ -68,23 +65,19 @@ def spread(members: Sequence[Member], k: int) -> Group:
 
 @lru_cache(maxsize=64)
 def fair_shares(cluster: Group) -> Mapping[NodeId, float]:
-    """Every member's share of a partition, 0 to 1, adding up to the cluster's k.
-
-    One plan asks several times for the same few clusters.
-    """
+    """Return each member's share of a partition; the shares add up to k."""
     shares: dict[NodeId, float] = {}
     _divide(cluster, float(cluster.lo), shares)
     return shares
 
 
 def slot_bounds(share: float, partitions: int) -> tuple[int, int]:
-    """A share of each of Q partitions as whole slots: rounded down and rounded up."""
+    """Convert a share to slots, rounded down and up."""
     slots = share * partitions
     return floor(slots + _ROUNDING), ceil(slots - _ROUNDING)
 
 
 def _zone(lo: int, hi: int, hosts: list[list[Member]], reuse: bool) -> Group:
-    """A zone's bounds, its hosts' and its members'."""
     limits = [(1, len(nodes)) if reuse else (0, 1) for nodes in hosts]
     least = [bound[0] for bound in _fill(lo, limits)]
     most = [bound[1] for bound in _fill(hi, limits)]

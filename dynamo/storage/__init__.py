@@ -1,4 +1,4 @@
-"""Floor F5: a log in front of LMDB, with its jobs apart from any event loop."""
+"""The storage engine: a write-ahead log and memtables in front of LMDB."""
 
 from dynamo.storage.engine import LogEngine
 from dynamo.storage.files import DirectoryInUse, DiskFull, Files, OsFiles

@@ -1,9 +1,8 @@
-"""A value with the checksum that shows whether it is still what was written, and under which key.
+"""Checksums for table values, seeded with the key so that a misplaced value also fails.
 
-    sealed(key, value) = value · crc32(value, crc32(key)), little-endian
+    stored = value · crc32(value, crc32(key)), little-endian
 
-Law: the crc32 of anything followed by its own crc32 is one constant, whatever it was begun with. So
-opening takes one pass over the bytes as they lie, and a value read from under another key fails.
+The CRC of any data followed by its own CRC is a constant, so verifying takes one pass and no copy.
 """
 
 from zlib_ng.zlib_ng import crc32
@@ -15,17 +14,16 @@ _RESIDUE = 0x2144DF1C
 
 
 def sealed(key: bytes, value: bytes) -> bytes:
-    """The value as the checkpoint table keeps it."""
     return value + crc32(value, crc32(key)).to_bytes(_CHECKSUM_BYTES, "little")
 
 
 def opened(key: bytes, data: bytes | memoryview) -> bytes:
-    """The value that was sealed under `key`, copied once. Raises CorruptData, naming the key."""
+    """Verify and strip the checksum. Raises CorruptData."""
     if crc32(data, crc32(key)) != _RESIDUE:
-        raise CorruptData(f"the value under {key!r} is not what was written")
+        raise CorruptData(f"the value under {key!r} fails its checksum")
     return bytes(data[:-_CHECKSUM_BYTES])
 
 
 def unopened(data: bytes | memoryview, size: int) -> bytes:
-    """The first `size` bytes of the value, whether or not it is what was written."""
+    """Return the first `size` bytes of the value without verifying it."""
     return bytes(data[: min(size, len(data) - _CHECKSUM_BYTES)])

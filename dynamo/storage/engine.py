@@ -1,13 +1,12 @@
-"""The durable engine: a log in front of a table, the paper's write buffer without its loss window.
+"""The durable engine: the write buffer of the Dynamo paper (6.1), protected by a log.
 
-    put -> active table --(freeze)--> frozen table --(checkpoint slices)--> checkpoint table
-       \\-> waiting writes -> group -> log: one write, one sync -> tokens
+    put ─┬▶ active memtable ─(freeze)─▶ frozen memtable ─(checkpoint)─▶ table
+         └▶ pending writes ─▶ group commit: one write, one sync ─▶ tokens
+    get = active, else frozen, else table
 
-    get = active, else frozen, else table                               (paper 6.1, Dynamo's buffer)
-
-Invariants. What `get` answers never goes back. A group whose `run` returned survives any crash. A
-write reaches the checkpoint table only after the log has synced it. The table's stored number says
-which groups it holds; all later ones are in the log.
+Invariants: `get` never returns an older record than before. A synced group survives any crash. A
+write reaches the table only after the log has synced it. The table stores the number of its last
+group, and all later groups are in the log.
 """
 
 from collections import deque
@@ -45,16 +44,16 @@ SEGMENTS_MAX: Final = 6
 """A checkpoint is due when more segments hold groups; each unclean start begins a new one."""
 
 CHANGES: Final = "changed keys"
-"""The state under which a checkpoint keeps what was written last."""
+"""The metadata name under which checkpoints store the change index."""
 
-_ELSEWHERE: Final = b"no record: the key is not among these writes"
-"""Told from records by identity. One look at a dict instead of two, since None is a removal."""
+_ABSENT: Final = b"no record: the key is not among these writes"
+"""A sentinel compared by identity. None means deleted, and this saves a second dict lookup."""
 
 _DEFAULTS: Final = EngineOptions()
 
 
 class Group:
-    """Sealed writes: encoded on the event loop, written and synced wherever `run` is called."""
+    """A group commit: encoded on the event loop, then written and synced by `run`."""
 
     def __init__(self, log: Log, number: int, writes: Writes, tokens: list[Hashable]) -> None:
         self.number, self.writes = number, writes
@@ -64,11 +63,11 @@ class Group:
         self._checksum = crc32(self._payload)
 
     def run(self) -> None:
-        """Append to the log. Raises DiskFull (run it again later) or StorageFailed (end)."""
+        """Append to the log. Raises DiskFull (retry later) or StorageFailed (fatal)."""
         self._log.append(self.number, self._payload, self._checksum)
 
 
-class _Steps:
+class _SliceSequence:
     """A `RunningCheckpoint` made of given slices."""
 
     def __init__(self, steps: Iterator[Slice], table: CheckpointTable) -> None:
@@ -106,16 +105,16 @@ class LogEngine:
         self._active = Memtable()
         self._frozen = Memtable()
         self._newest = self._active.entries
-        self._waiting: Writes = {}
+        self._pending: Writes = {}
         self._silent: set[bytes | str] = set()
-        """Those of them that are no changes of items."""
-        self._waiting_bytes = 0
+        """Pending keys that change streams skip: copies, removals and metadata."""
+        self._pending_bytes = 0
         self._tokens: list[Hashable] = []
-        self._full: deque[tuple[Writes, list[Hashable]]] = deque()
+        self._sealed: deque[tuple[Writes, list[Hashable]]] = deque()
         self._number = 0
         self._changed = ChangedKeys()
         self._frozen_changes = b""
-        self._under_way: Group | None = None
+        self._in_flight: Group | None = None
         self._frozen_number: int | None = None
         self._frozen_log_bytes = self._covered_log_bytes = 0
         self._running: RunningCheckpoint | None = None
@@ -126,12 +125,12 @@ class LogEngine:
     # Records
 
     def get(self, key: ItemKey) -> bytes | None:
-        """The newest record under `key`, durable or not yet. Raises CorruptData."""
-        record = self._newest.get(key, _ELSEWHERE)
-        if record is not _ELSEWHERE:
+        """Return the newest record, which may not be durable yet. Raises CorruptData."""
+        record = self._newest.get(key, _ABSENT)
+        if record is not _ABSENT:
             return record
-        record = self._frozen.entries.get(key, _ELSEWHERE)
-        if record is not _ELSEWHERE:
+        record = self._frozen.entries.get(key, _ABSENT)
+        if record is not _ABSENT:
             return record
         data = self._table.get(key)
         if data is None:
@@ -143,45 +142,44 @@ class LogEngine:
             raise
 
     def head(self, key: ItemKey, size: int) -> bytes | None:
-        """The first bytes of what `get` answers, read without its checksum: a tenth of the work
-        where the value is large, and no more of it is told than these bytes."""
+        """Return a record's first bytes, skipping the checksum, which dominates for large values."""
         for entries in (self._newest, self._frozen.entries):
-            record = entries.get(key, _ELSEWHERE)
-            if record is not _ELSEWHERE:
+            record = entries.get(key, _ABSENT)
+            if record is not _ABSENT:
                 return None if record is None else record[:size]
         data = self._table.get(key)
         return None if data is None else unopened(data, size)
 
     def put(self, key: ItemKey, record: bytes, token: Hashable) -> None:
-        """Make `record` the newest; its token comes back from `synced`."""
+        """Store a record. `synced` returns `token` once it is durable."""
         assert key, "an item key is never empty"
         if token is COPIED:
             token = None
-            if key not in self._waiting:
+            if key not in self._pending:
                 self._silent.add(key)
         elif self._silent:
             self._silent.discard(key)
         self._set(key, record, len(record), token)
 
     def is_durable(self, key: ItemKey) -> bool:
-        """Whether no write of `key` waits for its group to be synced."""
-        under_way = () if self._under_way is None else self._under_way.writes
-        waits = key in self._waiting or key in under_way
-        return not waits and all(key not in writes for writes, _ in self._full)
+        """Return whether all writes of `key` are synced."""
+        in_flight = () if self._in_flight is None else self._in_flight.writes
+        is_pending = key in self._pending or key in in_flight
+        return not is_pending and all(key not in writes for writes, _ in self._sealed)
 
     def delete(self, key: ItemKey, token: Hashable) -> None:
-        """A logged removal; visible at once."""
+        """Remove a record; reads see the removal at once."""
         self._has_deletes = True
         self._silent.add(key)
         self._set(key, None, 0, token)
 
     def put_meta(self, name: str, value: bytes, token: Hashable | None = None) -> None:
-        """Set one of the node's own small states, through the same log."""
+        """Store node metadata through the log."""
         self._silent.add(name)
         self._set(name, value, len(value), token)
 
     def get_meta(self, name: str) -> bytes | None:
-        """The newest state of that name. Raises CorruptData."""
+        """Return node metadata. Raises CorruptData."""
         for entries in (self._newest, self._frozen.entries):
             if name in entries:
                 return entries[name]
@@ -190,49 +188,49 @@ class LogEngine:
     def scan(
         self, after: ItemKey, until: ItemKey, limit: int, *, reverse: bool = False
     ) -> list[tuple[ItemKey, bytes]]:
-        """At most `limit` records with after < key < until, in key order or from the last one down.
+        """Return up to `limit` records with after < key < until, in order.
 
-        A damaged value is left out and noted in `damaged_keys`: to an exchange it looks missing,
-        which is what makes another replica send it.
+        Corrupt values are skipped and added to `damaged_keys`. Anti-entropy sees them as missing
+        and fetches them from another replica.
         """
         memory = (
             self._active.scan(after, until, reverse=reverse),
             self._frozen.scan(after, until, reverse=reverse),
         )
         rows = self._table_rows(after, until, limit, reverse=reverse)
-        return newest(memory, rows, self._opened_or_noted, limit, reverse=reverse)
+        return newest(memory, rows, self._verify_row, limit, reverse=reverse)
 
     def pinned(self) -> PinnedLayers:
-        """All records as they are now, for as long as it is not closed."""
+        """Return a point-in-time view, which the caller must close."""
         if self._frozen_number is None:
             self._freeze()
         return PinnedLayers((self._active.copied(), self._frozen), self._table.pinned())
 
     def changed(self, position: int, limit: int) -> Changed:
-        """Items written behind a position."""
+        """Return the keys durably written after a log position."""
         return self._changed.behind(position, self._log.synced_number, limit)
 
     def written(self, key: ItemKey, position: int) -> Written:
-        """What was written to a register behind a position."""
+        """Return a register's records after a log position."""
         return self._changed.written(key, position, self._log.synced_number)
 
     def refusal(self) -> str | None:
-        """Why no client write is accepted now (`memory full`, `disk full`), or None."""
-        held = self._active.bytes + self._frozen.bytes
-        if held >= self._options.memory_bytes_max:
+        """Return why client writes are refused (`memory full`, `disk full`), or None."""
+        memory_bytes = self._active.bytes + self._frozen.bytes
+        if memory_bytes >= self._options.memory_bytes_max:
             # On a full disk only deletes can unblock the checkpoint, so they get an eighth more.
-            has_margin = held * 8 < self._options.memory_bytes_max * 9
+            has_margin = memory_bytes * 8 < self._options.memory_bytes_max * 9
             admits_deletes = has_margin and self._disk_low and self._compactor is not None
             return DISK_FULL if admits_deletes else MEMORY_FULL
         if self._disk_low or self._log.disk_full:
             return DISK_FULL
-        return MEMORY_FULL if held >= self._table_room_bytes else None
+        return MEMORY_FULL if memory_bytes >= self._table_room_bytes else None
 
     def check_disk(self) -> None:
-        """Look how much room is left; about once a second is often enough."""
+        """Measure free space and schedule compaction. Call about once a second."""
         self._measure_room()
         if not self._disk_low:
-            self._log.disk_full = False  # whether a segment has room shows at the next attempt
+            self._log.disk_full = False  # the next segment allocation finds out
         if self._compactor is not None:
             self._compactor.check(
                 has_deletes=self._has_deletes,
@@ -262,39 +260,38 @@ class LogEngine:
         self._disk_low = at_size_limit or room < self._options.disk_reserve_bytes
 
     def _is_memory_half_full(self) -> bool:
-        held = self._active.bytes + self._frozen.bytes
-        return held * 2 >= min(self._options.memory_bytes_max, self._table_room_bytes)
+        memory_bytes = self._active.bytes + self._frozen.bytes
+        return memory_bytes * 2 >= min(self._options.memory_bytes_max, self._table_room_bytes)
 
     # Groups
 
     def take_group(self) -> Group | None:
-        """Seal the waiting writes; None when nothing waits or a group is under way."""
-        if self._under_way is not None:
+        """Return the next group to run, or None if there is none or one is in flight."""
+        if self._in_flight is not None:
             return None
-        if not self._full:
-            if not self._waiting:
+        if not self._sealed:
+            if not self._pending:
                 return None
             self._seal()
-        writes, tokens = self._full.popleft()
+        writes, tokens = self._sealed.popleft()
         self._number += 1
-        self._under_way = Group(self._log, self._number, writes, tokens)
-        return self._under_way
+        self._in_flight = Group(self._log, self._number, writes, tokens)
+        return self._in_flight
 
     def synced(self, group: WriteGroup) -> list[Hashable]:
-        """The tokens of a group whose `run` returned, in the order of their writes."""
-        assert isinstance(group, Group), "the group is one of this engine's"
-        assert group is self._under_way, "groups are done one at a time"
-        self._under_way = None
+        """Complete a group that has run and return its tokens in write order."""
+        assert isinstance(group, Group), "the group belongs to another engine"
+        assert group is self._in_flight, "the group is not the one in flight"
+        self._in_flight = None
         return [token for token in group.tokens if token is not None]
 
     def sync(self) -> None:
-        """Job. Make all groups that were run durable (for durability `interval`)."""
+        """Sync the log, for durability `interval`. Blocking."""
         self._log.sync()
 
     # Checkpoints
 
     def checkpoint_due(self) -> bool:
-        """Whether memory or log have grown to where a checkpoint should begin."""
         if self._running is not None:
             return False
         return (
@@ -306,7 +303,7 @@ class LogEngine:
         )
 
     def begin_checkpoint(self) -> RunningCheckpoint | None:
-        """Freeze what is in memory; None while the log has still to sync some of it."""
+        """Freeze the memtable and return its checkpoint, or None until the log has synced it."""
         if self._running is not None:
             return None
         if self._frozen_number is None:
@@ -320,11 +317,11 @@ class LogEngine:
                 self._running.slices(),
                 self._compactor.after_flush(self._log.trim_spares, self._is_memory_half_full),
             )
-            self._running = _Steps(steps, self._table)
+            self._running = _SliceSequence(steps, self._table)
         return self._running
 
     def checkpointed(self, checkpoint: RunningCheckpoint) -> None:
-        """All slices have run: let go of the frozen writes."""
+        """Release the frozen memtable after the last slice."""
         assert checkpoint is self._running, "one checkpoint runs at a time"
         self._frozen = Memtable()
         self._table.refresh()
@@ -334,9 +331,9 @@ class LogEngine:
             self._measure_room()
 
     def checkpoint_failed(self, checkpoint: RunningCheckpoint) -> None:
-        """A slice raised DiskFull: keep everything in memory and in the log."""
+        """Merge the frozen memtable back after a slice raised DiskFull."""
         assert checkpoint is self._running, "one checkpoint runs at a time"
-        self._frozen = self._frozen.copied()  # somebody may have pinned it
+        self._frozen = self._frozen.copied()  # a pinned view may share it
         for key, record in self._active.entries.items():
             self._frozen.put(key, record)
         self._active, self._frozen = self._frozen, Memtable()
@@ -348,7 +345,6 @@ class LogEngine:
             self._compactor.flush_failed()
 
     def figures(self) -> EngineFigures:
-        """What is held now."""
         return EngineFigures(
             self._active.bytes + self._frozen.bytes,
             self._options.memory_bytes_max,
@@ -361,14 +357,14 @@ class LogEngine:
     # Opening and closing
 
     def open(self) -> Recovery:
-        """Job. Find what was there. Raises CorruptData, DiskFull, StorageFailed."""
-        found = read_position(self._table)
-        position = found or Position(0, 0, begun=False, clean=False)
-        if found is None:
+        """Recover from the table and the log. Raises CorruptData, DiskFull, StorageFailed."""
+        stored = read_position(self._table)
+        position = stored or Position(0, 0, begun=False, clean=False)
+        if stored is None:
             write_position(self._table, position)
-        self._changed = unpacked(self._kept_changes(), position.number)
+        self._changed = unpacked(self._read_change_index(), position.number)
         replay = Replay(position, self._replay)
-        replay.run(self._files, new_table=found is None)
+        replay.run(self._files, new_table=stored is None)
         self._number = replay.last_number
         self._has_deletes = None in self._newest.values()
         if replay.damaged:
@@ -388,12 +384,12 @@ class LogEngine:
         )
 
     def close_clean(self) -> list[Hashable]:
-        """Job. Make everything durable and mark the stop as clean; tokens as from `synced`.
+        """Flush everything, record a clean shutdown and return the remaining tokens. Blocking.
 
-        No other job may run any more. A group or checkpoint that was left half way is done again.
+        No other job may be running. An interrupted group or checkpoint is redone.
         """
         tokens: list[Hashable] = []
-        while (group := self._under_way or self.take_group()) is not None:
+        while (group := self._in_flight or self.take_group()) is not None:
             if group.number > self._log.last_number:
                 group.run()
             tokens += self.synced(group)
@@ -408,7 +404,7 @@ class LogEngine:
         return tokens
 
     def close(self) -> None:
-        """Let go of the files as they are; the next open replays the log."""
+        """Close without flushing; the next open replays the log."""
         if self._compactor is not None:
             self._compactor.close()
         self._log.close()
@@ -421,26 +417,25 @@ class LogEngine:
         self._active.put(key, record)
         if self.damaged_keys:
             self.damaged_keys.pop(key, None)  # type: ignore[arg-type]
-        self._waiting[key] = record
+        self._pending[key] = record
         self._tokens.append(token)
-        self._waiting_bytes += size
-        if self._waiting_bytes > self._options.group_bytes_max:
+        self._pending_bytes += size
+        if self._pending_bytes > self._options.group_bytes_max:
             self._seal()
 
     def _seal(self) -> None:
-        self._full.append((self._waiting, self._tokens))
-        self._changed.add(self._waiting, self._silent, self._waiting_bytes)
-        self._waiting, self._tokens, self._waiting_bytes = {}, [], 0
+        self._sealed.append((self._pending, self._tokens))
+        self._changed.add(self._pending, self._silent, self._pending_bytes)
+        self._pending, self._tokens, self._pending_bytes = {}, [], 0
         self._silent = set()
 
     def _freeze(self) -> None:
-        """Everything written so far is in the groups up to `_frozen_number`, once they are run, and
-        nothing that is written later is in them."""
-        if self._waiting:
+        """Freeze the memtable at a group boundary: it matches the groups up to `_frozen_number`."""
+        if self._pending:
             self._seal()
         self._frozen, self._active = self._active, Memtable()
         self._newest = self._active.entries
-        self._frozen_number = self._number + len(self._full)
+        self._frozen_number = self._number + len(self._sealed)
         self._frozen_log_bytes = self._log.appended_bytes
         self._frozen_changes = self._changed.packed()
         self._has_deletes = False
@@ -449,20 +444,25 @@ class LogEngine:
 
     def _make_checkpoint(self, *, clean: bool) -> Checkpoint:
         number = self._frozen_number
-        assert number is not None, "a checkpoint writes what was frozen"
-        slice_bytes = self._options.slice_bytes
-        states = {CHANGES: self._frozen_changes}
-        covered = (self._frozen, self._table, self._log, number)
-        return Checkpoint(*covered, slice_bytes, states, clean=clean)
+        assert number is not None, "no memtable is frozen"
+        return Checkpoint(
+            frozen=self._frozen,
+            table=self._table,
+            log=self._log,
+            number=number,
+            slice_bytes=self._options.slice_bytes,
+            states={CHANGES: self._frozen_changes},
+            clean=clean,
+        )
 
     def _run_checkpoint(self, *, clean: bool) -> None:
         self._running = self._make_checkpoint(clean=clean)
-        for step in _Steps(self._running.slices(), self._table).slices():
+        for step in _SliceSequence(self._running.slices(), self._table).slices():
             step()
         self.checkpointed(self._running)
 
-    def _kept_changes(self) -> bytes | None:
-        """As of the last checkpoint; what is damaged is as good as nothing."""
+    def _read_change_index(self) -> bytes | None:
+        """Return the last checkpoint's change index, or None if it is absent or corrupt."""
         try:
             return read_state(self._table, CHANGES)
         except CorruptData:
@@ -477,13 +477,13 @@ class LogEngine:
     def _table_rows(
         self, after: bytes, until: bytes, limit: int, *, reverse: bool
     ) -> Iterable[tuple[bytes, bytes]]:
-        """Rows in pages, each read in a transaction of its own, so that no reader pins pages."""
+        """Read table rows with one transaction per page, so that no reader pins old pages."""
         page = self._table.scan(after, until, limit, reverse=reverse)
         if len(page) < limit:
             return page
-        return self._paged(page, after, until, limit, reverse=reverse)
+        return self._read_pages(page, after, until, limit, reverse=reverse)
 
-    def _paged(
+    def _read_pages(
         self,
         page: list[tuple[bytes, bytes]],
         after: bytes,
@@ -492,7 +492,7 @@ class LogEngine:
         *,
         reverse: bool,
     ) -> Iterator[tuple[bytes, bytes]]:
-        """The rows of a page, and then those behind it."""
+        """Yield the rows of `page` and of the pages after it."""
         while True:
             yield from page
             if len(page) < limit:
@@ -500,7 +500,7 @@ class LogEngine:
             after, until = (after, page[-1][0]) if reverse else (page[-1][0], until)
             page = self._table.scan(after, until, limit, reverse=reverse)
 
-    def _opened_or_noted(self, key: bytes, data: bytes) -> bytes | None:
+    def _verify_row(self, key: bytes, data: bytes) -> bytes | None:
         try:
             return opened(key, data)
         except CorruptData:

@@ -1,13 +1,10 @@
-"""What the log needs of a directory, as a port, and the real one.
+"""The file interface of the log, and its operating system implementation.
 
-Everything between the engine and the disk passes through `Files`, so that the simulator can drop,
-tear and reorder what was not synced, at every single call. Two rules hold for every implementation:
+The simulator implements `Files` too, to drop, tear and reorder unsynced writes. Data survives a
+power loss after `fdatasync`, and before that only in whole sectors. Names survive after
+`sync_directory`.
 
-    bytes       survive a power loss once `fdatasync` returned, in sectors of 512 bytes before that
-    names       survive it once `sync_directory` returned
-
-Foreign errors end here: what comes out is `DiskFull` (nothing was harmed, room is missing),
-`DirectoryInUse`, or `StorageFailed` (after which nothing on this disk may be trusted).
+OS errors become `DiskFull` (retryable), `DirectoryInUse` or `StorageFailed` (fatal).
 """
 
 import errno
@@ -21,14 +18,14 @@ from dynamo.errors import DynamoError, StorageFailed
 from dynamo.storage.system import preallocate, sync_data, sync_file
 
 SECTOR_BYTES = 512
-"""What a disk writes at once or not at all."""
+"""The unit that a disk writes atomically."""
 
 _ZEROS = bytes(1 << 20)
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 class DiskFull(DynamoError):
-    """The disk has no room for another file; what it already holds is unharmed."""
+    """The disk is out of space; existing data is intact."""
 
     kind = "disk full"
 
@@ -43,62 +40,62 @@ class Files(Protocol):
     """The operations on one directory of files, all of them blocking."""
 
     page_bytes: int
-    """What the system caches in one piece; to write a part of one it reads the rest first."""
+    """The page cache unit. Writing part of an uncached page makes the kernel read it first."""
 
     def list(self) -> list[str]:
         """The names of all files, sorted."""
 
     def create(self, name: str, size: int, *, written: bool = True) -> None:
-        """A file of `size` zero bytes, synced but for its name. Raises DiskFull and leaves none.
+        """Create and sync a file of `size` zeros. Raises DiskFull, leaving no file.
 
-        Not `written`: the room is only reserved, which is quick, but makes each sync dearer until
-        it has been written once.
+        With `written=False` the space is only reserved: creation is fast, but the first sync of
+        each block is slower. The name is durable after `sync_directory`.
         """
 
     def open(self, name: str) -> int:
-        """A handle for `pwrite` and `fdatasync`."""
+        """Return a handle for `pwrite` and `fdatasync`."""
 
     def close(self, handle: int) -> None:
-        """Let go of a handle."""
+        """Close a handle."""
 
     def pwrite(self, handle: int, data: bytes, offset: int) -> None:
-        """Write all of `data` inside the file as it was created."""
+        """Write all of `data`, within the file's existing length."""
 
     def fdatasync(self, handle: int) -> None:
         """Return once everything written through `handle` is on the disk."""
 
     def uncache(self, handle: int, offset: int, size: int) -> None:
-        """Advice, which never fails: nobody is going to read these bytes."""
+        """Advise the kernel to drop a range from the page cache. Never fails."""
 
     def read(self, name: str) -> bytes:
-        """The whole file."""
+        """Return the whole file."""
 
     def size(self, name: str) -> int:
         """The file's length in bytes."""
 
     def rename(self, old: str, new: str) -> None:
-        """Give a file another name; durable after `sync_directory`."""
+        """Rename a file; durable after `sync_directory`."""
 
     def remove(self, name: str) -> None:
         """Remove a file; durable after `sync_directory`."""
 
     def sync_directory(self) -> None:
-        """Return once all names are as durable as they are visible."""
+        """Make all creations, renames and removals durable."""
 
     def free_bytes(self) -> int:
-        """The room left for this directory."""
+        """Return the free space on the file system."""
 
     def release(self) -> None:
-        """Let another process have the directory."""
+        """Unlock the directory."""
 
 
 class OsFiles:
-    """`Files` over a directory of the operating system, held alone by a lock on its `LOCK`."""
+    """`Files` on a real directory, held exclusively through its `LOCK` file."""
 
     page_bytes = mmap.PAGESIZE
 
     def __init__(self, path: str) -> None:
-        """Make the directory if need be and lock it. Raises DirectoryInUse, StorageFailed."""
+        """Create the directory if needed and lock it. Raises DirectoryInUse, StorageFailed."""
         self._path = path
         make_directory(path)
         try:
@@ -111,21 +108,19 @@ class OsFiles:
         except OSError as error:
             os.close(self._lock)
             os.close(self._directory)
-            raise DirectoryInUse(f"{path} is in use by another process") from error
+            raise DirectoryInUse(f"{path} is in use by another process; stop it first") from error
 
     def list(self) -> list[str]:
-        """The names of all plain files but the lock."""
+        """Return the names of all regular files except the lock."""
         with os.scandir(self._path) as entries:
             return sorted(e.name for e in entries if e.is_file() and e.name != "LOCK")
 
     def create(self, name: str, size: int, *, written: bool = True) -> None:
-        """Reserve the room first, then write zeros over it.
+        """Reserve the space, then fill it with zeros.
 
-        The zeros matter: a write into room that was only reserved must journal that it is now
-        written, at every fdatasync, which was measured to cost 40 % of the log's speed.
-
-        What cannot fit is not tried: ext4 takes all that is free before it refuses, and for that
-        moment every other write to the disk fails.
+        Without the zeros each fdatasync must journal newly written extents, which costs 40 % of log
+        throughput. Free space is checked first because a failing allocation on ext4 briefly takes
+        all of it, making other writes fail.
         """
         path = f"{self._path}/{name}"
         if size > self.free_bytes():
@@ -147,7 +142,6 @@ class OsFiles:
             raise _translated(error, "create", path) from error
 
     def open(self, name: str) -> int:
-        """A file descriptor."""
         path = f"{self._path}/{name}"
         try:
             return os.open(path, os.O_RDWR | os.O_CLOEXEC)
@@ -155,11 +149,9 @@ class OsFiles:
             raise _translated(error, "open", path) from error
 
     def close(self, handle: int) -> None:
-        """Close the descriptor."""
         os.close(handle)
 
     def pwrite(self, handle: int, data: bytes, offset: int) -> None:
-        """Write all of it, in several calls when the system takes it in pieces."""
         try:
             written = os.pwrite(handle, data, offset)
             while written < len(data):
@@ -168,21 +160,18 @@ class OsFiles:
             raise _translated(error, "write", self._path) from error
 
     def fdatasync(self, handle: int) -> None:
-        """Sync the bytes; no metadata changes, since the file never grows."""
         try:
             sync_data(handle)
         except OSError as error:
             raise _translated(error, "sync", self._path) from error
 
     def uncache(self, handle: int, offset: int, size: int) -> None:
-        """Pages that are not yet on the disk stay."""
         if not hasattr(os, "posix_fadvise"):
             return
         with suppress(OSError):
             os.posix_fadvise(handle, offset, size, os.POSIX_FADV_DONTNEED)
 
     def read(self, name: str) -> bytes:
-        """The whole file."""
         path = f"{self._path}/{name}"
         try:
             with open(path, "rb") as file:
@@ -191,7 +180,6 @@ class OsFiles:
             raise _translated(error, "read", path) from error
 
     def size(self, name: str) -> int:
-        """The file's length in bytes."""
         path = f"{self._path}/{name}"
         try:
             return os.stat(path).st_size
@@ -199,28 +187,25 @@ class OsFiles:
             raise _translated(error, "stat", path) from error
 
     def rename(self, old: str, new: str) -> None:
-        """Rename within the directory."""
         try:
             os.rename(f"{self._path}/{old}", f"{self._path}/{new}")
         except OSError as error:
             raise _translated(error, "rename", old) from error
 
     def remove(self, name: str) -> None:
-        """Unlink the file."""
         try:
             os.unlink(f"{self._path}/{name}")
         except OSError as error:
             raise _translated(error, "remove", name) from error
 
     def sync_directory(self) -> None:
-        """Sync the directory itself."""
         try:
             sync_file(self._directory)
         except OSError as error:
             raise _translated(error, "sync", self._path) from error
 
     def free_bytes(self) -> int:
-        """What the file system would still give to an ordinary user."""
+        """Return the space available to unprivileged users."""
         try:
             status = os.fstatvfs(self._directory)
         except OSError as error:
@@ -228,18 +213,17 @@ class OsFiles:
         return status.f_bavail * status.f_frsize
 
     def release(self) -> None:
-        """Closing the lock's descriptor unlocks it."""
         os.close(self._lock)
         os.close(self._directory)
 
 
 def make_directory(path: str) -> None:
-    """Make the directory and those above it, names included durable. Raises StorageFailed."""
+    """Durably create a directory and its parents. Raises StorageFailed."""
     missing = []
-    at = os.path.abspath(path)
-    while not os.path.isdir(at):
-        missing.append(at)
-        at = os.path.dirname(at)
+    ancestor = os.path.abspath(path)
+    while not os.path.isdir(ancestor):
+        missing.append(ancestor)
+        ancestor = os.path.dirname(ancestor)
     try:
         for directory in reversed(missing):
             os.mkdir(directory)
@@ -258,5 +242,5 @@ def sync_names(path: str) -> None:
 
 
 def _translated(error: OSError, verb: str, what: str) -> DynamoError:
-    sentence = f"cannot {verb} {what}: {error.strerror}"
-    return DiskFull(sentence) if error.errno in NO_ROOM else StorageFailed(sentence)
+    message = f"cannot {verb} {what}: {error.strerror}"
+    return DiskFull(message) if error.errno in NO_ROOM else StorageFailed(message)

@@ -1,7 +1,7 @@
-"""From a path and options to an engine that is open: the one call that a node makes.
+"""Open the engine in a data directory.
 
 DIR/LOCK                    held while the engine is open
-DIR/log-0000000000000007    segments of the log
+DIR/log-0000000000000007    log segments
 DIR/ballast                 space held back for deletes on a full disk
 DIR/table/data.mdb          the checkpoint table
 """
@@ -21,7 +21,7 @@ FILE_BYTES_MIN = 16 << 20
 
 
 def open_engine(path: str, options: EngineOptions) -> tuple[Engine, Recovery]:
-    """The engine over a data directory, which is made if need be, and what it found there.
+    """Open or create the store in `path`; return the engine and the result of recovery.
 
     Blocks while the log is replayed. Raises DirectoryInUse, CorruptData, DiskFull, StorageFailed.
     """

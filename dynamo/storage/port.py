@@ -1,14 +1,13 @@
-"""What a shell or the simulator asks of an engine: records for the core, jobs for a thread.
+"""The engine interface used by the node runtime and the simulator.
 
-    event loop                                  thread
-    put, put, put ... take_group() -> group     group.run()          one write, one sync
-    synced(group) -> tokens                     (tell the kernel: Persisted)
-    checkpoint_due()? begin_checkpoint()        for step in checkpoint.slices(): step()
+    event loop                                  worker thread
+    put, put, ... take_group() -> group         group.run()          one write, one sync
+    synced(group) -> tokens for `Persisted`
+    checkpoint_due()? begin_checkpoint()        each step of checkpoint.slices()
     checkpointed(checkpoint)
 
-Only what is named a job may run in a thread: `group.run`, `sync`, the slices of a checkpoint,
-`open` and `close_clean`. Groups and `sync` run in one thread at a time; a checkpoint may run beside
-them.
+Only *jobs* block and may run in a thread: `group.run`, `sync`, checkpoint slices, `open` and
+`close_clean`. Groups and `sync` must not overlap; a checkpoint may run alongside them.
 """
 
 from collections.abc import Hashable, Iterator
@@ -22,31 +21,29 @@ Durability = Literal["fsync", "interval", "memory"]
 
 
 class EngineOptions(NamedTuple):
-    """An engine's knobs; the defaults are for one node per core with a gigabyte to itself."""
+    """Engine settings. The defaults suit one node per core with 1 GB of memory."""
 
     durability: Durability = "fsync"
-    """`fsync`: a group is synced before its tokens come back; `interval`: when the shell calls
-    `sync`; `memory`: never, there are no files."""
+    """When the log is synced: before each acknowledgement (`fsync`), periodically (`interval`), or
+    never, as there are no files (`memory`)."""
     memory_bytes_max: int = 128 << 20
-    """Active and frozen writes together. At the bound `refusal` says `memory full`; a checkpoint is
-    due at half of it. Higher: fewer and longer checkpoints, more to replay. Lower: the reverse."""
+    """The size of both memtables at which writes are refused; a checkpoint starts at half. Raising
+    it: fewer, longer checkpoints and more to replay."""
     segment_bytes: int = 64 << 20
-    """Size of a log segment, written with zeros when it is made."""
+    """The size of a preallocated log segment."""
     log_bytes_max: int = 192 << 20
-    """A checkpoint is due after so many log bytes, so that overwriting a few keys for ever does
-    not grow the log. Higher: hot keys are written to the table less often; lower: a start after
-    a crash replays less."""
+    """Log growth that triggers a checkpoint, which bounds the log when few keys are overwritten.
+    Raising it: hot keys reach the table less often; lowering it: faster crash recovery."""
     group_bytes_max: int = 4 << 20
-    """What one write and sync take at most; more that waits goes in the next groups."""
+    """The size at which a group commit is sealed."""
     slice_bytes: int = 3 << 19
-    """One checkpoint transaction. Higher: fewer syncs, longer pauses for the log beside it."""
+    """The size of a checkpoint transaction. Raising it: fewer syncs, longer stalls of the log."""
     disk_reserve_bytes: int = 512 << 20
-    """Below so much free room `refusal` says `disk full`: the rest is for checkpoints and
-    deletes."""
+    """Puts are refused below this much free space, which is kept for checkpoints and deletes."""
 
 
 class EngineFigures(NamedTuple):
-    """What an engine holds now, for metrics and status."""
+    """Engine statistics for metrics and status."""
 
     memory_bytes: int = 0
     memory_bytes_max: int = 0
@@ -60,56 +57,57 @@ class WriteGroup(Protocol):
     """Writes that are made durable together."""
 
     def run(self) -> None:
-        """The blocking part. Raises DiskFull (run it again later) or StorageFailed (end)."""
+        """Job. Write the group. Raises DiskFull (retry later) or StorageFailed (fatal)."""
 
 
 class RunningCheckpoint(Protocol):
-    """A frozen table on its way to disk."""
+    """A flush of the frozen memtable to the table."""
 
     def slices(self) -> Iterator[Slice]:
-        """Blocking steps, each to be run before the next is asked for."""
+        """Yield jobs; each must finish before the next is requested."""
 
 
 class Engine(RecordStore, Protocol):
-    """A store of records with its jobs."""
+    """A record store whose blocking work is run by the caller."""
 
     def open(self) -> Recovery:
-        """Job. Find what was there. Raises CorruptData, DiskFull, StorageFailed."""
+        """Job. Recover the stored state. Raises CorruptData, DiskFull, StorageFailed."""
 
     def put_meta(self, name: str, value: bytes, token: Hashable | None = None) -> None:
-        """Set one of the node's own small states, through the same log."""
+        """Store node metadata through the log."""
 
     def take_group(self) -> WriteGroup | None:
-        """Seal the waiting writes; None when nothing waits or a group is under way."""
+        """Return the next group to run, or None if there is none or one is in flight."""
 
     def synced(self, group: WriteGroup) -> list[Hashable]:
-        """The tokens of a group whose `run` returned."""
+        """Complete a group that has run and return its tokens."""
 
     def sync(self) -> None:
-        """Job. Make all groups that were run durable (for durability `interval`)."""
+        """Job. Sync the log, for durability `interval`."""
 
     def checkpoint_due(self) -> bool:
-        """Whether memory or log have grown to where a checkpoint should begin."""
+        """Return whether the memtable, the log or compaction needs a checkpoint."""
 
     def begin_checkpoint(self) -> RunningCheckpoint | None:
-        """Freeze what is in memory; None while the log has still to sync some of it: ask again
-        after the next `synced`, or while nothing is there to write."""
+        """Freeze the memtable and return its checkpoint. On None, retry after the next sync."""
 
     def checkpointed(self, checkpoint: RunningCheckpoint) -> None:
-        """All slices have run: let go of the frozen writes."""
+        """Release the frozen memtable after the last slice."""
 
     def checkpoint_failed(self, checkpoint: RunningCheckpoint) -> None:
-        """A slice raised DiskFull: keep everything in memory and in the log."""
+        """Keep the frozen writes in memory and in the log after a slice raised DiskFull."""
 
     def check_disk(self) -> None:
-        """Look how much room is left; about once a second is often enough."""
+        """Measure free space. Call about once a second."""
 
     def figures(self) -> EngineFigures:
-        """What is held now."""
+        """Return current statistics."""
 
     def close_clean(self) -> list[Hashable]:
-        """Job. Make everything durable and mark the stop as clean; tokens as from `synced`. No
-        other job may run any more; one that was left half way is done again."""
+        """Job. Flush everything, record a clean shutdown and return the remaining tokens.
+
+        No other job may be running. An interrupted one is redone.
+        """
 
     def close(self) -> None:
-        """Let go of the files as they are; the next open replays the log."""
+        """Close without flushing; the next open replays the log."""

@@ -1,9 +1,9 @@
-"""How far the wall clocks of other members are from this node's own.
+"""Estimates of how far other members' wall clocks are from this node's (Cristian, 1989).
 
-    asked ──▶ peer, whose clock says T ──▶ answered, `took` later       offset = T + took / 2 - mine
+    offset = peer's time + round trip / 2 - local time
 
-Right to half of what the answer took (Cristian, 1989). Nobody sets a clock by it. It tells whose
-clock is wrong, and which time is over for every node.
+The error is at most half the round trip. The estimates identify wrong clocks and times that have
+passed on every node; no clock is adjusted.
 """
 
 from collections.abc import Collection
@@ -12,7 +12,7 @@ from dynamo.model.types import NodeId
 
 
 class ClockSkew:
-    """What was learned last of each member."""
+    """The latest offset of each member."""
 
     __slots__ = ("ahead_ms",)
 
@@ -21,17 +21,17 @@ class ClockSkew:
         """By member; negative if it is behind."""
 
     def learn(self, node: NodeId, theirs_ms: int, took_ms: float, mine_ms: int) -> None:
-        """Its clock said so in an answer that took so long and is here now."""
+        """Record a peer's time from a response that has just arrived after `took_ms`."""
         self.ahead_ms[node] = theirs_ms + int(took_ms / 2) - mine_ms
 
     def keep(self, members: Collection[NodeId]) -> None:
-        """Forget who is no member any more."""
+        """Drop the offsets of former members."""
         self.ahead_ms = {node: ms for node, ms in self.ahead_ms.items() if node in members}
 
     def latest_ms(self, wall_ms: int) -> int:
-        """By the foremost of all clocks, when this node's own says `wall_ms`."""
+        """Return the time on the clock furthest ahead, given the local time."""
         return wall_ms + max([0, *self.ahead_ms.values()])
 
     def earliest_ms(self, wall_ms: int) -> int:
-        """By the hindmost."""
+        """Return the time on the clock furthest behind, given the local time."""
         return wall_ms + min([0, *self.ahead_ms.values()])

@@ -1,7 +1,6 @@
-"""Chance as a parameter: numbers that look random and follow from a seed alone.
+"""The core's only source of randomness, seeded so that simulations are reproducible.
 
-The core draws no randomness that it was not given. A shell seeds it from what differs between
-nodes and starts; the same seed makes the same choices, so a simulated run can be repeated.
+The runtime uses a different seed for each node and start.
 """
 
 from collections.abc import Sequence
@@ -21,8 +20,8 @@ class SeededRng:
         self._state = seed & _MASK
 
     def below(self, bound: int) -> int:
-        """One of 0 … bound - 1, each about as likely."""
-        assert bound > 0, "there is nothing to choose from"
+        """Return a nearly uniform integer in [0, bound)."""
+        assert bound > 0, "the bound must be positive"
         self._state = (self._state + 0x9E3779B97F4A7C15) & _MASK
         mixed = self._state
         mixed = ((mixed ^ (mixed >> 30)) * 0xBF58476D1CE4E5B9) & _MASK
@@ -30,10 +29,9 @@ class SeededRng:
         return ((mixed ^ (mixed >> 31)) * bound) >> 64
 
     def one_of(self, choices: Sequence[T]) -> T:
-        """One of them."""
         return choices[self.below(len(choices))]
 
     def some_of(self, choices: Sequence[T], count: int) -> list[T]:
-        """So many different ones of them, or all if there are fewer."""
+        """Return `count` distinct elements, or all if there are fewer."""
         left = list(choices)
         return [left.pop(self.below(len(left))) for _ in range(min(count, len(left)))]

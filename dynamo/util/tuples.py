@@ -1,9 +1,7 @@
-"""Tuples by the thousand: made without their constructors, checked field by field.
+"""Fast construction and type checks of named tuples, for the hot path.
 
-    made(Dot, (actor, counter))      is      Dot(actor, counter)
-
-A namedtuple's own constructor is a Python function that calls `tuple.__new__`, compiled or not;
-here that is called at once. Nobody counts the fields, so elsewhere the plain constructors are used.
+A named tuple's constructor is a Python function even in compiled modules. `made` skips it and does
+not check the field count, so use the constructor everywhere else.
 """
 
 from typing import Any, Final, Protocol, TypeVar, cast
@@ -11,25 +9,25 @@ from typing import Any, Final, Protocol, TypeVar, cast
 Kind = TypeVar("Kind")
 
 
-class Made(Protocol):
-    """What `tuple.__new__` is, as far as it is used."""
+class _TupleConstructor(Protocol):
+    """The signature of `tuple.__new__`."""
 
     def __call__(self, kind: type[Kind], fields: tuple[Any, ...]) -> Kind:
-        """The tuple of that kind, of all its fields."""
+        """Build a named tuple from all its fields."""
 
 
-made: Final = cast(Made, tuple.__new__)
+made: Final = cast(_TupleConstructor, tuple.__new__)
 
 
 def has_types(fields: tuple[Any, ...], types: tuple[type, ...], others: tuple[type, ...]) -> bool:
-    """Whether there are as many fields as types, each of the one or the other that stands there.
+    """Return whether each field has exactly the type at its position in `types` or `others`.
 
-    A loop, because all that a node is told passes here: compiled it takes 50 ns for the 14 fields
-    of a Put, where a look into a set of tuples of types takes 600.
+    Every incoming message passes here. Compiled, this loop takes 50 ns for a Put; looking up a
+    tuple of types in a set takes 600 ns.
     """
     if len(fields) != len(types):
         return False
-    for at, field in enumerate(fields):
-        if type(field) is not types[at] and type(field) is not others[at]:
+    for index, field in enumerate(fields):
+        if type(field) is not types[index] and type(field) is not others[index]:
             return False
     return True

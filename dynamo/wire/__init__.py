@@ -1,4 +1,4 @@
-"""The wire: frames, the handshake, links. Bytes and sockets, no rules of the store."""
+"""The native transport: handshake, framing and connections."""
 
 from dynamo.wire.endpoints import LinkSet, reason_of
 from dynamo.wire.frames import (

@@ -1,7 +1,6 @@
-"""Endpoints: the one spot where listeners and connections are made.
+"""Listening and dialing: the only place that opens native protocol sockets.
 
-Security will go here: `listen` and `dial` take TLS contexts then, and nothing else in the product
-opens a socket for frames. Until then the network must be trusted; the default host is loopback.
+There is no TLS, so the network must be trusted. The default host is loopback.
 """
 
 import asyncio
@@ -21,7 +20,7 @@ ACCEPT_BACKLOG: Final = 256
 
 
 class LinkSet:
-    """All links of one process: one bound, one keepalive timer, one goodbye.
+    """The links of one process, with shared limits, keepalive timer and shutdown.
 
     async with LinkSet(callbacks, limits) as links:
         port = await links.listen("127.0.0.1", 7400)
@@ -31,10 +30,10 @@ class LinkSet:
     def __init__(self, callbacks: Callbacks, limits: LinkLimits | None = None) -> None:
         self.limits = limits or LinkLimits()
         self.accepted: dict[Link, None] = {}
-        """In the order in which they came (as are the dialed ones)."""
+        """In connection order, like `dialed`."""
         self.dialed: dict[Link, None] = {}
         self._is_abandoned = False
-        self._callbacks = self._tracked(callbacks)
+        self._callbacks = self._wrap_for_close(callbacks)
         self._servers: list[asyncio.Server] = []
         self._timer: asyncio.TimerHandle | None = None
         self._emptied = asyncio.Event()
@@ -54,9 +53,9 @@ class LinkSet:
         await self.close("shutting down")
 
     async def listen(self, host: str = LOOPBACK, port: int = 0) -> int:
-        """Accept links there; returns the port, chosen by the system if it was 0."""
+        """Accept connections and return the port; 0 picks a free one."""
         server = await asyncio.get_running_loop().create_server(
-            self._accepting, host, port, backlog=ACCEPT_BACKLOG
+            self._create_accepted_link, host, port, backlog=ACCEPT_BACKLOG
         )
         self._servers.append(server)
         bound: int = server.sockets[0].getsockname()[1]
@@ -65,20 +64,21 @@ class LinkSet:
     async def dial(
         self, host: str, port: int, hello: Hello | None = None, callbacks: Callbacks | None = None
     ) -> Link:
-        """An open link, its `on_open` already called; `hello` is ours if it is for this peer only.
-        `callbacks` replace those of the set for this link.
+        """Connect and return the link after `on_open`. `hello` and `callbacks` override the set's.
 
-        Raises OSError (nobody there: TimeoutError, ConnectionRefusedError, ...; a refusal or an
-        early goodbye: ConnectionError with its words) or ProtocolViolation (not one of us). In
-        these cases too `on_lost` is called if a connection was made.
+        Raises OSError if connecting fails, ConnectionError with the peer's reason if it refuses, or
+        ProtocolViolation. If a connection was established, `on_lost` is called in these cases too.
         """
         if self._is_abandoned:
             raise ConnectionError("the connection was abandoned")
         loop = asyncio.get_running_loop()
         opened: asyncio.Future[Link] = loop.create_future()
-        callbacks = self._callbacks if callbacks is None else self._tracked(callbacks)
+        callbacks = self._callbacks if callbacks is None else self._wrap_for_close(callbacks)
         link = Link(
-            self._dialing(callbacks, opened, hello), self.limits, dialing=True, among=self.dialed
+            self._wrap_for_dial(callbacks, opened, hello),
+            self.limits,
+            dialing=True,
+            among=self.dialed,
         )
         try:
             async with asyncio.timeout(self.limits.handshake_timeout_ms / 1000):
@@ -88,14 +88,16 @@ class LinkSet:
             opened.cancel()
             is_connected = link in self.dialed
             if is_connected:
-                link.abort("dialing was given up")
+                link.abort("the connection attempt was abandoned")
             if opened.done() and not opened.cancelled():
-                opened.exception()  # taken note of, lest the loop complain
+                opened.exception()  # retrieve it, or asyncio logs a warning
             if isinstance(error, UnicodeError):  # a label that is empty or too long
-                raise OSError(f"no host can have this name: {error}") from error
+                raise OSError(f"invalid host name: {error}") from error
             if isinstance(error, TimeoutError) and is_connected:
                 limit_ms = self.limits.handshake_timeout_ms
-                raise TimeoutError(f"who listens there says nothing for {limit_ms} ms") from error
+                raise TimeoutError(
+                    f"connected, but got no handshake within {limit_ms} ms"
+                ) from error
             raise
 
     def abandon(self) -> None:
@@ -111,7 +113,7 @@ class LinkSet:
                     os.dup2(unconnected.fileno(), descriptor, inheritable=False)
 
     async def close(self, reason: str) -> None:
-        """Say goodbye on every link, and wait until all are gone (bounded by their timeout)."""
+        """Close every link gracefully and wait for it, bounded by the goodbye timeout."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -121,7 +123,7 @@ class LinkSet:
             for link in [*self.accepted, *self.dialed]:
                 link.close(reason)
             self._emptied.clear()
-            # A connection that was just being made is only found in the next round.
+            # Repeat to catch connections that were still being established.
             with suppress(TimeoutError):
                 async with asyncio.timeout(self.limits.goodbye_timeout_ms / 1000):
                     await self._emptied.wait()
@@ -148,10 +150,10 @@ class LinkSet:
         refusals = [error for error in failures if isinstance(error, ConnectionRefusedError)]
         raise (refusals or failures)[0]  # a refusal says more than an unroutable IPv6 address
 
-    def _accepting(self) -> Link:
+    def _create_accepted_link(self) -> Link:
         return Link(self._callbacks, self.limits, dialing=False, among=self.accepted)
 
-    def _dialing(
+    def _wrap_for_dial(
         self, callbacks: Callbacks, opened: "asyncio.Future[Link]", hello: Hello | None
     ) -> Callbacks:
         def on_open(link: Link, theirs: Hello) -> None:
@@ -168,7 +170,7 @@ class LinkSet:
         ours = callbacks.hello if hello is None else lambda _: hello
         return callbacks._replace(hello=ours, on_open=on_open, on_lost=on_lost)
 
-    def _tracked(self, callbacks: Callbacks) -> Callbacks:
+    def _wrap_for_close(self, callbacks: Callbacks) -> Callbacks:
         """Return callbacks that also tell `close` when the last link is gone."""
 
         def on_lost(link: Link, reason: str | None) -> None:
@@ -179,27 +181,27 @@ class LinkSet:
         return callbacks._replace(on_lost=on_lost)
 
     def _beat(self) -> None:
-        """One timer for all links, so that an idle process with many of them stays idle."""
+        """Run keepalives for all links from one timer, which keeps an idle process cheap."""
         interval_ms = self.limits.ping_interval_ms
         now = self._loop.time()
-        # If we ourselves stood still, our peers' words are in the sockets, unread: a long step of
-        # the clock counts as one interval, lest our own pause look like everybody's silence.
+        # After a pause of this process, peers' messages are still unread. Count at most one
+        # interval, so that the peers do not appear silent.
         elapsed_ms = min((now - self._beaten_at) * 1000, interval_ms)
         self._beaten_at = now
         for link in [*self.accepted, *self.dialed]:
             link.beat(elapsed_ms)
-        self._shed()
+        self._shed_clients()
         self._timer = self._loop.call_later(interval_ms / 1000, self._beat)
 
-    def _shed(self) -> None:
-        """While all clients together hold too much here, cut off the one that holds most."""
-        held = {link: link.held_bytes for link in self.accepted if link.is_client}
-        excess = sum(held.values()) - self.limits.clients_bytes_max
-        for link in sorted(held, key=held.__getitem__, reverse=True):
+    def _shed_clients(self) -> None:
+        """Disconnect the clients with the largest buffers until the total is within its limit."""
+        buffered = {link: link.held_bytes for link in self.accepted if link.is_client}
+        excess = sum(buffered.values()) - self.limits.clients_bytes_max
+        for link in sorted(buffered, key=buffered.__getitem__, reverse=True):
             if excess <= 0:
                 return
-            link.abort("all clients together hold more than clients_bytes_max, this one most")
-            excess -= held[link]
+            link.abort("client buffers exceed clients_bytes_max, and this client's is the largest")
+            excess -= buffered[link]
 
 
 async def _resolve(host: str, port: int) -> list[str]:
@@ -214,7 +216,7 @@ async def _resolve(host: str, port: int) -> list[str]:
 
 
 def reason_of(error: BaseException) -> str:
-    """Why dialing failed, in a few words for people."""
+    """Describe a connection error in a few words."""
     if isinstance(error, socket.gaierror):
         return f"the name is not known ({error.strerror})"
     if isinstance(error, OSError) and error.errno:

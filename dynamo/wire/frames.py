@@ -1,17 +1,16 @@
-"""Frames: how messages lie on a connection, all of one loop tick together.
+"""Framing: the messages of one event loop iteration share a frame.
 
     frame   = length (4 bytes, big-endian) + format (1 byte) + stamp (8 bytes) + body
     length  = 9 + len(body)
-    stamp   = when it was sent, in µs of the sender's own clock, or 0 (dynamo.wire.transit_time)
+    stamp   = send time in µs on the sender's clock, or 0 (dynamo.wire.transit_time)
     body    = msgpack array of messages
-    message = msgpack array [kind, ...], kind an integer: 0-9 for the link, from 10 for others
+    message = msgpack array [kind, ...]; kinds 0-9 are link control messages
 
-Law: whatever the cut of the bytes, decode(encode(messages)) == messages; and for any other bytes
-`feed` raises ProtocolViolation or waits for more, never anything else.
+Invariant: decoding returns the encoded messages however the bytes are split. On any other input
+`feed` waits for more or raises ProtocolViolation.
 
-There is no checksum here. TCP has one, records carry their own digest from the writer to every
-disk and back, and a CRC-32 costs 0.24-0.46 µs per KiB at each end (measured with zlib), where a
-whole 1 KiB message costs about 1 µs.
+Frames have no checksum: TCP has one, and records carry an end-to-end digest. A CRC-32 would add
+0.24-0.46 µs at each end to the 1 µs that a 1 KiB message costs.
 """
 
 from collections.abc import Sequence
@@ -24,24 +23,24 @@ from msgspec.msgpack import Encoder
 from dynamo.errors import ProtocolViolation, ValueTooLarge
 
 Message = tuple[Any, ...]
-"""One message, its kind first. What follows is for the codec of that kind to judge."""
+"""A tuple that starts with its kind. The other fields are validated by the receiver."""
 
 FRAME_FORMAT: Final = 3
 HEADER_BYTES: Final = 13
-_BEHIND_LENGTH: Final = HEADER_BYTES - 4
+_HEADER_REST_BYTES: Final = HEADER_BYTES - 4
 KIND_APPLICATION_MIN: Final = 10
 """Kinds below it belong to the link itself."""
 
 FRAME_BYTES_TARGET: Final = 1 << 20
-"""A frame is closed when the next message would take it beyond. Higher: fewer, longer frames and
-longer stalls behind one; lower: more system calls under load. A single message may exceed it."""
+"""The size at which frames are split; one message may exceed it. Raising it: more head-of-line
+blocking; lowering it: more system calls."""
 
 FRAME_BYTES_MAX: Final = 24 << 20
-"""No frame is longer. Above the largest legal record (8 MiB) with room for merged ones; a higher
-value lets one peer hold that much memory here, a lower one refuses large merged records."""
+"""Exceeds the record limit (8 MiB) to allow for merged records. Raising it: a peer can occupy more
+memory; lowering it: large merged records are refused."""
 
 ELEMENTS_MAX: Final = 1 << 16
-"""The most elements of one array or map, and of messages in a frame: five bytes may claim 2³²."""
+"""The longest array or map, including a frame's body. Otherwise five bytes could allocate 2³²."""
 
 _ARRAY_HEADER_BYTES: Final = 5
 
@@ -52,13 +51,13 @@ _write_header: Final = Struct(">IBQ").pack
 
 
 def pack_message(message: Message) -> bytes:
-    """The message's bytes, once for however many peers it goes to."""
+    """Pack a message once, to send it to several peers."""
     packed: bytes = _pack(message)
     return packed
 
 
 class FrameEncoder:
-    """Messages in, frames out, as buffers for one `writelines`: two for each frame."""
+    """Encodes messages as two buffers per frame, for one `writelines` call."""
 
     __slots__ = ("_target", "message_bytes_max")
 
@@ -73,26 +72,25 @@ class FrameEncoder:
     def frames(
         self, messages: Sequence[Message | bytes], some_packed: bool, stamp: int = 0
     ) -> list[bytes]:
-        """The frames that carry `messages` (bytes: packed already, if `some_packed`), in order,
-        sent at `stamp`.
+        """Encode messages in order. Set `some_packed` if any is already bytes.
 
-        Raises ValueTooLarge if a message fits in no frame, and what msgspec raises for values
-        that it cannot pack; then nothing is encoded.
+        Raises ValueTooLarge if a message exceeds a frame, or msgspec's error if it cannot be
+        packed.
         """
         if not some_packed and len(messages) <= ELEMENTS_MAX:
-            # One call for the whole tick costs 0.6 of one call for each message.
+            # Packing the whole list is 40 % cheaper than packing each message.
             body = _pack(messages)
             if len(body) <= self._target:
                 return [_header(len(body), stamp), body]
         packed = [data if type(data) is bytes else _pack(data) for data in messages]
         buffers: list[bytes] = []
-        for part in self._parts(packed):
+        for part in self._split(packed):
             body = b"".join(part)
             array = _array_header(len(part))
             buffers += (_header(len(array) + len(body), stamp) + array, body)
         return buffers
 
-    def _parts(self, packed: list[bytes]) -> list[list[bytes]]:
+    def _split(self, packed: list[bytes]) -> list[list[bytes]]:
         if sum(map(len, packed)) <= self._target and len(packed) <= ELEMENTS_MAX:
             return [packed]
         parts: list[list[bytes]] = [[]]
@@ -111,10 +109,7 @@ class FrameEncoder:
 
 
 class FrameDecoder:
-    """Bytes in, messages out; bytes of an unfinished frame are kept, at most one frame's.
-
-    After a ProtocolViolation the decoder is of no more use: nobody knows where a frame begins.
-    """
+    """An incremental decoder that buffers at most one frame. Unusable after a ProtocolViolation."""
 
     __slots__ = ("_length_max", "_needed", "_rest", "cuts", "frames", "has_control", "stamp")
 
@@ -125,46 +120,46 @@ class FrameDecoder:
         self.frames = 0
         """Frames decoded so far."""
         self.has_control = False
-        """Whether the last `feed` brought messages of the link's own kinds."""
+        """Whether the last `feed` returned link control messages."""
         self.stamp = 0
-        """Of the first frame that the last `feed` completed, if any."""
+        """The send time of the first frame completed by the last `feed`."""
         self.cuts: list[tuple[int, int]] = []
-        """Where the later frames of the last `feed` begin among its messages, and their stamps."""
+        """(index of first message, send time) for each further frame of the last `feed`."""
 
     @property
     def buffered_bytes(self) -> int:
-        """What is kept of an unfinished frame."""
+        """The buffered size of an incomplete frame."""
         return len(self._rest)
 
     def feed(self, data: bytes) -> list[Message]:
-        """The messages that `data` completes, in order. Raises ProtocolViolation only."""
+        """Return the messages that `data` completes. Raises only ProtocolViolation."""
         self.has_control = False
         if self.cuts:
             self.cuts = []
         rest = self._rest
         if rest:
-            rest += data  # amortized: a large frame in small pieces is not copied at each
+            rest += data  # amortized, so small reads of a large frame stay linear
             if len(rest) < self._needed:
                 return []
             self._rest = bytearray()
-            return self._take(rest)
-        return self._take(data)
+            return self._decode_frames(rest)
+        return self._decode_frames(data)
 
-    def _take(self, data: bytes | bytearray) -> list[Message]:
+    def _decode_frames(self, data: bytes | bytearray) -> list[Message]:
         messages: list[Message] = []
         view, offset, end = memoryview(data), 0, len(data)
         self._needed = HEADER_BYTES
         while end - offset >= HEADER_BYTES:
             length, form, stamp = _read_header(data, offset)
-            if form != FRAME_FORMAT or not _BEHIND_LENGTH < length <= self._length_max:
-                raise self._wrong_header(length, form)
+            if form != FRAME_FORMAT or not _HEADER_REST_BYTES < length <= self._length_max:
+                raise self._header_error(length, form)
             stop = offset + 4 + length
             if stop > end:
                 self._needed = stop - offset
                 break
             batch = _unpack(view[offset + HEADER_BYTES : stop])
-            if not _plain(batch):
-                self.has_control = _checked_control(batch) or self.has_control
+            if not _is_all_application(batch):
+                self.has_control = _validate_control(batch) or self.has_control
             if messages:
                 self.cuts.append((len(messages), stamp))
             else:
@@ -176,10 +171,10 @@ class FrameDecoder:
             self._rest += view[offset:]
         return messages
 
-    def _wrong_header(self, length: int, form: int) -> ProtocolViolation:
+    def _header_error(self, length: int, form: int) -> ProtocolViolation:
         if form != FRAME_FORMAT:
             return ProtocolViolation(f"frame format {form} is not known here, only {FRAME_FORMAT}")
-        if length <= _BEHIND_LENGTH:
+        if length <= _HEADER_REST_BYTES:
             return ProtocolViolation(f"a frame of length {length} has no body")
         return ProtocolViolation(
             f"a frame of {length + 4} bytes is over the maximum of {self._length_max + 4}"
@@ -187,12 +182,12 @@ class FrameDecoder:
 
 
 def too_large(size: int, size_max: int) -> ValueTooLarge:
-    """The error of a message that fits in no frame."""
+    """Return the error for a message that exceeds the frame limit."""
     return ValueTooLarge(f"a message of {size} bytes is over the maximum of {size_max}")
 
 
 def _header(body_bytes: int, stamp: int) -> bytes:
-    return _write_header(_BEHIND_LENGTH + body_bytes, FRAME_FORMAT, stamp)
+    return _write_header(_HEADER_REST_BYTES + body_bytes, FRAME_FORMAT, stamp)
 
 
 def _array_header(count: int) -> bytes:
@@ -214,15 +209,15 @@ def _unpack(body: memoryview) -> tuple[Any, ...]:
             max_ext_len=0,
             ext_hook=_refuse_extension,
         )
-    except Exception as wrong:  # msgpack has no root exception: some are ValueError, some are not
-        raise ProtocolViolation(f"a frame's body is not msgpack: {_told(wrong)}") from wrong
+    except Exception as error:  # msgpack has no root exception: some are ValueError, some are not
+        raise ProtocolViolation(f"a frame's body is not msgpack: {_describe(error)}") from error
     if type(batch) is not tuple:
         raise ProtocolViolation(f"a frame's body is not an array but {type(batch).__name__}")
     return batch
 
 
-def _plain(batch: tuple[Any, ...]) -> bool:
-    """Whether all are well-formed messages of application kinds, at 40 ns each."""
+def _is_all_application(batch: tuple[Any, ...]) -> bool:
+    """Return whether all are well-formed application messages (40 ns each)."""
     for message in batch:
         if type(message) is not tuple or not message:
             return False
@@ -232,7 +227,7 @@ def _plain(batch: tuple[Any, ...]) -> bool:
     return True
 
 
-def _checked_control(batch: tuple[Any, ...]) -> bool:
+def _validate_control(batch: tuple[Any, ...]) -> bool:
     for message in batch:
         if type(message) is not tuple or not message or type(message[0]) is not int:
             raise ProtocolViolation("a message is not an array that begins with its kind")
@@ -243,5 +238,5 @@ def _refuse_extension(code: int, _data: bytes) -> object:
     raise ValueError(f"extension type {code} is not used here")
 
 
-def _told(wrong: Exception) -> str:
-    return f"{type(wrong).__name__} {str(wrong)[:200]}".rstrip()
+def _describe(error: Exception) -> str:
+    return f"{type(error).__name__} {str(error)[:200]}".rstrip()

@@ -1,14 +1,13 @@
-"""The handshake: who speaks, for which cluster, in which protocol versions.
+"""The handshake: identity, cluster check and protocol version negotiation.
 
     dialer                                   acceptor
       | -- DYNM len {versions, role, ...} --> |  agree() or refuse
       | <-- DYNM len {versions, role, ...} -- |
       | <========= frames both ways ========> |
 
-Each side sends one Hello, the acceptor after it has read the dialer's, so that it can say which
-boot of that very peer it remembers. Instead of a Hello the acceptor may send a Refusal, a
-sentence for whoever reads the dialer's log. The envelope (magic, length, msgpack map, unknown
-keys ignored) stays the same in all protocol versions; only what follows may change.
+The acceptor replies after reading the dialer's Hello, so it can include what it remembers of that
+peer, or sends a Refusal. The envelope (magic, length, msgpack map, unknown keys ignored) is the
+same in all protocol versions.
 """
 
 from collections.abc import Iterable
@@ -19,7 +18,7 @@ import msgspec
 
 from dynamo.errors import IncompatiblePeer, ProtocolViolation, WrongCluster
 from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
-from dynamo.wire import wrong_protocol as strangers
+from dynamo.wire.wrong_protocol import describe_mismatch, encode_http_refusal
 
 MAGIC: Final = b"DYNM"
 HELLO_BYTES_MAX: Final = 8192
@@ -40,7 +39,7 @@ MemberAddress = tuple[str, tuple[str, int]]
 
 
 class Hello(NamedTuple):
-    """What each side says of itself, once."""
+    """The first message from each side."""
 
     role: Role
     name: str
@@ -51,15 +50,14 @@ class Hello(NamedTuple):
     incarnation: str = ""
     boot: int = 0
     durability: Durability = ""
-    """Promises P1, P5 and P7 hold among `fsync` nodes only. Empty for a client."""
+    """Durability guarantees hold only among `fsync` nodes. Empty for a client."""
     boot_remembered: int | None = None
-    """A number above the other side's boot if its disk was set back as this side remembers it: then
-    the other must rebuild."""
+    """Exceeds the peer's `boot` if its disk was rolled back, in which case it must rebuild."""
     epoch: int = 0
-    """That of the ring which a node holds."""
+    """The node's ring epoch."""
     learns: bool = False
-    """Said by a node that does not know the dialer, and whose ring is another: this link stays,
-    whoever dialed it, for whose ring is older has no other way to hear who the members are."""
+    """Set by a node that has another ring and does not know the dialer. The link is kept regardless
+    of who dialed, as it is the only way for the older side to learn the membership."""
     boot_history: tuple[int, ...] = ()
     """The node's earlier `boot` numbers, from which peers detect a rolled-back disk."""
     expects: str = ""
@@ -75,13 +73,12 @@ class Hello(NamedTuple):
 
 
 class Refusal(NamedTuple):
-    """The acceptor's answer to a dialer that it will not talk to."""
+    """The acceptor's reply when it rejects a connection."""
 
     reason: str
 
 
 def encode_hello(hello: Hello) -> bytes:
-    """The first bytes on a connection."""
     return _envelope(hello._asdict())
 
 
@@ -97,21 +94,21 @@ def fit_members(members: Iterable[MemberAddress]) -> tuple[MemberAddress, ...]:
 
 
 def encode_refusal(reason: str) -> bytes:
-    """The first and last bytes on a connection that is refused."""
     return _envelope({"refused": reason[:REASON_MAX]})
 
 
 def agree(mine: Hello, theirs: Hello) -> int:
-    """The protocol version both speak: the highest. Raises WrongCluster or IncompatiblePeer."""
+    """Return the highest common protocol version. Raises ProtocolViolation or a subclass."""
     version = min(mine.version_max, theirs.version_max)
     if version < max(mine.version_min, theirs.version_min):
         raise IncompatiblePeer(
-            f"{theirs.role} {theirs.name!r} speaks protocol {_span(theirs)}, we speak {_span(mine)}"
+            f"{theirs.role} {theirs.name!r} speaks protocol {_format_versions(theirs)}, "
+            f"we speak {_format_versions(mine)}; upgrade the older side"
         )
     if mine.cluster and theirs.cluster and mine.cluster != theirs.cluster:
         raise WrongCluster(
-            f"{theirs.role} {theirs.name!r} is of cluster {theirs.cluster.hex()},"
-            f" we are of {mine.cluster.hex()}"
+            f"{theirs.role} {theirs.name!r} belongs to cluster {theirs.cluster.hex()}, "
+            f"not {mine.cluster.hex()}; check the addresses"
         )
     if mine.role == theirs.role == "client":
         raise ProtocolViolation(f"two clients, {mine.name!r} and {theirs.name!r}, cannot talk")
@@ -122,23 +119,23 @@ def agree(mine: Hello, theirs: Hello) -> int:
 
 
 class HelloDecoder:
-    """Bytes in, one Hello or Refusal out; bytes beyond it are in `rest`."""
+    """Incrementally decodes one Hello or Refusal."""
 
     __slots__ = ("_buffer", "port", "rest")
 
     def __init__(self) -> None:
         self._buffer = b""
         self.port = 0
-        """Where the acceptor listens, if known: a stranger is told of the ports beside it."""
+        """The acceptor's port, if known, from which errors suggest the gRPC and metrics ports."""
         self.rest = b""
-        """What came behind the Hello: the first frames."""
+        """The bytes received after the Hello."""
 
     def feed(self, data: bytes) -> Hello | Refusal | None:
-        """None as long as bytes are missing. Raises ProtocolViolation only."""
+        """Return the message, or None while it is incomplete. Raises only ProtocolViolation."""
         self._buffer += data  # bounded by HELLO_BYTES_MAX plus one read, so never quadratic
         buffer = self._buffer
         if not buffer.startswith(MAGIC[: len(buffer)]):
-            raise ProtocolViolation(strangers.told(buffer, self.port))
+            raise ProtocolViolation(describe_mismatch(buffer, self.port))
         if len(buffer) < _PREFIX_BYTES:
             return None
         length = int.from_bytes(buffer[len(MAGIC) : _PREFIX_BYTES], "big")
@@ -150,8 +147,8 @@ class HelloDecoder:
         return _decode(buffer[_PREFIX_BYTES : _PREFIX_BYTES + length])
 
     def refusal(self, reason: str) -> bytes:
-        """What tells the dialer so, whoever it is."""
-        return strangers.answered(self._buffer, reason) or encode_refusal(reason)
+        """Encode a refusal in a protocol that the dialer understands."""
+        return encode_http_refusal(self._buffer, reason) or encode_refusal(reason)
 
 
 def _envelope(fields: dict[str, Any]) -> bytes:
@@ -163,41 +160,43 @@ def _envelope(fields: dict[str, Any]) -> bytes:
 def _decode(body: bytes) -> Hello | Refusal:
     try:
         fields = msgpack.unpackb(body)
-    except Exception as wrong:  # msgpack has no root exception
-        raise ProtocolViolation(f"a hello is not msgpack: {type(wrong).__name__}") from wrong
+    except Exception as error:  # msgpack has no root exception
+        raise ProtocolViolation(f"a hello is not msgpack: {type(error).__name__}") from error
     if type(fields) is not dict:
         raise ProtocolViolation("a hello is not a map")
     if "refused" in fields:
-        return Refusal(_text(fields, "refused", REASON_MAX))
+        return Refusal(_read_text(fields, "refused", REASON_MAX))
     hello = Hello(
-        role=cast(Role, _word(fields, "role", get_args(Role))),
-        name=_text(fields, "name", TEXT_MAX),
-        cluster=_fingerprint(fields),
-        version_min=_number(fields, "version_min"),
-        version_max=_number(fields, "version_max"),
-        incarnation=_text(fields, "incarnation", TEXT_MAX),
-        boot=_number(fields, "boot"),
-        boot_history=_optional(fields, "boot_history", tuple[int, ...]),
-        durability=cast(Durability, _word(fields, "durability", get_args(Durability))),
+        role=cast(Role, _read_choice(fields, "role", get_args(Role))),
+        name=_read_text(fields, "name", TEXT_MAX),
+        cluster=_read_fingerprint(fields),
+        version_min=_read_number(fields, "version_min"),
+        version_max=_read_number(fields, "version_max"),
+        incarnation=_read_text(fields, "incarnation", TEXT_MAX),
+        boot=_read_number(fields, "boot"),
+        boot_history=_read_optional(fields, "boot_history", tuple[int, ...]),
+        durability=cast(Durability, _read_choice(fields, "durability", get_args(Durability))),
         boot_remembered=(
-            None if fields.get("boot_remembered") is None else _number(fields, "boot_remembered")
+            None
+            if fields.get("boot_remembered") is None
+            else _read_number(fields, "boot_remembered")
         ),
-        epoch=_number(fields, "epoch") if "epoch" in fields else 0,
+        epoch=_read_number(fields, "epoch") if "epoch" in fields else 0,
         learns=fields.get("learns") is True,
-        expects=_optional(fields, "expects", _Text),
-        address=_optional(fields, "address", _Address),
-        members=_optional(fields, "members", tuple[tuple[_Text, _Address], ...]),
+        expects=_read_optional(fields, "expects", _Text),
+        address=_read_optional(fields, "address", _Address),
+        members=_read_optional(fields, "members", tuple[tuple[_Text, _Address], ...]),
         relays=fields.get("relays") is True,
-        relay_to=_optional(fields, "relay_to", _Text),
+        relay_to=_read_optional(fields, "relay_to", _Text),
     )
     if hello.version_min > hello.version_max:
-        raise ProtocolViolation(f"a hello offers protocol {_span(hello)}")
+        raise ProtocolViolation(f"a hello offers protocol {_format_versions(hello)}")
     if hello.role == "node" and not (hello.cluster and hello.name and hello.durability):
         raise ProtocolViolation("a node's hello lacks its cluster, name or durability")
     return hello
 
 
-def _optional(fields: dict[Any, Any], name: str, shape: Any) -> Any:
+def _read_optional(fields: dict[Any, Any], name: str, shape: Any) -> Any:
     """Return a field that older releases do not send, or its default."""
     if not fields.get(name):
         return Hello._field_defaults[name]
@@ -207,33 +206,33 @@ def _optional(fields: dict[Any, Any], name: str, shape: Any) -> Any:
         raise ProtocolViolation(f"a hello's {name} is invalid: {error}") from error
 
 
-def _text(fields: dict[Any, Any], name: str, length_max: int) -> str:
+def _read_text(fields: dict[Any, Any], name: str, length_max: int) -> str:
     value = fields.get(name)
     if type(value) is not str or len(value) > length_max:
         raise ProtocolViolation(f"a hello's {name} is not text of at most {length_max} characters")
     return value
 
 
-def _word(fields: dict[Any, Any], name: str, allowed: tuple[str, ...]) -> str:
+def _read_choice(fields: dict[Any, Any], name: str, allowed: tuple[str, ...]) -> str:
     value = fields.get(name)
     if type(value) is not str or value not in allowed:
         raise ProtocolViolation(f"a hello's {name} is none of {allowed}")
     return value
 
 
-def _number(fields: dict[Any, Any], name: str) -> int:
+def _read_number(fields: dict[Any, Any], name: str) -> int:
     value = fields.get(name)
     if type(value) is not int or not 0 <= value < 1 << 63:
         raise ProtocolViolation(f"a hello's {name} is not a number")
     return value
 
 
-def _fingerprint(fields: dict[Any, Any]) -> bytes:
+def _read_fingerprint(fields: dict[Any, Any]) -> bytes:
     value = fields.get("cluster")
     if type(value) is not bytes or len(value) > TEXT_MAX:
         raise ProtocolViolation(f"a hello's cluster is not at most {TEXT_MAX} bytes")
     return value
 
 
-def _span(hello: Hello) -> str:
+def _format_versions(hello: Hello) -> str:
     return f"{hello.version_min}-{hello.version_max}"

@@ -1,4 +1,4 @@
-"""The bounds of a connection, and what happens at each."""
+"""Connection limits and timeouts."""
 
 from dataclasses import dataclass
 
@@ -10,33 +10,30 @@ class LinkLimits:
     """Per connection, except the connection counts and `clients_bytes_max`, which are per set."""
 
     outgoing_bytes_max: int = 32 << 20
-    """What may wait to be sent, in the outbox and in the transport. At the bound the link is cut:
-    a slow peer is a failing peer, and hints or retries cost less than memory. Higher: longer
-    stalls are survived, more memory per slow peer; lower: bursts cut healthy links. Must hold at
-    least one frame of the maximum size."""
+    """Unsent bytes at which the link is aborted; hints and retries are cheaper than buffering.
+    Raising it: longer stalls are tolerated at more memory; lowering it: bursts break healthy links.
+    """
     frame_bytes_max: int = FRAME_BYTES_MAX
-    """At the bound the receiver says goodbye; the sender's `send` raises ValueTooLarge first."""
+    """A receiver closes the link on a larger frame; senders refuse to produce one."""
     frame_bytes_target: int = FRAME_BYTES_TARGET
-    """A tick's messages are split into frames of about this size."""
+    """Messages are split into frames of about this size."""
     handshake_timeout_ms: int = 5000
-    """From the connection to both hellos; then it is closed. Dialing as a whole has as long."""
+    """The time allowed for the handshake, and for a whole dial."""
     goodbye_timeout_ms: int = 1000
-    """How long a closing link may take to hand over what it still has; then it is aborted."""
+    """The time a closing link has to flush before it is aborted."""
     ping_interval_ms: int = 500
-    """A link that heard nothing for so long asks. Higher: fewer idle pings; lower: faster proof."""
+    """Silence after which a ping is sent. Raising it: less idle traffic, slower detection."""
     idle_timeout_ms: int = 2000
-    """Silence after which a link is lost: stopped process, cut cable. At least two intervals, so
-    that one lost beat is not death. Higher: slow peers are kept; lower: failures show sooner."""
+    """Silence after which a link is aborted; at least two ping intervals. Raising it: slow peers
+    are tolerated; lowering it: failures are detected sooner."""
     client_idle_timeout_ms: int = 300_000
-    """A client that has sent no whole message for so long is told so and closed: it may be half
-    open, or send a frame byte by byte. Higher: such ones hold their places longer; lower: idle
-    clients connect more often."""
+    """A client is disconnected after this long without a complete request. Raising it: stalled
+    clients keep their slots longer; lowering it: idle clients reconnect more often."""
     clients_bytes_max: int = 256 << 20
-    """What all clients together may make this side hold, unsent answers and unfinished frames. At
-    every ping interval the client that holds most is cut off until it is less. Higher: more
-    memory; lower: bursts of many clients break links."""
+    """The total of all clients' send and receive buffers. Above it the largest are disconnected at
+    each ping interval. Raising it: more memory; lowering it: bursts break connections."""
     connections_max: int = 1024
-    """Clients at one time; the next is refused with `too many connections`. Peers do not count."""
+    """Concurrent clients; more are refused with `too many connections`. Peers do not count."""
     handshakes_max: int = 64
     """Room on top of `connections_max` for connections that are not open yet, or are closing. At
     the bound the oldest of them is reset, so silent connections cannot keep a peer out. Higher:

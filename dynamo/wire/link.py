@@ -1,16 +1,15 @@
-"""A link: one connection between two of us, from its handshake to its goodbye.
+"""A link: one native protocol connection, from handshake to close.
 
-    GREETING --hellos agree--> OPEN --close(), goodbye, end of stream--> CLOSING --> LOST
-        '------- refusal, garbage, timeout ------------------------------^          ^
-    any state --abort(): budget exceeded, silence ----------------------------------'
+    GREETING --handshake--> OPEN --close(), goodbye, end of stream--> CLOSING --> LOST
+        '------- refusal, bad input, timeout ------------------------^           ^
+    any state --abort(): send buffer full, silence ------------------------------'
 
-Laws: every connection made ends in exactly one `on_lost`, before it there is at most one
-`on_open`, and `on_messages` comes only between the two. All that is sent in one tick of the loop
-travels together, in order. What a peer sends never raises here: it ends the link, with a reason
-that is told to both sides.
+Invariants: every connection ends with exactly one `on_lost`, preceded by at most one `on_open`, and
+`on_messages` is called only between them. Bad input never raises: it closes the link with a reason
+that both sides see.
 
-`dynamo.wire.sender` is the half that sends. Here the hot path is `data_received`: one call of
-`on_messages` per read, however many messages it brought.
+`dynamo.wire.sender` has the sending half. The hot path here is `data_received`, which calls
+`on_messages` once per read.
 """
 
 import asyncio
@@ -42,49 +41,49 @@ KIND_GOODBYE: Final = 0
 KIND_PING: Final = 1
 KIND_PONG: Final = 2
 KIND_QUICKEST: Final = 3
-"""From node to node, once per interval: `TransitTimes.quickest_us` of what the other has sent."""
+"""Sent between nodes at each ping interval, with `TransitTimes.quickest_us`."""
 
 OLD_MS: Final = 50
-"""From this age of its first frame on, what one read brought is handed over frame by frame. Not
-above that of dynamo.coordination.deadlines, or frames would be judged by the age of others."""
+"""If a read's first frame is this old, its frames are delivered separately, each with its own age.
+Must not exceed the threshold in dynamo.coordination.deadlines."""
 MEASURED_ONE_IN: Final = 4
-"""Of so many reads from a member one has its frames' journeys noted. Raising it: less work under
-load (a µs each); lowering it: rare delays are known sooner."""
+"""Transit times are sampled for one in this many reads, at about 1 µs each. Raising it: less work
+under load; lowering it: rare delays show up sooner."""
 
 _PING: Final = pack_message((KIND_PING,))
 _PONG: Final = pack_message((KIND_PONG,))
 
 
 class Callbacks(NamedTuple):
-    """What a link tells its owner. None of them may raise or wait."""
+    """A link's event handlers. They must not raise or block."""
 
     hello: Callable[[Hello | None], Hello]
-    """Our hello. The acceptor is given the other's, the dialer None."""
+    """Return this side's Hello. An acceptor receives the peer's, a dialer None."""
     on_open: Callable[["Link", Hello], None]
-    """Both sides agreed; the link can be sent on. It may already be closed here, with a reason."""
+    """Called after the handshake. The handler may send on the link or close it."""
     on_messages: Callable[["Link", list[Message]], None]
-    """At least one message, in order, all of application kinds."""
+    """Called with one or more application messages, in order."""
     on_lost: Callable[["Link", str | None], None]
-    """The end. None: the other side left without a word."""
+    """Called once at the end, with the reason or None if the peer gave none."""
 
 
 class Link(Sender):
     """One connection; the same class dials and accepts, in nodes and in clients."""
 
     __slots__ = (
-        "_ages",
-        "_among",
         "_bytes_in_at_beat",
         "_callbacks",
         "_controls_in",
         "_decoder",
         "_dialing",
-        "_greeted",
-        "_greeter",
+        "_has_handshake",
+        "_hello_decoder",
         "_idle_ms",
         "_my_hello",
+        "_registry",
         "_requests_at_beat",
         "_silent_ms",
+        "_transit_times",
         "age_ms",
         "bytes_in",
         "journeys",
@@ -103,18 +102,18 @@ class Link(Sender):
         dialing: bool,
         among: dict["Link", None] | None = None,
     ) -> None:
-        """`among` is where the link enters itself while it is connected."""
+        """The link registers itself in `among` while it is connected."""
         super().__init__(limits)
         self._callbacks, self._dialing = callbacks, dialing
-        self._among: dict[Link, None] = {} if among is None else among
-        self._greeted = False
-        self._greeter = HelloDecoder()
+        self._registry: dict[Link, None] = {} if among is None else among
+        self._has_handshake = False
+        self._hello_decoder = HelloDecoder()
         self._decoder = FrameDecoder(limits.frame_bytes_max)
-        self._ages = TransitTimes()
+        self._transit_times = TransitTimes()
         self.age_ms = 0
-        """How old the messages are that are being handed over."""
+        """The queueing delay of the messages being delivered."""
         self.journeys: Histogram | None = None
-        """Where the owner wants to have noted how long frames were under way, in ms."""
+        """An optional histogram that receives transit times in ms."""
         self._silent_ms = 0.0
         self._bytes_in_at_beat = self._controls_in = self._requests_at_beat = 0
         self._idle_ms = 0.0
@@ -123,13 +122,13 @@ class Link(Sender):
         self.version = 0
         """The protocol version agreed on."""
         self.violation: ProtocolViolation | None = None
-        """The reason as an error, if the other side broke the rules."""
+        """The peer's protocol violation, if that closed the link."""
         self.tag: object = None
         """For the owner's use."""
 
     @property
     def held_bytes(self) -> int:
-        """What this side keeps for the other: what is unsent, and its unfinished frame."""
+        """The size of the send and receive buffers."""
         return self.queued_bytes + self._decoder.buffered_bytes
 
     @property
@@ -157,31 +156,34 @@ class Link(Sender):
         """Deliver all further messages to `on_messages` instead of the owner's callback."""
         self._callbacks = self._callbacks._replace(on_messages=on_messages)
 
-    # ending
+    # Closing and keepalive
 
     def close(self, reason: str | None = None) -> None:
-        """Hand over what was sent, say goodbye with the reason, then close."""
+        """Flush pending messages, send the reason and close."""
         if self._state >= CLOSING:
             return
         self.reason = reason
-        if self._dialing or self._greeted:
+        if self._dialing or self._has_handshake:
             self._outbox.append((KIND_GOODBYE, (reason or "")[:REASON_MAX]))
             self._write()
-            if self._state == CLOSING:  # the budget did not hold it
+            if self._state == CLOSING:  # the send buffer overflowed
                 return
         else:
-            self._transport.write(self._greeter.refusal(reason or ""))
-        self._shut()
-        self._hang_up()
+            self._transport.write(self._hello_decoder.refusal(reason or ""))
+        self._begin_closing()
+        self._half_close()
 
     def beat(self, elapsed_ms: float) -> None:
-        """Time passes: ask a silent peer for life, give up one that stays silent."""
+        """Run one keepalive interval: ping a silent peer, or close the link on a timeout."""
         if self._state != OPEN:
             return
         if self.is_client and self._is_idle(elapsed_ms):
             self.close(f"no request within {self._limits.client_idle_timeout_ms} ms")
             return
-        if self.journeys is not None and (quickest_us := self._ages.quickest_us) is not None:
+        if (
+            self.journeys is not None
+            and (quickest_us := self._transit_times.quickest_us) is not None
+        ):
             self.send((KIND_QUICKEST, quickest_us))
         if self.bytes_in != self._bytes_in_at_beat:
             self._bytes_in_at_beat, self._silent_ms = self.bytes_in, 0.0
@@ -192,19 +194,18 @@ class Link(Sender):
         else:
             self.send_packed(_PING)
 
-    # the transport's side
+    # asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The connection stands; nobody has said anything yet."""
         self._transport = cast(asyncio.Transport, transport)
         self._loop = asyncio.get_running_loop()
         self.address = _address(transport.get_extra_info("peername"))
         acceptor = transport.get_extra_info("peername" if self._dialing else "sockname")
-        self._greeter.port = int(_address(acceptor).rpartition(":")[2] or 0)
+        self._hello_decoder.port = int(_address(acceptor).rpartition(":")[2] or 0)
         self._timer = self._loop.call_later(
-            self._limits.handshake_timeout_ms / 1000, self._handshake_late
+            self._limits.handshake_timeout_ms / 1000, self._on_handshake_timeout
         )
-        self._among[self] = None
+        self._registry[self] = None
         if self._dialing:
             self._my_hello = self._callbacks.hello(None)
             self._transport.write(encode_hello(self._my_hello))
@@ -212,63 +213,58 @@ class Link(Sender):
             self._make_room()
 
     def data_received(self, data: bytes) -> None:
-        """Bytes arrived: hand all the messages they complete over in one call."""
         self.bytes_in += len(data)
         if self._state != OPEN:
             if self._state == GREETING:
-                self._greet(data)
+                self._receive_handshake(data)
             return
         try:
             messages = self._decoder.feed(data)
-        except ProtocolViolation as wrong:
-            self._refuse(wrong)
+        except ProtocolViolation as error:
+            self._refuse(error)
             return
         if not messages:
             return
         self.messages_in += len(messages)
         now_ms = time.monotonic() * 1000
-        self.age_ms = self._ages.age_ms(self._decoder.stamp, now_ms)
+        self.age_ms = self._transit_times.age_ms(self._decoder.stamp, now_ms)
         if self.journeys is not None and not self._decoder.frames % MEASURED_ONE_IN:
-            self._note_journeys(self.journeys, now_ms)
+            self._sample_transit_times(self.journeys, now_ms)
         if self.age_ms >= OLD_MS and self._decoder.cuts:
-            self._receive_apart(messages, self._decoder.cuts, now_ms)
+            self._receive_per_frame(messages, self._decoder.cuts, now_ms)
         elif self._decoder.has_control:
             self._receive_control(messages)
         else:
             self._callbacks.on_messages(self, messages)
 
     def eof_received(self) -> None:
-        """The other side will send no more; the transport closes itself."""
-        self._shut()
+        self._begin_closing()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The end, told once."""
-        self._shut()
+        self._begin_closing()
         self._state = LOST
         self._timer.cancel()
-        self._among.pop(self, None)
+        self._registry.pop(self, None)
         if self.reason is None and exc is not None:
             self.reason = str(exc) or type(exc).__name__
         self._callbacks.on_lost(self, self.reason)
 
-    # private
-
     def _make_room(self) -> None:
         """At the bound, reset the oldest accepted connection that is not open."""
         capacity = self._limits.connections_max + self._limits.handshakes_max
-        if len(self._among) <= capacity:
+        if len(self._registry) <= capacity:
             return
-        pending = [link for link in self._among if not link.is_open]
+        pending = [link for link in self._registry if not link.is_open]
         if len(pending) + self._count_clients() > capacity:
-            del self._among[pending[0]]
+            del self._registry[pending[0]]
             pending[0].abort("too many connections")
 
     def _is_full(self) -> bool:
         capacity = self._limits.connections_max
-        return len(self._among) > capacity and self._count_clients() >= capacity
+        return len(self._registry) > capacity and self._count_clients() >= capacity
 
     def _count_clients(self) -> int:
-        return sum([link.is_open and link.is_client for link in self._among])
+        return sum([link.is_open and link.is_client for link in self._registry])
 
     def _is_idle(self, elapsed_ms: float) -> bool:
         requests = self.messages_in - self._controls_in
@@ -278,33 +274,35 @@ class Link(Sender):
         self._idle_ms += elapsed_ms
         return self._idle_ms >= self._limits.client_idle_timeout_ms
 
-    def _hang_up(self) -> None:
-        """Close our half only: closing with bytes unread would reset the connection, and a reset
-        may overtake the goodbye. The other side closes at the goodbye, or the timer does."""
+    def _half_close(self) -> None:
+        """Half-close: a full close with unread data sends a reset, which can overtake the goodbye.
+
+        The peer or the goodbye timer completes the close.
+        """
         transport = self._transport
         if transport.is_closing() or not transport.can_write_eof():
             transport.close()
             return
         try:
             transport.write_eof()
-        except OSError:  # the other side has reset the connection, and we are about to hear it
+        except OSError:  # the peer has already reset the connection
             transport.abort()
 
-    def _greet(self, data: bytes) -> None:
+    def _receive_handshake(self, data: bytes) -> None:
         try:
-            hello = self._greeter.feed(data)
+            hello = self._hello_decoder.feed(data)
             if hello is None:
                 return
             if isinstance(hello, Refusal):
                 self.reason = f"refused: {hello.reason}"
-                self._shut()
+                self._begin_closing()
                 self._transport.close()
                 return
             if not self._dialing:
                 self._my_hello = self._callbacks.hello(hello)
             self.version = agree(self._my_hello, hello)
-        except ProtocolViolation as wrong:
-            self._refuse(wrong)
+        except ProtocolViolation as error:
+            self._refuse(error)
             return
         if hello.role == "client" and self._is_full():
             self.close("too many connections")
@@ -315,40 +313,40 @@ class Link(Sender):
         self._timer.cancel()
         if not self._dialing:
             self._transport.write(encode_hello(self._my_hello))
-        self._greeted = True
+        self._has_handshake = True
         self._state = OPEN
         self.their_hello = hello
         self._callbacks.on_open(self, hello)
-        rest, self._greeter.rest = self._greeter.rest, b""
+        rest, self._hello_decoder.rest = self._hello_decoder.rest, b""
         if rest:
             self.bytes_in -= len(rest)
             self.data_received(rest)
 
-    def _refuse(self, wrong: ProtocolViolation) -> None:
-        self.violation = wrong
-        self.close(str(wrong))
+    def _refuse(self, error: ProtocolViolation) -> None:
+        self.violation = error
+        self.close(str(error))
 
-    def _handshake_late(self) -> None:
+    def _on_handshake_timeout(self) -> None:
         self.close(f"no handshake within {self._limits.handshake_timeout_ms} ms")
 
-    def _note_journeys(self, journeys: Histogram, now_ms: float) -> None:
-        """All frames of this read: the first has waited longest to be read, the last hardly."""
+    def _sample_transit_times(self, journeys: Histogram, now_ms: float) -> None:
+        """Sample every frame of the read, since the first has waited longer than the last."""
         for stamp in (self._decoder.stamp, *[stamp for _, stamp in self._decoder.cuts]):
-            journey_ms = self._ages.journey_ms(stamp, now_ms)
+            journey_ms = self._transit_times.journey_ms(stamp, now_ms)
             if journey_ms is not None:
                 journeys.observe(journey_ms)
 
-    def _receive_apart(
+    def _receive_per_frame(
         self, messages: list[Message], cuts: list[tuple[int, int]], now_ms: float
     ) -> None:
-        """Frames that have waited, each as old as it is."""
+        """Deliver delayed frames one by one, each with its own age."""
         begin = 0
         for end, stamp in (*cuts, (len(messages), 0)):
             if self._state != OPEN:
                 return
             self._receive_control(messages[begin:end])
             begin = end
-            self.age_ms = self._ages.age_ms(stamp, now_ms) if end < len(messages) else 0
+            self.age_ms = self._transit_times.age_ms(stamp, now_ms) if end < len(messages) else 0
 
     def _receive_control(self, messages: list[Message]) -> None:
         application: list[Message] = []
@@ -360,7 +358,7 @@ class Link(Sender):
             elif kind == KIND_PING:
                 self.send_packed(_PONG)
             elif kind == KIND_QUICKEST and len(message) == 2 and type(message[1]) is int:
-                self._ages.back_us = message[1]
+                self._transit_times.back_us = message[1]
             elif kind != KIND_PONG:
                 ending = message
                 break
@@ -368,15 +366,15 @@ class Link(Sender):
         if application:
             self._callbacks.on_messages(self, application)
         if ending is not None and self._state == OPEN:
-            self._end_by(ending)
+            self._close_on_control(ending)
 
-    def _end_by(self, message: Message) -> None:
+    def _close_on_control(self, message: Message) -> None:
         if message[0] != KIND_GOODBYE:
-            self._refuse(ProtocolViolation(f"{message[0]} is no message kind of a link"))
+            self._refuse(ProtocolViolation(f"unknown control message kind {message[0]}"))
             return
-        said = message[1] if len(message) > 1 and type(message[1]) is str else ""
-        self.reason = f"goodbye: {said[:REASON_MAX]}" if said else None
-        self._shut()
+        reason = message[1] if len(message) > 1 and type(message[1]) is str else ""
+        self.reason = f"goodbye: {reason[:REASON_MAX]}" if reason else None
+        self._begin_closing()
         self._transport.close()
 
 

@@ -1,12 +1,8 @@
-"""The sending half of a link: an outbox that is emptied once per tick, within a budget.
+"""The sending half of a link: an outbox flushed once per event loop iteration.
 
-    send, send, send_packed ... --outbox--> one pack, one frame, one write --transport--> peer
-                                 256 messages               outgoing_bytes_max
-
-Law: messages leave in the order in which they were sent. The transport never holds more than the
-budget, the outbox never more than 256 messages: the link of a peer that does not keep up is cut,
-for a slow peer is a failing peer. One list append per message is all that the hot path pays;
-msgpack is called once per tick.
+Invariant: messages leave in order, and the transport never buffers more than `outgoing_bytes_max`;
+a peer that cannot keep up is disconnected. Sending costs one list append, and each flush one
+msgpack call and one write.
 """
 
 import asyncio
@@ -19,14 +15,14 @@ from dynamo.wire.limits import LinkLimits
 from dynamo.wire.transit_time import stamp_of
 
 GREETING, OPEN, CLOSING, LOST = range(4)
-"""A link's states, in the order in which it goes through them."""
+"""Link states, in lifecycle order."""
 
 OUTBOX_MAX: Final = 256
-"""Messages that wait for the end of the tick; then they are written, as a frame of their own."""
+"""The outbox is flushed early at this many messages."""
 
 
 class Sender(asyncio.Protocol):
-    """What can be sent on, cut off, and asked how much it sent."""
+    """Batches, bounds and counts a link's outgoing messages."""
 
     __slots__ = (
         "_encoder",
@@ -59,19 +55,16 @@ class Sender(asyncio.Protocol):
         self._flushing = False
         self.bytes_out = self.frames_out = self.messages_out = 0
         self.address = ""
-        """Where the other side is, for people: `host:port`."""
+        """The peer's `host:port`, for display."""
         self.reason: str | None = None
         """Why the link ends or ended."""
 
     def send(self, message: Message, weight: int = 0) -> None:
-        """Send with all of this tick. Silently nothing on a closing or lost link.
+        """Queue a message; it is dropped if the link is closing.
 
-        `weight`: about how many bytes it takes, where these may be many. A peer that does not keep
-        up is then cut off before its tick has gathered more than the budget.
-
-        The message is packed at the end of the tick, so nothing in it may change until then. One
-        that cannot be packed, or fits in no frame, is our own fault: it is dropped and told to
-        the loop's exception handler.
+        Pass the approximate size of a large message as `weight`, so that the outbox is flushed
+        early. Packing is deferred, so the message must not be mutated. One that is unpackable or
+        too large is dropped and reported to the loop's exception handler.
         """
         outbox = self._outbox
         outbox.append(message)
@@ -82,10 +75,7 @@ class Sender(asyncio.Protocol):
             self._write()
 
     def send_packed(self, data: bytes) -> None:
-        """The same for a message that `pack_message` already packed, for several peers at once.
-
-        Raises ValueTooLarge if the message fits in no frame.
-        """
+        """Queue the result of `pack_message`. Raises ValueTooLarge if it exceeds a frame."""
         if len(data) > self._encoder.message_bytes_max:
             raise too_large(len(data), self._encoder.message_bytes_max)
         outbox = self._outbox
@@ -98,7 +88,7 @@ class Sender(asyncio.Protocol):
 
     @property
     def queued_bytes(self) -> int:
-        """What waits to be sent here, outside the kernel's own buffers."""
+        """Unsent bytes, excluding the socket's buffer."""
         waiting = self._packed_bytes + self._plain_bytes
         if self._state in (GREETING, LOST):
             return waiting
@@ -106,21 +96,20 @@ class Sender(asyncio.Protocol):
 
     @property
     def is_open(self) -> bool:
-        """Whether what is sent has a chance to arrive."""
         return self._state == OPEN
 
     def send_through(self, around: Callable[[asyncio.Transport], asyncio.Transport]) -> None:
-        """From now on frames go to what `around` makes of the transport."""
-        assert self._state == OPEN, "the handshake is no frame"
+        """Wrap the transport with `around` for all further frames."""
+        assert self._state == OPEN, "the handshake must not go through the wrapper"
         self._transport = around(self._transport)
 
     def abort(self, reason: str | None = None) -> None:
-        """End at once; what was not yet written is dropped."""
+        """Close at once and drop unsent data."""
         if self._state == LOST:
             return
         if self._state != CLOSING:
             self.reason = reason
-        self._shut()
+        self._begin_closing()
         self._transport.abort()
 
     def _schedule(self) -> None:
@@ -137,7 +126,7 @@ class Sender(asyncio.Protocol):
         self._write()
 
     def _write(self) -> None:
-        """Hand the outbox to the transport, which gathers all writes of a tick in one."""
+        """Encode the outbox and write it to the transport."""
         outbox, some_packed = self._outbox, self._packed_bytes > 0
         self._outbox, self._packed_bytes, self._plain_bytes = [], 0, 0
         if not outbox or self._state >= CLOSING:
@@ -145,8 +134,8 @@ class Sender(asyncio.Protocol):
         stamp = stamp_of(time.monotonic() * 1000)
         try:
             buffers = self._encoder.frames(outbox, some_packed, stamp)
-        except Exception:  # whatever msgpack says of a value that is none of its own
-            outbox = self._sound(outbox)
+        except Exception:  # the encoder raises various types for unsupported values
+            outbox = self._pack_valid(outbox)
             buffers = self._encoder.frames(outbox, True, stamp)
         size = sum(map(len, buffers))
         if size + self._transport.get_write_buffer_size() > self._limits.outgoing_bytes_max:
@@ -157,22 +146,22 @@ class Sender(asyncio.Protocol):
         self.frames_out += len(buffers) // 2
         self.messages_out += len(outbox)
 
-    def _sound(self, outbox: list[Message | bytes]) -> list[Message | bytes]:
-        """Those that can be sent, packed; the others are told to whoever watches the loop."""
-        sound: list[Message | bytes] = []
+    def _pack_valid(self, outbox: list[Message | bytes]) -> list[Message | bytes]:
+        """Pack messages one by one, reporting and dropping those that fail."""
+        valid: list[Message | bytes] = []
         for message in outbox:
             try:
                 data = message if type(message) is bytes else pack_message(cast(Message, message))
                 if len(data) > self._encoder.message_bytes_max:
                     raise too_large(len(data), self._encoder.message_bytes_max)
-                sound.append(data)
-            except Exception as wrong:
-                about = f"a message of kind {message[0]} to {self.address} was dropped: {wrong}"
-                self._loop.call_exception_handler({"message": about, "exception": wrong})
-        return sound
+                valid.append(data)
+            except Exception as error:
+                problem = f"a message of kind {message[0]} to {self.address} was dropped: {error}"
+                self._loop.call_exception_handler({"message": problem, "exception": error})
+        return valid
 
-    def _shut(self) -> None:
-        """Stop sending and listening; the transport has so long to end, and no longer."""
+    def _begin_closing(self) -> None:
+        """Stop sending and receiving, and abort the transport after the goodbye timeout."""
         if self._state >= CLOSING:
             return
         self._state = CLOSING

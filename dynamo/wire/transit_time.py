@@ -1,75 +1,71 @@
-"""How old what arrives is, and how long it was under way, without a common clock.
+"""Estimate the queueing delay and transit time of frames without synchronized clocks.
 
-    sender's clock    |----s1------s2---------------------s3---->   each frame says when it was sent
-    receiver's clock  |------r1------r2--------------------------r3->
-                         r - s:  small    small              large    the smallest is a quick frame;
-                                                                      what exceeds it is age
+Each frame carries its send time. Its *age* is (receive time - send time) minus the recent minimum
+of that difference, so the clock offset cancels. Age is never negative and omits the fastest frame's
+transit time. The minimum is windowed because clocks drift, by up to a third of a second per hour,
+and stop during suspend. A link's first frame has age 0, and delays before stamping are invisible.
+Periodic messages between nodes keep the window filled.
 
-Law: whatever the two clocks show, a frame's age is how much longer it was under way than the
-quickest frame of the last while. Never negative, and too low by the journey of the quickest.
+*Transit time* needs the minima of both directions (Cristian, 1989; NTP):
 
-The quickest of the last while, not of all times: two clocks drift apart by a third of a second in
-an hour, and that of a machine that slept has stood still. A connection's first frame has no age;
-nor has one whose sender stood still before it stamped it. Nodes say something on each link now and
-then, so that none is without a frame for long.
+    forward = transit + offset     back = transit - offset     offset = (forward - back) / 2
 
-How long a frame was under way takes both directions. The quickest one here is off by what the
-clocks differ, the quickest one there by as much the other way:
-
-    there = journey there + offset     back = journey back - offset     offset = (there - back) / 2
-
-which is right as far as the two quickest journeys are alike, and wrong by half of what they differ:
-at most half of the quickest round trip (Cristian, 1989; Mills' NTP). More cannot be known.
+The error is half the path's asymmetry, at most half the fastest round trip.
 """
 
 from math import inf
 from typing import Final
 
 WHILE_MS: Final = 2_000.0
-"""A quickest frame counts so long at least, and until there is one in each of two whiles after it.
-Raising it: what comes from a machine whose clock stood still is taken for late for longer; lowering
-it: a queue that stays long is taken for the journey."""
+"""The minimum is taken over the current and the previous window of this length. Raising it: frames
+seem late for longer after a sender's clock stops; lowering it: a standing queue goes unnoticed."""
 
 
 def stamp_of(now_ms: float) -> int:
-    """What a frame says of when it was sent, in µs; never 0, which says nothing. `now_ms` is of
-    `time.monotonic`, here and below: uvloop's own clock knows only whole milliseconds."""
+    """Return a frame's send time in µs; never 0, which means unstamped.
+
+    Times in this module come from `time.monotonic`, since uvloop's clock has 1 ms resolution.
+    """
     return int(now_ms * 1000) or 1
 
 
 class TransitTimes:
-    """The quickest frames of one connection in one direction."""
+    """The delay estimator for the incoming frames of one link."""
 
-    __slots__ = ("_begun_ms", "_best", "_former", "back_us")
+    __slots__ = ("_minimum", "_previous_minimum", "_window_start_ms", "back_us")
 
     def __init__(self) -> None:
-        self._best = self._former = inf
-        """The smallest difference of the clocks in this while, and in the one before."""
-        self._begun_ms = 0.0
+        self._minimum = self._previous_minimum = inf
+        """The minimum of (receive time - send time) in the current and the previous window."""
+        self._window_start_ms = 0.0
         self.back_us: int | None = None
-        """`quickest_us` as the other side has it; None: not told yet."""
+        """The peer's `quickest_us`, once it has been reported."""
 
     def age_ms(self, stamp: int, now_ms: float) -> int:
-        """How old a frame of this stamp is now, in ms."""
+        """Update the minimum and return the frame's age."""
         if not stamp:
             return 0
         difference = now_ms - stamp / 1000
-        age = difference - min(self._best, self._former)
-        if now_ms - self._begun_ms >= WHILE_MS:
-            self._former, self._best, self._begun_ms = self._best, difference, now_ms
-        elif difference < self._best:
-            self._best = difference
+        age = difference - min(self._minimum, self._previous_minimum)
+        if now_ms - self._window_start_ms >= WHILE_MS:
+            self._previous_minimum, self._minimum, self._window_start_ms = (
+                self._minimum,
+                difference,
+                now_ms,
+            )
+        elif difference < self._minimum:
+            self._minimum = difference
         return int(age) if age > 0 else 0
 
     @property
     def quickest_us(self) -> int | None:
-        """The smallest difference of late; None before the first frame."""
-        best = min(self._best, self._former)
+        """The recent minimum of (receive time - send time), or None before the first frame."""
+        best = min(self._minimum, self._previous_minimum)
         return None if best == inf else int(best * 1000)
 
     def journey_ms(self, stamp: int, now_ms: float) -> float | None:
-        """How long a frame of this stamp was under way if it has just arrived; None: unknown."""
-        there_us = self.quickest_us
-        if not stamp or there_us is None or self.back_us is None:
+        """Return the transit time of a frame that has just arrived, or None if unknown."""
+        forward_us = self.quickest_us
+        if not stamp or forward_us is None or self.back_us is None:
             return None
-        return max(0.0, now_ms - (stamp + (there_us - self.back_us) / 2) / 1000)
+        return max(0.0, now_ms - (stamp + (forward_us - self.back_us) / 2) / 1000)

@@ -1,17 +1,13 @@
-"""From a change of a document to the record that is shipped (tables of the rule `crdt`).
+"""Apply CRDT changes to a document's record.
 
-A coordinator takes the change apart (dynamo.crdt.changes): the entry that comes gets a dot, and
-those that it replaces are gone for all who hear of it. So documents travel, are repaired, handed
-over and removed like any other item.
+Each entry is an ordinary value under its own dot, so documents are replicated, repaired and
+collected like other items. The changes of one request share a record and are therefore atomic. Each
+of their entries gets an id derived from the request's, so it can be replaced on its own and a retry
+produces the same ids.
 
-Changes that are one share a record, so whoever hears of one of them hears of all. Each entry among
-them has a dot and an operation id of its own, made of that of the whole: it is replaced or removed
-by itself later. A retry makes the same ids.
-
-Increments are folded into one share per coordinator (dynamo.coordination.writes.counters).
-A counter's share is joined only where this node knows all its later dots of the item. After a crash
-it may have shipped another sum of the same share, which others hold: the gap in the record's
-history says so (dynamo.model.causal_history), and then the old share stands until the gap is closed.
+Increments are folded into one share per coordinator (dynamo.coordination.writes.counters), but not
+across a gap in the history: before a crash this node may have replicated another sum of the same
+share. The old share stays until the gap is closed.
 """
 
 from collections.abc import Callable, Sequence
@@ -50,43 +46,48 @@ from dynamo.records.record import (
 )
 
 ENTRIES_MAX = 1000
-"""Entries of one item. Raising it: larger documents, each change of which writes all of it; a
-context that covers every one must stay below CONTEXT_BYTES_MAX (22 bytes each, and twice
-that for a counter: its share and its last increment)."""
+"""Entries per document. Raising it: larger documents, which every change rewrites. A context needs
+22 bytes per entry, 44 per counter, and must stay below CONTEXT_BYTES_MAX."""
 SKEWS_MIN = 4
-"""A document lives for so many times `skew_ms_max` at least. Lowering it: one that is changed all
-the time ends all the same."""
+"""A document's minimum TTL, in multiples of `skew_ms_max`. Lowering it: even a constantly updated
+document can expire."""
 
 
 class Behind(Exception):
-    """This node's record lacks something of what the author of a removal has seen. What an entry
-    had replaced cannot be told from that by its name, so the record must be complete first."""
+    """The local record lacks writes that a removal's context covers.
+
+    It must be repaired first: without them, the entries that they replaced cannot be identified.
+    """
 
 
 class Ending(Exception):
-    """By another node's clock the document may have ended, and a change of which this node has not
-    heard may have begun a new life. This one would join the old life with it."""
+    """The document is within clock skew of its expiry.
+
+    Another node may have started a new generation, which this change would merge with the old one.
+    """
 
     def __init__(self, wait_ms: int) -> None:
-        """`wait_ms`: until it has ended here too."""
+        """`wait_ms` is the time until this node also treats it as expired."""
         self.wait_ms = wait_ms
 
 
 class Life(NamedTuple):
-    """What a change does to a document's end (dynamo.records.expiry)."""
+    """The effect of a change on a document's expiry (dynamo.records.expiry)."""
 
     now_ms: int
-    """By the coordinator's clock."""
+    """The coordinator's wall clock."""
     after_ms: int
-    """What lives beyond that is there by every clock: it goes on …"""
+    """Entries that expire later are live on every clock; the others count as expired."""
     until_ms: int
-    """… until then at least, as does what comes. The rest has ended: nothing is added to it."""
+    """The expiry of new entries, and the minimum to which live ones are extended."""
 
 
 def life_of(now_ms: int, skew_ms: int, ttl_ms: int) -> Life:
-    """The end is rounded up by a 64th of the time at most: so most changes alter nothing in the
-    entries that stay, and travel as patches. Nothing lives so shortly that all changes would have
-    to wait for its end (`_judged`)."""
+    """Return the expiry bounds for a change made now.
+
+    The expiry is rounded up by at most 1/64 of the TTL, so most changes leave the other entries
+    untouched and replicate as small patches.
+    """
     if ttl_ms <= 0:
         return Life(now_ms, now_ms + skew_ms, NEVER)
     ttl_ms = max(ttl_ms, SKEWS_MIN * skew_ms)
@@ -95,14 +96,15 @@ def life_of(now_ms: int, skew_ms: int, ttl_ms: int) -> Life:
 
 
 def may_count_twice(changes: Sequence[Change], retried: bool) -> bool:
-    """Whether changes that are not known here must not be begun: an earlier attempt may have been
-    applied elsewhere."""
+    """Return whether this is a retried increment, which another node may have applied."""
     return retried and any(map(counts, changes))
 
 
 def operations_of(operation: OperationId, changes: Sequence[Change]) -> tuple[OperationId, ...]:
-    """The operation, which stands for all that is taken out, and one for each entry that comes. An
-    entry that comes alone has the operation's own."""
+    """Return the request's id, which covers its removals, and a derived id per added entry.
+
+    A single change uses only the request's id.
+    """
     if len(changes) == 1:
         return (operation,)
     operations = [operation]
@@ -118,46 +120,47 @@ def changed(
     changes: Sequence[Change],
     write: Value,
     new_dot: Callable[[int], Dot],
-    life: Life,
+    expiry: Life,
     window: RetryWindow,
     forgotten_up_to: int = 0,
     *,
     retried: bool = False,
     confirmed: int = 0,
 ) -> Record:
-    """The record after changes of its document that are one: first what is to go, then what comes.
-    `write` has a new dot, the operation, and its own stamp; `new_dot` gives more, each above a
-    counter. `seen` is what the author of a removal saw. This node's increments are confirmed up
-    to the dot counter `confirmed`.
+    """Return the record after applying the removals and then the additions.
 
-    Raises InvalidRequest if there is something else at that address; Behind; Ending.
+    `write` carries the first dot, the id and the stamp; `new_dot` issues further dots. Removals
+    affect only what `seen` covers. This node's increments are confirmed up to the dot counter
+    `confirmed`. Raises InvalidRequest on a type conflict, `Behind` and `Ending`.
     """
     removals = [change for change in changes if isinstance(change, Removal)]
     entries = [change for change in changes if isinstance(change, Entry)]
     if removals and not record.history.descends(seen.history):
         raise Behind
     operations = operations_of(write.operation, changes)
-    if record.expiries or life.until_ms < NEVER:
+    if record.expiries or expiry.until_ms < NEVER:
         record = ending_together(record)
-        life = _judged(record, life)
-        record = extended(record, life.after_ms, life.until_ms)
-        write = write._replace(stamp=_after_the_last_life(record, life, write.stamp))
-    rest, is_alone = (life, window, forgotten_up_to, retried), len(changes) == 1
-    if removals or not is_alone:
+        expiry = _check_expiry(record, expiry)
+        record = extended(record, expiry.after_ms, expiry.until_ms)
+        write = write._replace(stamp=_stamp_after_expired(record, expiry, write.stamp))
+    is_single = len(changes) == 1
+    if removals or not is_single:
         payloads = [value.payload or b"" for value in record.values]
         were_seen = [_is_covered(value, seen) for value in record.values]
-        gone = {i for each in removals for i in applied(each, payloads, were_seen).replaced}
-        record = _after(record, Step(tuple(sorted(gone)), None), write, *rest)
+        removed = {i for each in removals for i in applied(each, payloads, were_seen).replaced}
+        removal = Step(tuple(sorted(removed)), None)
+        record = _apply_step(record, removal, write, expiry, window, forgotten_up_to, retried)
     for entry, operation in zip(entries, operations[-len(entries) :], strict=False):
-        if not is_alone:
+        if not is_single:
             write = write._replace(counter=new_dot(write.counter).counter, operation=operation)
-        record = _after(record, _step(record, entry, life), write, *rest)
+        addition = _plan_addition(record, entry, expiry)
+        record = _apply_step(record, addition, write, expiry, window, forgotten_up_to, retried)
         if counts(entry):
-            fold = _plan_fold(record, entry, write, life, forgotten_up_to, confirmed)
+            fold = _plan_fold(record, entry, write, expiry, forgotten_up_to, confirmed)
             if fold is not None:
                 dot = new_dot(write.counter)
                 write = write._replace(counter=dot.counter, operation=share_id(dot))
-                record = _after(record, fold, write, life, window, forgotten_up_to, False)
+                record = _apply_step(record, fold, write, expiry, window, forgotten_up_to, False)
                 requests = {
                     op: state for op, state in record.operations.items() if not is_share(op)
                 }
@@ -177,53 +180,55 @@ def count_entries(record: Record) -> int:
 def seen_by_author(
     record: Record, actor: Actor, operations: Sequence[OperationId]
 ) -> CausalContext:
-    """What a document's writer is told of: its own entries, and nothing that it never saw. Where
-    those were replaced already, the coordinator's newest dot stands for them."""
+    """Return a context that covers only the writer's own entries.
+
+    If they were already replaced, it covers the coordinator's newest dot instead.
+    """
     own = [value for value in record.values if value.operation in operations]
     dots = [(value.actor, value.counter) for value in own]
     newest = record.history.vector.get(actor, 0)
-    alone = EMPTY
+    history = EMPTY
     for dot in dots or ([(actor, newest)] if newest else []):
-        alone = alone.with_lone_dot(*dot)
-    return CausalContext(alone, highest_stamp(record), tuple(operations))
+        history = history.with_lone_dot(*dot)
+    return CausalContext(history, highest_stamp(record), tuple(operations))
 
 
-def _judged(record: Record, life: Life) -> Life:
-    """What a change goes by. Clocks differ by the skew at most, so no node extends a document after
-    another one has taken it for ended:
+def _check_expiry(record: Record, expiry: Life) -> Life:
+    """Decide whether a change extends the document, waits (`Ending`) or starts a generation.
 
-        now:  … extends it ─┼─ waits ────────┼─ begins the next life …
-                      end - 2 × skew     end - skew
+    The wait ensures that no node extends a document that another has treated as expired:
 
-    Raises Ending.
+        now:  … extend ───┼─ wait ─────────┼─ new generation …
+                  expiry - 2 × skew   expiry - skew
     """
-    after_ms = judged_at(record, life.after_ms)
-    skew_ms = life.after_ms - life.now_ms
+    after_ms = judged_at(record, expiry.after_ms)
+    skew_ms = expiry.after_ms - expiry.now_ms
     for end_ms in record.expiries.values():
-        if after_ms < end_ms <= life.after_ms + skew_ms:
-            raise Ending(end_ms - life.after_ms)
-    return life._replace(after_ms=after_ms)
+        if after_ms < end_ms <= expiry.after_ms + skew_ms:
+            raise Ending(end_ms - expiry.after_ms)
+    return expiry._replace(after_ms=after_ms)
 
 
-def _after_the_last_life(record: Record, life: Life, stamp: Stamp) -> Stamp:
-    """A stamp of now for what comes. Its author's own may be of a time at which something was there
-    that has ended since, here or where this node does not see it."""
-    over_ms = max([end for end in record.expiries.values() if end <= life.after_ms], default=0)
-    return Stamp(max(stamp, max(life.now_ms, over_ms) << LOGICAL_BITS))
+def _stamp_after_expired(record: Record, expiry: Life, stamp: Stamp) -> Stamp:
+    """Raise the stamp to the present, so the entry cannot overlap an expired generation."""
+    expired_ms = max([end for end in record.expiries.values() if end <= expiry.after_ms], default=0)
+    return Stamp(max(stamp, max(expiry.now_ms, expired_ms) << LOGICAL_BITS))
 
 
-def _step(record: Record, entry: Entry, life: Life) -> Step:
-    """What an entry does here."""
-    over = ended(record, life.after_ms)
-    held = [b"" if value.operation in over else value.payload or b"" for value in record.values]
-    return applied(entry, held, ())
+def _plan_addition(record: Record, entry: Entry, expiry: Life) -> Step:
+    """Plan an entry's effect, ignoring expired entries."""
+    expired = ended(record, expiry.after_ms)
+    payloads = [
+        b"" if value.operation in expired else value.payload or b"" for value in record.values
+    ]
+    return applied(entry, payloads, ())
 
 
 def _plan_fold(
     record: Record,
     increment: Entry,
     write: Value,
-    life: Life,
+    expiry: Life,
     forgotten_up_to: int,
     confirmed: int,
 ) -> Step | None:
@@ -231,11 +236,11 @@ def _plan_fold(
 
     Raises InvalidRequest if `increment` takes this node's total beyond 64 bits.
     """
-    where, over = address(increment.path, Kind.COUNTER), ended(record, life.after_ms)
+    where, expired = address(increment.path, Kind.COUNTER), ended(record, expiry.after_ms)
     entries = [
         value
         for value in record.values
-        if lies_at(value.payload or b"", where) and value.operation not in over
+        if lies_at(value.payload or b"", where) and value.operation not in expired
     ]
     since = Dot(write.actor, _knows_since(record.history, write.actor, forgotten_up_to))
     own = {v: int(entry_of(v.payload).content) for v in select_foldable(entries, since, ENDLESS)}
@@ -246,8 +251,8 @@ def _plan_fold(
     total = sum(own[value] for value in folded)
     if len(folded) < 2 or abs(total) > INTEGER_MAX:
         return None
-    places = tuple(place for place, value in enumerate(record.values) if value in folded)
-    return Step(places, packed(increment._replace(content=total)))
+    indexes = tuple(index for index, value in enumerate(record.values) if value in folded)
+    return Step(indexes, packed(increment._replace(content=total)))
 
 
 def _may_replace(write: Value, old: Value) -> bool:
@@ -258,26 +263,26 @@ def _may_replace(write: Value, old: Value) -> bool:
     return write.payload is None or is_share(write.operation) or old.operation < write.operation
 
 
-def _after(
+def _apply_step(
     record: Record,
     step: Step,
     write: Value,
-    life: Life,
+    expiry: Life,
     window: RetryWindow,
     forgotten_up_to: int,
     retried: bool,
 ) -> Record:
-    """The record after one step, under the dot of `write`."""
-    expires_ms = life.until_ms if life.until_ms < NEVER else 0
+    """Return the record after one step, under the dot of `write`."""
+    expires_ms = expiry.until_ms if expiry.until_ms < NEVER else 0
     replaced = [record.values[i] for i in step.replaced]
     stamp = Stamp(max([write.stamp, *(value.stamp + 1 for value in replaced)]))
     write = write._replace(stamp=stamp, payload=step.payload)
-    gone = CausalContext(
+    removed = CausalContext(
         EMPTY, stamp, tuple([old.operation for old in replaced if _may_replace(write, old)])
     )
     return written(
         record,
-        gone,
+        removed,
         write,
         "crdt",
         window,
@@ -288,7 +293,7 @@ def _after(
 
 
 def _part_of(operation: OperationId, number: int) -> OperationId:
-    """The id of an entry that came with others: of the same stamp, and like no other."""
+    """Derive the id of a request's `number`-th entry, with the same stamp."""
     if is_keyed(operation):
         key = write_identity(operation) + bytes((number,))
         return keyed_operation(operation_stamp(operation), key)
@@ -301,7 +306,7 @@ def _is_covered(value: Value, seen: CausalContext) -> bool:
 
 
 def _knows_since(history: History, actor: Actor, forgotten_up_to: int) -> int:
-    """The counter above which this record knows every dot that the actor gave the item."""
+    """Return the counter above which the history has every dot that `actor` gave the item."""
     if history.vector.get(actor, 0) < forgotten_up_to:
         return ENDLESS
     gaps = history.gaps.get(actor, ())

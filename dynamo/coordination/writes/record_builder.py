@@ -1,4 +1,4 @@
-"""From a client's write and the coordinator's own record to the record that is shipped."""
+"""Validate a put and build the record that the coordinator replicates."""
 
 from collections.abc import Callable
 from functools import partial
@@ -62,63 +62,62 @@ from dynamo.records.restamping import newest_stamp, refuse_old_write
 from dynamo.util.tuples import made
 
 COUNTER_MAX: Final = 1 << 62
-"""Of a dot: 2**30 starts of a node away."""
+"""A dot counter this high would take 2**30 restarts, so it must be forged."""
 _GROWTH_BYTES: Final = 512
-"""More than a write adds to a record beside its payload: an actor twice, an id, some numbers."""
+"""An upper bound on what a write adds to a record besides its payload."""
 
 
-COUNTED_ONCE: Final = (
-    "an earlier attempt to count may have been applied; ask for its outcome, and count anew if it "
-    "was not"
+_INCREMENT_IN_DOUBT: Final = (
+    "an earlier attempt of this increment may have been applied; look up its outcome, and use a "
+    "new operation id if it was not"
 )
 
 BEHIND: Final = Failure(
     Code.NOT_SERVING,
-    "this node does not have all yet that the removal's context covers",
+    "this node lacks writes that the removal's context covers; retry after it is repaired",
     retry_after_ms=30,
 )
-"""It is to be repaired: what an entry had replaced can be told from other entries only then."""
+"""Compared by identity: this failure also triggers a repair of the item."""
 
 
 class BuiltRecord:
-    """What is shipped, and what the client learns once W replicas have it."""
+    """The encoded record to replicate, and the context and stamp to acknowledge."""
 
     __slots__ = ("base", "context", "counted", "data", "gaps", "patch", "stamp")
 
     def __init__(self, data: bytes, context: bytes, stamp: Stamp, gaps: int, base: bytes) -> None:
-        """`gaps`: the largest number of gaps of one actor; `base`: the digest of the record that
-        this one was built on."""
+        """`gaps` is the highest gap count of any actor; `base` is the previous record's digest."""
         self.data, self.context, self.stamp = data, context, stamp
         self.gaps, self.base = gaps, base
         self.patch = b""
-        """What makes this record of that one, if it is much shorter."""
+        """A delta from the previous record, if that is much shorter."""
         self.counted = 0
         """This node's newest dot counter if the write increments a counter, otherwise 0."""
 
 
 def refusal(scope: CoordinatorState, request: Put, wall_ms: int) -> Failure | None:
-    """Why this request can change nothing, before looking at the item."""
+    """Return why the put must be rejected before building its record, or None."""
     failure = scope.refusal(request.table, request.key, request.sort_key, request.w)
     if failure is not None:
         return failure
     size = len(request.payload or b"")
-    most = scope.tables[request.table].value_bytes_max or scope.limits.value_bytes_max
-    if size > most:
-        return Failure(Code.VALUE_TOO_LARGE, f"the value has {size} bytes, at most {most}")
+    limit = scope.tables[request.table].value_bytes_max or scope.limits.value_bytes_max
+    if size > limit:
+        return Failure(Code.VALUE_TOO_LARGE, f"the value has {size} bytes, at most {limit}")
     ttl_ms = request.ttl_ms
-    if ttl_ms and (wrong := wrong_ttl(ttl_ms)) is not None:
-        return wrong
+    if ttl_ms and (failure := wrong_ttl(ttl_ms)) is not None:
+        return failure
     if (failure := wrong_operation(scope, request, wall_ms)) is not None:
         return failure
     cause = scope.store.refusal()
     if cause == MEMORY_FULL or (cause is not None and request.payload is not None):
-        return Failure(Code.OVERLOADED, f"this node takes no writes: {cause}", retry_after_ms=100)
+        message = f"this node takes no writes: {cause}; retry later or on another node"
+        return Failure(Code.OVERLOADED, message, retry_after_ms=100)
     return None
 
 
 class Usual:
-    """What is asked of each put of a batch, looked up once. One that it `covers` is refused for
-    nothing of its own; of any other `refusal` knows."""
+    """Limits looked up once per batch, so that ordinary puts can skip full validation."""
 
     __slots__ = ("_key_bytes", "_sort_key_bytes", "_stamp", "_value_bytes")
 
@@ -129,7 +128,7 @@ class Usual:
         self._stamp = latest_ms << LOGICAL_BITS
 
     def covers(self, put: Put) -> bool:
-        """Whether it is within all bounds, and has no time to live of its own."""
+        """Return whether the put is within all limits and has no TTL of its own."""
         _, _, _, _, _, key, sort_key, _, payload, operation, _, _, _, ttl_ms = put
         return (
             0 < len(key) <= self._key_bytes
@@ -144,23 +143,26 @@ class Usual:
 def wrong_operation(
     scope: CoordinatorState, request: Put | OutcomeRequest, wall_ms: int
 ) -> Failure | None:
-    """Why these bytes name no operation, or None. Records remember ids, so none may be longer,
-    and one from the future would make them forget all others. It is refused and not set back: all
-    attempts have one stamp, whoever coordinates them (decision 005). Only garbage is blamed on
-    the writer: stamps come from the clocks of nodes, and this one's may just have jumped."""
+    """Return why the operation id is unacceptable, or None.
+
+    An id from the future would push all others out of the retry window. It is refused rather than
+    clamped, because all attempts must share one stamp (decision 005). The refusal is retryable
+    unless the stamp is implausible, since this node's own clock may have jumped.
+    """
     operation = request.operation
     if len(operation) != OPERATION_BYTES:
-        return Failure(Code.INVALID_REQUEST, f"an operation id has {OPERATION_BYTES} bytes")
-    made_ms, most = stamp_ms(operation_stamp(operation)), scope.timing.skew_ms_max
-    if made_ms - wall_ms <= most or _follows_item(scope, request):
+        message = f"an operation id must have {OPERATION_BYTES} bytes, got {len(operation)}"
+        return Failure(Code.INVALID_REQUEST, message)
+    operation_ms, skew_ms = stamp_ms(operation_stamp(operation)), scope.timing.skew_ms_max
+    if operation_ms - wall_ms <= skew_ms or _follows_item(scope, request):
         return None
-    told = f"the operation's stamp is {made_ms - wall_ms} ms {STAMP_AHEAD}"
-    ahead_of_all_ms = made_ms - scope.peers.clocks.latest_ms(wall_ms)
+    message = f"the operation's stamp is {operation_ms - wall_ms} ms {STAMP_AHEAD}"
+    ahead_of_all_ms = operation_ms - scope.peers.clocks.latest_ms(wall_ms)
     if ahead_of_all_ms > ABSURD_MS:
-        return Failure(Code.INVALID_REQUEST, told)
-    if ahead_of_all_ms <= most:
-        told += ", which is behind that of others"
-    return Failure(Code.NOT_SERVING, told)
+        return Failure(Code.INVALID_REQUEST, message)
+    if ahead_of_all_ms <= skew_ms:
+        message += ", which is behind the other nodes' clocks"
+    return Failure(Code.NOT_SERVING, f"{message}; check clock synchronization")
 
 
 def _follows_item(scope: CoordinatorState, request: Put | OutcomeRequest) -> bool:
@@ -209,43 +211,41 @@ def composed(
     partition: PartitionId,
     key: ItemKey,
     wall_ms: int,
-    held: Callable[[ItemKey], bytes | None] | None = None,
+    read_hints: Callable[[ItemKey], bytes | None] | None = None,
 ) -> BuiltRecord | Failure:
-    """The item under a new dot, or as it is if the operation is already in it (a retry). `wall_ms`:
-    now, from when on a value lives that ends; `held`: all that this node has of the item, where it
-    is no owner."""
-    table, away = scope.tables[request.table], held is not None
+    """Apply the put under a new dot, or return the current record if it is a repeat.
+
+    TTLs count from `wall_ms`. A non-owner passes `read_hints` to supply its copy of the item.
+    """
+    table, away = scope.tables[request.table], read_hints is not None
     operation = request.operation
     try:
-        data = scope.store.get(key) if held is None else held(key)
-        usual = None if away else _overwritten(scope, table, request, partition, key, data)
-        if usual is not None:
-            return usual
-        record, seen = _decoded(scope, key, data, request.context)
+        data = scope.store.get(key) if read_hints is None else read_hints(key)
+        fast = None if away else _try_overwrite(scope, table, request, partition, key, data)
+        if fast is not None:
+            return fast
+        record, seen = _load_record(scope, key, data, request.context)
     except InvalidContext as error:
         return Failure(Code.INVALID_CONTEXT, str(error))
     except CorruptData as error:
         return Failure(Code.CORRUPT_DATA, str(error))
     if _is_forged(scope, partition, record, seen):
-        return Failure(Code.INVALID_CONTEXT, "the context covers writes that were never made")
+        message = "the context covers writes that were never made; read the item for a new one"
+        return Failure(Code.INVALID_CONTEXT, message)
     if request.retried and is_keyed(operation):
         operation = resolve_operation(record, operation)
         request = request._replace(operation=operation)
     state = fate(record, operation)
     base = b"" if data is None else data[:DIGEST_BYTES]
     if state is None and not forgotten(record, operation):
-        if table.conflict_rule == "lww":
-            stored = highest_stamp(record)
-            # A restamped write may lose, but only to a write that was concurrent with it.
-            if (
-                stored >= _stamp(operation, seen.stamp)
-                and is_future_stamp(scope, stored, wall_ms)
-                and not is_future_stamp(scope, operation_stamp(operation), wall_ms)
-            ):
-                problem = "the write would lose to a value with a future timestamp"
-                return refuse_old_write(problem, newest_stamp(record))
-        where = partition, key
-        after = _written(scope, table, request, where, record, base, seen, wall_ms, away=away)
+        if table.conflict_rule == "lww" and _loses_to_future(
+            scope, record, operation, seen, wall_ms
+        ):
+            problem = "the write would lose to a value with a future timestamp"
+            return refuse_old_write(problem, newest_stamp(record))
+        after = _apply_put(
+            scope, table, request, partition, key, record, base, seen, wall_ms, away=away
+        )
         is_document = table.conflict_rule == "crdt"
         if is_document and data is not None and isinstance(after, BuiltRecord):
             after.patch = patch_of(data, after.data)
@@ -256,13 +256,32 @@ def composed(
         problem = "the operation was reported as not applied; use a new operation id"
         return Failure(Code.WRITE_TOO_OLD, problem)
     if request.retried and operation not in record.retried:
-        for each in _operations(table, request):
+        for each in _operation_ids(table, request):
             record = tried_again(record, each, scope.window)
         data = encode_record(record)
-    return _composed(scope, table, request, key, record, seen, data, base)
+    return _finish_record(scope, table, request, key, record, seen, data, base)
 
 
-def _overwritten(
+def _loses_to_future(
+    scope: CoordinatorState,
+    record: Record,
+    operation: OperationId,
+    seen: CausalContext,
+    wall_ms: int,
+) -> bool:
+    """Return whether an `lww` write would lose only because clocks were set back.
+
+    A restamped write is exempt: it can lose only to a concurrent one.
+    """
+    stored = highest_stamp(record)
+    return (
+        stored >= _value_stamp(operation, seen.stamp)
+        and is_future_stamp(scope, stored, wall_ms)
+        and not is_future_stamp(scope, operation_stamp(operation), wall_ms)
+    )
+
+
+def _try_overwrite(
     scope: CoordinatorState,
     table: TableConfig,
     request: Put,
@@ -270,8 +289,7 @@ def _overwritten(
     key: ItemKey,
     data: bytes | None,
 ) -> BuiltRecord | None:
-    """The first attempt to replace an item's only value, by one who saw it; None for any other
-    write, and for one that might meet a limit."""
+    """Take the fast path for a first attempt that replaces the only value, or return None."""
     context, payload, operation = request.context, request.payload, request.operation
     if data is None or context is None or payload is None or request.retried:
         return None
@@ -279,36 +297,40 @@ def _overwritten(
         return None
     if len(data) + len(payload) + _GROWTH_BYTES > scope.limits.record_bytes_max:
         return None
-    sole, identity = sole_of(data), scope.identity
-    if sole is None or sole.context(key) != context or not sole.takes(operation):
+    single, identity = sole_of(data), scope.identity
+    if single is None or single.context(key) != context or not single.takes(operation):
         return None
-    highest = sole.vector.get(identity.actor, 0)
+    highest = single.vector.get(identity.actor, 0)
     if highest < identity.forgotten_up_to(partition):
         return None
-    counter, stamp = identity.next_counter(partition, highest), _stamp(operation, sole.stamp)
-    after = sole.overwrite((identity.actor, counter, stamp, operation, payload), scope.window)
-    return BuiltRecord(after, sole.context(key), stamp, 0, data[:DIGEST_BYTES])
+    counter, stamp = (
+        identity.next_counter(partition, highest),
+        _value_stamp(operation, single.stamp),
+    )
+    after = single.overwrite((identity.actor, counter, stamp, operation, payload), scope.window)
+    return BuiltRecord(after, single.context(key), stamp, 0, data[:DIGEST_BYTES])
 
 
-def _decoded(
+def _load_record(
     scope: CoordinatorState, key: ItemKey, data: bytes | None, context: bytes | None
 ) -> tuple[Record, CausalContext]:
-    """What is here, and what the writer saw of it. Raises InvalidContext, CorruptData."""
-    known = scope.recent.find(key, data)
-    if known is None:
+    """Return the local record and the writer's context. Raises InvalidContext, CorruptData."""
+    cached = scope.recent.find(key, data)
+    if cached is None:
         record = scope.nothing(key) if data is None else decode_record(data)
-    elif known.context == context:
-        return known.record, known.seen
+    elif cached.context == context:
+        return cached.record, cached.seen
     else:
-        record = known.record
-    return record, _seen(key, context, record)
+        record = cached.record
+    return record, _load_context(key, context, record)
 
 
-def _written(
+def _apply_put(
     scope: CoordinatorState,
     table: TableConfig,
     request: Put,
-    where: tuple[PartitionId, ItemKey],
+    partition: PartitionId,
+    key: ItemKey,
     record: Record,
     base: bytes,
     seen: CausalContext,
@@ -316,78 +338,105 @@ def _written(
     *,
     away: bool,
 ) -> BuiltRecord | Failure:
-    """The record after the write, within the limits."""
-    (partition, key), identity = where, scope.identity
+    """Apply a new operation and check the result against the limits."""
+    identity = scope.identity
     _, _, _, _, _, _, _, _, payload, operation, _, _, retried, ttl_ms = request
     actor, counter = identity.next_dot(partition, record.history.vector.get(identity.actor, 0))
-    value = made(Value, (actor, counter, _stamp(operation, seen.stamp), operation, payload))
-    unsure = identity.forgotten_up_to(partition, away=away)
+    value = made(Value, (actor, counter, _value_stamp(operation, seen.stamp), operation, payload))
+    forgotten_up_to = identity.forgotten_up_to(partition, away=away)
     rule, window = table.conflict_rule, scope.window
     ttl_ms = ttl_ms or table.ttl_ms
     after: Record | Failure
     confirmed, increments = 0, False
     if rule == "crdt" and payload is not None:
-        life = life_of(wall_ms, scope.timing.skew_ms_max, ttl_ms)
+        expiry = life_of(wall_ms, scope.timing.skew_ms_max, ttl_ms)
         new_dot = partial(identity.next_dot, partition)
-        rest = new_dot, life, window, unsure
         if increments := increments_counter(payload):
             confirmed = scope.confirmations.confirmed_up_to(key, record, Dot(actor, counter))
-        after = _document(record, seen, payload, value, *rest, retried=retried, confirmed=confirmed)
+        after = _apply_document_put(
+            record,
+            seen,
+            payload,
+            value,
+            new_dot,
+            expiry,
+            window,
+            forgotten_up_to,
+            retried=retried,
+            confirmed=confirmed,
+        )
         if isinstance(after, Failure):
             return after
     else:
-        # By this node's clock; of several attempts the one that ends last counts.
+        # Each attempt uses its coordinator's clock; merging keeps the latest expiry.
         expires_ms = wall_ms + ttl_ms if ttl_ms > 0 and payload is not None else 0
         after = written(
-            record, seen, value, rule, window, unsure, retried=retried, expires_ms=expires_ms
+            record,
+            seen,
+            value,
+            rule,
+            window,
+            forgotten_up_to,
+            retried=retried,
+            expires_ms=expires_ms,
         )
-    failure = _excess(scope, table, after, record)
+    failure = _check_value_count(scope, table, after, record)
     if failure is not None:
         return failure
     data = encode_record(after)
-    if len(data) > scope.limits.record_bytes_max and _adds(table, request, after):
+    if len(data) > scope.limits.record_bytes_max and _adds_value(table, request, after):
         return Failure(
             Code.VALUE_TOO_LARGE,
             f"the item with all its siblings would have {len(data)} bytes, "
-            f"at most {scope.limits.record_bytes_max}",
+            f"at most {scope.limits.record_bytes_max}; merge the siblings or write less",
         )
-    result = _composed(scope, table, request, key, after, seen, data, base)
+    result = _finish_record(scope, table, request, key, after, seen, data, base)
     if increments:
         result.counted = after.history.vector[actor]
         scope.confirmations.track(key, confirmed, result.counted)
     return result
 
 
-def _document(
+def _apply_document_put(
     record: Record,
     seen: CausalContext,
     payload: bytes,
     value: Value,
     new_dot: Callable[[int], Dot],
-    life: Life,
+    expiry: Life,
     window: RetryWindow,
-    unsure: int,
+    forgotten_up_to: int,
     *,
     retried: bool,
     confirmed: int,
 ) -> Record | Failure:
-    """A document after the changes in a payload."""
+    """Apply the CRDT changes in `payload`, turning exceptions into failures."""
     try:
         changes = changes_of(payload)
         if may_count_twice(changes, retried and not is_keyed(value.operation)):
-            return Failure(Code.WRITE_TOO_OLD, COUNTED_ONCE, unknown=True)
-        rest = new_dot, life, window, unsure
-        return changed(record, seen, changes, value, *rest, retried=retried, confirmed=confirmed)
+            return Failure(Code.WRITE_TOO_OLD, _INCREMENT_IN_DOUBT, unknown=True)
+        return changed(
+            record,
+            seen,
+            changes,
+            value,
+            new_dot,
+            expiry,
+            window,
+            forgotten_up_to,
+            retried=retried,
+            confirmed=confirmed,
+        )
     except InvalidRequest as error:
         return Failure(Code.INVALID_REQUEST, str(error))
     except Behind:
         return BEHIND
     except Ending as ending:
-        told = "the document is about to end; what comes then begins anew"
-        return Failure(Code.NOT_SERVING, told, retry_after_ms=ending.wait_ms)
+        message = f"the document is about to expire; retry in {ending.wait_ms} ms"
+        return Failure(Code.NOT_SERVING, message, retry_after_ms=ending.wait_ms)
 
 
-def _composed(
+def _finish_record(
     scope: CoordinatorState,
     table: TableConfig,
     request: Put,
@@ -397,21 +446,20 @@ def _composed(
     data: bytes,
     base: bytes,
 ) -> BuiltRecord:
-    """The record with the context that its writer will be given."""
+    """Compute the writer's context and cache the decoded record."""
     if table.conflict_rule == "crdt":
-        after = seen_by_author(record, scope.identity.actor, _operations(table, request))
+        after = seen_by_author(record, scope.identity.actor, _operation_ids(table, request))
     else:
         after = seen_by_writer(record, seen, request.operation)
     context = encode_context(key, after)
     scope.recent.remember(key, CachedRecord(data, record, after, context))
     gaps = record.history.gaps
-    most = max(map(len, gaps.values())) if gaps else 0
-    return BuiltRecord(data, context, Stamp(after.stamp), most, base)
+    gaps_max = max(map(len, gaps.values())) if gaps else 0
+    return BuiltRecord(data, context, Stamp(after.stamp), gaps_max, base)
 
 
-def _operations(table: TableConfig, request: Put) -> tuple[OperationId, ...]:
-    """Under which ids the write stands in a record. Whoever asks again with something that is no
-    change is told of the one that was made."""
+def _operation_ids(table: TableConfig, request: Put) -> tuple[OperationId, ...]:
+    """Return the ids under which the write is stored, tolerating a malformed repeat."""
     if table.conflict_rule == "crdt" and request.payload is not None:
         try:
             return operations_of(request.operation, changes_of(request.payload))
@@ -420,20 +468,21 @@ def _operations(table: TableConfig, request: Put) -> tuple[OperationId, ...]:
     return (request.operation,)
 
 
-def _adds(table: TableConfig, request: Put, after: Record) -> bool:
-    """Whether the write has left a value."""
+def _adds_value(table: TableConfig, request: Put, after: Record) -> bool:
     return request.payload is not None and any(
-        fate(after, operation) == 0 for operation in _operations(table, request)
+        fate(after, operation) == 0 for operation in _operation_ids(table, request)
     )
 
 
 def _is_forged(
     scope: CoordinatorState, partition: PartitionId, record: Record, seen: CausalContext
 ) -> bool:
-    """Whether a context covers what nobody can have written: dots of this node that it has not
-    issued, or counters that no node reaches. Of others' recent dots only they could tell."""
+    """Return whether the context covers dots that this node never issued, or impossible counters.
+
+    Plausible dots of other nodes cannot be checked here.
+    """
     if seen.history is record.history:
-        return False  # it covers what this record covers
+        return False
     known, counters = record.history.vector, seen.history.vector
     me = scope.identity.actor
     if counters.get(me, 0) > max(scope.identity.issued(partition), known.get(me, 0)):
@@ -446,41 +495,39 @@ def _is_forged(
     )
 
 
-def _seen(key: ItemKey, context: bytes | None, record: Record) -> CausalContext:
-    """What the writer has seen. Most writers have seen exactly this record: then its own history
-    serves, which costs no decoding and makes unions of it free."""
+def _load_context(key: ItemKey, context: bytes | None, record: Record) -> CausalContext:
+    """Decode the context. If it matches the record, share its history to skip later unions."""
     if not context:
         return UNSEEN
-    all_of_it = seen_by_reader(record)
-    if context == encode_context(key, all_of_it):
-        return all_of_it
+    complete = seen_by_reader(record)
+    if context == encode_context(key, complete):
+        return complete
     return decode_context(key, context)
 
 
-def _stamp(operation: OperationId, seen_stamp: int) -> Stamp:
-    """The same whichever node coordinates an attempt: the client's own stamp, lifted above all
-    that the write replaces (causality first)."""
+def _value_stamp(operation: OperationId, seen_stamp: int) -> Stamp:
+    """Return the operation's stamp, raised above its context; equal on every coordinator."""
     return Stamp(max(operation_stamp(operation), seen_stamp + 1))
 
 
-def _excess(
+def _check_value_count(
     scope: CoordinatorState, table: TableConfig, after: Record, before: Record
 ) -> Failure | None:
-    """A limit on siblings refuses the write that adds one, never a merge or a delete."""
+    """Enforce the sibling and entry limits, but only on writes that raise the count."""
     if len(after.values) < 2:
         return None
     if table.conflict_rule == "crdt":
         may_be_full = len(before.values) < len(after.values) > ENTRIES_MAX
         if may_be_full and count_entries(before) < count_entries(after) > ENTRIES_MAX:
-            told = f"the document has {count_entries(before)} entries, at most {ENTRIES_MAX}"
-            return Failure(Code.VALUE_TOO_LARGE, told)
+            message = f"the document has {count_entries(before)} entries, at most {ENTRIES_MAX}"
+            return Failure(Code.VALUE_TOO_LARGE, message)
         return None
-    most = table.siblings_max or scope.limits.siblings_max
-    standing = len(siblings(before))
-    if len(siblings(after)) > max(most, standing):
+    limit = table.siblings_max or scope.limits.siblings_max
+    count = len(siblings(before))
+    if len(siblings(after)) > max(limit, count):
         return Failure(
             Code.TOO_MANY_SIBLINGS,
-            f"the item has {standing} siblings, at most {most}; "
+            f"the item has {count} siblings, at most {limit}; "
             "read it, merge them, and write with the context",
         )
     return None

@@ -1,0 +1,1 @@
+"""In-memory storage: memtables, the change index and the memory-only engine."""

@@ -1,7 +1,6 @@
-"""The engine without a disk: everything in one dict, for tests, caches and the kernel's benchmark.
+"""An engine without a disk, for tests, caches and benchmarks.
 
-Its groups are durable in name only, so its node's promises are those of a node that loses its disk
-at every stop; the handshake carries the durability `memory`.
+Its node loses all data at every stop and announces the durability `memory` in handshakes.
 """
 
 from collections.abc import Hashable
@@ -23,47 +22,43 @@ _UNBOUNDED = EngineOptions(durability="memory", memory_bytes_max=0)
 
 
 class MemoryGroup:
-    """Writes of which nothing is to be done."""
+    """A write group that needs no I/O."""
 
     def __init__(self, tokens: list[Hashable], writes: Writes) -> None:
         self.tokens, self.writes = tokens, writes
 
     def run(self) -> None:
-        """Nothing blocks."""
+        """Do nothing."""
 
 
 class MemoryEngine:
-    """`Engine` in memory only; of the options it heeds `memory_bytes_max` (0: no bound)."""
+    """`Engine` in a dict. The only option used is `memory_bytes_max`; 0 means no limit."""
 
     def __init__(self, options: EngineOptions = _UNBOUNDED) -> None:
         self._records: dict[bytes, bytes] = {}
         self._index = KeyIndex()
-        self._states: dict[str, bytes] = {}
+        self._metadata: dict[str, bytes] = {}
         self._bytes = 0
         self._bytes_max = options.memory_bytes_max
         self._tokens: list[Hashable] = []
-        self._waiting: Writes = {}
+        self._pending: Writes = {}
         self._changed = ChangedKeys()
         self._number = 0
-        self._under_way: MemoryGroup | None = None
+        self._in_flight: MemoryGroup | None = None
         self.damaged_keys: dict[bytes, None] = {}
-        """None ever."""
+        """Always empty."""
 
     def open(self) -> Recovery:
-        """Always a fresh start."""
         return Recovery(fresh=True, clean=False, damaged=False)
 
     def get(self, key: ItemKey) -> bytes | None:
-        """The newest record under `key`."""
         return self._records.get(key)
 
     def head(self, key: ItemKey, size: int) -> bytes | None:
-        """The first bytes of it."""
         record = self._records.get(key)
         return None if record is None else record[:size]
 
     def put(self, key: ItemKey, record: bytes, token: Hashable) -> None:
-        """Make `record` the newest; its token comes back from `synced`."""
         old = self._records.get(key)
         if old is None:
             self._index.add(key)
@@ -75,16 +70,15 @@ class MemoryEngine:
         if token is COPIED:
             token = None
         else:
-            self._waiting[key] = record
+            self._pending[key] = record
         self._tokens.append(token)
 
     def is_durable(self, key: ItemKey) -> bool:
-        """Whether it is as durable as it will ever be: its group is told as synced."""
-        under_way = () if self._under_way is None else self._under_way.writes
-        return key not in self._waiting and key not in under_way
+        """Return whether every write of `key` has passed through `synced`."""
+        in_flight = () if self._in_flight is None else self._in_flight.writes
+        return key not in self._pending and key not in in_flight
 
     def delete(self, key: ItemKey, token: Hashable) -> None:
-        """Remove the record at once."""
         old = self._records.pop(key, None)
         if old is not None:
             self._index.discard(key)
@@ -92,42 +86,36 @@ class MemoryEngine:
         self._tokens.append(token)
 
     def put_meta(self, name: str, value: bytes, token: Hashable | None = None) -> None:
-        """Set one of the node's own small states."""
-        self._states[name] = value
+        self._metadata[name] = value
         self._tokens.append(token)
 
     def get_meta(self, name: str) -> bytes | None:
-        """The newest state of that name."""
-        return self._states.get(name)
+        return self._metadata.get(name)
 
     def scan(
         self, after: ItemKey, until: ItemKey, limit: int, *, reverse: bool = False
     ) -> list[tuple[ItemKey, bytes]]:
-        """At most `limit` records with after < key < until, in key order or its reverse."""
         keys = islice(self._index.between(after, until, reverse=reverse), limit)
         return [(ItemKey(key), self._records[key]) for key in keys]
 
     def pinned(self) -> PinnedLayers:
-        """A copy."""
+        """Return a copy of all records."""
         writes = Memtable()
         for key, record in self._records.items():
             writes.put(key, record)
         return PinnedLayers((writes,), PinnedMemoryTable({}))
 
     def changed(self, position: int, limit: int) -> Changed:
-        """Items written behind a position."""
         return self._changed.behind(position, self._number, limit)
 
     def written(self, key: ItemKey, position: int) -> Written:
-        """What was written to a register behind a position."""
         return self._changed.written(key, position, self._number)
 
     def refusal(self) -> str | None:
-        """`memory full` at the bound."""
         return MEMORY_FULL if self._bytes >= self._bytes_max > 0 else None
 
     def check_disk(self) -> None:
-        """There is none."""
+        """Do nothing: there is no disk."""
 
     def compact(self) -> None:
         """Do nothing: there are no files."""
@@ -137,18 +125,16 @@ class MemoryEngine:
         return {"full": False}
 
     def take_group(self) -> MemoryGroup | None:
-        """The waiting tokens; None when there are none or a group is under way."""
-        if not self._tokens or self._under_way is not None:
+        if not self._tokens or self._in_flight is not None:
             return None
-        self._under_way = MemoryGroup(self._tokens, self._waiting)
-        self._tokens, self._waiting = [], {}
-        return self._under_way
+        self._in_flight = MemoryGroup(self._tokens, self._pending)
+        self._tokens, self._pending = [], {}
+        return self._in_flight
 
     def synced(self, group: WriteGroup) -> list[Hashable]:
-        """The tokens of a group whose `run` returned."""
-        assert isinstance(group, MemoryGroup), "the group is one of this engine's"
-        assert group is self._under_way, "groups are done one at a time"
-        self._under_way = None
+        assert isinstance(group, MemoryGroup), "the group belongs to another engine"
+        assert group is self._in_flight, "the group is not the one in flight"
+        self._in_flight = None
         self._changed.add(
             group.writes, size=sum([len(each or b"") for each in group.writes.values()])
         )
@@ -156,14 +142,12 @@ class MemoryEngine:
         return [token for token in group.tokens if token is not None]
 
     def sync(self) -> None:
-        """Nothing to sync."""
+        """Do nothing: there is no log."""
 
     def checkpoint_due(self) -> bool:
-        """Never."""
         return False
 
     def begin_checkpoint(self) -> RunningCheckpoint | None:
-        """Never."""
         return None
 
     def checkpointed(self, checkpoint: RunningCheckpoint) -> None:
@@ -173,13 +157,12 @@ class MemoryEngine:
         """Never called, as no checkpoint begins."""
 
     def figures(self) -> EngineFigures:
-        """What is held now."""
         return EngineFigures(self._bytes, self._bytes_max)
 
     def close_clean(self) -> list[Hashable]:
-        """The tokens that still wait."""
+        """Return the pending tokens."""
         tokens, self._tokens = self._tokens, []
         return [token for token in tokens if token is not None]
 
     def close(self) -> None:
-        """Nothing to let go of."""
+        """Do nothing: there are no files."""

@@ -1,8 +1,6 @@
-"""Keys in byte order, in buckets by their first two bytes: cheap to add to, sorted when read.
+"""An ordered key set with cheap inserts: buckets by two-byte prefix, each sorted on demand.
 
-In an item key the first two bytes are its partition, so a bucket holds what a partition has, and
-sorting one is short enough for an event loop. Order across buckets is order of keys, since
-a[:2] < b[:2] implies a < b.
+The prefix of an item key is its partition, so a bucket is small enough to sort on the event loop.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -42,24 +40,23 @@ class KeyIndex:
             del self._prefixes[bisect_left(self._prefixes, prefix)]
 
     def reaches(self, after: bytes, until: bytes) -> bool:
-        """Whether any partition of that span has a key; no bucket is looked into."""
+        """Return whether any bucket overlaps the range, without looking at its keys."""
         prefixes = self._prefixes
         first = bisect_left(prefixes, after[:_PREFIX_BYTES])
         return first < len(prefixes) and prefixes[first] < until
 
     def between(self, after: bytes, until: bytes, *, reverse: bool = False) -> Iterator[bytes]:
-        """The keys with after < key < until, in order, or the last one first; the index must not
-        change meanwhile."""
+        """Yield the keys with after < key < until, in order. The index must not change meanwhile."""
         first = bisect_left(self._prefixes, after[:_PREFIX_BYTES])
         prefixes = self._prefixes[first : bisect_left(self._prefixes, until)]
         for prefix in reversed(prefixes) if reverse else prefixes:
             bucket = self._sorted(prefix)
-            places = range(bisect_right(bucket, after), bisect_left(bucket, until))
-            for place in reversed(places) if reverse else places:
-                yield bucket[place]
+            indexes = range(bisect_right(bucket, after), bisect_left(bucket, until))
+            for index in reversed(indexes) if reverse else indexes:
+                yield bucket[index]
 
     def all(self) -> Iterator[bytes]:
-        """Every key, in order."""
+        """Yield every key in order."""
         for prefix in self._prefixes:
             yield from self._sorted(prefix)
 

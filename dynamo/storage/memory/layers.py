@@ -1,12 +1,8 @@
-"""Layers of records, the newest first, read as one; and how they were at one moment.
+"""Merged scans over the memtables and the table, and point-in-time views of them.
 
-    memory (active) ─┐
-    memory (frozen) ─┼─▶ newest(): of each key what the first layer says that has it
-    checkpoint table ┘
-
-A `Pinned` view costs nothing to take where memory has just been frozen: the active layer is empty
-then, the frozen one never changes, and the table keeps what one read transaction sees. Meanwhile
-the table's file grows by what is overwritten, and frozen writes stay in memory.
+A view is free just after a freeze: the active memtable is empty, the frozen one is immutable, and a
+read transaction pins the table. While it is open, overwrites grow the table's file and the frozen
+memtable stays in memory.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -19,7 +15,7 @@ from dynamo.storage.memory.memtable import Memtable
 from dynamo.storage.table.port import PinnedTable
 
 Rows = Iterable[tuple[bytes, bytes | None]]
-"""Keys in order with their records; None for a removal. An empty tuple or list costs nothing."""
+"""Ordered (key, record) pairs; None is a removal. An empty tuple or list is skipped."""
 
 
 def newest(
@@ -30,49 +26,50 @@ def newest(
     *,
     reverse: bool = False,
 ) -> list[tuple[ItemKey, bytes]]:
-    """At most `limit` records of layers that are all in one order. `open_row`: what a sealed value
-    of the table holds, or None for one that is to be left out."""
-    found: list[tuple[ItemKey, bytes]] = []
+    """Merge equally ordered layers, newest first, into at most `limit` records.
+
+    `open_row` verifies a table value and returns None to skip it.
+    """
+    records: list[tuple[ItemKey, bytes]] = []
     last: bytes | None = None
-    of_table = len(memory)
+    table_age = len(memory)
     layers = [
-        _of_age(-age if reverse else age, rows)
+        _tag_with_age(-age if reverse else age, rows)
         for age, rows in enumerate((*memory, table))
-        if rows  # most spans are empty in most layers, and one alone needs no merging
+        if rows  # usually at most one layer has rows, which needs no merge
     ]
     for key, age, data in layers[0] if len(layers) == 1 else merge(*layers, reverse=reverse):
         if key == last:
             continue
         last = key
-        in_table = abs(age) == of_table
+        in_table = abs(age) == table_age
         record = open_row(key, data) if in_table and data is not None else data
         if record is not None:
-            found.append((ItemKey(key), record))
-            if len(found) == limit:  # looking for one more would read a page more of the table
+            records.append((ItemKey(key), record))
+            if len(records) == limit:  # reading further could fetch another page
                 break
-    return found
+    return records
 
 
 class PinnedLayers:
-    """An engine's records as they were at one moment."""
+    """A point-in-time view of an engine's records."""
 
     def __init__(self, memory: Sequence[Memtable], table: PinnedTable) -> None:
-        """Nobody changes `memory` any more."""
+        """The memtables must no longer be modified."""
         self._memory, self._table = memory, table
         self.damaged = 0
-        """How many records were left out so far because they cannot be read."""
+        """The number of corrupt records skipped so far."""
 
     def scan(self, after: ItemKey, until: ItemKey, limit: int) -> list[tuple[ItemKey, bytes]]:
         """At most `limit` records with after < key < until, in key order."""
         memory = [layer.scan(after, until) for layer in self._memory]
-        return newest(memory, self._table.scan(after, until), self._opened, limit)
+        return newest(memory, self._table.scan(after, until), self._verify_row, limit)
 
     def close(self) -> None:
-        """Let go of it."""
         self._memory = ()
         self._table.close()
 
-    def _opened(self, key: bytes, data: bytes) -> bytes | None:
+    def _verify_row(self, key: bytes, data: bytes) -> bytes | None:
         try:
             return opened(key, data)
         except CorruptData:
@@ -80,8 +77,10 @@ class PinnedLayers:
             return None
 
 
-def _of_age(age: int, rows: Rows) -> Iterator[tuple[bytes, int, bytes | None]]:
-    """Rows that sort behind newer ones of the same key; going down, of ages 0, -1, -2. A function,
-    because mypyc goes through all of a generator expression where it stands."""
+def _tag_with_age(age: int, rows: Rows) -> Iterator[tuple[bytes, int, bytes | None]]:
+    """Tag rows so that the newest layer sorts first.
+
+    Not a generator expression, because mypyc evaluates those eagerly.
+    """
     for key, data in rows:
         yield key, age, data

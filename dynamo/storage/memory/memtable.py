@@ -1,8 +1,4 @@
-"""The writes that no checkpoint has covered yet, in a plain dict with its bytes counted.
-
-Two of them make the engine's memory: the active one takes writes, the frozen one is being written
-to the checkpoint table. A removal is a None, because it must hide what lies below.
-"""
+"""The memtable: writes that are not checkpointed yet, with their memory use."""
 
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -10,11 +6,11 @@ from typing import Final
 from dynamo.storage.memory.key_index import KeyIndex
 
 ENTRY_BYTES: Final = 200
-"""What an entry costs besides its key and record: two bytes objects and its share of the dict."""
+"""The overhead per entry: two bytes objects and a dict slot."""
 
 
 class Memtable:
-    """Newest records by key; a str for a key is one of the node's own states, never scanned."""
+    """Records by key. None hides older layers; str keys are node metadata and are not scanned."""
 
     def __init__(self) -> None:
         self.entries: dict[bytes | str, bytes | None] = {}
@@ -23,7 +19,6 @@ class Memtable:
         self._indexed = 0
 
     def put(self, key: bytes | str, record: bytes | None) -> None:
-        """Make `record` the newest under `key`, or note its removal."""
         entries = self.entries
         old = entries.get(key)
         if old is not None:
@@ -35,7 +30,6 @@ class Memtable:
         entries[key] = record
 
     def copied(self) -> "Memtable":
-        """The same writes, to which others may be added."""
         copy = Memtable()
         copy.entries, copy.bytes = dict(self.entries), self.bytes
         return copy
@@ -43,8 +37,10 @@ class Memtable:
     def scan(
         self, after: bytes, until: bytes, *, reverse: bool = False
     ) -> Iterable[tuple[bytes, bytes | None]]:
-        """All entries with after < key < until, in key order or its reverse, removals included;
-        an empty tuple where it is plain that there are none."""
+        """Return the entries with after < key < until, in order and including removals.
+
+        The result is an empty tuple if no partition in the range has any.
+        """
         if len(self.entries) > self._indexed:
             self._index_new_keys()
         if not self._index.reaches(after, until):
@@ -59,7 +55,7 @@ class Memtable:
             yield key, entries[key]
 
     def _index_new_keys(self) -> None:
-        # Writes pay nothing for the order: a dict yields its newest keys first when reversed.
+        # Indexing lazily keeps writes cheap; a reversed dict yields the new keys first.
         newest = reversed(self.entries)
         for _ in range(len(self.entries) - self._indexed):
             key = next(newest)

@@ -1,0 +1,1 @@
+"""The LMDB table: checkpoints, compaction and page-level verification."""

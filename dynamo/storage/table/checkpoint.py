@@ -1,13 +1,10 @@
-"""Moving the frozen memory table to the checkpoint table, in slices that a shell can pace.
+"""Flush the frozen memtable to the table in slices that the runtime can pace.
 
-    frozen, n entries -> sort slices (a few thousand keys, in memory)
-                      -> write slices (a small synced transaction each, in key order)
-                      -> the last one, with the log number that is now covered; then recycling
+    sort slices ─▶ write slices, one synced transaction each ─▶ log position ─▶ recycle the log
 
-Each slice blocks, so it runs in a thread; none holds the GIL for more than about a millisecond. A
-crash between slices is harmless: the number is not stored yet, so the log is replayed over what
-the earlier slices wrote, to the same end. The engine begins only when the log has synced all that
-is frozen: nothing reaches the table before the log.
+Invariant: the log has synced everything that is flushed, and the position is stored last. After a
+crash between slices, replay therefore reproduces the same state. Slices run in a thread and hold
+the GIL for about a millisecond at most.
 """
 
 from collections.abc import Callable, Iterator
@@ -29,28 +26,27 @@ SORT_KEYS = 4096
 """Keys per sort slice: about half a millisecond."""
 
 Slice = Callable[[], int]
-"""One blocking step; answers the bytes that it wrote, for pacing."""
+"""One blocking step. Returns the bytes written, for pacing."""
 
 STATE_PREFIX = "state "
 _POSITION = "engine position"
 
 
 class Position(NamedTuple):
-    """How far the table has come, stored in it with the last slice of each checkpoint."""
+    """The log position that the table covers, stored by the last slice of a checkpoint."""
 
     number: int
     """All groups up to this one are in the table."""
     generation: int
-    """The segment in which the log goes on; older ones hold nothing that is needed."""
+    """The first segment that replay needs."""
     begun: bool
-    """Whether that segment was there: then it must be found again, unless the stop was clean."""
+    """Whether that segment existed. If so, its absence after a crash is damage."""
     clean: bool
     """Written by a clean stop: the log holds nothing that the table does not."""
 
 
 def read_position(table: CheckpointTable) -> Position | None:
-    """The stored position, or None in a new table. Raises CorruptData, and StorageFailed for a
-    table of another version."""
+    """Return the position, or None for a new table. Raises CorruptData, StorageFailed."""
     data = table.get_meta(_POSITION)
     if data is None:
         return None
@@ -58,23 +54,22 @@ def read_position(table: CheckpointTable) -> Position | None:
         number, generation, begun, clean, *form = msgpack.unpackb(opened(_POSITION.encode(), data))
     except (TypeError, ValueError) as error:
         raise CorruptData(f"the checkpoint's position does not decode: {error}") from error
-    require_format(form[0] if form else 1)  # the first one did not say so
+    require_format(form[0] if form else 1)  # format 1 did not store its number
     return Position(number, generation, begun, clean)
 
 
 def write_position(table: CheckpointTable, position: Position) -> None:
-    """Store the position durably, alone."""
     table.write([], _position_meta(position))
 
 
 def read_state(table: CheckpointTable, name: str) -> bytes | None:
-    """One of the node's own states. Raises CorruptData."""
+    """Return node metadata from the table. Raises CorruptData."""
     data = table.get_meta(_state_name(name))
     return None if data is None else opened(name.encode(), data)
 
 
 class Checkpoint:
-    """One frozen memory table on its way to the checkpoint table."""
+    """One flush of a frozen memtable."""
 
     def __init__(
         self,
@@ -87,8 +82,10 @@ class Checkpoint:
         *,
         clean: bool,
     ) -> None:
-        """`number`: the last group whose writes are in `frozen`; the log has synced it. `states`:
-        what is true as of that group, beside those in `frozen`."""
+        """`number` is the last group in `frozen` and must be synced.
+
+        `states` is further metadata as of that group.
+        """
         self._frozen = frozen
         self._table = table
         self._log = log
@@ -102,7 +99,7 @@ class Checkpoint:
         self._complete = False
 
     def slices(self) -> Iterator[Slice]:
-        """The steps in order; each is to be run before the next is asked for."""
+        """Yield the steps; each must finish before the next is requested."""
         keys = iter(self._frozen.entries)
         for _ in range(0, len(self._frozen.entries), SORT_KEYS):
             yield partial(self._sort, keys)
@@ -132,7 +129,7 @@ class Checkpoint:
         return size
 
     def _next_items(self, sorted_keys: Iterator[bytes]) -> tuple[Items, int]:
-        """Items of at least `slice_bytes` together; fewer bytes mean that these are the last."""
+        """Return the next items and their size, which is below `slice_bytes` only at the end."""
         items: Items = []
         size = 0
         for key in sorted_keys:

@@ -1,8 +1,7 @@
-"""The checkpoint table over LMDB, the heir of the Berkeley DB that Dynamo used (paper 4.2).
+"""The checkpoint table on LMDB: ordered keys, non-blocking readers, commits without the GIL.
 
-Readers never block, keys are ordered, and the GIL is released while a transaction commits. One
-read transaction is kept open between commits, since beginning one costs as much as a read; it is
-replaced as soon as a write has committed, so that it pins no page for longer than a slice.
+Starting a transaction costs as much as a read, so one read transaction stays open. It is renewed
+after each commit and pins no page for longer than a checkpoint slice.
 """
 
 import errno
@@ -33,16 +32,15 @@ RELEASE_PAGES = 16_384
 _CORRUPT = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError)
 _FULL = (lmdb.MapFullError, lmdb.DiskError)
 SHORT_WRITE_BYTES = 16 << 20
-"""LMDB calls a write that was cut short an I/O error. With less free room than this, several
-transactions' worth, that was a full disk: nothing of the transaction is visible, it may be tried
-again. A disk that is really broken fails the next sync of the log as well."""
+"""LMDB reports a short write as EIO. With less free space than this it counts as a full disk, and
+the transaction can be retried. A broken disk also fails the next log sync."""
 
 
 class LmdbTable:
     """`CheckpointTable` in a directory of its own."""
 
     def __init__(self, path: str, map_bytes: int = MAP_BYTES) -> None:
-        """Open or make it. The caller holds the directory alone. Raises CorruptData, DiskFull."""
+        """Open or create the table; the caller holds the lock. Raises CorruptData, DiskFull."""
         self.path = path
         self.on_write: Callable[[Items, dict[str, bytes]], None] | None = None
         """Called after each commit, in the writing thread."""
@@ -77,7 +75,7 @@ class LmdbTable:
             self._raise(error)
 
     def get(self, key: bytes) -> memoryview | None:
-        """The value under `key`, as it lies in the file's pages."""
+        """Return a view into the memory map, valid until the next call."""
         if self._seen_commits != self._commits:
             self.refresh()
         try:
@@ -90,7 +88,7 @@ class LmdbTable:
     def scan(
         self, after: bytes, until: bytes, limit: int, *, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
-        """At most `limit` items, read in a transaction that ends here."""
+        """Return up to `limit` items, using a transaction of its own."""
         scan = long_keys.scan_down if reverse else long_keys.scan
         try:
             with self._environment.begin() as reading:
@@ -100,7 +98,7 @@ class LmdbTable:
             self._raise(error)
 
     def write(self, items: Items, meta: dict[str, bytes]) -> None:
-        """One synced transaction; the many short keys that are set go in one call."""
+        """Commit one synced transaction, inserting short keys in bulk."""
         short = [
             (key, value)
             for key, value in items
@@ -110,7 +108,7 @@ class LmdbTable:
             with self._environment.begin(write=True) as writing:
                 writing.cursor(self._databases.keys).putmulti(short)
                 if len(short) < len(items):
-                    self._write_others(writing, items)
+                    self._write_deletes_and_long_keys(writing, items)
                 for name, value in meta.items():
                     writing.put(name.encode(), value, db=self._meta)
         except lmdb.Error as error:
@@ -124,7 +122,6 @@ class LmdbTable:
             self._raise(error)
 
     def get_meta(self, name: str) -> memoryview | None:
-        """A named value kept beside the items."""
         if self._seen_commits != self._commits:
             self.refresh()
         try:
@@ -133,7 +130,6 @@ class LmdbTable:
             self._raise(error)
 
     def pinned(self) -> "PinnedLmdbTable":
-        """The items as they are now, in a transaction of their own."""
         try:
             reading = self._environment.begin()
         except lmdb.Error as error:
@@ -210,7 +206,7 @@ class LmdbTable:
             raise StorageFailed(f"cannot switch to the compacted {self.path}: {error}") from error
 
     def refresh(self) -> None:
-        """Go on reading from the newest commit."""
+        """Move the read transaction to the newest commit."""
         self._reading.abort()
         self._begin_reading()
 
@@ -270,11 +266,13 @@ class LmdbTable:
         )
 
     def _begin_reading(self) -> None:
-        self._seen_commits = self._commits  # before begin: a commit in between is then seen again
+        self._seen_commits = self._commits  # read first, so a concurrent commit forces a refresh
         self._reading = self._environment.begin(self._databases.keys, buffers=True)
         self._get = self._reading.get
 
-    def _write_others(self, writing: "lmdb.Transaction[bytes]", items: Items) -> None:
+    def _write_deletes_and_long_keys(
+        self, writing: "lmdb.Transaction[bytes]", items: Items
+    ) -> None:
         for key, value in items:
             if value is None:
                 long_keys.delete(writing, self._databases, key)
@@ -286,14 +284,14 @@ class LmdbTable:
         return status.f_bavail * status.f_frsize
 
     def _raise(self, error: Exception) -> NoReturn:
-        sentence = f"{self.path}: {error}"
+        message = f"{self.path}: {error}"
         if isinstance(error, _CORRUPT):
-            raise CorruptData(sentence) from error
+            raise CorruptData(message) from error
         if isinstance(error, _FULL) or any(_has_errno(error, code) for code in NO_ROOM):
-            raise DiskFull(sentence) from error
+            raise DiskFull(message) from error
         if _has_errno(error, errno.EIO) and self._free_bytes() < SHORT_WRITE_BYTES:
-            raise DiskFull(f"{sentence}, with no room left") from error
-        raise StorageFailed(sentence) from error
+            raise DiskFull(f"{message}, with no room left") from error
+        raise StorageFailed(message) from error
 
 
 def _has_errno(error: Exception, code: int) -> bool:
@@ -313,7 +311,7 @@ def _consecutive_runs(pages: list[int]) -> list[tuple[int, int]]:
 
 
 class PinnedLmdbTable:
-    """What one read transaction sees."""
+    """A point-in-time view held by one read transaction."""
 
     def __init__(
         self,
@@ -327,14 +325,13 @@ class PinnedLmdbTable:
         pins.add(self)
 
     def scan(self, after: bytes, until: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """All items with after < key < until."""
         try:
             yield from long_keys.scan(self._reading, self._databases, after, until)
         except lmdb.Error as error:
             self._failed(error)
 
     def close(self) -> None:
-        """End the transaction, unless it ended with the table."""
+        """End the transaction; the table may already be closed."""
         self._pins.discard(self)
         with suppress(lmdb.Error):
             self._reading.abort()

@@ -1,18 +1,15 @@
-r"""LMDB takes keys of up to 511 bytes; here they may be of any length, in exact byte order.
+"""Keys of any length, in exact byte order, on top of LMDB's 511-byte limit.
 
-A trie of chunks. A key of up to C bytes is its own physical key. Of a longer one, the first C bytes
-and a 00 are a link to a bucket, and the rest is a key in that bucket, by the same rule:
+Long keys are split into a trie. The first chunk links to a bucket that holds the rest, R:
 
     keys       K                     -> value          len(K) <= 510
-               K[:510] · 00          -> bucket id      the only physical keys of 511 bytes
-    buckets    id · R                -> value          R the rest, len(R) <= 502
-               id · R[:502] · 00     -> bucket id      the only physical keys of 511 bytes
+               K[:510] · 00          -> bucket id
+    buckets    id · R                -> value          len(R) <= 502
+               id · R[:502] · 00     -> bucket id
 
-Law: order is exact and nothing collides. No direct key has the length of a link, so the two are
-never confused. A link K[:C]·00 sorts right behind the direct key K[:C], where all keys that it
-stands for belong: a direct key above K[:C] cannot begin with it, and so is above the link as well.
-
-A bucket that becomes empty goes, and its link with it.
+Invariant: only links have 511 bytes, so they never collide with direct keys. A link sorts
+immediately after its chunk, which is where all keys with that prefix belong. An empty bucket is
+deleted with its link.
 """
 
 from collections.abc import Iterable, Iterator
@@ -29,15 +26,15 @@ _NEXT_ID = b"next bucket"
 
 
 class Databases(NamedTuple):
-    """Where the trie lives in an environment."""
+    """The LMDB databases that hold the trie."""
 
     keys: "lmdb._Database"
     buckets: "lmdb._Database"
     counters: "lmdb._Database"
 
 
-class _Place(NamedTuple):
-    """A physical key: which database, under which bucket id (empty for `keys`)."""
+class _Link(NamedTuple):
+    """The location of a link row."""
 
     database: "lmdb._Database"
     physical: bytes
@@ -46,7 +43,7 @@ class _Place(NamedTuple):
 def get(
     transaction: "lmdb.Transaction[memoryview]", databases: Databases, key: bytes
 ) -> memoryview | None:
-    """The value under `key`, as it lies in the transaction's pages."""
+    """Return a view of the value, valid within the transaction."""
     bucket = b""
     while len(bucket) + len(key) > DIRECT_BYTES_MAX:
         link, key = _split(databases, bucket, key)
@@ -60,7 +57,7 @@ def get(
 def put(
     transaction: "lmdb.Transaction[bytes]", databases: Databases, key: bytes, value: bytes
 ) -> None:
-    """Set the value under `key`, making the buckets on the way."""
+    """Store a value, creating buckets as needed."""
     bucket = b""
     while len(bucket) + len(key) > DIRECT_BYTES_MAX:
         link, key = _split(databases, bucket, key)
@@ -93,7 +90,7 @@ def delete(transaction: "lmdb.Transaction[bytes]", databases: Databases, key: by
 def scan(
     transaction: "lmdb.Transaction[bytes]", databases: Databases, after: bytes, until: bytes
 ) -> Iterator[tuple[bytes, bytes]]:
-    """(key, value) for all keys with after < key < until, in key order."""
+    """Yield the items with after < key < until, ascending."""
     for key, value in _walk(transaction, databases, b"", b"", after):
         if key >= until:
             return
@@ -125,10 +122,9 @@ def _walk(
     path: bytes,
     after: bytes,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """All keys above `after` in one bucket and below it; `path` is what leads to the bucket.
+    """Yield the items above `after` in the subtree of `bucket`, whose key prefix is `path`.
 
-    `after` is the whole bound, of which the caller has seen to it that it either begins with `path`
-    or is below everything here.
+    `after` must start with `path` or precede the whole subtree.
     """
     rest = after[len(path) :] if after.startswith(path) else b""
     cursor = transaction.cursor(databases.buckets if bucket else databases.keys)
@@ -148,7 +144,7 @@ def _walk(
 def scan_down(
     transaction: "lmdb.Transaction[bytes]", databases: Databases, after: bytes, until: bytes
 ) -> Iterator[tuple[bytes, bytes]]:
-    """The same from the last key down."""
+    """Yield the items with after < key < until, descending."""
     for key, value in _walk_down(transaction, databases, b"", b"", until):
         if key <= after:
             return
@@ -162,10 +158,9 @@ def _walk_down(
     path: bytes,
     until: bytes,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """All keys below `until` in one bucket and below it, the last one first. `until` either begins
-    with `path` or is above everything here."""
+    """Yield a subtree's items below `until`, which starts with `path` or follows the subtree."""
     cursor = transaction.cursor(databases.buckets if bucket else databases.keys)
-    if not _is_below(cursor, _upper_bound(bucket, path, until)):
+    if not _seek_below(cursor, _upper_bound(bucket, path, until)):
         return
     for physical, value in cursor.iterprev():
         if not physical.startswith(bucket):
@@ -178,28 +173,28 @@ def _walk_down(
 
 
 def _upper_bound(bucket: bytes, path: bytes, until: bytes) -> bytes:
-    """Above all physical keys of a bucket that lead to keys below `until`, and below all others."""
+    """Return the exclusive physical bound of the rows that lead to keys below `until`."""
     if not until.startswith(path):
         return (int.from_bytes(bucket, "big") + 1).to_bytes(_ID_BYTES, "big")
     rest, chunk = until[len(path) :], DIRECT_BYTES_MAX - len(bucket)
-    # Of a longer key, the link to its bucket is still to be gone through.
+    # If the bound continues in a bucket, include that bucket's link.
     return bucket + rest[:chunk] + (b"\x01" if len(rest) > chunk else b"")
 
 
-def _is_below(cursor: "lmdb.Cursor[bytes]", bound: bytes) -> bool:
+def _seek_below(cursor: "lmdb.Cursor[bytes]", bound: bytes) -> bool:
     """Go to the last key below the bound; False if there is none."""
     return cursor.prev() if cursor.set_range(bound) else cursor.last()
 
 
-def _split(databases: Databases, bucket: bytes, key: bytes) -> tuple[_Place, bytes]:
-    """The link that stands for the key's first chunk, and the rest of the key."""
+def _split(databases: Databases, bucket: bytes, key: bytes) -> tuple[_Link, bytes]:
+    """Return the link for the key's first chunk, and the rest of the key."""
     chunk = DIRECT_BYTES_MAX - len(bucket)
     database = databases.buckets if bucket else databases.keys
-    return _Place(database, bucket + key[:chunk] + b"\x00"), key[chunk:]
+    return _Link(database, bucket + key[:chunk] + b"\x00"), key[chunk:]
 
 
 def _new_bucket(transaction: "lmdb.Transaction[bytes]", databases: Databases) -> bytes:
-    """An id that was never used before; ids are never used again."""
+    """Allocate a bucket id; ids are never reused."""
     last = transaction.get(_NEXT_ID, b"", db=databases.counters)
     bucket = (int.from_bytes(last, "big") + 1).to_bytes(_ID_BYTES, "big")
     transaction.put(_NEXT_ID, bucket, db=databases.counters)

@@ -1,4 +1,4 @@
-"""Where checkpoints go: the port, and a table in memory for the simulator."""
+"""The checkpoint table interface, and an in-memory implementation for the simulator."""
 
 from bisect import bisect_right
 from collections.abc import Iterator
@@ -9,7 +9,7 @@ from typing import NamedTuple, Protocol
 from dynamo.storage.memory.key_index import KeyIndex
 
 Items = list[tuple[bytes, bytes | None]]
-"""What a write sets, in key order; None removes the key."""
+"""The content of a write, in key order; None removes the key."""
 
 
 class TableUsage(NamedTuple):
@@ -31,13 +31,13 @@ class TableUsage(NamedTuple):
 
 
 class PinnedTable(Protocol):
-    """A table's items as they were at one moment."""
+    """A point-in-time view of a table."""
 
     def scan(self, after: bytes, until: bytes) -> Iterator[tuple[bytes, bytes]]:
         """All items with after < key < until, in key order. Raises CorruptData."""
 
     def close(self) -> None:
-        """Let go of it."""
+        """Release the view."""
 
 
 class CheckpointTable(Protocol):
@@ -48,48 +48,45 @@ class CheckpointTable(Protocol):
     """
 
     def get(self, key: bytes) -> bytes | memoryview | None:
-        """The value under `key`; a view of it holds until the next call. Raises CorruptData."""
+        """Return the value; a view is valid until the next call. Raises CorruptData."""
 
     def scan(
         self, after: bytes, until: bytes, limit: int, *, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
-        """At most `limit` items with after < key < until, in key order or from the last one down;
-        holds nothing open."""
+        """Return up to `limit` items with after < key < until, leaving no transaction open."""
 
     def write(self, items: Items, meta: dict[str, bytes]) -> None:
-        """Set and remove, durably and all at once. Raises DiskFull, StorageFailed."""
+        """Apply the items and metadata atomically and durably. Raises DiskFull, StorageFailed."""
 
     def get_meta(self, name: str) -> bytes | memoryview | None:
-        """A named value kept beside the items; a view of it holds until the next call."""
+        """Return a metadata value; a view is valid until the next call."""
 
     def pinned(self) -> "PinnedTable":
-        """The items as they are now; it keeps old pages from being used again until it is closed,
-        which may be after the table."""
+        """Return a view that blocks page reuse until it is closed, possibly after the table."""
 
     def refresh(self) -> None:
-        """Let go of what reads hold, so that old pages can be used again."""
+        """Release the pages held by earlier reads."""
 
     def close(self) -> None:
-        """Let go of everything."""
+        """Close the table."""
 
 
 class PinnedMemoryTable:
-    """What a `MemoryTable` held."""
+    """A copy of a `MemoryTable`."""
 
     def __init__(self, values: dict[bytes, bytes]) -> None:
         self._items = sorted(values.items())
 
     def scan(self, after: bytes, until: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """All items with after < key < until."""
         first = bisect_right(self._items, after, key=itemgetter(0))
         return takewhile(lambda item: item[0] < until, islice(self._items, first, None))
 
     def close(self) -> None:
-        """Nothing is held that others want."""
+        """Do nothing: a copy pins no pages."""
 
 
 class MemoryTable:
-    """A sorted dict: what it took it keeps, through any simulated power loss."""
+    """A sorted dict whose writes survive any simulated power loss."""
 
     def __init__(self) -> None:
         self.values: dict[bytes, bytes] = {}
@@ -97,20 +94,17 @@ class MemoryTable:
         self._index = KeyIndex()
 
     def get(self, key: bytes) -> bytes | None:
-        """The value under `key`."""
         return self.values.get(key)
 
     def scan(
         self, after: bytes, until: bytes, limit: int, *, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
-        """At most `limit` items with after < key < until."""
         if not self._index.reaches(after, until):
             return []
         keys = islice(self._index.between(after, until, reverse=reverse), limit)
         return [(key, self.values[key]) for key in keys]
 
     def write(self, items: Items, meta: dict[str, bytes]) -> None:
-        """Set and remove; nothing here can fail half way."""
         for key, value in items:
             if value is None:
                 if self.values.pop(key, None) is not None:
@@ -122,15 +116,13 @@ class MemoryTable:
         self.meta.update(meta)
 
     def get_meta(self, name: str) -> bytes | None:
-        """A named value kept beside the items."""
         return self.meta.get(name)
 
     def pinned(self) -> PinnedMemoryTable:
-        """A copy."""
         return PinnedMemoryTable(self.values)
 
     def refresh(self) -> None:
-        """Nothing is held."""
+        """Do nothing: reads pin no pages."""
 
     def close(self) -> None:
-        """Nothing to let go of; the content stays, as a disk's would."""
+        """Keep the content, as a disk would."""

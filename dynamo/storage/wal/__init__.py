@@ -1,0 +1,1 @@
+"""The write-ahead log: segment format, appending and crash recovery."""

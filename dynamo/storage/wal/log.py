@@ -1,20 +1,17 @@
-"""The log: groups of writes, durable in the order of their numbers, in recycled segments.
+"""The write-ahead log: numbered groups in preallocated, recycled segments.
 
-    log-7 (older)      log-8 (current)              log-9 (spare)
-    | 41 42 43 44 |    | 45 46 47 . . . . . |       | . . . . . . . . |
-      recycled by a checkpoint ^ the next group       made in advance, so that rollover waits for
-      of number >= 44                                 nothing
+    log-7 (closed)     log-8 (current)          log-9 (spare)
+    | 41 42 43 44 |    | 45 46 47 . . . . |     | . . . . . . . . |
 
-A segment's generation is its place in the order and stands in its name; renaming a segment is
-enough to recycle it, because groups of another generation are never read. A group is one write and
-one sync. After a failed write or sync nobody knows what the disk holds (the kernel may have dropped
-the dirty pages), so the log refuses everything and the process must end.
+Invariant: groups become durable in order. After a failed write or sync the kernel may have dropped
+dirty pages, so the log refuses all further work and the process must exit.
 
-Only a start reads the log, so it leaves the system's cache to the table (decision 027). Zeros
-follow a group to the end of its page, lest the system read that page in order to write it.
+A segment's name holds its generation. Groups of another generation are ignored, so a rename
+recycles a segment. The log is read only at startup and evicts itself from the page cache (decision
+027); groups are padded to a page boundary so that the kernel need not read pages back.
 
-The log has no thread of its own: `append` and `sync` run in one thread at a time, `recycle` may run
-in another at the same time; the lock guards only the lists of segments that they share.
+`append` and `sync` must not overlap. `recycle` may run in another thread; the lock guards the
+segment lists.
 """
 
 from collections import deque
@@ -34,7 +31,7 @@ from dynamo.storage.wal.segment import (
 )
 
 UNCACHE_BYTES = 2 << 20
-"""The log leaves the system's cache in steps of so many bytes. Raising it: longer pauses of its
+"""The step in which the log is evicted from the page cache. Raising it: longer pauses of the log
 thread; lowering it: more system calls."""
 
 SMALL_SEGMENT_BYTES = 1 << 20
@@ -44,7 +41,7 @@ _PREFIX = "log-"
 
 
 class Segment(NamedTuple):
-    """A file of the log that is no longer written."""
+    """A closed or spare log file."""
 
     generation: int
     size: int
@@ -52,8 +49,8 @@ class Segment(NamedTuple):
     """The highest group number inside; 0 when there is none."""
 
 
-class Found(Protocol):
-    """What recovery tells the log."""
+class RecoveredLog(Protocol):
+    """The result of replaying the log."""
 
     segments: list[Segment]
     last_number: int
@@ -66,8 +63,10 @@ class Log:
     def __init__(
         self, files: Files, segment_bytes: int, *, spares_max: int, sync_each: bool
     ) -> None:
-        """`spares_max`: recycled segments to keep, as many as fill up from one checkpoint to the
-        next; `sync_each`: whether every group is synced before `append` returns."""
+        """`spares_max` should cover the segments filled between two checkpoints.
+
+        With `sync_each`, `append` syncs before it returns.
+        """
         self._files = files
         self._spares_max = spares_max
         self._segment_bytes = segment_bytes
@@ -81,23 +80,22 @@ class Log:
         self._unsynced = False
         self._failed = ""
         self.generation = 0
-        """Of the current segment; all lower ones are older, all higher ones spares."""
+        """The current segment; lower generations are closed, higher ones are spares."""
         self.last_number = 0
         self.synced_number = 0
         self.appended_bytes = 0
         self.disk_full = False
         """Whether the last attempt to make a segment found no room."""
 
-    def start(self, found: Found, first_needed: int) -> None:
-        """Take over what recovery found, and the numbers to go on from.
+    def start(self, recovered: RecoveredLog, first_needed: int) -> None:
+        """Resume after recovery, even on a full disk.
 
-        A new segment is begun even if the last one has room: groups behind its torn tail must
-        never be mistaken for what is written next. A full disk is no reason not to start.
+        Always starts a new segment, so that groups after a torn tail cannot pass for new ones.
         """
-        self.last_number = self.synced_number = found.last_number
-        self.appended_bytes = found.bytes
-        self.generation = max([first_needed, *(s.generation for s in found.segments)])
-        for segment in found.segments:
+        self.last_number = self.synced_number = recovered.last_number
+        self.appended_bytes = recovered.bytes
+        self.generation = max([first_needed, *(s.generation for s in recovered.segments)])
+        for segment in recovered.segments:
             unused = segment.last_number == 0 and segment.generation != first_needed
             if unused or segment.generation < first_needed:
                 self._reuse_or_remove(segment)
@@ -145,22 +143,21 @@ class Log:
         self.synced_number = number
 
     def first_needed(self, number: int) -> tuple[int, bool]:
-        """The first generation that may hold groups above `number`, and whether it is there yet.
+        """Return the first generation that may hold groups above `number`, and whether it exists.
 
-        It is not when the disk was too full at the start to begin a segment.
+        It does not if the disk was too full to create a segment at startup.
         """
         with self._lock:
             for segment in self._old:
                 if segment.last_number > number:
                     return segment.generation, True
-            begun = self._handle is not None
-            return self.generation if begun else self.generation + 1, begun
+            exists = self._handle is not None
+            return self.generation if exists else self.generation + 1, exists
 
     def recycle(self, first_needed: int) -> None:
-        """Reuse or remove all segments before that generation; have a spare ready.
+        """Recycle or remove the segments before a generation, and prepare a spare.
 
-        Only what the stored position no longer names may go, hence a generation and not a number:
-        the segment that was current when the position was made stays, whatever it holds.
+        The segment named by the stored position must stay even if all its groups are checkpointed.
         """
         self._refuse_if_failed()
         with self._lock:
@@ -169,7 +166,7 @@ class Log:
                 changed = True
                 self._reuse_or_remove(self._old.popleft())
             if not self._spares:
-                with suppress(DiskFull):  # `disk_full` says so; the groups themselves are safe
+                with suppress(DiskFull):  # recorded in `disk_full`; no group is affected
                     self._spares.append(self._create_spare(self._segment_bytes, written=True))
                     changed = True
             if changed:
@@ -188,7 +185,7 @@ class Log:
         return len(self._old) + 1
 
     def close(self) -> None:
-        """Let go of the current segment without syncing it."""
+        """Close the current segment without syncing it."""
         if self._handle is not None:
             self._files.close(self._handle)
             self._handle = None
@@ -204,7 +201,7 @@ class Log:
             raise self._failure(error) from error
 
     def _roll_over(self, size: int) -> None:
-        """Go on in a spare segment with room for `size` bytes, made now if there is none."""
+        """Switch to a spare segment with room for `size` bytes, creating one if needed."""
         self.sync()
         with self._lock:
             if not self._spares or self._spares[0].size < HEADER_BYTES + size:
@@ -217,13 +214,13 @@ class Log:
             self.generation, self._size, self._offset = spare.generation, spare.size, HEADER_BYTES
 
     def _make_room_for(self, size: int) -> None:
-        while self._spares:  # too small for this group; a later generation must not come first
+        while self._spares:  # too small, and generations must be used in order
             self._files.remove(segment_name(self._spares.popleft().generation))
-        usual = self._segment_bytes
-        if usual > SMALL_SEGMENT_BYTES and usual > self._files.free_bytes():
-            usual = SMALL_SEGMENT_BYTES
-        wanted = max(usual, aligned(HEADER_BYTES + size))
-        self._spares.append(self._create_spare(wanted, written=False))  # a group is waiting
+        default_bytes = self._segment_bytes
+        if default_bytes > SMALL_SEGMENT_BYTES and default_bytes > self._files.free_bytes():
+            default_bytes = SMALL_SEGMENT_BYTES
+        segment_bytes = max(default_bytes, aligned(HEADER_BYTES + size))
+        self._spares.append(self._create_spare(segment_bytes, written=False))  # a group is waiting
         self._files.sync_directory()
 
     def _next_generation(self) -> int:
@@ -248,7 +245,7 @@ class Log:
         self._files.close(handle)
 
     def _sync_replayed(self, segment: Segment) -> None:
-        # After a mere crash of the process its last groups are read back from the kernel's cache.
+        # After a process crash, replayed groups may exist only in the page cache.
         handle = self._files.open(segment_name(segment.generation))
         self._files.fdatasync(handle)
         self._files.close(handle)
@@ -260,7 +257,7 @@ class Log:
             return
         generation = self._next_generation()
         self._files.rename(name, segment_name(generation))
-        # A crash may have come before the first one.
+        # A crash may have left the segment without a header.
         self._write_header(segment_name(generation), segment.size)
         self._spares.append(Segment(generation, segment.size, 0))
 
@@ -274,12 +271,12 @@ class Log:
 
 
 def segment_name(generation: int) -> str:
-    """The file's name; names sort as generations do."""
+    """Return the file name; names sort by generation."""
     return f"{_PREFIX}{generation:016d}"
 
 
 def generations(names: list[str]) -> Iterator[int]:
-    """The generations of all segments among the names of a directory, rising."""
+    """Yield the generations of the segment files among `names`."""
     for name in names:
         if name.startswith(_PREFIX) and name[len(_PREFIX) :].isdigit():
             yield int(name[len(_PREFIX) :])

@@ -1,14 +1,12 @@
-"""What a node finds in its log when it starts: the groups to replay, and what is wrong with them.
+"""Log replay, which distinguishes a torn tail from corruption.
 
-Law: with `c` the number of the last checkpoint and `last` the end of the unbroken run c+1, c+2, ...
-of sound groups, what lies behind a bad place is
+Invariant: a missing group is corruption if a later valid group records it as synced. Then all valid
+groups are replayed and the damage is reported. Otherwise it was never durable, and the tail is
+discarded.
 
-    damage       if some sound group behind it says that last + 1 was synced   -> replay all, tell
-    a torn tail  otherwise: nobody was told that it is durable                 -> cut it
-
-    segment 7:  41 42 43 xx 45        45 says `synced 44`: 44 was promised, so this is damage
-    segment 7:  41 42 43 xx 45        45 says `synced 43`: both were under way when power failed
-    segment 7:  41 42 43 xx 45  8: 44 45   segment 8 goes on at 44: an earlier start cut this tail
+    segment 7:  41 42 43 xx 45             45 records `synced 44`: corruption
+    segment 7:  41 42 43 xx 45             45 records `synced 43`: torn by a power loss
+    segment 7:  41 42 43 xx 45  8: 44 45   an earlier start already discarded this tail
 """
 
 from collections.abc import Callable
@@ -29,26 +27,26 @@ from dynamo.storage.wal.segment import (
 
 
 class Recovery(NamedTuple):
-    """What `open` found."""
+    """The result of opening a store."""
 
     fresh: bool
     """Nothing was ever written here."""
     clean: bool
     """The last stop was a clean one: nothing had to be replayed."""
     damaged: bool
-    """Something that was promised to be durable is lost: the node must rebuild."""
+    """Synced data was lost, so the node must rebuild from its peers."""
     groups_replayed: int = 0
     bytes_replayed: int = 0
     torn_bytes: int = 0
 
 
 class Replay:
-    """Reads the segments in order and applies every group behind the table's position."""
+    """Applies the log's groups after the table's position, in order."""
 
     def __init__(self, position: Position, apply: Callable[[Writes], None]) -> None:
         self._apply = apply
         self._position = position
-        self._behind: dict[int, LoggedGroup] = {}
+        self._after_gap: dict[int, LoggedGroup] = {}
         self.last_number = position.number
         self.damaged = False
         self.groups = 0
@@ -57,45 +55,45 @@ class Replay:
         self.segments: list[Segment] = []
 
     def run(self, files: Files, *, new_table: bool) -> None:
-        """Read every segment that is needed, then settle what lies behind a bad place.
+        """Replay the needed segments; after a clean shutdown there are none.
 
-        After a clean stop none is. The table is made before the first segment, so segments beside a
-        new table mean that the table was lost.
+        The table is created before the first segment, so segments next to a new table mean that the
+        table was lost.
         """
-        found = list(generations(files.list()))
+        present = list(generations(files.list()))
         position = self._position
-        for generation in found:
+        for generation in present:
             if position.clean or generation < position.generation:
-                self._set_aside(files, generation)
+                self._skip(files, generation)
             else:
                 self._read(generation, files.read(segment_name(generation)))
-        lost = position.begun and not position.clean and position.generation not in found
-        self.damaged |= lost or (new_table and bool(found))
+        lost = position.begun and not position.clean and position.generation not in present
+        self.damaged |= lost or (new_table and bool(present))
         self._settle()
 
-    def _set_aside(self, files: Files, generation: int) -> None:
-        """Not to be read: a cut tail there may carry numbers that were given again since."""
+    def _skip(self, files: Files, generation: int) -> None:
+        """List a segment without reading it: a discarded tail may hold reused group numbers."""
         self.segments.append(Segment(generation, files.size(segment_name(generation)), 0))
 
     def _read(self, generation: int, data: bytes) -> None:
-        sound_header = header_is_sound(data)
-        self.damaged |= sound_header and is_cut(data)
+        has_header = header_is_sound(data)
+        self.damaged |= has_header and is_cut(data)
         last_number = 0
         for group in sound_groups(data, generation):
-            if not sound_header:
-                self.damaged = True  # it was synced before the first group was written
+            if not has_header:
+                self.damaged = True  # the header was synced before any group
             if last_number == 0 and group.number == self.last_number + 1:
-                self._behind.clear()  # an earlier start cut the tail before, and went on here
+                self._after_gap.clear()  # an earlier start discarded the tail and resumed here
             last_number = max(last_number, group.number)
             if group.number > self._position.number:
-                self._take(group)
+                self._replay_or_defer(group)
         self.segments.append(Segment(generation, len(data), last_number))
 
-    def _take(self, group: LoggedGroup) -> None:
-        if group.number == self.last_number + 1 and not self._behind:
+    def _replay_or_defer(self, group: LoggedGroup) -> None:
+        if group.number == self.last_number + 1 and not self._after_gap:
             self._replay(group)
         else:
-            self._behind[group.number] = group
+            self._after_gap[group.number] = group
 
     def _replay(self, group: LoggedGroup) -> None:
         self._apply(decode_writes(group.payload))
@@ -104,17 +102,17 @@ class Replay:
         self.bytes += GROUP_HEADER_BYTES + len(group.payload)
 
     def _settle(self) -> None:
-        behind = [group for _, group in sorted(self._behind.items())]
-        if any(group.synced > self.last_number for group in behind):
+        after_gap = [group for _, group in sorted(self._after_gap.items())]
+        if any(group.synced > self.last_number for group in after_gap):
             self.damaged = True
-            for group in behind:
+            for group in after_gap:
                 self._replay(group)
         else:
-            self.torn_bytes = sum(GROUP_HEADER_BYTES + len(group.payload) for group in behind)
-        self.segments = [self._as_kept(segment) for segment in self.segments]
+            self.torn_bytes = sum(GROUP_HEADER_BYTES + len(group.payload) for group in after_gap)
+        self.segments = [self._adjust_last_number(segment) for segment in self.segments]
 
-    def _as_kept(self, segment: Segment) -> Segment:
-        """What shows damage stays until a checkpoint has covered it; a cut tail does not count."""
+    def _adjust_last_number(self, segment: Segment) -> Segment:
+        """Keep evidence of damage until the next checkpoint, and ignore discarded tails."""
         if self.damaged:
             return segment._replace(last_number=self.last_number)
         return segment._replace(last_number=min(segment.last_number, self.last_number))

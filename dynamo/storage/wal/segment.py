@@ -1,20 +1,17 @@
-r"""A log segment's bytes: a header block, then groups of writes, each at a sector's start.
+"""The on-disk format of a log segment.
 
-    | header block, 512 bytes | group | ... | group | zeros, or groups of an older generation |
+    | header, 512 bytes | group | ... | group | zeros, or groups of an older generation |
 
-    group  =  magic (4) · generation (8) · number (8) · synced (8) · length (4) · checksum (4)
-              · payload, a msgpack map {key: record or nil}; a str for a key is a node's own state
+    group   = magic (4) · generation (8) · number (8) · synced (8) · length (4) · checksum (4)
+              · payload
+    payload = msgpack map {key: record or nil}; str keys are node metadata
 
-Law: a group is read as current only if the checksum over its payload and every header field holds
-and its generation is the one in the file's name. Recycled segments are full of sound groups of
-older generations; the generation is what keeps them from being read again.
+Invariant: a group is valid only if the checksum over its header and payload matches and its
+generation is the one in the file name. The latter excludes stale groups in recycled segments.
 
-`number` is the log sequence number, rising by one from group to group across segments; `synced` is
-the highest number known to be on the disk when the group was written: the promise by which
-recovery tells damage (at or below a synced number) from a torn tail (above all of them).
-
-Groups begin at sector starts so that writing one never touches a sector with synced data, and so
-that recovery can look for sound groups behind a bad one.
+`number` is the log sequence number. `synced` is the highest number that was durable when the group
+was written, which lets recovery tell corruption from a torn tail. Groups are sector-aligned, so a
+write never touches synced data and recovery can resynchronize after a bad group.
 """
 
 import struct
@@ -29,13 +26,12 @@ from dynamo.errors import CorruptData, StorageFailed
 from dynamo.storage.files import SECTOR_BYTES
 
 FORMAT = 2
-"""Raised when the bytes below, or the records in them, change their meaning; stands in every
-segment and every group."""
+"""The version of the log and record formats, stored in every segment and group."""
 
 HEADER_BYTES: Final = SECTOR_BYTES
 
 Writes = dict[bytes | str, bytes | None]
-"""What one group says: the newest record, or None for its removal, under each key."""
+"""A group's content: the newest record for each key, or None for a removal."""
 
 _GROUP: Final = struct.Struct(">4sQQQI")
 _CHECKSUM: Final = struct.Struct(">I")
@@ -45,7 +41,7 @@ GROUP_HEADER_BYTES: Final = _GROUP.size + _CHECKSUM.size
 
 
 class LoggedGroup(NamedTuple):
-    """A sound group found in a segment."""
+    """A valid group read from a segment."""
 
     number: int
     synced: int
@@ -55,48 +51,52 @@ class LoggedGroup(NamedTuple):
 
 
 def header_block(size: int) -> bytes:
-    """The first sector of every segment: what the file is, in which format, and how long."""
+    """Return a segment's first sector: magic, format, file size and checksum."""
     text = _SEGMENT_MAGIC + FORMAT.to_bytes(2, "big") + size.to_bytes(8, "big")
     block = text.ljust(HEADER_BYTES - _CHECKSUM.size, b"\x00")
     return block + _CHECKSUM.pack(crc32(block))
 
 
 def header_is_sound(data: bytes) -> bool:
-    """Whether a segment's header block reads well; raises StorageFailed for another format."""
+    """Return whether the segment header is valid. Raises StorageFailed for another format."""
     block, checksum = data[: HEADER_BYTES - 4], data[HEADER_BYTES - 4 : HEADER_BYTES]
-    sound = block.startswith(_SEGMENT_MAGIC) and checksum == _CHECKSUM.pack(crc32(block))
+    is_valid = block.startswith(_SEGMENT_MAGIC) and checksum == _CHECKSUM.pack(crc32(block))
     found = int.from_bytes(block[len(_SEGMENT_MAGIC) :][:2], "big")
-    if sound:
+    if is_valid:
         require_format(found)
-    return sound
+    return is_valid
 
 
 def is_cut(data: bytes) -> bool:
-    """Whether a segment with a sound header block has another length than it was made with (the
-    first ones did not say). It was allocated and synced before a group was written: damage."""
-    told = int.from_bytes(data[len(_SEGMENT_MAGIC) + 2 :][:8], "big")
-    return told not in (0, len(data))
+    """Return whether the file's length differs from that in its valid header (0: not recorded).
+
+    Segments are allocated and synced before use, so a difference is corruption.
+    """
+    recorded = int.from_bytes(data[len(_SEGMENT_MAGIC) + 2 :][:8], "big")
+    return recorded not in (0, len(data))
 
 
 def require_format(found: int) -> None:
-    """Raise StorageFailed for data of another version: it is no damage, and nothing to rebuild."""
+    """Raise StorageFailed for another format; it must not be treated as damage and rebuilt."""
     if found != FORMAT:
-        raise StorageFailed(f"the data is in format {found}, this program reads {FORMAT} only")
+        raise StorageFailed(
+            f"the data is in format {found}, this program reads {FORMAT} only; "
+            "run the release that wrote it"
+        )
 
 
 def encode_writes(writes: Writes) -> bytes:
-    """A group's payload."""
     return encode(writes)
 
 
 def decode_writes(payload: bytes) -> Writes:
-    """The inverse of `encode_writes`; raises CorruptData for what it never made."""
+    """Decode a group's payload. Raises CorruptData."""
     try:
         writes = msgpack.unpackb(payload, max_bin_len=len(payload))
     except (ValueError, msgpack.UnpackException) as error:
-        raise CorruptData(f"a group of the log does not decode: {error}") from error
+        raise CorruptData(f"cannot decode a log group: {error}") from error
     if not isinstance(writes, dict):
-        raise CorruptData("a group of the log holds something else than writes")
+        raise CorruptData(f"a log group must be a map, got {type(writes).__name__}")
     found: Writes = writes
     return found
 
@@ -104,22 +104,22 @@ def decode_writes(payload: bytes) -> Writes:
 def encode_group(
     generation: int, number: int, synced: int, payload: bytes, checksum: int, zeros: int = 0
 ) -> bytes:
-    """The group as it is written, and `zeros`; `checksum` is the crc32 of the payload alone.
+    """Encode a group followed by `zeros` bytes of padding.
 
-    The payload's checksum comes first, so that the costly part is made before the generation is
-    known, which only the log's thread decides.
+    `checksum` is the CRC of the payload alone, so it can be computed before the log thread chooses
+    the generation.
     """
     header = _GROUP.pack(_MAGIC, generation, number, synced, len(payload))
     return b"".join([header, _CHECKSUM.pack(crc32(header, checksum)), payload, bytes(zeros)])
 
 
 def aligned(offset: int) -> int:
-    """The first sector start at or after `offset`."""
+    """Round up to a sector boundary."""
     return -(-offset // SECTOR_BYTES) * SECTOR_BYTES
 
 
 def group_at(data: bytes, offset: int, generation: int) -> LoggedGroup | None:
-    """The sound group of this generation at `offset`, or None for anything else."""
+    """Return the valid group of this generation at `offset`, or None."""
     start = offset + GROUP_HEADER_BYTES
     if start > len(data):
         return None
@@ -134,7 +134,7 @@ def group_at(data: bytes, offset: int, generation: int) -> LoggedGroup | None:
 
 
 def sound_groups(data: bytes, generation: int) -> Iterator[LoggedGroup]:
-    """All sound groups of a segment in order, those behind a bad one included."""
+    """Yield a segment's valid groups in order, including those after a bad one."""
     mark = _MAGIC + generation.to_bytes(8, "big")
     offset = HEADER_BYTES
     while offset >= 0:
