@@ -1,5 +1,4 @@
-"""A full disk and a failed fsync on a real node: puts refused in words, or the end of the process;
-gets and deletes go on; nothing acknowledged is lost."""
+"""A real node refuses puts on a full disk and exits after a failed fsync, losing nothing."""
 
 import asyncio
 import os
@@ -25,36 +24,36 @@ KEYS = 60
 LARGE = "x" * 200_000
 
 
-class Sick:
-    """A cluster of three in which n3 runs on a disk that falls sick when told."""
+class FaultyDiskCluster:
+    """Three nodes, with injectable disk faults on n3."""
 
     def __init__(self, cluster: ClusterProcess, data: Path, flags: Path) -> None:
         self.cluster, self.data, self.flags = cluster, data, flags
         self.port = cluster.port + 2
-        self.node = self.started()
+        self.node = self.start_node()
 
-    def started(self) -> Program:
-        """n3 as a process of its own."""
+    def start_node(self) -> Program:
+        """Start n3 in its own process."""
         config = str(self.cluster.data / "cluster.yml")
         os.environ["SICK"] = str(self.flags)
         words = ("run", "--config", config, "--name", "n3", "--data", str(self.data))
         return Program("env", f"SICK={self.flags}", sys.executable, str(SICK_NODE), *words)
 
-    def fall(self, how: str) -> None:
+    def inject(self, how: str) -> None:
         (self.flags / how).touch()
 
     def recover(self, how: str) -> None:
         (self.flags / how).unlink()
 
     async def fill(self, first: int, count: int = KEYS) -> None:
-        """Keys that all three have acknowledged."""
+        """Write keys at W=3."""
         async with connect(self.cluster.seeds) as db:
             cart = db.table("cart")
-            wanted = range(first, first + count)
-            await asyncio.gather(*(cart.put(f"key {n}", n, w=3) for n in wanted))
+            numbers = range(first, first + count)
+            await asyncio.gather(*(cart.put(f"key {n}", n, w=3) for n in numbers))
 
     async def n3_has(self, numbers: range) -> None:
-        """Its own copy alone answers R=1."""
+        """Check n3's own copy with R=1."""
         async with FramesClient(self.port) as client:
             for number in numbers:
                 answer = await client.ask(get(b"key %d" % number, r=1))
@@ -62,7 +61,7 @@ class Sick:
                 assert answer.payloads == (packed(number),)
 
     async def takes_puts(self, takes: bool) -> None:
-        """Wait until n3 takes writes again, or refuses them in words."""
+        """Wait until n3 accepts or refuses puts."""
         async with FramesClient(self.port) as client, asyncio.timeout(15):
             while True:
                 answer = await client.ask(put(b"probe", packed("probe")))
@@ -77,7 +76,7 @@ class Sick:
 
 
 @asynccontextmanager
-async def sick(tmp_path: Path, data: Path) -> AsyncIterator[Sick]:
+async def faulty_disk_cluster(tmp_path: Path, data: Path) -> AsyncIterator[FaultyDiskCluster]:
     flags = tmp_path / "flags"
     flags.mkdir()
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:
@@ -85,26 +84,26 @@ async def sick(tmp_path: Path, data: Path) -> AsyncIterator[Sick]:
         pid = cluster.pid("n3")
         cluster.kill("n3")
         await until(lambda: not Path(f"/proc/{pid}").exists(), "n3 is gone")
-        made = Sick(cluster, data, flags)
+        world = FaultyDiskCluster(cluster, data, flags)
         try:
             await serves_all(cluster.seeds, 3)
-            yield made
+            yield world
         finally:
-            if made.node.status is None:
-                made.node.signal(15)
-            await made.node.ended()
-            print("\n".join(made.node.err[-30:]))
+            if world.node.status is None:
+                world.node.signal(15)
+            await world.node.ended()
+            print("\n".join(world.node.err[-30:]))
 
 
 @pytest.mark.long
-async def test_a_full_disk_refuses_puts_and_goes_on(tmp_path: Path) -> None:
-    async with sick(tmp_path, tmp_path / "n3") as world:
+async def test_full_disk_refuses_puts_but_serves_gets_and_deletes(tmp_path: Path) -> None:
+    async with faulty_disk_cluster(tmp_path, tmp_path / "n3") as world:
         await world.fill(0)
-        world.fall("no-room")
+        world.inject("no-room")
         await world.takes_puts(False)
         async with connect(world.cluster.seeds) as db:
             cart = db.table("cart")
-            assert await cart.put("by two", 1), "the full node is passed over"
+            assert await cart.put("by two", 1), "the full node is skipped"
             with pytest.raises((QuorumNotReached, Unavailable)) as refused:
                 await cart.put("by three", 1, w=3, timeout_ms=20_000)
             assert "disk full" in str(refused.value)
@@ -112,7 +111,7 @@ async def test_a_full_disk_refuses_puts_and_goes_on(tmp_path: Path) -> None:
             answer = await client.ask(get(b"key 0"))
             assert answer.payloads == (packed(0),)
             gone = await client.ask(put(b"key 0", None, context=answer.context, w=3))
-            assert isinstance(gone, PutResponse), "a delete is taken by all three"
+            assert isinstance(gone, PutResponse), "all three accept a delete"
         assert world.node.status is None
         world.recover("no-room")
         await world.takes_puts(True)
@@ -120,10 +119,10 @@ async def test_a_full_disk_refuses_puts_and_goes_on(tmp_path: Path) -> None:
         await world.n3_has(range(1, 2 * KEYS))
 
 
-async def test_a_failed_fsync_ends_the_process_with_a_word(tmp_path: Path) -> None:
-    async with sick(tmp_path, tmp_path / "n3") as world:
+async def test_failed_fsync_exits_with_a_critical_log_event(tmp_path: Path) -> None:
+    async with faulty_disk_cluster(tmp_path, tmp_path / "n3") as world:
         await world.fill(0)
-        world.fall("fsync-fails")
+        world.inject("fsync-fails")
         async with connect(world.cluster.seeds) as db:
             cart = db.table("cart")
             for number in range(KEYS, 2 * KEYS):
@@ -135,7 +134,7 @@ async def test_a_failed_fsync_ends_the_process_with_a_word(tmp_path: Path) -> No
             assert "StorageFailed" in last
             assert "Traceback" not in world.node.told()
             world.recover("fsync-fails")
-            world.node = world.started()
+            world.node = world.start_node()
             await serves_all(world.cluster.seeds, 3)
             await world.n3_has(range(KEYS))
             for number in range(2 * KEYS):
@@ -144,7 +143,7 @@ async def test_a_failed_fsync_ends_the_process_with_a_word(tmp_path: Path) -> No
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A disk of 24 MiB of its own."""
+    """A private 24 MiB file system."""
     place = tmp_path / "small"
     place.mkdir()
     mount = ["mount", "-t", "tmpfs", "-o", "size=24m", "tmpfs", str(place)]
@@ -157,40 +156,40 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 async def test_a_disk_that_is_really_full(tmp_path: Path, small_disk: Path) -> None:
-    """Written until nothing fits; then a stranger's file takes the reserve as well, and goes."""
-    async with sick(tmp_path, small_disk / "n3") as world:
+    """Writes fill the disk, then an unrelated file temporarily takes the reserve too."""
+    async with faulty_disk_cluster(tmp_path, small_disk / "n3") as world:
         await world.fill(0)
         async with connect(world.cluster.seeds) as db:
             cart, number = db.table("cart"), 0
-            while await _is_taken(cart, number):
+            while await _put_large_value(cart, number):
                 number += 1
             assert 10 < number < 200, world.node.told()
             await world.takes_puts(False)
-            stranger = small_disk / "stranger"
-            _fill_up(stranger)
+            filler = small_disk / "stranger"
+            _fill_up(filler)
             for key in range(20):
                 assert await cart.put(f"by two {key}", key)
             async with connect(world.cluster.seeds) as unaware:
                 writes = [(f"together {key}", key) for key in range(384)]
-                told = await unaware.table("cart").batch_put(writes, timeout_ms=20_000)
-                assert set(map(type, told)) == {bytes}
+                results = await unaware.table("cart").batch_put(writes, timeout_ms=20_000)
+                assert set(map(type, results)) == {bytes}
             await world.n3_has(range(KEYS))
             assert world.node.status is None
-            stranger.unlink()
+            filler.unlink()
             for key in range(number):
                 await cart.delete(f"large {key}")
         assert world.node.status is None
         world.node.signal(15)
         assert await world.node.ended() == 0
-        world.node = world.started()
+        world.node = world.start_node()
         await serves_all(world.cluster.seeds, 3)
         await world.n3_has(range(KEYS))
 
 
-async def _is_taken(cart: Table, number: int) -> bool:
-    """Whether all three take another large value, of which a small disk holds some dozens.
+async def _put_large_value(cart: Table, number: int) -> bool:
+    """Return whether all three nodes stored another large value.
 
-    The one that meets the end of the disk waits in n3's log for room: its fate is open in time.
+    The write that hits the end of the disk waits in n3's log, so its outcome is unknown.
     """
     try:
         await cart.put(f"large {number}", LARGE, w=3)

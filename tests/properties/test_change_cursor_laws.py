@@ -1,8 +1,6 @@
-"""Whoever follows all members is told every write in the end, whoever is away or forgets its order,
-one at a time.
+"""A consumer eventually gets every write while members fail or lose their index one at a time.
 
-A small world: three owners of one partition, an item's newest version at each, and the order in
-which it took them in. Reads show what two of three hold, as quorums do.
+The model has three owners of one partition, each with its items and log order. Reads use R=2.
 """
 
 from collections import defaultdict
@@ -45,7 +43,7 @@ class Repair(NamedTuple):
 
 
 class Forget(NamedTuple):
-    """A node's order cannot be told any more."""
+    """A node loses its change index."""
 
     node: NodeId
 
@@ -91,7 +89,7 @@ class World:
                 self.take(step.to, item, version)
         elif isinstance(step, Forget):
             if any(number_in(self.cursor, name)[1] < self.first[name] for name in NODES):
-                return  # the last one that forgot is not taken up again
+                return  # the previous one has not rejoined the cursor yet
             self.repair()
             self.first[step.node] = len(self.order[step.node]) + 1
             self.order[step.node].append(-1)
@@ -99,24 +97,24 @@ class World:
             self.follow(step.reached, step.limit)
 
     def repair(self) -> None:
-        """All owners have all."""
+        """Bring all owners up to date."""
         for source in (*NODES, *NODES):
             for to in NODES:
                 self.step(Repair(source, to))
 
     def follow(self, reached: set[NodeId], limit: int) -> None:
-        told: dict[NodeId, MemberChanges] = {}
+        responses: dict[NodeId, MemberChanges] = {}
         items: set[int] = set()
         for name in reached:
             actor, position = number_in(self.cursor, name)
             order = self.order[name]
             if not actor or position < self.first[name]:
-                told[name] = MemberChanges(Actor(f"{name}/a"), len(order), 0, False)
+                responses[name] = MemberChanges(Actor(f"{name}/a"), len(order), 0, False)
                 continue
             upto = min(position + limit, len(order))
             items |= set(order[position:upto])
-            told[name] = MemberChanges(actor, upto, len(order) - upto, True)
-        next_ = advanced(self.cursor, told, NODES, OWNING)
+            responses[name] = MemberChanges(actor, upto, len(order) - upto, True)
+        next_ = advanced(self.cursor, responses, NODES, OWNING)
         if isinstance(next_, Missing):
             assert self.cursor.numbers
             return
@@ -131,7 +129,7 @@ BACKLOG = [Write(item, set(NODES)) for item in (0, 1, 1, 1, 1, 1, 2)]
 ONE_AFTER_THE_OTHER = [
     step for name in NODES for step in (Forget(name), Follow(set(NODES), 1), Follow(set(NODES), 1))
 ]
-"""Whoever is taken up again while others have a backlog is soon the only one left, without it."""
+"""A member that rejoined while others had a backlog would later skip that backlog."""
 
 
 TOLD_TOO_EARLY = [
@@ -143,14 +141,14 @@ TOLD_TOO_EARLY = [
     Follow(set(NODES), 1),
     Forget(NODES[1]),
 ]
-"""One owner tells a write that no other has yet; those who get it later both forget."""
+"""One owner delivers a write first; the two that receive it later lose their indexes."""
 
 
 @settings(max_examples=300)
 @example([*BACKLOG, *ONE_AFTER_THE_OTHER])
 @example(TOLD_TOO_EARLY)
 @given(STEPS)
-def test_every_write_is_told_when_all_have_it(steps: list[Any]) -> None:
+def test_every_replicated_write_is_delivered(steps: list[Any]) -> None:
     world = World()
     world.follow(set(NODES), 1)
     for step in steps:
@@ -161,7 +159,7 @@ def test_every_write_is_told_when_all_have_it(steps: list[Any]) -> None:
     assert dict(world.shown) == {k: v for k, v in world.held[NODES[0]].items() if v}
 
 
-def test_without_anybody_who_goes_on_the_cursor_is_too_old() -> None:
+def test_cursor_is_too_old_if_no_owner_can_resume() -> None:
     lost = {name: MemberChanges(Actor(f"{name}/b"), 5, 0, False) for name in NODES}
     cursor = Cursor({Actor(f"{name}/a"): 7 for name in NODES}, 1, 1)
     assert advanced(cursor, lost, NODES, OWNING) is Missing.TOO_OLD
@@ -178,7 +176,7 @@ def test_without_anybody_who_goes_on_the_cursor_is_too_old() -> None:
     )
 
 
-def test_a_cursor_is_one_that_was_given() -> None:
+def test_only_issued_cursors_decode() -> None:
     cursor = encode_cursor(Cursor({Actor("n1/a"): 7}))
     for wrong in (cursor[:-1], b"x" + cursor, cursor[:5] + b"x" + cursor[6:], b"x"):
         with pytest.raises(InvalidRequest):
@@ -205,24 +203,24 @@ def test_a_forged_cursor_is_refused(parts: Any) -> None:
         decode_cursor(sealed(msgpack.packb(parts)))
 
 
-def test_after_a_change_of_owners_as_many_as_hold_an_item_must_not_be_gone() -> None:
-    """Who goes on may have been given what they told nobody of."""
+def test_cursor_is_too_old_after_a_ring_change_loses_n_positions() -> None:
+    """The remaining members may hold transferred writes, which they do not report."""
     cursor = Cursor({Actor(f"n{number}/a"): 7 for number in range(1, 7)}, 1, 1)
     owning = OWNING._replace(epoch=5)
     members = [NodeId(f"n{number}") for number in range(3, 7)]
-    told = {name: MemberChanges(Actor(f"{name}/a"), 9, 1, True) for name in members}
-    after = advanced(cursor, told, members, owning)
+    responses = {name: MemberChanges(Actor(f"{name}/a"), 9, 1, True) for name in members}
+    after = advanced(cursor, responses, members, owning)
     assert isinstance(after, Cursor)
     assert after[1:] == (5, 1, 2)
-    del told[members.pop(0)]
-    assert advanced(after, told, members, owning) is Missing.TOO_OLD
-    assert advanced(after, told, members, OWNING._replace(epoch=2)) == (
+    del responses[members.pop(0)]
+    assert advanced(after, responses, members, owning) is Missing.TOO_OLD
+    assert advanced(after, responses, members, OWNING._replace(epoch=2)) == (
         {f"n{number}/a": 9 for number in range(4, 7)},
         2,
         1,
         3,
     )
-    at_end = {name: each._replace(left=0) for name, each in told.items()}
+    at_end = {name: each._replace(left=0) for name, each in responses.items()}
     after = advanced(cursor._replace(whole=4), at_end, members, owning)
     assert isinstance(after, Cursor)
     assert after[1:] == (5, 5, 0)

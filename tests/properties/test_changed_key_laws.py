@@ -1,4 +1,4 @@
-"""Behind a position lies every write since, in order, through any restarts."""
+"""The change index returns every write after a position, in order and across restarts."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -13,7 +13,7 @@ GROUPS = st.lists(st.lists(KEYS, unique=True, max_size=4), max_size=12)
 
 
 @given(GROUPS, st.integers(0, 12), st.integers(0, 12), st.integers(1, 5))
-def test_reading_on_tells_each_durable_write_once(
+def test_paging_returns_each_durable_write_once(
     groups: list[list[bytes]], restart: int, durable: int, limit: int
 ) -> None:
     restart, durable = min(restart, len(groups)), min(durable, len(groups))
@@ -25,23 +25,23 @@ def test_reading_on_tells_each_durable_write_once(
         writes = {**dict.fromkeys(group, b"record"), b"removed": None, "a state": b""}
         changed.add(writes, {b"removed", "a state"})
     expected = [key for group in groups[:durable] for key in group]
-    told: list[ItemKey] = []
+    delivered: list[ItemKey] = []
     while True:
         page = changed.behind(position, durable, limit)
         assert page.reaches
         assert len(page.keys) <= limit
-        told += page.keys
-        assert page.left == len(expected) - len(told)
+        delivered += page.keys
+        assert page.left == len(expected) - len(delivered)
         position = page.upto
         if not page.left:
             break
-    assert told == expected
+    assert delivered == expected
     assert position == durable + 1 << PLACE_BITS
     assert changed.behind(position, durable, limit) == ((), position, 0, True)
 
 
 @given(GROUPS, st.integers(-1, 20))
-def test_what_is_not_known_any_more_is_said(groups: list[list[bytes]], number: int) -> None:
+def test_unknown_positions_are_reported(groups: list[list[bytes]], number: int) -> None:
     changed = unpacked(None, 5)
     for group in groups:
         changed.add(dict.fromkeys(group, b"record"))
@@ -52,7 +52,7 @@ def test_what_is_not_known_any_more_is_said(groups: list[list[bytes]], number: i
     assert page.reaches or not page.keys
 
 
-def test_the_oldest_are_forgotten(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+def test_oldest_keys_are_evicted(monkeypatch) -> None:  # type: ignore[no-untyped-def]
     for limit in ("KEYS_MAX", "KEYS_BYTES_MAX"):
         with monkeypatch.context() as patch:
             patch.setattr(changed_keys, limit, 10)
@@ -65,7 +65,7 @@ def test_the_oldest_are_forgotten(monkeypatch) -> None:  # type: ignore[no-untyp
         assert not changed.behind(30 - 10 << PLACE_BITS, 30, 100).reaches
 
 
-def test_groups_are_taken_in_with_some_others(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+def test_groups_are_indexed_in_batches(monkeypatch) -> None:  # type: ignore[no-untyped-def]
     for limit, most in (("FRESH_MAX", 3), ("FRESH_BYTES_MAX", 10)):
         with monkeypatch.context() as patch:
             patch.setattr(changed_keys, limit, most)
@@ -87,7 +87,7 @@ def test_a_checkpoint_keeps_the_newest_records_of_registers(monkeypatch) -> None
         assert found == ((b"27", b"28", b"29", b"30"), reaches)
 
 
-def test_a_checkpoint_keeps_the_newest(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+def test_checkpoint_keeps_the_newest_keys(monkeypatch) -> None:  # type: ignore[no-untyped-def]
     changed = ChangedKeys()
     for number in range(30):
         changed.add({b"%d" % number: b"record"})

@@ -1,8 +1,7 @@
-"""Documents merge by themselves: whatever replicas write, ship, merge and forget in a crash, each
-shows what its naive model shows, and joining their records is a join.
+"""CRDT documents match a naive model under writes, merges and crashes.
 
-The model of a replica is the set of all operations that it has heard of; what a document shows is
-a plain sum, union or maximum over that set.
+The model of a replica is the set of operations that it has seen; a value is their sum, union or
+maximum.
 """
 
 from functools import partial
@@ -36,37 +35,36 @@ REPLICAS = 3
 LIKES, TAGS, NAME, BEST, HELD = (("likes",), ("tags",), ("name",), ("best",), ("held",))
 
 
-class Done(NamedTuple):
-    """A change as the model knows it."""
+class ModelChange(NamedTuple):
+    """A change in the model."""
 
     number: int
     entry: Entry | None
     removes: frozenset[int]
-    """Of the operations that its author saw."""
+    """The operations that its writer had seen."""
 
 
 class Model:
-    """Three replicas; beside each all that it has heard of."""
+    """Three replicas, each with the operations that it has seen."""
 
     def __init__(self) -> None:
         self.records = [NOTHING] * REPLICAS
-        self.heard: list[frozenset[Done]] = [frozenset()] * REPLICAS
+        self.heard: list[frozenset[ModelChange]] = [frozenset()] * REPLICAS
         self.synced = list(zip(self.records, self.heard, strict=True))
         self.counters, self.unclean = [0] * REPLICAS, [0] * REPLICAS
         self.operations = 0
 
     def change(self, at: int, path: tuple[str, ...], kind: Kind, content: Any) -> None:
-        """A change through this replica."""
         self._write(at, [Entry(path, kind, content)], UNSEEN, [frozenset()])
 
     def remove(self, at: int, reader: int, element: bytes) -> None:
-        """What one replica shows of an element is taken out through another."""
+        """Remove an element through one replica, with a context from another."""
         self.change_all(at, reader, [element], [])
 
     def change_all(self, at: int, reader: int, out: list[bytes], comes: list[Entry]) -> None:
-        """Some elements that a replica shows are taken out, and entries come, all as one."""
+        """Apply removals and additions atomically."""
         if out and not self.records[at].history.descends(self.records[reader].history):
-            self.ship(reader, at)  # it refuses, and is repaired
+            self.ship(reader, at)  # the coordinator would refuse and be repaired
         seen = seen_by_reader(self.records[reader])
         removals = [Removal(TAGS, Kind.SET, element) for element in out]
         removes = [
@@ -80,27 +78,27 @@ class Model:
         self._write(at, [*removals, *comes], seen, [*removes, *[frozenset[int]()] * len(comes)])
 
     def ship(self, source: int, target: int) -> None:
-        """A replica's record reaches another."""
+        """Merge one replica's record into another's."""
         incoming = decode_record(encode_record(self.records[source]))
         self.records[target] = merge(self.records[target], incoming, "crdt", WINDOW)
         self.heard[target] |= self.heard[source]
 
     def sync(self, at: int) -> None:
-        """What this replica holds is durable."""
+        """Make the replica's state durable."""
         self.synced[at] = self.records[at], self.heard[at]
 
     def crash(self, at: int) -> None:
-        """It forgets what was not; others may have heard of it."""
+        """Drop unsynced state, which other replicas may have received."""
         self.records[at], self.heard[at] = self.synced[at]
         self.counters[at] += 1
         self.unclean[at] = self.counters[at]
 
     def shown(self, at: int) -> dict[str, Any]:
-        """The document here."""
+        """Return the replica's document."""
         return plain(siblings(self.records[at]), (), bytes) or {}
 
     def expected(self, at: int) -> dict[str, Any]:
-        """The same by definition."""
+        """Return the model's document."""
         heard = self.heard[at]
         removed = frozenset[int]().union(*(done.removes for done in heard))
         live = [done.entry for done in heard if done.entry and done.number not in removed]
@@ -131,12 +129,12 @@ class Model:
             self.records[at], seen, changes, value, *rest, confirmed=confirmed
         )
         self.heard[at] |= {
-            Done(number, change if isinstance(change, Entry) else None, gone)
+            ModelChange(number, change if isinstance(change, Entry) else None, gone)
             for number, (change, gone) in enumerate(zip(changes, removes, strict=True), first)
         }
 
     def _dot(self, at: int, above: int = 0) -> Dot:
-        assert above in (0, self.counters[at]), "dots of one change follow each other"
+        assert above in (0, self.counters[at]), "the dots of one change are consecutive"
         self.counters[at] += 1
         return Dot(Actor(f"n{at}/x"), self.counters[at])
 
@@ -173,11 +171,10 @@ steps = st.lists(st.one_of(*adds, *travels, several), max_size=40)
 turns = st.lists(
     st.tuples(st.integers(0, 1), st.booleans(), st.booleans(), st.booleans()), max_size=12
 )
-"""A replica counts one, and then: is it durable there? is it shipped? does the replica crash?"""
+"""An increment, then whether to sync, to replicate and to crash."""
 
 
-def played(moves: list[Any]) -> Model:
-    """The model after these steps."""
+def run_steps(moves: list[Any]) -> Model:
     model = Model()
     for name, *arguments in moves:
         getattr(model, name)(*arguments)
@@ -186,19 +183,18 @@ def played(moves: list[Any]) -> Model:
 
 @given(steps)
 @settings(max_examples=300)
-def test_each_replica_shows_the_sum_of_all_that_it_has_heard_of(moves: list[Any]) -> None:
-    model = played(moves)
+def test_each_replica_matches_the_model(moves: list[Any]) -> None:
+    model = run_steps(moves)
     for at in range(REPLICAS):
         assert model.shown(at) == model.expected(at)
 
 
 @given(turns)
 @settings(max_examples=500)
-def test_a_crash_makes_nobody_count_twice_or_forget(
+def test_crashes_neither_double_nor_lose_increments(
     turns: list[tuple[int, bool, bool, bool]],
 ) -> None:
-    """A coordinator ships a sum before its own disk has it; then it may know the share that is in
-    that sum, and not the sum."""
+    """A coordinator replicates a sum before syncing it, so a crash can leave it the older share."""
     model = Model()
     for at, durable, shipped, crashes in turns:
         model.change(at, LIKES, Kind.COUNTER, 1)
@@ -214,7 +210,7 @@ def test_a_crash_makes_nobody_count_twice_or_forget(
 @given(steps)
 @settings(max_examples=300)
 def test_joining_is_commutative_associative_idempotent_and_monotone(moves: list[Any]) -> None:
-    a, b, c = played(moves).records
+    a, b, c = run_steps(moves).records
 
     def join(one: Record, other: Record) -> Record:
         return merge(one, other, "crdt", WINDOW)
@@ -227,10 +223,9 @@ def test_joining_is_commutative_associative_idempotent_and_monotone(moves: list[
 
 
 @given(steps)
-def test_nothing_is_left_of_what_was_replaced_or_removed(moves: list[Any]) -> None:
-    """At most an entry for each writer, and for each element that is there, and beside
-    them what the writer's last change has not compacted yet."""
-    model = played(moves)
+def test_replaced_and_removed_entries_leave_nothing(moves: list[Any]) -> None:
+    """Only shares, live elements and each writer's uncompacted increments remain."""
+    model = run_steps(moves)
     for at in range(REPLICAS):
         for entry in dict.fromkeys(entry_of(value.payload) for value in model.records[at].values):
             model.change(at, *entry)
@@ -244,8 +239,7 @@ def test_nothing_is_left_of_what_was_replaced_or_removed(moves: list[Any]) -> No
 
 @given(st.lists(st.tuples(replicas, st.integers(0, 20), st.binary(max_size=2)), min_size=1))
 def test_a_register_shows_the_latest_value(writes: list[tuple[int, int, bytes]]) -> None:
-    """By the clocks of writers that do not hear of each other; each one's second write is above
-    its first."""
+    """Concurrent writers are ordered by stamp, and each one's own writes in sequence."""
     model, latest = Model(), (0, b"")
     for at, _, content in writes:
         model.change(at, NAME, Kind.REGISTER, content)

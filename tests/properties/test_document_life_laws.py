@@ -1,8 +1,6 @@
-"""A document is there as a whole or not at all, as long as its last change said at least; and what
-has ended does not come back with what is written later.
+"""A document expires as a whole, no earlier than its last change promised, and stays expired.
 
-Three replicas and one clock. Each change is one element more, so what is shown tells which of them
-live.
+Each change adds a unique element, so a read shows which changes are live.
 """
 
 from functools import partial
@@ -34,11 +32,11 @@ WINDOW = RetryWindow(64, 10_000)
 REPLICAS = 3
 TTL_MS = 10
 SKEW_MS = 4
-"""What clocks may differ by, where they do."""
+"""The skew bound, for the tests with differing clocks."""
 
 
 class Model:
-    """The replicas; beside each until when the elements live of which it has heard, at least."""
+    """Replicas, each with the minimum promised expiry of the elements that it has seen."""
 
     def __init__(self, skew_ms: int = 0) -> None:
         self.now_ms, self.elements, self.skew_ms = 1_000, 0, skew_ms
@@ -47,24 +45,24 @@ class Model:
         self.counters = [0] * REPLICAS
 
     def add(self, at: int, late_ms: int) -> None:
-        """One element more, whose author began so long ago; all that is shown here lives on."""
+        """Add an element with a delayed stamp, extending all visible ones."""
         self.elements += 1
         self._change(at, Entry((), Kind.SET, b"%d" % self.elements), late_ms)
 
     def remove(self, at: int) -> None:
-        """One of the elements is taken out; all others that are shown live on."""
+        """Remove an element, extending the other visible ones."""
         if there := self.shown(at):
             self._change(at, Removal((), Kind.SET, min(there)))
 
     def touch(self, at: int) -> None:
-        """All that is shown here lives on."""
+        """Extend all visible elements."""
         record = ending_together(self.records[at])
         after_ms = judged_at(record, self.now_ms + self.skew_ms)
         self.records[at] = extended(record, after_ms, self.now_ms + TTL_MS)
         self._promise(at)
 
     def ship(self, source: int, target: int) -> None:
-        """A replica's record reaches another."""
+        """Merge one replica's record into another's."""
         incoming = decode_record(encode_record(self.records[source]))
         self.records[target] = join(self.records[target], incoming)
         for element, until_ms in self.promised[source].items():
@@ -72,11 +70,10 @@ class Model:
             self.promised[target][element] = max(until_ms, known_ms)
 
     def wait(self, ms: int) -> None:
-        """Time passes."""
         self.now_ms += ms
 
     def shown(self, at: int, later_ms: int = 0) -> set[bytes]:
-        """The elements here."""
+        """Return the replica's visible elements."""
         there = map(decode_shown, payloads_of(self.records[at], "crdt", self.now_ms + later_ms))
         found: set[bytes] = read(there, (), Kind.SET, bytes)
         return found
@@ -90,7 +87,7 @@ class Model:
         try:
             self.records[at] = changed(record, seen_by_reader(record), [change], value, *rest)
         except Ending:
-            return  # its author comes again later
+            return  # the client would retry later
         self._promise(at)
 
     def _promise(self, at: int) -> None:
@@ -102,7 +99,6 @@ class Model:
 
 
 def join(one: Record, other: Record) -> Record:
-    """What both know."""
     return merge(one, other, "crdt", WINDOW)
 
 
@@ -117,8 +113,7 @@ clock = st.integers(0, SKEW_MS)
 busy = st.lists(st.one_of(adds, ships), min_size=1, max_size=5)
 
 
-def played(moves: list[Any], model: Model | None = None) -> Model:
-    """The model after these steps."""
+def run_steps(moves: list[Any], model: Model | None = None) -> Model:
     model = model or Model()
     for name, *arguments in moves:
         getattr(model, name)(*arguments)
@@ -127,20 +122,20 @@ def played(moves: list[Any], model: Model | None = None) -> Model:
 
 @given(steps, st.sampled_from([0, SKEW_MS]))
 @settings(max_examples=300)
-def test_a_document_is_there_as_a_whole_or_not(moves: list[Any], skew_ms: int) -> None:
-    model = played(moves, Model(skew_ms))
+def test_document_expires_as_a_whole(moves: list[Any], skew_ms: int) -> None:
+    model = run_steps(moves, Model(skew_ms))
     for at in range(REPLICAS):
         now = model.shown(at)
         states = [model.shown(at, later_ms) for later_ms in range(3 * TTL_MS)]
         assert all(state in (now, set()) for state in states)
-        assert states == sorted(states, key=len, reverse=True), "nothing comes back by itself"
+        assert states == sorted(states, key=len, reverse=True), "expired elements must not reappear"
 
 
 @given(steps)
 @settings(max_examples=300)
-def test_each_change_lets_all_that_is_there_live_on(moves: list[Any]) -> None:
-    """Whoever has heard of the change shows it, but for what was removed."""
-    model = played(moves)
+def test_each_change_extends_all_live_entries(moves: list[Any]) -> None:
+    """Every replica that has seen the change shows the elements that were not removed."""
+    model = run_steps(moves)
     for at in range(REPLICAS):
         held = {value.payload for value in model.records[at].values}
         for element, until_ms in model.promised[at].items():
@@ -150,27 +145,24 @@ def test_each_change_lets_all_that_is_there_live_on(moves: list[Any]) -> None:
 
 @given(busy, busy, waits)
 @settings(max_examples=300)
-def test_what_has_ended_for_all_does_not_come_back(
-    before: list[Any], after: list[Any], wait: Any
-) -> None:
-    """Also where it is not deleted yet, and by a change that was begun while it was there, through
-    a replica that has never heard of it."""
-    model = played(before)
+def test_expired_entries_do_not_reappear(before: list[Any], after: list[Any], wait: Any) -> None:
+    """Even before reaping, and for a delayed change through a replica that never saw it."""
+    model = run_steps(before)
     model.wait(2 * TTL_MS)
     old = model.elements
-    played([*after, wait, *after], model)
+    run_steps([*after, wait, *after], model)
     for at in range(REPLICAS):
         assert all(int(element) > old for element in model.shown(at))
 
 
 @given(st.lists(st.tuples(acts, st.integers(0, SKEW_MS), st.integers(0, TTL_MS)), max_size=20))
 @settings(max_examples=300)
-def test_what_a_new_life_has_followed_is_over_by_all_clocks(moves: list[Any]) -> None:
-    """One record, and a clock for each who changes or reads it."""
+def test_superseded_generation_is_expired_on_every_clock(moves: list[Any]) -> None:
+    """Each writer and reader of the record has its own clock."""
     model, gone = Model(SKEW_MS), set[int]()
     for name, ahead_ms, wait_ms in moves:
         model.wait(wait_ms + ahead_ms)
-        played([name], model)
+        run_steps([name], model)
         there = set(map(int, model.shown(0)))
         assert not there & gone
         if there:
@@ -180,11 +172,10 @@ def test_what_a_new_life_has_followed_is_over_by_all_clocks(moves: list[Any]) ->
 
 @given(clock, clock, st.integers(0, 2 * TTL_MS), st.integers(0, 2 * TTL_MS))
 @settings(max_examples=300)
-def test_a_change_joins_what_the_one_before_it_has_left_without_having_heard_of_it(
+def test_concurrent_change_does_not_revive_an_old_generation(
     first_ahead_ms: int, second_ahead_ms: int, wait_ms: int, then_ms: int
 ) -> None:
-    """Whether that one went on with the document or began anew: the other replica still holds what
-    there was before, and its clock may say that it lives. Or this one begins anew, near the end."""
+    """The second replica holds the old generation, which may still be live on its clock."""
     model = Model(SKEW_MS)
     model.add(0, 0)
     model.ship(0, 1)
@@ -201,8 +192,8 @@ def test_a_change_joins_what_the_one_before_it_has_left_without_having_heard_of_
 
 @given(steps)
 @settings(max_examples=300)
-def test_joining_is_a_join(moves: list[Any]) -> None:
-    a, b, c = played(moves).records
+def test_merge_is_a_join(moves: list[Any]) -> None:
+    a, b, c = run_steps(moves).records
     assert join(a, a) == a
     assert join(a, b) == join(b, a)
     assert join(join(a, b), c) == join(a, join(b, c))

@@ -1,12 +1,8 @@
-"""The published vectors of dotted version vector sets, as facts about our records.
+"""The published test vectors of dotted version vector sets, applied to records.
 
-Source: the EUnit cases of `dvvset.erl` in ricardobcl/Dotted-Version-Vectors (join, update, sync,
-sync_update, event, lww_last, reconcile, less, equal, size, ids_values). A clock there is a set of
-entries (id, counter, values newest first); ours is a history and values under dots. The adapter
-feeds counters: the n-th event of an id in one clock is the n-th dot of an actor.
-
-Left out, because we have no such thing: anonymous values (ours are written only under a dot) and
-`map` (values are opaque).
+Source: the EUnit cases of `dvvset.erl` in ricardobcl/Dotted-Version-Vectors. The n-th event of an
+id there is the n-th dot of an actor here. The cases for anonymous values and `map` do not apply:
+every value here has a dot and is opaque.
 """
 
 from collections.abc import Iterable
@@ -44,7 +40,7 @@ def clock(entries: Entries) -> Record:
 
 
 def entries_of(record: Record) -> Entries:
-    """The inverse, in the order of the published cases."""
+    """Return a record's entries in the published order."""
     return [
         (
             actor,
@@ -181,7 +177,7 @@ LWW_CASES: list[tuple[Entries, dict[str, int], Entries]] = [
 
 @pytest.mark.parametrize(("entries", "times", "expected"), LWW_CASES)
 def test_lww_last(entries: Entries, times: dict[str, int], expected: Entries) -> None:
-    """The latest stays in its place, the history stays whole; it is met value by value."""
+    """Merging value by value keeps the latest value and the whole history."""
     whole = clock(entries)
     lone = [
         Record(whole.history.without(others(whole, value)), 0, {}, (timed(value, times),))
@@ -205,7 +201,7 @@ def timed(value: Value, times: dict[str, int]) -> Value:
 
 @pytest.mark.parametrize(("rule", "winner"), [(sum, "10"), (min, "2")])
 def test_reconcile(rule: object, winner: str) -> None:
-    """One value in place of all, with the same causal past: a write by who has seen everything."""
+    """A write that has seen everything replaces all values."""
     found = clock([("a", 4, ["5", "2"]), ("b", 1, []), ("c", 1, ["3"])])
     assert str(rule(map(int, values(found)))) == winner  # type: ignore[operator]
     merged = update(winner, "d", seen=found, at=found)

@@ -1,7 +1,6 @@
-"""When a value ends is a join: no order of writes, touches and merges undoes an extension, and
-nothing that has ended comes back.
+"""No order of writes, touches and merges undoes a TTL extension or revives an expired value.
 
-The naive oracle keeps, beside each replica, every end that it was ever told for an operation.
+The oracle keeps every expiry that each replica has seen for each operation.
 """
 
 from hypothesis import given, settings
@@ -38,15 +37,15 @@ class Model:
         self.records = [NOTHING] * REPLICAS
         self.counters = [0] * REPLICAS
         self.operations: list[OperationId] = []
-        self.told: list[frozenset[tuple[OperationId, int]]] = [frozenset()] * REPLICAS
+        self.expiries_seen: list[frozenset[tuple[OperationId, int]]] = [frozenset()] * REPLICAS
 
     def write(self, at: int, blind: bool, end: int) -> None:
-        """A put of a value that ends at `end` (0: never)."""
+        """Put a value that expires at `end` (0: never)."""
         self.operations.append(operation_id(len(self.operations) + 1 << 16, 1, 1))
         self._put(at, self.operations[-1], blind, end)
 
     def retry(self, at: int, number: int, end: int) -> None:
-        """An earlier put once more, by a coordinator that knows nothing of it, and later."""
+        """Repeat an earlier put later, at a coordinator that has not seen it."""
         if self.operations:
             operation = self.operations[number % len(self.operations)]
             if fate(self.records[at], operation) is None:
@@ -59,30 +58,29 @@ class Model:
         value = Value(*dot, Stamp(int.from_bytes(operation[:8], "big")), operation, b"value")
         rule: object = self.rule
         self.records[at] = written(record, seen, value, rule, WINDOW, expires_ms=end)  # type: ignore[arg-type]
-        self.told[at] |= {(operation, end or NEVER)}
+        self.expiries_seen[at] |= {(operation, end or NEVER)}
 
     def touch(self, at: int, after: int, until: int) -> None:
-        """What lives beyond `after` lives until then at least."""
+        """Extend the values that expire after `after`."""
         record = self.records[at]
         alive = {value.operation for value in living(record, after)}
         self.records[at] = extended(record, after, until)
-        self.told[at] |= {(operation, until) for operation in alive}
+        self.expiries_seen[at] |= {(operation, until) for operation in alive}
 
     def ship(self, source: int, target: int) -> None:
-        """A replica's record reaches another and is merged there."""
+        """Merge one replica's record into another's."""
         incoming = decode_record(encode_record(self.records[source]))
         self.records[target] = self.join(self.records[target], incoming)
-        self.told[target] |= self.told[source]
+        self.expiries_seen[target] |= self.expiries_seen[source]
 
     def bury(self, at: int, now: int) -> Record:
-        """What is over at this replica is deleted there."""
+        """Delete the replica's expired values."""
         record, over = self.records[at], ended(self.records[at], now)
         grave = operation_id(1000 << 16, 0, at)
         rest: object = self.rule
         return buried(record, over, self._dot(at), grave, rest, WINDOW, 0)  # type: ignore[arg-type]
 
     def join(self, one: Record, other: Record) -> Record:
-        """What both know."""
         return merge(one, other, self.rule, WINDOW)  # type: ignore[arg-type]
 
     def _dot(self, at: int) -> Dot:
@@ -103,8 +101,7 @@ steps = st.lists(
 rules = st.sampled_from(["siblings", "lww"])
 
 
-def played(rule: str, moves: list[tuple]) -> Model:  # type: ignore[type-arg]
-    """The model after these steps."""
+def run_steps(rule: str, moves: list[tuple]) -> Model:  # type: ignore[type-arg]
     model = Model(rule)
     for name, *arguments in moves:
         getattr(model, name)(*arguments)
@@ -113,18 +110,18 @@ def played(rule: str, moves: list[tuple]) -> Model:  # type: ignore[type-arg]
 
 @given(steps, rules)
 @settings(max_examples=300)
-def test_a_value_ends_at_the_latest_end_that_anybody_told(moves: list, rule: str) -> None:  # type: ignore[type-arg]
-    model = played(rule, moves)
-    for record, told in zip(model.records, model.told, strict=True):
+def test_latest_known_expiry_wins(moves: list, rule: str) -> None:  # type: ignore[type-arg]
+    model = run_steps(rule, moves)
+    for record, expiries_seen in zip(model.records, model.expiries_seen, strict=True):
         for operation in {value.operation for value in record.values}:
-            latest = max(end for each, end in told if each == operation)
+            latest = max(end for each, end in expiries_seen if each == operation)
             assert record.expiries.get(operation, NEVER) == latest
 
 
 @given(steps, rules)
 @settings(max_examples=300)
-def test_merging_records_that_end_is_a_join(moves: list, rule: str) -> None:  # type: ignore[type-arg]
-    model = played(rule, moves)
+def test_merge_with_expiries_is_a_join(moves: list, rule: str) -> None:  # type: ignore[type-arg]
+    model = run_steps(rule, moves)
     (a, b, c), join = model.records, model.join
     assert join(a, a) == a
     assert join(a, b) == join(b, a)
@@ -134,8 +131,8 @@ def test_merging_records_that_end_is_a_join(moves: list, rule: str) -> None:  # 
 
 
 @given(steps, rules)
-def test_bytes_and_marks_tell_when_values_end(moves: list, rule: str) -> None:  # type: ignore[type-arg]
-    model = played(rule, moves)
+def test_encoding_and_mark_include_expiries(moves: list, rule: str) -> None:  # type: ignore[type-arg]
+    model = run_steps(rule, moves)
     for record in model.records:
         assert decode_record(encode_record(record)) == record
     a, b, _ = model.records
@@ -143,24 +140,22 @@ def test_bytes_and_marks_tell_when_values_end(moves: list, rule: str) -> None:  
 
 
 @given(steps, rules, moment)
-def test_what_is_buried_is_shown_by_nobody_any_more(moves: list, rule: str, now: int) -> None:  # type: ignore[type-arg]
-    model = played(rule, moves)
-    for at in (1, 2, 0):  # so that all hold the same, as they must before anything is buried
+def test_reaped_values_are_invisible_everywhere(moves: list, rule: str, now: int) -> None:  # type: ignore[type-arg]
+    model = run_steps(rule, moves)
+    for at in (1, 2, 0):  # reaping requires equal replicas
         model.ship(at, (at + 1) % 3)
         model.ship((at + 1) % 3, at)
     record, alive = model.records[0], living(model.records[0], now)
     grave = model.bury(0, now) if ended(record, now) else record
     assert living(grave, 0) == alive
-    for late in (record, *played(rule, moves).records):
+    for late in (record, *run_steps(rule, moves).records):
         assert living(model.join(grave, late), 0) == alive
         assert living(model.join(late, grave), 0) == alive
 
 
 @given(steps, moment, moment, moment)
-def test_a_touch_after_the_end_extends_nothing(
-    moves: list, now: int, before: int, until: int
-) -> None:  # type: ignore[type-arg]
-    for record in played("siblings", moves).records:
+def test_touch_after_expiry_extends_nothing(moves: list, now: int, before: int, until: int) -> None:  # type: ignore[type-arg]
+    for record in run_steps("siblings", moves).records:
         over = ended(record, now)
         touched = extended(record, now, until)
         assert over <= ended(touched, now)

@@ -1,8 +1,4 @@
-"""Fingerprints are equal exactly where no replica could teach the other anything.
-
-Replicas write, retry elsewhere, ship and merge in any order; each prunes what it remembers of old
-operations in its own time, because its window is its own.
-"""
+"""Fingerprints are equal exactly for equivalent records, however replicas prune their ids."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -53,26 +49,26 @@ def hashed(record: Record) -> int:
     return fingerprint(ITEM, encode_record(record))
 
 
-def alike(one: Record, other: Record) -> bool:
+def are_equivalent(one: Record, other: Record) -> bool:
     return one.history.descends(other.history) and other.history.descends(one.history)
 
 
 @given(steps, st.sampled_from(["siblings", "lww"]))
-def test_what_is_equal_is_what_both_have_seen_and_hold(
+def test_fingerprints_are_equal_exactly_for_equivalent_records(
     story: list[tuple[int, int, bool, str]], rule: ConflictRule
 ) -> None:
     records = replicas_after(story, rule)
     for one in records:
         for other in records:
             dots = {value[:2] for value in one.values} == {value[:2] for value in other.values}
-            assert (hashed(one) == hashed(other)) == (alike(one, other) and dots)
+            assert (hashed(one) == hashed(other)) == (are_equivalent(one, other) and dots)
 
 
 @given(steps, st.sampled_from(["siblings", "lww"]))
 def test_a_repair_makes_fingerprints_equal(
     story: list[tuple[int, int, bool, str]], rule: ConflictRule
 ) -> None:
-    """So that a comparison after a repair finds nothing: no repairs for ever."""
+    """Otherwise anti-entropy would repair the same item forever."""
     one, other, _ = replicas_after(story, rule)
     here, there = merge(one, other, rule, WINDOWS[0]), merge(other, one, rule, WINDOWS[1])
     assert hashed(here) == hashed(there)

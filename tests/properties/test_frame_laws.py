@@ -1,4 +1,4 @@
-"""Laws of the wire: whatever the cut, the same messages; whatever the bytes, no other error."""
+"""Frames decode however the stream is split, and bad input raises only ProtocolViolation."""
 
 import pytest
 from frames_client import framed
@@ -54,8 +54,8 @@ def pieces(data: bytes, cuts: list[int]) -> list[bytes]:
     return [data[a:b] for a, b in zip([0, *ends], [*ends, len(data)], strict=True)]
 
 
-def fed(data: bytes, cuts: list[int]) -> list[Message] | None:
-    """What a decoder makes of it; None if it refuses. Any other exception fails the law."""
+def try_decode(data: bytes, cuts: list[int]) -> list[Message] | None:
+    """Return the decoded messages, or None on a ProtocolViolation."""
     decoder, got = FrameDecoder(), list[Message]()
     try:
         for piece in pieces(data, cuts):
@@ -68,26 +68,26 @@ def fed(data: bytes, cuts: list[int]) -> list[Message] | None:
 
 @pytest.mark.slow
 @given(messages_lists, messages_lists, st.integers(64, 2000), cuts_lists)
-def test_what_is_framed_arrives_however_it_is_cut_and_split(
+def test_frames_round_trip_under_any_split(
     first: list[Message], second: list[Message], target: int, cuts: list[int]
 ) -> None:
-    assert fed(encode(first, target) + encode(second), cuts) == first + second
+    assert try_decode(encode(first, target) + encode(second), cuts) == first + second
 
 
 @pytest.mark.slow
 @given(messages_lists, st.lists(st.booleans(), min_size=30, max_size=30))
 def test_packing_ahead_changes_nothing(messages: list[Message], ahead: list[bool]) -> None:
     mixed = [pack_message(m) if now else m for m, now in zip(messages, ahead, strict=False)]
-    assert fed(b"".join(FrameEncoder().frames(mixed, True)), []) == messages
+    assert try_decode(b"".join(FrameEncoder().frames(mixed, True)), []) == messages
 
 
 @pytest.mark.slow
 @given(messages_lists, st.data())
-def test_a_truncated_stream_waits_and_invents_nothing(
+def test_truncated_stream_yields_only_complete_messages(
     messages: list[Message], data: st.DataObject
 ) -> None:
     stream = encode(messages, target=64)
-    got = fed(stream[: data.draw(st.integers(0, len(stream) - 1))], [])
+    got = try_decode(stream[: data.draw(st.integers(0, len(stream) - 1))], [])
     assert got is not None
     assert got == messages[: len(got)]
     assert len(got) < len(messages)
@@ -95,23 +95,23 @@ def test_a_truncated_stream_waits_and_invents_nothing(
 
 @pytest.mark.slow
 @given(messages_lists, st.integers(0), st.integers(0, 7), cuts_lists)
-def test_a_flipped_bit_is_refused_or_read_never_worse(
+def test_bit_flip_is_decoded_or_rejected(
     messages: list[Message], at: int, bit: int, cuts: list[int]
 ) -> None:
     stream = bytearray(encode(messages))
     stream[at % len(stream)] ^= 1 << bit
-    fed(bytes(stream), cuts)
+    try_decode(bytes(stream), cuts)
 
 
 @given(st.binary(max_size=200), cuts_lists)
-def test_any_body_is_refused_or_read_however_it_is_cut(body: bytes, cuts: list[int]) -> None:
+def test_arbitrary_body_is_decoded_or_rejected(body: bytes, cuts: list[int]) -> None:
     stream = framed(body)
-    assert fed(stream, cuts) == fed(stream, [])
-    fed(body, cuts)
+    assert try_decode(stream, cuts) == try_decode(stream, [])
+    try_decode(body, cuts)
 
 
 @given(hellos, st.binary(max_size=50), cuts_lists)
-def test_a_hello_arrives_however_it_is_cut(hello: Hello, rest: bytes, cuts: list[int]) -> None:
+def test_hello_round_trips_under_any_split(hello: Hello, rest: bytes, cuts: list[int]) -> None:
     decoder, got, behind = HelloDecoder(), None, b""
     for piece in pieces(encode_hello(hello) + rest, cuts):
         if got is None:
@@ -123,7 +123,7 @@ def test_a_hello_arrives_however_it_is_cut(hello: Hello, rest: bytes, cuts: list
 
 
 @given(hellos, st.integers(0), st.integers(0, 7))
-def test_a_bent_hello_is_refused_or_read_never_worse(hello: Hello, at: int, bit: int) -> None:
+def test_corrupt_hello_is_decoded_or_rejected(hello: Hello, at: int, bit: int) -> None:
     data = bytearray(encode_hello(hello))
     data[at % len(data)] ^= 1 << bit
     greet(bytes(data), [])

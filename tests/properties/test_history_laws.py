@@ -14,7 +14,7 @@ sets = st.frozensets(dots, max_size=20)
 
 
 def history_of(members: frozenset[Dot]) -> History:
-    """The history with exactly these dots, by the slowest way."""
+    """Build the history of exactly these dots, one at a time."""
     history = EMPTY
     for actor, counter in sorted(members):
         history = history.with_lone_dot(actor, counter)

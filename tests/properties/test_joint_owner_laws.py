@@ -1,4 +1,4 @@
-"""What counts while a partition changes hands, against all quorums that there can be."""
+"""Joint quorums, checked by enumerating all quorums."""
 
 from itertools import combinations
 
@@ -22,7 +22,7 @@ sides = st.integers(1, 4).flatmap(
 
 @LAWS
 @given(sides, st.data())
-def test_any_k_and_extra_of_the_owners_are_k_of_either_side(
+def test_joint_quorum_contains_an_old_and_a_new_quorum(
     made: tuple[tuple[NodeId, ...], tuple[NodeId, ...]], data: st.DataObject
 ) -> None:
     old, new = made
@@ -37,7 +37,7 @@ def test_any_k_and_extra_of_the_owners_are_k_of_either_side(
 
 @LAWS
 @given(sides, st.data())
-def test_no_fewer_would_do(
+def test_joint_quorum_is_minimal(
     made: tuple[tuple[NodeId, ...], tuple[NodeId, ...]], data: st.DataObject
 ) -> None:
     old, new = made
@@ -51,7 +51,7 @@ def test_no_fewer_would_do(
 
 @LAWS
 @given(sides)
-def test_as_many_may_be_missing_as_at_any_other_time(
+def test_joint_quorum_tolerates_as_many_failures(
     made: tuple[tuple[NodeId, ...], tuple[NodeId, ...]],
 ) -> None:
     old, new = made
@@ -62,10 +62,9 @@ def test_as_many_may_be_missing_as_at_any_other_time(
 
 @LAWS
 @given(sides, st.data())
-def test_a_read_meets_every_write_of_whatever_side(
+def test_joint_quorums_overlap_old_joint_and_new_ones(
     made: tuple[tuple[NodeId, ...], tuple[NodeId, ...]], data: st.DataObject
 ) -> None:
-    """A joint read meets writes of the old alone, of both and of the new alone, and the reverse."""
     old, new = made
     n, owners = len(old), joint_owners(old, new)
     w = data.draw(st.integers(1, n))
@@ -96,7 +95,7 @@ def test_only_partitions_that_move_have_more_owners() -> None:
     assert rings.of(NAMES[0], 3) == frozenset(range(16))
 
 
-def test_without_a_change_all_is_the_rings() -> None:
+def test_without_a_target_the_current_ring_applies() -> None:
     three = ring_of(*NAMES[:3])
     rings = Rings(three)
     assert rings.owners(PartitionId(0), 2) == three.preference_list(PartitionId(0), 2)

@@ -1,8 +1,4 @@
-"""A hash tree against a naive oracle: the set of items itself.
-
-Hashes here are numbers of 64 bits drawn apart from each other, as `fingerprint` makes them; that
-two differ and cancel each other out has odds of 1 in 2**64, which no example meets.
-"""
+"""Merkle trees against the set of their items. Hash collisions are too rare to matter here."""
 
 import random
 
@@ -22,7 +18,7 @@ sets = st.dictionaries(keys, versions, max_size=30)
 
 
 def item_hash(key: bytes, version: int) -> int:
-    """As different for each key and version as a real one."""
+    """Return a distinct hash for each key and version."""
     return 0 if not version else fingerprint(ItemKey(key), bytes(MARK_AT) + b"%8d" % version)
 
 
@@ -34,7 +30,7 @@ def tree_of(items: Items) -> HashTree:
 
 
 def differing_leaves(one: HashTree, other: HashTree) -> set[int]:
-    """As two replicas find them: from the root down, into what differs."""
+    """Descend from the root into the differing nodes, as anti-entropy does."""
     nodes = [] if one.hash(ROOT) == other.hash(ROOT) else [ROOT]
     while nodes and not is_leaf(nodes[0]):
         nodes = [child for node in nodes for child in one.differing(node, other.children(node))]
@@ -42,7 +38,7 @@ def differing_leaves(one: HashTree, other: HashTree) -> set[int]:
 
 
 @given(sets, sets)
-def test_equal_sets_have_equal_roots_and_no_others(one: Items, other: Items) -> None:
+def test_roots_are_equal_exactly_for_equal_sets(one: Items, other: Items) -> None:
     assert (tree_of(one).hash(ROOT) == tree_of(other).hash(ROOT)) == (one == other)
 
 
@@ -54,7 +50,7 @@ def test_the_leaves_that_differ_are_those_of_items_that_differ(one: Items, other
 
 
 @given(st.lists(st.tuples(keys, st.integers(0, 3)), max_size=60), st.randoms(use_true_random=False))
-def test_a_tree_is_that_of_what_is_left_in_whatever_order(
+def test_tree_is_independent_of_update_order(
     changes: list[tuple[bytes, int]], order: random.Random
 ) -> None:
     """Version 0 removes. Changes of one key keep their order, keys are shuffled."""

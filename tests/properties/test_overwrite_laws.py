@@ -1,4 +1,4 @@
-"""A write made on a record's bytes is the write made on the record."""
+"""The overwrite fast path produces the same bytes as the general path."""
 
 import msgpack
 import pytest
@@ -28,7 +28,7 @@ from dynamo.records.record import (
 ITEM = ItemKey(b"some item")
 WINDOW = RetryWindow(64, 1000)
 STEPS = st.tuples(st.sampled_from("cab"), st.integers(-20, 200), st.integers(0, 9))
-"""Who coordinates, how many ms later, and 0 for a fence instead of a write."""
+"""The coordinator, the delay in ms, and 0 for a fence instead of a write."""
 
 
 def value_of(actor: str, counter: int, wall_ms: int) -> Value:
@@ -45,7 +45,7 @@ FIRST = written(NOTHING, UNSEEN, value_of("b", 1, 5000), "siblings", WINDOW)
     st.builds(RetryWindow, st.sampled_from([1, 12, 20, 64]), st.sampled_from([1, 1000, 100_000])),
     st.sampled_from(["siblings", "lww"]),
 )
-def test_both_make_the_same_bytes(
+def test_fast_path_matches_general_path(
     steps: list[tuple[str, int, int]], window: RetryWindow, rule: ConflictRule
 ) -> None:
     record, wall_ms, tried = FIRST, 5000, [FIRST.values[0].operation]
@@ -78,17 +78,17 @@ OTHERS = {
 
 
 @pytest.mark.parametrize("record", OTHERS.values(), ids=OTHERS.keys())
-def test_other_records_are_left_alone(record: Record) -> None:
+def test_other_records_take_the_general_path(record: Record) -> None:
     assert sole_of(encode_record(record)) is None
 
 
-def test_what_is_cut_short_is_left_alone() -> None:
+def test_truncated_records_take_the_general_path() -> None:
     data = encode_record(FIRST)
     assert not any(sole_of(data[:length]) for length in range(len(data)))
 
 
 @pytest.mark.parametrize("record", OTHERS.values(), ids=OTHERS.keys())
-def test_records_have_the_bytes_that_msgpack_gives_them(record: Record) -> None:
-    """Digests and marks on disks were made of those."""
+def test_msgspec_and_msgpack_encode_records_identically(record: Record) -> None:
+    """Stored digests and marks were computed from msgpack's bytes."""
     body = encode_record(record)[DIGEST_BYTES:]
     assert msgpack.packb(msgpack.unpackb(body)) == body

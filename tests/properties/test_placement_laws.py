@@ -1,4 +1,4 @@
-"""The laws of `dynamo.ring.placement`, against oracles that only count and enumerate."""
+"""The placement planner against brute-force oracles."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -38,7 +38,7 @@ def clusters(draw: st.DrawFn, most: int = 9) -> list[Member]:
 
 
 def even_cluster(size: int, zones: int) -> list[Member]:
-    """A cluster as it should be: one node a host, zones within one node of each other."""
+    """Return one node per host, with zone sizes that differ by at most one."""
     names = [NodeId(f"n{number}") for number in range(size)]
     return [Member(name, name, f"z{i % zones}", 1.0) for i, name in enumerate(names)]
 
@@ -48,7 +48,7 @@ def prefixes(ring: Ring, k: int) -> list[tuple[NodeId, ...]]:
 
 
 def is_spread(nodes: tuple[NodeId, ...], k: int, members: list[Member]) -> bool:
-    """Naive: no zone or host could take over from a fuller one."""
+    """Return whether no replica could move to a less used zone or host."""
     holders = {member.node: member for member in members if member.weight > 0}
     hosts_used = Counter(holders[node].host for node in nodes)
     zones_used = Counter(holders[node].zone for node in nodes)
@@ -67,7 +67,7 @@ def is_spread(nodes: tuple[NodeId, ...], k: int, members: list[Member]) -> bool:
 
 
 def missed(found: Plan, k: int) -> list[NodeId]:
-    """Naive: who stands in more or fewer prefixes than the share rounded down or up."""
+    """Return the members whose slot count is outside their rounded share."""
     counts = Counter(node for nodes in prefixes(found.ring, k) for node in nodes)
     shares = shares_of(found.ring, k)
     return [node for node, share in shares.items() if abs(counts[node] - share) > 1 - 1e-9]
@@ -75,16 +75,16 @@ def missed(found: Plan, k: int) -> list[NodeId]:
 
 @LAWS
 @given(clusters(), st.sampled_from([8, 16, 64]), st.integers(1, 4), clusters())
-def test_every_plan_obeys_the_laws(
+def test_every_plan_meets_the_invariants(
     members: list[Member], partitions: int, n: int, earlier: list[Member]
 ) -> None:
     previous = plan(earlier, partitions, n).ring
     found = plan(members, partitions, n, previous)
-    _check_laws(found, members, n)
+    _check_invariants(found, members, n)
     assert found.ring.epoch == previous.epoch + 1
 
 
-def _check_laws(found: Plan, members: list[Member], n: int) -> None:
+def _check_invariants(found: Plan, members: list[Member], n: int) -> None:
     ring = found.ring
     holders = [member for member in members if member.weight > 0]
     for k in range(1, n + 1):
@@ -120,9 +120,7 @@ def test_even_clusters_are_balanced_in_every_prefix_through_changes(
 
 @LAWS
 @given(clusters(), st.sampled_from([8, 32]), st.integers(1, 4))
-def test_a_plan_depends_on_nothing_but_its_arguments(
-    members: list[Member], partitions: int, n: int
-) -> None:
+def test_planning_is_deterministic(members: list[Member], partitions: int, n: int) -> None:
     found = plan(members, partitions, n)
     assert plan(members[::-1], partitions, n) == found
     again = plan(members, partitions, n, found.ring)
@@ -159,9 +157,7 @@ def test_a_member_that_leaves_moves_what_it_held(size: int, partitions: int, n: 
 
 @LAWS
 @given(clusters(4), st.integers(1, 3), st.data())
-def test_no_placement_that_obeys_moves_less(
-    members: list[Member], n: int, data: st.DataObject
-) -> None:
+def test_movement_is_minimal(members: list[Member], n: int, data: st.DataObject) -> None:
     orders = st.permutations(sorted(member.node for member in members))
     owners = tuple(tuple(data.draw(orders)) for _ in range(4))
     previous = Ring(1, 4, tuple(m._replace(weight=1.0) for m in members), owners, n)
@@ -179,7 +175,7 @@ def test_no_placement_that_obeys_moves_less(
 def _moves_of_all_placements(
     found: Plan, among: list[tuple[NodeId, ...]], members: list[Member], n: int, previous: Ring
 ) -> Iterator[int]:
-    """Naive: every choice of sets for the partitions, if it is spread and balanced."""
+    """Enumerate the move counts of all spread and balanced placements."""
     shares = shares_of(found.ring, n)
     legal = [
         [

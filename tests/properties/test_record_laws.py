@@ -39,7 +39,7 @@ ITEM = ItemKey(b"\0\0\0\0\0\1key\0\1")
 
 
 class Model:
-    """Three replicas that write, ship and merge; beside each the set of writes it has seen."""
+    """Three replicas, each with the set of writes that it has seen."""
 
     def __init__(self, rule: str) -> None:
         self.rule = rule
@@ -55,8 +55,7 @@ class Model:
         self.context_seen: list[frozenset[int]] = [frozenset()]
 
     def write(self, at: int, context: int, delete: bool, slow: int) -> None:
-        """A client writes at a replica with one of the contexts that were ever returned; its
-        clock is `slow` by so much."""
+        """Write with any earlier context, from a client whose clock is `slow` behind."""
         context %= len(self.contexts)
         self.operations += 1
         self.stamp += 1
@@ -74,13 +73,13 @@ class Model:
         self._attempt(number, at)
 
     def retry(self, at: int, number: int) -> None:
-        """An earlier write once more, through this replica."""
+        """Repeat an earlier write through this replica."""
         number = number % (self.operations + 1)
         if number and fate(self.records[at], self.writes[number - 1][1].operation) is None:
             self._attempt(number, at)
 
     def fence(self, at: int, number: int) -> None:
-        """Somebody asks what became of an earlier write, which this replica does not know."""
+        """Fence an earlier write that this replica has not seen."""
         number = number % (self.operations + 1)
         if number and fate(self.records[at], self.writes[number - 1][1].operation) is None:
             operation = self.writes[number - 1][1].operation
@@ -106,7 +105,7 @@ class Model:
         self.context_seen.append(self.seen[at])
 
     def ship(self, source: int, target: int) -> None:
-        """A replica's record reaches another and is merged there."""
+        """Merge one replica's record into another's."""
         incoming = decode_record(encode_record(self.records[source]))
         self.records[target] = merge(self.records[target], incoming, self.rule, WINDOW)  # type: ignore[arg-type]
         self.seen[target] |= self.seen[source]
@@ -146,8 +145,7 @@ steps_with_retries = st.lists(st.one_of(*moves_of_all, a_retry), max_size=30)
 steps_with_fences = st.lists(st.one_of(*moves_of_all, a_retry, a_fence), max_size=30)
 
 
-def played(rule: str, moves: list[tuple]) -> Model:  # type: ignore[type-arg]
-    """The model after these steps."""
+def run_steps(rule: str, moves: list[tuple]) -> Model:  # type: ignore[type-arg]
     model = Model(rule)
     for name, *arguments in moves:
         getattr(model, name)(*arguments)
@@ -157,7 +155,7 @@ def played(rule: str, moves: list[tuple]) -> Model:  # type: ignore[type-arg]
 @given(steps)
 @settings(max_examples=300)
 def test_siblings_are_exactly_the_maximal_concurrent_writes(moves: list) -> None:  # type: ignore[type-arg]
-    model = played("siblings", moves)
+    model = run_steps("siblings", moves)
     for at in range(REPLICAS):
         assert {value.payload for value in model.records[at].values} == model.expected(at)
 
@@ -165,7 +163,7 @@ def test_siblings_are_exactly_the_maximal_concurrent_writes(moves: list) -> None
 @given(steps_with_fences, st.sampled_from(["siblings", "lww"]))
 @settings(max_examples=500)
 def test_merge_is_a_join(moves: list, rule: str) -> None:  # type: ignore[type-arg]
-    a, b, c = played(rule, moves).records
+    a, b, c = run_steps(rule, moves).records
 
     def join(one: Record, other: Record) -> Record:
         return merge(one, other, rule, WINDOW)  # type: ignore[arg-type]
@@ -180,15 +178,15 @@ def test_merge_is_a_join(moves: list, rule: str) -> None:  # type: ignore[type-a
 @given(steps_with_retries)
 @settings(max_examples=300)
 def test_the_last_write_wins_whatever_clocks_and_retries_do(moves: list) -> None:  # type: ignore[type-arg]
-    model = played("lww", moves)
+    model = run_steps("lww", moves)
     for at in range(REPLICAS):
         values = [value.payload for value in siblings(model.records[at])]
         assert values == ([model.latest(at)] if model.seen[at] else [])
 
 
 @given(steps)
-def test_bytes_come_back_as_the_same_record(moves: list) -> None:  # type: ignore[type-arg]
-    for record in played("siblings", moves).records:
+def test_encoding_round_trips(moves: list) -> None:  # type: ignore[type-arg]
+    for record in run_steps("siblings", moves).records:
         data = encode_record(record)
         assert verified(data)
         assert decode_record(data) == record
@@ -198,7 +196,7 @@ def test_bytes_come_back_as_the_same_record(moves: list) -> None:  # type: ignor
 
 @given(steps, steps)
 def test_a_retry_under_another_dot_is_the_same_event(before: list, after: list) -> None:  # type: ignore[type-arg]
-    model = played("siblings", before)
+    model = run_steps("siblings", before)
     operation, stamp = operation_id(5 << 16, 9, 1), Stamp(5 << 16)
     for at in (0, 1):
         model.counters[at] += 1
@@ -220,8 +218,8 @@ def test_a_retry_under_another_dot_is_the_same_event(before: list, after: list) 
 
 
 @given(steps)
-def test_a_fence_gives_way_to_whoever_was_first(before: list) -> None:  # type: ignore[type-arg]
-    model = played("siblings", before)
+def test_applied_write_wins_over_its_fence(before: list) -> None:  # type: ignore[type-arg]
+    model = run_steps("siblings", before)
     a, b, _ = model.records
     operation = operation_id(5 << 16, 9, 1)
     fenced = voided(a, operation, Actor("n0/x"), model.counters[0] + 1, WINDOW)
@@ -235,5 +233,5 @@ def test_a_fence_gives_way_to_whoever_was_first(before: list) -> None:  # type: 
 
 
 def same(one: Record, other: Record) -> bool:
-    """Equal but for the order in which mappings were filled."""
+    """Compare records, ignoring map order."""
     return one == other

@@ -1,4 +1,4 @@
-"""Laws of tables that change: what one quorum wrote another reads, at every step."""
+"""Read and write quorums overlap at every step of a table change."""
 
 from itertools import combinations
 
@@ -23,12 +23,12 @@ def tables(draw: st.DrawFn) -> TableConfig:
 
 
 def quorums(table: TableConfig, size: int) -> list[set[int]]:
-    """Every set of owners that is one: they are the first N of a preference list."""
+    """Enumerate the quorums among the first N owners."""
     return [set(some) for some in combinations(range(table.n), size + table.extra)]
 
 
 @given(tables(), tables())
-def test_a_quorum_of_a_settling_table_is_one_before_and_one_after(
+def test_transition_quorum_satisfies_both_definitions(
     before: TableConfig, after: TableConfig
 ) -> None:
     now = stricter(before, after)
@@ -40,9 +40,7 @@ def test_a_quorum_of_a_settling_table_is_one_before_and_one_after(
 
 
 @given(tables(), tables())
-def test_who_goes_by_the_table_as_it_was_meets_who_goes_by_it_as_it_settles(
-    before: TableConfig, after: TableConfig
-) -> None:
+def test_old_and_transition_quorums_overlap(before: TableConfig, after: TableConfig) -> None:
     now = stricter(before, after)
     if before.r + before.w > before.n:
         for read in quorums(before, before.r):
@@ -52,7 +50,7 @@ def test_who_goes_by_the_table_as_it_was_meets_who_goes_by_it_as_it_settles(
 
 
 @given(tables(), tables())
-def test_a_settling_table_is_as_available_as_the_less_available_of_both(
+def test_transition_is_as_available_as_the_stricter_definition(
     before: TableConfig, after: TableConfig
 ) -> None:
     now = stricter(before, after)
@@ -63,7 +61,7 @@ def test_a_settling_table_is_as_available_as_the_less_available_of_both(
 
 
 @given(tables(), tables())
-def test_a_whole_read_shows_every_write_also_while_a_table_settles(
+def test_overlapping_read_sees_every_write_during_a_transition(
     before: TableConfig, after: TableConfig
 ) -> None:
     now = stricter(before, after)
@@ -72,8 +70,8 @@ def test_a_whole_read_shows_every_write_also_while_a_table_settles(
         assert all(read & written for read in quorums(now, now.r_whole))
 
 
-class TestOrders:
-    """Any sequence of orders against a plain list of them."""
+class TestTableCommands:
+    """Random table commands against a simple model."""
 
     orders = st.lists(
         st.tuples(
@@ -88,7 +86,7 @@ class TestOrders:
     )
 
     @given(orders)
-    def test_no_id_is_used_twice_and_what_was_dropped_is_known(
+    def test_ids_are_unique_and_drops_are_remembered(
         self, orders: list[tuple[str, str, dict[str, int]]]
     ) -> None:
         schema = founding_schema([TableConfig("a", TableId(7))])
@@ -136,15 +134,13 @@ def _done(schema: Schema, order: str, name: str, options: dict[str, int]) -> Sch
         ({"value_bytes_max": 1 << 40}, "is above"),
     ],
 )
-def test_what_would_break_a_table_is_refused_with_the_reason(
-    options: dict[str, object], reason: str
-) -> None:
+def test_invalid_change_is_rejected(options: dict[str, object], reason: str) -> None:
     schema = founding_schema([TableConfig("a", TableId(7))])
     with pytest.raises(InvalidRequest, match=reason):
         schema.altered("a", options, 3, Limits())
 
 
-def test_tables_have_a_bound() -> None:
+def test_table_count_is_limited() -> None:
     schema = founding_schema(())
     for number in range(TABLES_MAX):
         schema = schema.created(f"t{number}", {}, 3, Limits())

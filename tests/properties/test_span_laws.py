@@ -1,4 +1,4 @@
-"""Spans select what a slice of the sorted sort keys does; cursors go on where one has been left."""
+"""Key ranges match slices of the sorted keys, and cursors resume them."""
 
 import pytest
 from hypothesis import given
@@ -17,8 +17,8 @@ SORT_KEYS = st.lists(PIECES, max_size=LONGEST).map(b"".join)
 KEYS = st.lists(PIECES, min_size=1, max_size=3).map(b"".join)
 
 
-def seen(walk: RangeScan, held: list[ItemKey], page: int) -> list[ItemKey]:
-    """All that a reader is given who leaves after each page and comes back with a cursor."""
+def read_all_pages(walk: RangeScan, held: list[ItemKey], page: int) -> list[ItemKey]:
+    """Read all pages, resuming from a cursor after each."""
     found: list[ItemKey] = []
     left: RangeScan | None = walk
     while left is not None:
@@ -50,7 +50,7 @@ def test_a_query_is_a_slice_of_the_sorted_sort_keys(
     reverse: bool,
     page: int,
 ) -> None:
-    wanted = [
+    expected = [
         sort_key
         for of, sort_key in sorted(items)
         if of == key and start <= sort_key and sort_key.startswith(prefix)
@@ -67,21 +67,23 @@ def test_a_query_is_a_slice_of_the_sorted_sort_keys(
         sort_key_bytes_max=LONGEST,
     )
     held = [item_key(PARTITION, TABLE, *item) for item in items]
-    found = [parse_item_key(each)[3] for each in seen(walk, held, page)]
-    assert found == (wanted[::-1] if reverse else wanted)
+    found = [parse_item_key(each)[3] for each in read_all_pages(walk, held, page)]
+    assert found == (expected[::-1] if reverse else expected)
 
 
 @given(
     st.sets(st.tuples(st.integers(0, PARTITIONS - 1), st.integers(2, 4), KEYS, SORT_KEYS)),
     st.integers(1, 3),
 )
-def test_a_scan_is_a_table(items: set[tuple[int, int, bytes, bytes]], page: int) -> None:
+def test_scan_covers_exactly_one_table(
+    items: set[tuple[int, int, bytes, bytes]], page: int
+) -> None:
     held = [item_key(PartitionId(p), TableId(t), *item) for p, t, *item in items]  # type: ignore[arg-type]
     mine = sorted(key for key in held if parse_item_key(key)[1] == TABLE)
-    assert seen(scan_of(TABLE, PARTITIONS), held, page) == mine
+    assert read_all_pages(scan_of(TABLE, PARTITIONS), held, page) == mine
 
 
-def test_a_cursor_that_was_altered_or_is_of_another_query_is_refused() -> None:
+def test_corrupt_or_foreign_cursor_is_rejected() -> None:
     query = query_of(PARTITION, TABLE, b"alice", sort_key_bytes_max=LONGEST)
     other = query_of(PARTITION, TABLE, b"bob", sort_key_bytes_max=LONGEST)
     cursor = encode_cursor(item_key(PARTITION, TABLE, b"alice", b"x"))

@@ -32,7 +32,7 @@ steps = st.lists(
 
 
 class Model:
-    """Clocks beside the sets of events they stand for."""
+    """Clocks, each with its set of events."""
 
     def __init__(self, moves: list[tuple[str, int, int]]) -> None:
         self.clocks: list[Clock] = [(EMPTY, frozenset())]
@@ -43,7 +43,7 @@ class Model:
             getattr(self, name)(one, other)
 
     def increment(self, clock: int, actor: int) -> None:
-        """The actor, which knows its own clock and now that one too, makes an event."""
+        """Merge a clock into the actor's own and add an event."""
         name = ACTORS[actor]
         history, events = self._merged(self.own[name], self.clocks[clock % len(self.clocks)])
         self.issued[name] += 1
@@ -57,7 +57,7 @@ class Model:
         clocks.append(self._merged(clocks[one % len(clocks)], clocks[other % len(clocks)]))
 
     def crash(self, actor: int, lost: int) -> None:
-        """The actor forgets all it knew; its last `lost` events went out, nobody else has them."""
+        """Erase the actor's state, including its last `lost` events."""
         name = ACTORS[actor]
         self.issued[name] += lost
         self.forgotten[name] = self.issued[name]
@@ -97,7 +97,7 @@ def test_a_clock_is_its_events(moves: list[tuple[str, int, int]]) -> None:
 
 @given(steps, st.lists(st.integers(0, 99), min_size=1, max_size=5))
 @settings(max_examples=200)
-def test_a_merge_descends_from_every_input_and_is_the_least_that_does(
+def test_merge_is_the_least_upper_bound(
     moves: list[tuple[str, int, int]], chosen: list[int]
 ) -> None:
     clocks = Model(moves).clocks
@@ -122,7 +122,7 @@ def test_order_is_a_partial_order(moves: list[tuple[str, int, int]]) -> None:
         for b in histories:
             assert not (dominates(a, b) and dominates(b, a))
             if descends(a, b) and descends(b, a):
-                assert a == b, "one set of events has one form"
+                assert a == b, "histories have a canonical form"
             for c in histories:
                 if descends(a, b) and descends(b, c):
                     assert descends(a, c)

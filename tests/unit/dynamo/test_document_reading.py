@@ -1,4 +1,4 @@
-"""What reading a document costs: its entries are looked at a few times, however many there are."""
+"""Reading a document takes time linear in its entries."""
 
 from typing import Any
 
@@ -8,8 +8,8 @@ from dynamo.crdt.documents import parts, plain
 from dynamo.crdt.entries import Entry, Kind, packed
 
 
-class Counted:
-    """An entry that counts how often it is looked at."""
+class CountingEntry:
+    """Counts accesses to its payload."""
 
     stamp, operation = 1, b""
     looks = 0
@@ -24,8 +24,8 @@ class Counted:
 
 
 @pytest.mark.parametrize("count", [1, 200])
-def test_each_entry_is_looked_at_a_few_times(count: int) -> None:
-    entries: Any = [Counted(f"n{number}") for number in range(count)]
+def test_accesses_per_entry_are_bounded(count: int) -> None:
+    entries: Any = [CountingEntry(f"n{number}") for number in range(count)]
     assert plain(entries, (), bytes) == {"fields": {f"n{number}": 2 for number in range(count)}}
     assert [value for _, _, value in parts(entries, bytes)] == [2] * count
     assert max(entry.looks for entry in entries) <= 4

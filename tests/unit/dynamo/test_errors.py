@@ -1,4 +1,4 @@
-"""One table: every code has an exception, a fault and a status that grpc knows."""
+"""Every error code has an exception and a gRPC status."""
 
 import grpc
 import pytest
@@ -39,31 +39,31 @@ def test_a_failure_survives_the_wire(code: Code) -> None:
     assert failed(7, failure).id == 7
 
 
-def test_the_tables_have_no_other_rows_and_numbers_never_change() -> None:
+def test_code_numbers_are_stable() -> None:
     assert set(ERRORS) == set(GRPC_STATUS) == set(Code)
     assert [code.value for code in Code] == list(range(1, 16))
 
 
-def test_a_callers_fault_is_never_said_to_be_worth_another_try() -> None:
+def test_caller_errors_have_no_retryable_status() -> None:
     retryable = {"UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED"}
     for code, kind in ERRORS.items():
         assert issubclass(kind, Unavailable) == (GRPC_STATUS[code] in retryable)
 
 
-def test_a_code_of_a_later_version_is_an_unavailability() -> None:
+def test_unknown_code_maps_to_unavailable() -> None:
     message = failed(1, Failure(Code.OVERLOADED, "why"))
     later = Failed(*message[:2], 999, *message[3:])
     assert isinstance(failure_of(later).error(), Unavailable)
 
 
-def test_kinds_are_short_stable_words_and_tell_the_own_errors_apart() -> None:
+def test_error_kinds_are_short_and_distinct() -> None:
     ours = [kind for kind in all_kinds(DynamoError) if kind.__module__ == "dynamo.errors"]
     words = [kind.kind for kind in ours]
     assert len(set(words)) == len(words)
     assert all(word == word.lower() and len(word) < 30 for word in words)
 
 
-def test_an_unavailability_says_what_became_of_a_write() -> None:
+def test_unavailable_reports_the_write_outcome() -> None:
     failure = Failure(Code.QUORUM_NOT_REACHED, "", 2, 1, 3, (("n2", "gone"), ("n3", "slow")))
     error = failure.error()
     assert isinstance(error, QuorumNotReached)

@@ -14,7 +14,7 @@ steps = st.lists(
 
 
 @given(steps)
-def test_every_stamp_is_above_all_before_and_near_the_wall(
+def test_stamps_increase_and_track_wall_time(
     moves: list[tuple[str, int, int]],
 ) -> None:
     clock, wall, last, latest = HybridClock(500), WALL, 0, WALL
@@ -43,22 +43,24 @@ def test_a_stamp_beyond_the_bound_is_not_followed() -> None:
     assert stamp_ms(clock.next(WALL)) == WALL
 
 
-def test_what_is_overwritten_is_exceeded_however_far_ahead_and_drags_nothing_along() -> None:
+def test_exceeding_a_future_stamp_does_not_advance_the_clock() -> None:
     clock = HybridClock(500)
     far = WALL + 3_600_000 << LOGICAL_BITS
     assert clock.next(WALL, above=far) == far + 1
     assert stamp_ms(clock.next(WALL)) == WALL
 
 
-def test_many_stamps_of_one_millisecond_are_told_apart() -> None:
+def test_stamps_within_a_millisecond_are_distinct() -> None:
     clock = HybridClock(500)
     stamps = [clock.next(WALL) for _ in range(1000)]
     assert stamps == sorted(set(stamps))
     assert {stamp_ms(stamp) for stamp in stamps} == {WALL}
 
 
-def test_a_wall_clock_that_was_set_back_is_followed() -> None:
+def test_large_backward_step_resets_the_clock() -> None:
     clock = HybridClock(500)
     clock.next(WALL + 86_400_000)
     assert clock.next(WALL) == WALL << LOGICAL_BITS
-    assert stamp_ms(clock.next(WALL - SET_BACK_MS)) == WALL, "by less: it still rises"
+    assert stamp_ms(clock.next(WALL - SET_BACK_MS)) == WALL, (
+        "stamps still increase after a small step"
+    )

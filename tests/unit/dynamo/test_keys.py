@@ -26,7 +26,7 @@ parts = st.tuples(
 
 
 @given(parts)
-def test_a_key_is_parsed_into_what_it_was_made_of(one: tuple) -> None:  # type: ignore[type-arg]
+def test_item_key_round_trips(one: tuple) -> None:  # type: ignore[type-arg]
     key = item_key(*one)
     assert parse_item_key(key) == one
     assert (partition_of_key(key), table_of_key(key)) == one[:2]
@@ -46,8 +46,7 @@ def test_a_partitions_bounds_hold_its_keys_and_no_others(one: tuple, partition: 
 
 
 @given(parts, some_bytes, some_bytes)
-def test_items_of_one_partition_key_lie_together(one: tuple, sort: bytes, other: bytes) -> None:  # type: ignore[type-arg]
-    """Nothing of another partition key can stand between two sort keys of this one."""
+def test_items_of_one_partition_key_are_contiguous(one: tuple, sort: bytes, other: bytes) -> None:  # type: ignore[type-arg]
     partition, table, key, _ = one
     low, high = sorted([item_key(partition, table, key, s) for s in (sort, other)])
     for neighbour in (key + b"\x00", key + b"\x01", key + b"\xff", key[:-1]):
@@ -55,6 +54,6 @@ def test_items_of_one_partition_key_lie_together(one: tuple, sort: bytes, other:
             assert not low < item_key(partition, table, neighbour, b"") < high
 
 
-def test_the_layout_is_what_the_document_says() -> None:
+def test_layout_is_as_documented() -> None:
     key = item_key(PartitionId(0x0102), TableId(3), b"a\x00b", b"\x00s")
     assert key == b"\x01\x02" + b"\x00\x00\x00\x03" + b"a\x00\xffb" + b"\x00\x01" + b"\x00s"

@@ -1,4 +1,4 @@
-"""An operation id names its item, and nothing but an operation id is taken for one."""
+"""Encoding and validation of operation tokens."""
 
 from base64 import urlsafe_b64encode
 
@@ -15,9 +15,7 @@ OPERATIONS = st.binary(min_size=20, max_size=20)
 
 
 @given(TABLES, KEYS, KEYS, OPERATIONS)
-def test_what_is_encoded_is_decoded(
-    table: int, key: bytes, sort_key: bytes, operation: bytes
-) -> None:
+def test_token_round_trips(table: int, key: bytes, sort_key: bytes, operation: bytes) -> None:
     token = encode_operation(table, key, sort_key, operation)
     assert decode_operation(token) == (table, key, sort_key, operation)
     assert token.replace("-", "").replace("_", "").isalnum()
@@ -30,24 +28,24 @@ def test_the_layout_is_as_documented_for_other_languages() -> None:
 
 
 @given(st.text(max_size=80))
-def test_anything_else_is_refused(text: str) -> None:
+def test_malformed_token_is_rejected(text: str) -> None:
     with pytest.raises(InvalidRequest, match="not an operation id"):
         decode_operation(text)
 
 
 @pytest.mark.parametrize("damage", ["=", "A", "AAAA", " ", "\n"])
-def test_no_id_has_two_spellings(damage: str) -> None:
+def test_only_the_canonical_form_is_accepted(damage: str) -> None:
     token = encode_operation(1, b"key", b"", bytes(20))
     with pytest.raises(InvalidRequest):
         decode_operation(token + damage)
 
 
-def test_an_endless_word_is_refused_unread() -> None:
+def test_oversized_token_is_rejected() -> None:
     with pytest.raises(InvalidRequest):
         decode_operation("A" * 10_000_000)
 
 
-def test_keys_longer_than_any_are_the_callers_mistake() -> None:
+def test_oversized_keys_are_rejected() -> None:
     longest = encode_operation(1, bytes(16384), bytes(16384), bytes(20))
     assert len(decode_operation(longest).sort_key) == 16384
     with pytest.raises(KeyTooLarge, match="16385"):

@@ -1,4 +1,4 @@
-"""Tokens come back when they are due: never early, in order, each once."""
+"""Timers fire once, in order and never early."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -29,7 +29,7 @@ def test_no_token_is_early_late_or_lost(
         assert set(wheel.due(1000.0)) == set(waiting)
 
 
-def test_tokens_of_one_moment_come_in_the_order_of_their_making() -> None:
+def test_equal_deadlines_fire_in_insertion_order() -> None:
     wheel: TimerWheel[str] = TimerWheel(5.0)
     for token in ("first", "second", "third"):
         wheel.add(7.0, token)
@@ -49,7 +49,7 @@ def test_the_deadline_is_a_time_at_which_something_is_due() -> None:
     assert wheel.deadline() is None
 
 
-def test_only_timers_that_nobody_waits_for_are_skipped() -> None:
+def test_only_stale_timers_are_skipped() -> None:
     wheel: TimerWheel[int] = TimerWheel(5.0)
     for token in (1, 11, 12, 21):
         wheel.add(token, token)

@@ -1,4 +1,4 @@
-"""From a client's write and the coordinator's record to what is shipped, or a refusal."""
+"""Validation and record building at the coordinator."""
 
 from dataclasses import replace
 
@@ -63,7 +63,7 @@ def sent(cluster: KernelCluster, **changes: object) -> Failure:
     ],
     ids=lambda value: value.name if isinstance(value, Code) else "-".join(value),
 )
-def test_a_wrong_request_changes_nothing(changes: dict[str, object], code: Code) -> None:
+def test_invalid_request_changes_nothing(changes: dict[str, object], code: Code) -> None:
     cluster = small()
     failure = sent(cluster, **changes)
     assert failure.code == code
@@ -82,7 +82,7 @@ def test_one_sibling_too_many_is_refused_but_a_merge_and_a_delete_are_not() -> N
     done(cluster.put("n1", KEY, b"3"))
 
 
-def test_a_record_over_its_limit_takes_deletes_only() -> None:
+def test_oversized_record_accepts_only_deletes() -> None:
     config = replace(builtin(3), partitions=16, timing=PRESETS["test"])
     limits = replace(config.limits, value_bytes_max=1 << 10, record_bytes_max=66 << 10)
     cluster = KernelCluster(3, replace(config, limits=limits))
@@ -101,7 +101,7 @@ def test_a_context_of_another_table_is_refused() -> None:
 
 
 def test_a_context_of_another_key_is_refused() -> None:
-    """It would overwrite there what its holder never saw."""
+    """It would replace values that the writer never saw."""
     cluster = KernelCluster()
     context = done(cluster.put("n1", KEY, b"v"))
     done(cluster.put("n1", b"bob", b"unseen"))
@@ -117,7 +117,7 @@ def test_a_context_that_covers_what_this_node_never_issued_is_refused() -> None:
     assert refused(cluster.put("n1", KEY, b"v", context)).code == Code.INVALID_CONTEXT
 
 
-def test_a_retry_at_its_coordinator_ships_the_record_as_it_is() -> None:
+def test_retry_replicates_the_existing_record() -> None:
     cluster = KernelCluster()
     operation = cluster.operation()
     done(cluster.put("n1", KEY, b"once", None, operation))
@@ -126,7 +126,7 @@ def test_a_retry_at_its_coordinator_ships_the_record_as_it_is() -> None:
     assert cluster.record("n2", KEY) == before
 
 
-def test_a_retry_too_old_to_be_told_from_a_new_write_is_not_applied() -> None:
+def test_retry_below_the_watermark_is_refused() -> None:
     cluster = KernelCluster()
     ancient = cluster.operation()
     context = None
@@ -138,7 +138,7 @@ def test_a_retry_too_old_to_be_told_from_a_new_write_is_not_applied() -> None:
     assert cluster.values("n1", KEY, r=3) == [b"99"]
 
 
-def test_too_few_owners_in_reach_is_said_before_anything_is_written() -> None:
+def test_unreachable_quorum_fails_before_writing() -> None:
     cluster = KernelCluster()
     cluster.crash("n2")
     cluster.crash("n3")

@@ -1,4 +1,4 @@
-"""A hash tree's numbers: who is whose child, what a change costs, what a tree takes."""
+"""Merkle tree node numbering, updates and size."""
 
 import pytest
 
@@ -17,7 +17,7 @@ from dynamo.merkle.tree import (
 )
 
 
-def test_every_node_but_the_root_is_somebodys_child() -> None:
+def test_every_node_but_the_root_has_a_parent() -> None:
     children = [first_child(node) + i for node in range(FIRST_LEAF) for i in range(FANOUT)]
     assert sorted(children) == list(range(1, NODES))
     assert [node for node in range(NODES) if is_leaf(node)] == list(range(FIRST_LEAF, NODES))
@@ -29,7 +29,7 @@ def test_a_leaf_has_no_children() -> None:
 
 
 @pytest.mark.parametrize("leaf", [0, 1, FANOUT - 1, FANOUT, LEAVES - 1])
-def test_a_change_shows_on_the_way_to_the_root_and_nowhere_else(leaf: int) -> None:
+def test_change_affects_only_the_path_to_the_root(leaf: int) -> None:
     tree = HashTree()
     tree.change(leaf, 0, 7)
     changed = [node for node in range(NODES) if tree.hash(node)]
@@ -55,12 +55,12 @@ def test_the_largest_hash_fits() -> None:
     assert other.differing(ROOT, one.children(ROOT)) == [1]
 
 
-def test_256_trees_take_little() -> None:
+def test_memory_of_256_trees() -> None:
     assert TREE_BYTES * 256 < 2.2 * (1 << 20)
 
 
-def test_leaves_are_taken_evenly_and_from_the_whole_key() -> None:
-    """Keys of one partition begin alike and often count up."""
+def test_keys_spread_evenly_over_leaves() -> None:
+    """Keys of one partition share a prefix and are often sequential."""
     taken = [0] * LEAVES
     for number in range(64 * LEAVES):
         taken[leaf_of(b"\x00\x07\x00\x00\x00\x01key-%d\x00\x01" % number)] += 1

@@ -1,4 +1,4 @@
-"""What a fingerprint sees of a record and what it does not."""
+"""Which parts of a record affect its fingerprint."""
 
 import mmh3
 import pytest
@@ -20,7 +20,7 @@ def hashed(record: Record, key: ItemKey = KEY) -> int:
     return fingerprint(key, encode_record(record))
 
 
-def test_nothing_is_zero_and_something_is_64_bits_of_anything() -> None:
+def test_only_a_missing_record_hashes_to_zero() -> None:
     assert fingerprint(KEY, None) == 0
     assert 0 < hashed(RECORD) < 1 << 64
 
@@ -35,7 +35,7 @@ def test_nothing_is_zero_and_something_is_64_bits_of_anything() -> None:
     ],
     ids=["another order of actors", "of values", "a floor", "a remembered operation"],
 )
-def test_what_replicas_hold_each_in_its_own_way_makes_no_difference(same: Record) -> None:
+def test_replica_local_details_are_ignored(same: Record) -> None:
     assert encode_record(same) != encode_record(RECORD)
     assert hashed(same) == hashed(RECORD)
 
@@ -50,16 +50,16 @@ def test_what_replicas_hold_each_in_its_own_way_makes_no_difference(same: Record
     ],
     ids=["a dot more", "a gap", "a value less", "all overwritten"],
 )
-def test_what_a_repair_would_change_makes_one(other: Record) -> None:
+def test_version_differences_change_the_fingerprint(other: Record) -> None:
     assert hashed(other) != hashed(RECORD)
 
 
-def test_the_same_record_under_another_key_is_another_item() -> None:
+def test_key_changes_the_fingerprint() -> None:
     assert hashed(RECORD, ItemKey(KEY + b"s")) != hashed(RECORD)
 
 
 @pytest.mark.parametrize("body", [b"", b"\xc1", b"\x93\x01\x02\x03", b"\x96" + bytes(6)])
-def test_what_is_no_record_has_a_hash_as_well(body: bytes) -> None:
+def test_malformed_record_has_a_fingerprint(body: bytes) -> None:
     data = mmh3.mmh3_x64_128_digest(body)[:8] + body
     assert fingerprint(KEY, data) not in (0, hashed(RECORD))
     assert fingerprint(KEY, data) == fingerprint(KEY, bytes(data))

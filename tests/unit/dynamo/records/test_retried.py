@@ -1,4 +1,4 @@
-"""Operations that were tried more than once: remembered beyond the window, within bounds."""
+"""Retried operation ids have a longer, bounded window."""
 
 import pytest
 
@@ -41,7 +41,7 @@ def value(actor: Actor, counter: int, ms: int) -> Value:
 def put(
     record: Record, ms: int, seen: CausalContext | None = None, *, retried: bool = False
 ) -> Record:
-    """Written by n2 at that time, in place of all that is there."""
+    """Replace all values through n2."""
     counter = record.history.vector.get(N2, 0) + 1
     seen = seen_by_reader(record) if seen is None else seen
     new = value(N2, counter, ms)
@@ -54,17 +54,19 @@ def after(record: Record, *times: int) -> Record:
     return record
 
 
-def test_a_first_attempt_that_a_partition_hid_stays_overwritten() -> None:
-    """n1 was cut off with it; the second attempt was replaced, and twenty more writes came."""
+def test_partitioned_first_attempt_stays_replaced() -> None:
+    """n1 holds the first attempt; the retry is replaced, and twenty more writes follow."""
     hidden = Record(History({N1: 1}, NO_GAPS), 0, {}, (value(N1, 1, 5),))
     record = after(put(NOTHING, 5, retried=True), *range(6, 26))
     assert fate(record, operation(5)) is not None
     assert merge(record, hidden, "siblings", WINDOW).values == record.values
     unmarked = after(put(NOTHING, 5), *range(6, 26))
-    assert len(merge(unmarked, hidden, "siblings", WINDOW).values) == 2, "it is not told from a new"
+    assert len(merge(unmarked, hidden, "siblings", WINDOW).values) == 2, (
+        "an unmarked attempt looks like a new write"
+    )
 
 
-def test_the_mark_alone_is_news() -> None:
+def test_retry_mark_is_replicated() -> None:
     record = put(NOTHING, 5)
     marked = tried_again(record, operation(5), WINDOW)
     assert not supersedes(record, marked)
@@ -72,14 +74,14 @@ def test_the_mark_alone_is_news() -> None:
     assert merge(record, marked, "siblings", WINDOW) == marked
 
 
-def test_it_is_kept_by_those_who_have_evicted_others() -> None:
+def test_retried_id_survives_pruning() -> None:
     record = after(put(NOTHING, 5, retried=True), *range(6, 26))
     assert record.retried == (operation(5),)
     assert len(record.operations) == WINDOW.operations_max + 1
     assert forgotten(record, operation(6))
 
 
-def test_no_more_are_kept_than_the_bound() -> None:
+def test_retried_ids_are_bounded() -> None:
     record = NOTHING
     for ms in range(1, RETRIED_MAX + 40):
         record = put(record, ms, retried=True)
@@ -88,7 +90,7 @@ def test_no_more_are_kept_than_the_bound() -> None:
     assert len(record.operations) <= RETRIED_MAX + WINDOW.operations_max
 
 
-def test_none_is_kept_for_longer_than_an_hour_of_the_item() -> None:
+def test_retried_ids_expire_after_an_hour() -> None:
     record = put(NOTHING, 5, retried=True)
     assert after(record, RETRIED_MS).retried == (operation(5),)
     record = after(record, *range(RETRIED_MS + 6, RETRIED_MS + 20))
@@ -96,14 +98,14 @@ def test_none_is_kept_for_longer_than_an_hour_of_the_item() -> None:
     assert fate(record, operation(5)) is None
 
 
-def test_it_survives_its_bytes() -> None:
+def test_retry_marks_round_trip() -> None:
     record = after(put(NOTHING, 5, retried=True), 6)
     assert decode_record(encode_record(record)) == record
     assert decode_record(encode_record(put(NOTHING, 5))) == put(NOTHING, 5)
 
 
 @pytest.mark.parametrize("most", [*range(1, 13), 64])
-def test_the_newest_ids_stay_however_few_may(most: int) -> None:
+def test_smallest_window_keeps_the_newest_ids(most: int) -> None:
     window, record = RetryWindow(most, 1000), NOTHING
     for ms in range(1, 100):
         new = value(N2, ms, ms)

@@ -1,4 +1,4 @@
-"""The cheapest flow against graphs small enough to solve by hand, and against brute force."""
+"""Minimum-cost flow on small graphs and against brute force."""
 
 from itertools import permutations
 from random import Random
@@ -6,7 +6,7 @@ from random import Random
 from dynamo.ring.flow import Network
 
 
-def test_the_cheap_path_is_filled_before_the_dear_one() -> None:
+def test_cheaper_path_is_filled_first() -> None:
     net = Network()
     source, cheap, dear, sink = (net.add_node() for _ in range(4))
     net.add_arc(source, cheap, 2)
@@ -17,7 +17,7 @@ def test_the_cheap_path_is_filled_before_the_dear_one() -> None:
     assert (net.flow(via_cheap), net.flow(via_dear)) == (2, 1)
 
 
-def test_an_earlier_choice_is_taken_back_when_a_later_one_needs_it() -> None:
+def test_flow_is_rerouted_through_reverse_arcs() -> None:
     net = Network()
     source, one, two, left, right, sink = (net.add_node() for _ in range(6))
     for worker in (one, two):
@@ -31,7 +31,7 @@ def test_an_earlier_choice_is_taken_back_when_a_later_one_needs_it() -> None:
     assert [net.flow(arc) for arc in (one_left, one_right, two_left)] == [0, 1, 1]
 
 
-def test_a_sink_out_of_reach_gets_nothing() -> None:
+def test_unreachable_sink_gets_no_flow() -> None:
     net = Network()
     source, sink = net.add_node(), net.add_node()
     assert net.fill(source, sink) == 0

@@ -23,7 +23,7 @@ def test_token_vectors(table: int, key: bytes, token: int) -> None:
 
 
 @pytest.mark.parametrize("table", [-1, TABLE_ID_MAX + 1])
-def test_a_table_id_that_is_no_seed_is_refused(table: int) -> None:
+def test_out_of_range_table_id_is_rejected(table: int) -> None:
     with pytest.raises((ValueError, OverflowError)):
         token_of(TableId(table), b"key")
 

@@ -1,4 +1,4 @@
-"""Plans for clusters as operators build them."""
+"""Placement plans for typical clusters."""
 
 import time
 
@@ -52,7 +52,7 @@ def test_replacing_a_node_moves_only_its_slots() -> None:
     assert {move.node for move in after.ring.gains(before, 3)} == {"n9"}
 
 
-def test_a_lost_members_load_falls_on_everybody() -> None:
+def test_failed_members_load_spreads_over_all_others() -> None:
     ring = plan(cluster(8), 256, 3).ring
     heirs = {ring.fallbacks(partition, 3)[0] for partition in ring.primaries_of(NodeId("n1"), 3)}
     mates = {
@@ -82,11 +82,11 @@ def test_fallbacks_go_to_unused_zones_first() -> None:
         (cluster(5, zones=3, n1=50), 64, "n1 should hold"),
     ],
 )
-def test_what_cannot_be_had_is_named(members: list[Member], partitions: int, words: str) -> None:
+def test_unmet_goals_are_reported(members: list[Member], partitions: int, words: str) -> None:
     assert any(words in sentence for sentence in plan(members, partitions, 3).unsatisfied)
 
 
-def test_a_fitting_cluster_has_nothing_unsatisfied() -> None:
+def test_adequate_cluster_has_no_warnings() -> None:
     assert plan(cluster(6, zones=3), 64, 3).unsatisfied == ()
 
 
@@ -97,7 +97,7 @@ def test_fewer_members_than_n_make_shorter_lists() -> None:
         assert ring.fallbacks(PartitionId(partition), 3) == ("n3",)
 
 
-def test_a_larger_n_adds_places_and_keeps_the_old_ones() -> None:
+def test_larger_n_keeps_existing_replicas() -> None:
     before = plan(cluster(6), 64, 2).ring
     after = plan(cluster(6), 64, 3, before)
     assert after.moved == (0, 0, 64)

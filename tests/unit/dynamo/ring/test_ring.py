@@ -1,4 +1,4 @@
-"""The ring as a value: its lists, its form on the wire, and what is refused."""
+"""Ring lookups, serialization and validation."""
 
 from typing import Any
 
@@ -51,7 +51,7 @@ def test_the_value_survives_a_round_trip_as_tuples_and_as_lists() -> None:
     assert Ring.from_value(listed(ring().as_value())) == ring()
 
 
-def test_the_digest_tells_contents_apart() -> None:
+def test_digest_depends_on_content() -> None:
     variants = [
         ring(),
         ring(epoch=4),
@@ -64,7 +64,7 @@ def test_the_digest_tells_contents_apart() -> None:
     assert len({variant.digest() for variant in variants}) == len(variants)
 
 
-def test_a_weight_written_as_a_whole_number_is_the_same_ring() -> None:
+def test_integer_and_float_weights_are_equal() -> None:
     whole = ring(members=tuple(Member(m.node, m.host, m.zone, 1) for m in ring().members))
     assert whole.digest() == ring().digest()
     assert Ring.from_value(whole.as_value()) == ring()
@@ -92,7 +92,7 @@ def test_gains_name_what_must_be_copied() -> None:
         ({"members": (member("a"), member("b", float("nan")), member("c"))}, "weight"),
     ],
 )
-def test_an_illegal_ring_is_refused_with_a_sentence(changes: dict[str, Any], sentence: str) -> None:
+def test_invalid_ring_is_rejected(changes: dict[str, Any], sentence: str) -> None:
     with pytest.raises(InvalidRequest, match=sentence):
         ring(**changes).validate()
 
@@ -113,6 +113,6 @@ def test_an_illegal_ring_is_refused_with_a_sentence(changes: dict[str, Any], sen
         [1, 3, 10**9, 1, [["a", "h", "z", 1.0]], [[0], [0]]],
     ],
 )
-def test_a_value_that_is_no_ring_is_refused(value: object) -> None:
+def test_malformed_value_is_rejected(value: object) -> None:
     with pytest.raises(InvalidRequest):
         Ring.from_value(value)

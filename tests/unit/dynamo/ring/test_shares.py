@@ -22,7 +22,7 @@ def test_shares_follow_weights() -> None:
     assert found == pytest.approx([1 / 8, 2 / 8, 5 / 8])
 
 
-def test_what_a_heavy_member_cannot_take_goes_to_the_others_by_weight() -> None:
+def test_excess_of_a_capped_member_is_shared_by_weight() -> None:
     found = shares(2, ("a", "1", "z", 1), ("b", "2", "z", 2), ("c", "3", "z", 9))
     assert found == pytest.approx([1 / 3, 2 / 3, 1])
 
@@ -44,7 +44,7 @@ def test_hosts_are_used_twice_only_after_all_are_used() -> None:
     assert shares(3, *members) == pytest.approx([1, 1, 1])
 
 
-def test_a_light_zone_gets_its_replica_all_the_same() -> None:
+def test_light_zone_still_gets_a_replica() -> None:
     found = shares(3, ("a", "1", "x", 0.01), ("b", "2", "y", 1), ("c", "3", "y", 1))
     assert found == pytest.approx([1, 1, 1])
 
@@ -54,7 +54,7 @@ def test_extreme_weights_stay_finite_and_complete() -> None:
     assert sum(found) == pytest.approx(1)
 
 
-def test_bounds_round_down_and_up_and_forgive_float_noise() -> None:
+def test_slot_bounds_tolerate_float_error() -> None:
     assert slot_bounds(2 / 3, 256) == (170, 171)
     assert slot_bounds(0.75 + 1e-12, 256) == (192, 192)
     assert slot_bounds(0.75 - 1e-12, 256) == (192, 192)

@@ -1,4 +1,4 @@
-"""One node's disk, as the storage tests use it: a log's files and a table on one power supply."""
+"""A log and table on one simulated disk, for storage tests."""
 
 from random import Random
 
@@ -17,11 +17,11 @@ SMALL = EngineOptions(
     slice_bytes=1000,
     disk_reserve_bytes=0,
 )
-"""Everything happens within a few dozen writes."""
+"""Small enough for rollover and checkpoints within a few dozen writes."""
 
 
 class PoweredTable(MemoryTable):
-    """A table whose writes are calls of the simulated disk: they happen in whole or not at all."""
+    """A table whose atomic writes count as disk calls, so power can fail at each."""
 
     def __init__(self, files: SimulatedFiles) -> None:
         super().__init__()
@@ -43,7 +43,7 @@ class StorageWorld:
         self.engine = LogEngine(self.files, self.table, options)
 
     def open(self) -> Recovery:
-        """A new process on the same disk."""
+        """Reopen the engine on the same disk."""
         self.engine = LogEngine(self.files, self.table, self.options)
         return self.engine.open()
 
@@ -60,7 +60,7 @@ class StorageWorld:
         return self.engine.get(ItemKey(key))
 
     def group(self) -> list[object]:
-        """Make everything that waits durable."""
+        """Sync all pending writes."""
         tokens: list[object] = []
         while (group := self.engine.take_group()) is not None:
             group.run()

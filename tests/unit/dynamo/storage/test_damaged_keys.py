@@ -1,4 +1,4 @@
-"""The list of damaged keys: bounded, and shorter again when they are written."""
+"""The list of damaged keys is bounded, and rewriting a key removes it."""
 
 import pytest
 from storage_world import StorageWorld
@@ -7,7 +7,7 @@ from dynamo.errors import CorruptData
 from dynamo.storage import engine
 
 
-def test_only_so_many_are_noted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_damaged_keys_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(engine, "DAMAGED_KEYS_MAX", 5)
     world = StorageWorld()
     world.open()
@@ -21,4 +21,4 @@ def test_only_so_many_are_noted(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(world.engine.damaged_keys) == 5
     assert world.engine.figures().damaged_keys == 5
     world.write(dict.fromkeys(keys[:3], b"repaired"))
-    assert world.engine.figures().damaged_keys == 2, "the gauge tells what is not repaired yet"
+    assert world.engine.figures().damaged_keys == 2, "the gauge counts unrepaired keys"

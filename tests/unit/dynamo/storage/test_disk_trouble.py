@@ -19,9 +19,9 @@ REAL = EngineOptions(segment_bytes=1 << 16, disk_reserve_bytes=0)
 
 @pytest.fixture
 def world() -> StorageWorld:
-    made = StorageWorld()
-    made.open()
-    return made
+    storage = StorageWorld()
+    storage.open()
+    return storage
 
 
 def fill_the_log(world: StorageWorld) -> None:
@@ -50,7 +50,7 @@ def test_after_a_failed_write_or_sync_the_log_refuses_everything(
     assert world.contents() == {b"kept": b"1"}
 
 
-def test_a_failed_sync_of_the_interval_is_as_final() -> None:
+def test_failed_interval_sync_is_fatal() -> None:
     world = StorageWorld(SMALL._replace(durability="interval"))
     world.open()
     world.write({b"a": b"1"})
@@ -78,7 +78,7 @@ def test_a_full_disk_refuses_writes_and_heals_once_there_is_room(world: StorageW
     assert world.contents() == before
 
 
-def test_a_group_that_found_no_room_can_be_run_again(world: StorageWorld) -> None:
+def test_group_can_be_retried_after_disk_full(world: StorageWorld) -> None:
     world.files.capacity_bytes = 4096
     world.write({b"a": bytes(1500)})
     world.put(b"b", bytes(1900), "b")
@@ -91,7 +91,7 @@ def test_a_group_that_found_no_room_can_be_run_again(world: StorageWorld) -> Non
     assert world.engine.synced(group) == ["b"]
 
 
-def test_a_full_disk_is_no_reason_not_to_start(world: StorageWorld) -> None:
+def test_engine_opens_on_a_full_disk(world: StorageWorld) -> None:
     world.write({b"a": b"1"})
     world.files.capacity_bytes = 0
     recovery = world.open()
@@ -114,7 +114,7 @@ def test_the_reserve_is_for_checkpoints_and_deletes(world: StorageWorld) -> None
     assert engine.refusal() == "disk full"
 
 
-def test_a_checkpoint_that_found_no_room_keeps_everything(world: StorageWorld) -> None:
+def test_failed_checkpoint_loses_nothing(world: StorageWorld) -> None:
     world.write({b"a": b"1", b"b": b"1"})
     checkpoint = world.engine.begin_checkpoint()
     assert checkpoint is not None
@@ -139,14 +139,14 @@ def test_nothing_reaches_the_table_before_the_log_has_synced_it() -> None:
     world.put(b"b", b"2")
     world.engine.sync()
     checkpoint = world.engine.begin_checkpoint()
-    assert checkpoint is not None, "what came after the freeze is not in it"
+    assert checkpoint is not None, "writes after the freeze are excluded"
     for step in checkpoint.slices():
         step()
     world.engine.checkpointed(checkpoint)
     assert list(world.table.values) == [b"a"]
 
 
-def test_a_write_that_waits_holds_up_the_checkpoint_that_froze_it(world: StorageWorld) -> None:
+def test_checkpoint_waits_for_pending_writes(world: StorageWorld) -> None:
     world.put(b"a", b"1")
     assert world.engine.begin_checkpoint() is None
     assert world.engine.checkpoint_due()
@@ -160,7 +160,7 @@ def test_a_damaged_value_is_caught_and_named(world: StorageWorld) -> None:
     world.table.values[b"bad"] = b"valve" + world.table.values[b"bad"][5:]
     with pytest.raises(CorruptData, match="bad"):
         world.get(b"bad")
-    assert world.contents() == {b"good": b"value"}, "to an exchange it looks missing"
+    assert world.contents() == {b"good": b"value"}, "anti-entropy sees the value as missing"
     assert list(world.engine.damaged_keys) == [b"bad"]
     world.write({b"bad": b"repaired"})
     assert world.get(b"bad") == b"repaired"
@@ -190,7 +190,7 @@ def test_a_damaged_lmdb_value_is_caught(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_a_table_that_is_no_table_is_corrupt_data(tmp_path: Path) -> None:
+def test_invalid_table_file_raises_corrupt_data(tmp_path: Path) -> None:
     (tmp_path / "table").mkdir()
     (tmp_path / "table" / "data.mdb").write_bytes(b"\x07" * 40_000)
     with pytest.raises(CorruptData):
@@ -199,7 +199,7 @@ def test_a_table_that_is_no_table_is_corrupt_data(tmp_path: Path) -> None:
     open_engine_again.release()
 
 
-def test_a_table_that_is_full_says_so(tmp_path: Path) -> None:
+def test_full_table_raises_disk_full(tmp_path: Path) -> None:
     table = LmdbTable(str(tmp_path), map_bytes=1 << 17)
     with pytest.raises(DiskFull):
         table.write([(b"%06d" % number, bytes(1000)) for number in range(500)], {})
@@ -208,7 +208,7 @@ def test_a_table_that_is_full_says_so(tmp_path: Path) -> None:
     table.close()
 
 
-def test_two_openers_of_one_directory(tmp_path: Path) -> None:
+def test_directory_lock_is_exclusive(tmp_path: Path) -> None:
     engine, _ = open_engine(str(tmp_path), REAL)
     with pytest.raises(DirectoryInUse, match="in use by another process"):
         open_engine(str(tmp_path), REAL)

@@ -1,4 +1,4 @@
-"""What every engine promises, whatever it stands on."""
+"""The contract shared by all engines."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -46,10 +46,10 @@ ENGINES: list[Callable[[Path], Engine]] = [in_memory, on_simulated_disk, on_real
 
 @pytest.fixture(params=ENGINES, ids=lambda make: make.__name__)
 def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engine]:
-    made: Engine = request.param(tmp_path)
-    assert made.open().fresh
-    yield made
-    made.close()
+    instance: Engine = request.param(tmp_path)
+    assert instance.open().fresh
+    yield instance
+    instance.close()
 
 
 def key(name: str) -> ItemKey:
@@ -82,8 +82,8 @@ def test_a_put_is_visible_at_once_and_its_token_comes_back_once_durable(engine: 
     assert engine.take_group() is None
 
 
-def test_what_is_durable_is_known_by_key(engine: Engine) -> None:
-    """Waiting, under way, and in groups that are full: not yet."""
+def test_durability_is_tracked_per_key(engine: Engine) -> None:
+    """Writes in pending, sealed and in-flight groups are not durable."""
     engine.put(key("a"), b"1", None)
     assert not engine.is_durable(key("a"))
     assert engine.is_durable(key("b"))
@@ -101,7 +101,7 @@ def test_what_is_durable_is_known_by_key(engine: Engine) -> None:
     assert all(engine.is_durable(key(name)) for name in "abc")
 
 
-def test_what_has_become_durable_is_told_in_order(engine: Engine) -> None:
+def test_durable_changes_are_listed_in_order(engine: Engine) -> None:
     start = engine.changed(-1, 10)
     assert start == ((), start.upto, 0, False)
     engine.put(key("b"), b"1", None)
@@ -122,7 +122,7 @@ def test_what_has_become_durable_is_told_in_order(engine: Engine) -> None:
     assert engine.changed(page.upto, 10).reaches
 
 
-def test_a_register_is_remembered_as_it_was_after_each_group(engine: Engine) -> None:
+def test_register_history_has_a_record_per_group(engine: Engine) -> None:
     place, other = register_key(key("a")), register_key(key("b"))
     start = engine.changed(-1, 10).upto
     for number in range(4):
@@ -134,7 +134,7 @@ def test_a_register_is_remembered_as_it_was_after_each_group(engine: Engine) -> 
         run_checkpoint(engine)
     assert engine.written(place, start) == ((b"0", b"1", b"2", b"3"), True)
     assert engine.written(other, start) == ((), True)
-    assert engine.written(place, 0).reaches, "that is all there ever was"
+    assert engine.written(place, 0).reaches, "the history is complete"
     engine.delete(place, None)
     run_groups(engine)
     assert len(engine.written(place, start).records) == 4
@@ -146,7 +146,7 @@ def test_writes_during_a_group_wait_for_the_next(engine: Engine) -> None:
     assert group is not None
     engine.put(key("a"), b"2", 2)
     engine.delete(key("b"), 3)
-    assert engine.take_group() is None, "one is under way"
+    assert engine.take_group() is None, "a group is in flight"
     group.run()
     assert engine.synced(group) == [1]
     assert run_groups(engine) == [2, 3]
@@ -168,7 +168,7 @@ def test_an_empty_record_is_not_an_absent_one(engine: Engine) -> None:
     assert engine.scan(*EVERYTHING, 9) == [(key("a"), b"")]
 
 
-def test_a_removal_hides_what_lies_below(engine: Engine) -> None:
+def test_removal_hides_older_layers(engine: Engine) -> None:
     engine.put(key("a"), b"1", 1)
     run_groups(engine)
     run_checkpoint(engine)
@@ -194,7 +194,7 @@ def test_a_scan_excludes_both_bounds_and_fills_its_limit_past_removals(engine: E
     assert engine.scan(key("h"), key("a"), 9) == []
 
 
-def test_a_scan_goes_down_as_well(engine: Engine) -> None:
+def test_reverse_scan(engine: Engine) -> None:
     for name in "abcdefgh":
         engine.put(key(name), name.encode(), name)
     run_groups(engine)
@@ -208,12 +208,12 @@ def test_a_scan_goes_down_as_well(engine: Engine) -> None:
     assert engine.scan(key("h"), key("a"), 9, reverse=True) == []
 
 
-def test_states_of_the_node_are_apart_from_the_records(engine: Engine) -> None:
+def test_metadata_is_separate_from_records(engine: Engine) -> None:
     assert engine.get_meta("boot") is None
     engine.put_meta("boot", b"7", "token")
     engine.put_meta("peers", b"")
     assert engine.get_meta("boot") == b"7"
-    assert run_groups(engine) == ["token"], "a state without a token gives none back"
+    assert run_groups(engine) == ["token"], "metadata without a token returns none"
     run_checkpoint(engine)
     assert (engine.get_meta("boot"), engine.get_meta("peers")) == (b"7", b"")
     assert engine.get(key("boot")) is None
@@ -256,7 +256,7 @@ def test_full_memory_is_refused_until_a_checkpoint(engine: Engine) -> None:
         assert not engine.checkpoint_due()
 
 
-def test_a_clean_close_gives_back_the_tokens_that_waited(tmp_path: Path) -> None:
+def test_clean_close_returns_pending_tokens(tmp_path: Path) -> None:
     for make in ENGINES:
         engine = make(tmp_path / make.__name__)
         engine.open()
@@ -323,8 +323,8 @@ def take(engine: Engine, expected: dict[bytes, bytes], step: tuple[object, ...])
             assert engine.scan(*span, limit, reverse=True) == rows[::-1][:limit]
 
 
-def test_what_is_pinned_stays_as_it_was(engine: Engine) -> None:
-    """Through overwriting, removals, new keys, checkpoints that end or fail, and long keys."""
+def test_pinned_view_is_stable(engine: Engine) -> None:
+    """Across overwrites, removals, new and long keys, and finished or failed checkpoints."""
     names = [f"{number:03}" + "x" * (600 * (number % 2)) for number in range(60)]
     for name in names[:40]:
         engine.put(key(name), b"old", None)

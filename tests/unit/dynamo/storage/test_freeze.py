@@ -5,13 +5,12 @@ from random import Random
 from storage_world import StorageWorld
 
 
-def test_what_is_written_after_the_freeze_is_in_no_group_that_the_checkpoint_covers() -> None:
-    """The simulator found it: a write that joined the waiting group after the freeze was neither
-    in the checkpoint nor, for its number, in the log that a start replays."""
+def test_writes_after_the_freeze_go_to_a_later_group() -> None:
+    """A write that joined a covered group would be in neither the checkpoint nor the replayed log."""
     world = StorageWorld()
     world.open()
     world.put(b"a", b"before")
-    assert world.engine.begin_checkpoint() is None, "the log has still to sync what is frozen"
+    assert world.engine.begin_checkpoint() is None, "the frozen writes are not synced yet"
     world.put(b"a", b"after")
     assert world.group()
     world.checkpoint()

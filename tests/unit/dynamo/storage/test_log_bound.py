@@ -1,9 +1,9 @@
-"""The log does not grow with time: at its bound a checkpoint is due, and its segments come back."""
+"""Log growth triggers checkpoints, which recycle its segments."""
 
 from storage_world import SMALL, StorageWorld
 
 
-def test_overwriting_for_ever_does_not_grow_the_log() -> None:
+def test_overwrites_do_not_grow_the_log() -> None:
     world = StorageWorld()
     world.open()
     checkpoints = 0
@@ -15,5 +15,5 @@ def test_overwriting_for_ever_does_not_grow_the_log() -> None:
             checkpoints += 1
         segments.append(len(world.segments()))
         assert world.engine.figures().log_bytes <= SMALL.log_bytes_max + SMALL.group_bytes_max
-    assert checkpoints > 5, "memory alone, one record, would never have asked for one"
+    assert checkpoints > 5, "the log triggers checkpoints although the memtable is small"
     assert max(segments) <= 2 + 2 * SMALL.log_bytes_max // SMALL.segment_bytes

@@ -1,4 +1,4 @@
-"""The log takes little of the system's cache, and never makes it read in order to write."""
+"""The log uses little page cache and causes no read-before-write."""
 
 from pathlib import Path
 
@@ -8,8 +8,8 @@ from dynamo.storage.table.port import MemoryTable
 from dynamo.storage.wal.log import UNCACHE_BYTES
 
 
-class NotingFiles(OsFiles):
-    """Where the last write began and ended, and up to where nothing is cached."""
+class RecordingFiles(OsFiles):
+    """Records the last write's range and the evicted prefix."""
 
     first = end = uncached = 0
 
@@ -22,8 +22,8 @@ class NotingFiles(OsFiles):
         super().uncache(handle, offset, size)
 
 
-def test_groups_end_with_a_page_and_begin_in_one_that_is_cached(tmp_path: Path) -> None:
-    files = NotingFiles(str(tmp_path))
+def test_groups_start_in_a_cached_page_and_end_on_a_boundary(tmp_path: Path) -> None:
+    files = RecordingFiles(str(tmp_path))
     options = EngineOptions(segment_bytes=2 * UNCACHE_BYTES, disk_reserve_bytes=0)
     engine = LogEngine(files, MemoryTable(), options)
     engine.open()

@@ -32,9 +32,9 @@ LAST = b"\xff" * 5000
 
 @pytest.fixture
 def table(tmp_path: Path) -> Iterator[LmdbTable]:
-    made = LmdbTable(str(tmp_path), 1 << 30)
-    yield made
-    made.close()
+    instance = LmdbTable(str(tmp_path), 1 << 30)
+    yield instance
+    instance.close()
 
 
 def empty(table: LmdbTable) -> None:
@@ -65,7 +65,7 @@ def test_order_is_that_of_a_sorted_list(
 @pytest.mark.slow
 @LAWS
 @given(st.lists(KEYS, min_size=1, max_size=20, unique=True))
-def test_a_scan_goes_on_from_any_key(table: LmdbTable, keys: list[bytes]) -> None:
+def test_scan_resumes_from_any_key(table: LmdbTable, keys: list[bytes]) -> None:
     empty(table)
     table.write([(key, b"") for key in sorted(keys)], {})
     seen, after = [], b""

@@ -1,4 +1,4 @@
-"""The real directory: zeros that are written, names that are sorted, errors that are ours."""
+"""`OsFiles` on a real directory."""
 
 import errno
 import os
@@ -15,7 +15,7 @@ def files(tmp_path: Path) -> OsFiles:
     return OsFiles(str(tmp_path))
 
 
-def test_a_created_file_is_zeros_that_take_room(files: OsFiles, tmp_path: Path) -> None:
+def test_created_file_is_allocated_and_zeroed(files: OsFiles, tmp_path: Path) -> None:
     size = (1 << 20) + 4096
     files.create("log", size)
     assert files.read("log") == bytes(size)
@@ -23,7 +23,7 @@ def test_a_created_file_is_zeros_that_take_room(files: OsFiles, tmp_path: Path) 
     assert files.size("log") == size
 
 
-def test_what_is_written_is_read(files: OsFiles) -> None:
+def test_write_then_read(files: OsFiles) -> None:
     files.create("log", 4096)
     handle = files.open("log")
     files.pwrite(handle, b"hello", 512)
@@ -51,7 +51,7 @@ def test_the_directory_is_held_until_released(files: OsFiles, tmp_path: Path) ->
 
 @pytest.fixture
 def refused(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """The sizes for which the file system was asked; it gives none."""
+    """Fail every allocation and record the requested sizes."""
     sizes: list[int] = []
 
     def allocate(handle: int, offset: int, size: int) -> None:
@@ -62,23 +62,19 @@ def refused(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return sizes
 
 
-def test_a_file_too_large_for_the_disk_does_not_fill_it_even_for_a_moment(
-    files: OsFiles, refused: list[int]
-) -> None:
+def test_oversized_file_is_rejected_before_allocating(files: OsFiles, refused: list[int]) -> None:
     with pytest.raises(DiskFull):
         files.create("huge", files.free_bytes() + (1 << 40))
     assert (files.list(), refused) == ([], [])
 
 
-def test_a_file_whose_room_others_took_first_leaves_nothing(
-    files: OsFiles, refused: list[int]
-) -> None:
+def test_failed_allocation_leaves_no_file(files: OsFiles, refused: list[int]) -> None:
     with pytest.raises(DiskFull):
         files.create("log", 4096)
     assert (files.list(), refused) == ([], [4096])
 
 
-def test_foreign_errors_become_ours(files: OsFiles, tmp_path: Path) -> None:
+def test_os_errors_are_translated(files: OsFiles, tmp_path: Path) -> None:
     for call in (files.read, files.open, files.remove, files.size):
         with pytest.raises(StorageFailed, match="No such file"):
             call("absent")
@@ -93,7 +89,7 @@ def test_foreign_errors_become_ours(files: OsFiles, tmp_path: Path) -> None:
         OsFiles(str(tmp_path / "file"))
 
 
-def test_a_directory_is_made_with_those_above_it(tmp_path: Path) -> None:
+def test_parent_directories_are_created(tmp_path: Path) -> None:
     deep = tmp_path / "a" / "b" / "c"
     OsFiles(str(deep)).release()
     OsFiles(str(deep)).release()

@@ -1,4 +1,4 @@
-"""Promise P1 at its root: no group whose `run` returned is lost, at whatever call power fails."""
+"""No synced group is lost, at whichever disk call the power fails."""
 
 from itertools import count
 from random import Random
@@ -14,15 +14,15 @@ Contents = dict[bytes, bytes]
 
 
 class Script:
-    """A seeded run of groups and checkpoints, beside what the disk then owes us."""
+    """A seeded run of groups and checkpoints, with the states that recovery may produce."""
 
     def __init__(self, world: StorageWorld, seed: int) -> None:
         self.world = world
         self.rng = Random(seed)
         self.owed: Contents = {}
-        """After the last group that returned (in `interval`: the last that was synced)."""
+        """The state after the last synced group."""
         self.later: list[Contents] = []
-        """After each group since: the disk may hold any one of these instead."""
+        """The state after each later group; any of them is also valid."""
 
     def run(self, steps: int) -> None:
         for _ in range(steps):
@@ -34,7 +34,7 @@ class Script:
                 self._checkpoint()
 
     def check(self, recovery: Recovery) -> None:
-        """What was found is what was owed, or that and some of the later groups, each whole."""
+        """Assert that the store has all synced groups and only whole later ones."""
         found = self.world.contents()
         assert found in [self.owed, *self.later]
         assert not recovery.damaged
@@ -70,7 +70,7 @@ class Script:
 
 
 def run_until_power_fails(call: int, seed: int) -> bool:
-    """A run whose n-th call is its last; whether the power failed before the script's end."""
+    """Fail the power at the n-th call; return whether that was before the script's end."""
     world = StorageWorld()
     world.files.page_bytes <<= seed % 4
     script = Script(world, seed)
@@ -93,7 +93,7 @@ def run_until_power_fails(call: int, seed: int) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
-def test_no_returned_group_is_lost_at_any_call(seed: int) -> None:
+def test_no_synced_group_is_lost(seed: int) -> None:
     calls = next(call for call in count(1) if not run_until_power_fails(call, seed))
     assert calls > 40, "the script passes through rollover, recycling and checkpoints"
 
@@ -101,7 +101,7 @@ def test_no_returned_group_is_lost_at_any_call(seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("durability", ["fsync", "interval"])
 @pytest.mark.parametrize("seed", range(6))
-def test_many_lives_of_one_disk(seed: int, durability: Durability) -> None:
+def test_repeated_power_losses(seed: int, durability: Durability) -> None:
     world = StorageWorld(SMALL._replace(durability=durability))
     world.files.page_bytes <<= seed % 4
     script = Script(world, seed)
@@ -125,7 +125,7 @@ def test_many_lives_of_one_disk(seed: int, durability: Durability) -> None:
     assert len(world.segments()) <= 4, "the current one and spares; crashes leave nothing behind"
 
 
-def test_a_crash_of_the_process_alone_keeps_what_was_written() -> None:
+def test_process_crash_keeps_written_groups() -> None:
     world = StorageWorld(SMALL._replace(durability="interval"))
     world.open()
     world.write({b"key": b"value"})
@@ -135,5 +135,5 @@ def test_a_crash_of_the_process_alone_keeps_what_was_written() -> None:
     world.engine.sync()
     world.lose_power(Random(0))
     recovery = world.open()
-    assert not recovery.damaged, "what was replayed was synced before it was built upon"
+    assert not recovery.damaged, "replayed groups are synced before new writes"
     assert world.contents() == {b"key": b"value", b"other": b"value"}

@@ -1,4 +1,4 @@
-"""What a start makes of its log: torn tails are cut, damage is told, old segments stay old."""
+"""Log recovery discards torn tails, reports corruption and ignores recycled segments."""
 
 from random import Random
 
@@ -13,9 +13,9 @@ VALUE = bytes(range(256))
 
 @pytest.fixture
 def world() -> StorageWorld:
-    made = StorageWorld()
-    assert made.open().fresh
-    return made
+    storage = StorageWorld()
+    assert storage.open().fresh
+    return storage
 
 
 def write_groups(world: StorageWorld, count: int, name: str = "k") -> None:
@@ -23,7 +23,7 @@ def write_groups(world: StorageWorld, count: int, name: str = "k") -> None:
         world.write({f"{name}{number}".encode(): VALUE})
 
 
-def place_of_group(world: StorageWorld, number: int) -> tuple[str, int]:
+def locate_group(world: StorageWorld, number: int) -> tuple[str, int]:
     """(file, offset) of a group in the log."""
     for name in world.segments():
         data = world.files.read(name)
@@ -42,7 +42,7 @@ def test_a_new_directory_is_fresh_until_something_was_written() -> None:
     assert not world.open().fresh
 
 
-def test_groups_are_replayed_and_states_with_them(world: StorageWorld) -> None:
+def test_replay_restores_records_and_metadata(world: StorageWorld) -> None:
     world.write({b"a": b"1", b"b": b"2"})
     world.engine.put_meta("boot", b"4")
     world.write({b"a": None})
@@ -54,16 +54,16 @@ def test_groups_are_replayed_and_states_with_them(world: StorageWorld) -> None:
     assert world.engine.get_meta("boot") == b"4"
 
 
-def test_a_torn_tail_is_cut(world: StorageWorld) -> None:
+def test_torn_tail_is_discarded(world: StorageWorld) -> None:
     write_groups(world, 3)
-    name, offset = place_of_group(world, 3)
+    name, offset = locate_group(world, 3)
     world.files.flip(name, offset + 60)
     recovery = world.open()
     assert not recovery.damaged
     assert sorted(world.contents()) == [b"k0", b"k1"]
 
 
-def test_unsynced_groups_behind_a_torn_one_are_cut_with_it() -> None:
+def test_unsynced_groups_after_a_torn_one_are_discarded() -> None:
     world = StorageWorld(SMALL._replace(durability="interval"))
     world.open()
     write_groups(world, 4)
@@ -85,8 +85,8 @@ class NthSectorsOnly(Random):
         return options[0] if self.drawn == 2 else options[1]
 
 
-def test_a_cut_tail_never_comes_back() -> None:
-    """Its numbers were given again; once a checkpoint covers those, they must not look next."""
+def test_discarded_tail_is_never_replayed() -> None:
+    """Its group numbers are reused, so it must not be replayed after a later checkpoint."""
     world = StorageWorld(SMALL._replace(durability="interval"))
     world.open()
     write_groups(world, 4)
@@ -102,12 +102,12 @@ def test_a_cut_tail_never_comes_back() -> None:
 
 
 @pytest.mark.parametrize("number", [1, 2, 7])
-def test_damage_below_a_synced_number_is_told_and_the_rest_replayed(
+def test_corrupt_synced_group_is_reported_and_the_rest_replayed(
     world: StorageWorld, number: int
 ) -> None:
     write_groups(world, 12)
     assert len(world.segments()) >= 2, "the damage may lie in an older segment"
-    name, offset = place_of_group(world, number)
+    name, offset = locate_group(world, number)
     world.files.flip(name, offset + 60)
     for _ in range(2):
         recovery = world.open()
@@ -120,12 +120,12 @@ def test_damage_below_a_synced_number_is_told_and_the_rest_replayed(
     assert len(world.contents()) == 12
 
 
-def test_a_segment_that_is_shorter_than_it_was_made_is_damage(world: StorageWorld) -> None:
+def test_truncated_segment_is_damage(world: StorageWorld) -> None:
     write_groups(world, 4)
-    name, offset = place_of_group(world, 3)
+    name, offset = locate_group(world, 3)
     world.files.cut(name, offset)
     recovery = world.open()
-    assert recovery.damaged, "groups were acknowledged behind the cut"
+    assert recovery.damaged, "acknowledged groups were truncated"
     assert sorted(world.contents()) == [b"k0", b"k1"]
 
 
@@ -167,12 +167,12 @@ def test_a_damaged_segment_header_is_damage_only_where_groups_follow(world: Stor
     assert world.contents() == {b"k0": VALUE}
 
 
-def test_a_newer_log_format_is_refused_with_a_sentence(world: StorageWorld) -> None:
+def test_newer_log_format_is_rejected(world: StorageWorld) -> None:
     write_groups(world, 1)
     (name,) = world.segments()
     world.files.flip(name, len(b"dynamo-kv log\n") + 1, 0x02)
     recovery = world.open()
-    assert recovery.damaged, "a bit alone does not make a format: the checksum covers it"
+    assert recovery.damaged, "a flipped format bit is a checksum failure"
 
 
 def test_recycled_segments_are_not_replayed(world: StorageWorld) -> None:
@@ -185,7 +185,7 @@ def test_recycled_segments_are_not_replayed(world: StorageWorld) -> None:
         for generation in range(int(name.removeprefix("log-")))
         for group in sound_groups(world.files.read(name), generation)
     ]
-    assert stale, "recycled segments still hold sound groups of their former lives"
+    assert stale, "recycled segments still hold groups of earlier generations"
     world.write({b"last": b"1"})
     world.lose_power(Random(5))
     recovery = world.open()
@@ -194,7 +194,7 @@ def test_recycled_segments_are_not_replayed(world: StorageWorld) -> None:
     assert len(world.contents()) == 8 * 9 + 1
 
 
-def test_a_clean_stop_replays_nothing_and_is_forgotten_at_once(world: StorageWorld) -> None:
+def test_clean_flag_skips_replay_and_is_cleared_on_open(world: StorageWorld) -> None:
     write_groups(world, 20)
     world.engine.put_meta("boot", b"1")
     world.put(b"waits", b"1", 7)
@@ -209,7 +209,7 @@ def test_a_clean_stop_replays_nothing_and_is_forgotten_at_once(world: StorageWor
     assert (recovery.clean, recovery.groups_replayed, recovery.damaged) == (False, 1, False)
 
 
-def test_a_clean_stop_finishes_what_was_left_half_way(world: StorageWorld) -> None:
+def test_clean_close_finishes_interrupted_jobs(world: StorageWorld) -> None:
     world.put(b"a", b"1", "a")
     world.group()
     checkpoint = world.engine.begin_checkpoint()
@@ -223,9 +223,9 @@ def test_a_clean_stop_finishes_what_was_left_half_way(world: StorageWorld) -> No
     assert world.contents() == {b"a": b"1", b"b": b"2", b"c": b"3"}
 
 
-def test_crash_after_crash_without_a_write_leaves_no_heap_of_segments(world: StorageWorld) -> None:
+def test_crash_loop_does_not_accumulate_segments(world: StorageWorld) -> None:
     write_groups(world, 1)
     for seed in range(10):
         world.lose_power(Random(seed))
         assert world.open().groups_replayed == 1
-    assert len(world.segments()) <= 5, "one that holds the group, one to go on in, three spares"
+    assert len(world.segments()) <= 5, "one closed segment, one current, three spares"

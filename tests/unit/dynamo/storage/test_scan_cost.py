@@ -25,8 +25,7 @@ def world() -> StorageWorld:
 def test_a_scan_reads_one_page_of_the_table(
     world: StorageWorld, monkeypatch: pytest.MonkeyPatch, limit: int
 ) -> None:
-    """Found with a million keys: a page of 32 took 3 ms and not 0.1. The compiled engine went
-    through the whole partition behind it, and the interpreted one through a second page."""
+    """Guards against eager merging, which in the compiled build reads the whole partition."""
     read: list[int] = []
     scan = world.table.scan
 
@@ -43,7 +42,7 @@ def test_a_scan_reads_one_page_of_the_table(
     assert read == [limit]
 
 
-def test_pages_go_on_where_removed_items_leave_too_few(world: StorageWorld) -> None:
+def test_scan_reads_more_pages_after_removed_items(world: StorageWorld) -> None:
     for number in range(100, 200):
         world.put(b"%04d" % number, None)
     found = world.engine.scan(ItemKey(b"0099"), LAST, 32)

@@ -49,7 +49,7 @@ def decoded(data: bytes, generation: int = 3) -> list[Writes]:
 
 @LAWS
 @given(st.lists(WRITES, max_size=3))
-def test_what_was_written_is_read(groups: list[Writes]) -> None:
+def test_groups_round_trip(groups: list[Writes]) -> None:
     data, _ = segment(groups)
     assert header_is_sound(data)
     assert decoded(data) == groups
@@ -89,7 +89,7 @@ def test_after_any_change_only_written_groups_are_found(
 
 @LAWS
 @given(st.lists(WRITES, min_size=1, max_size=3), st.data())
-def test_any_single_bit_costs_its_own_group_only(groups: list[Writes], data: st.DataObject) -> None:
+def test_bit_flip_affects_only_its_group(groups: list[Writes], data: st.DataObject) -> None:
     whole, end = segment(groups)
     changed = bytearray(whole)
     place = data.draw(st.integers(HEADER_BYTES, end - 1))

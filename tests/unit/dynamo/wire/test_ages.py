@@ -1,4 +1,4 @@
-"""Ages and journeys of frames: against clocks that differ and drift apart."""
+"""Frame age and transit time under clock offset and drift."""
 
 import pytest
 from hypothesis import given
@@ -11,7 +11,7 @@ journeys = st.lists(st.floats(0.01, 900), min_size=1, max_size=20)
 
 
 @given(clocks, clocks, st.lists(st.tuples(st.integers(1, 50), st.integers(0, 900)), max_size=20))
-def test_an_age_is_what_the_journey_took_beyond_the_quickest(
+def test_age_is_the_delay_above_the_minimum(
     sender_ms: int, receiver_ms: int, frames: list[tuple[int, int]]
 ) -> None:
     ages, quickest, at_ms = TransitTimes(), None, 0
@@ -21,12 +21,12 @@ def test_an_age_is_what_the_journey_took_beyond_the_quickest(
         age = ages.age_ms(stamp, receiver_ms + at_ms + journey_ms)
         if quickest is None:
             quickest = journey_ms
-        assert abs(age - max(0, journey_ms - quickest)) <= 1, "a stamp of 0 would say nothing"
+        assert abs(age - max(0, journey_ms - quickest)) <= 1, "0 means unstamped"
         quickest = min(quickest, journey_ms)
 
 
 @given(clocks, clocks, journeys, journeys)
-def test_a_journey_is_known_but_for_half_of_what_the_quickest_ones_differ(
+def test_transit_error_is_half_the_asymmetry(
     here_ms: int, there_ms: int, to_ms: list[float], back_ms: list[float]
 ) -> None:
     here, there = TransitTimes(), TransitTimes()
@@ -40,7 +40,7 @@ def test_a_journey_is_known_but_for_half_of_what_the_quickest_ones_differ(
     assert found == pytest.approx(to_ms[-1], abs=wrong_ms)
 
 
-def test_a_journey_is_unknown_until_both_sides_have_heard_each_other() -> None:
+def test_transit_time_needs_both_directions() -> None:
     ages = TransitTimes()
     assert ages.quickest_us is None
     ages.back_us = 0
@@ -51,7 +51,7 @@ def test_a_journey_is_unknown_until_both_sides_have_heard_each_other() -> None:
     assert ages.journey_ms(stamp_of(5), 6) is None
 
 
-def test_a_receiver_that_stood_still_sees_how_old_what_waited_is() -> None:
+def test_paused_receiver_sees_queueing_delay() -> None:
     ages = TransitTimes()
     for at_ms in range(10, 1000, 10):
         assert ages.age_ms(stamp_of(at_ms), 5_000_000 + at_ms) == 0
@@ -61,20 +61,20 @@ def test_a_receiver_that_stood_still_sees_how_old_what_waited_is() -> None:
     assert ages.age_ms(stamp_of(61_000), woken_ms) == 0
 
 
-def test_who_does_not_say_when_it_sent_is_taken_to_be_quick() -> None:
+def test_unstamped_frame_has_age_zero() -> None:
     ages = TransitTimes()
     assert [ages.age_ms(0, now_ms) for now_ms in (1, 500, 60_000)] == [0, 0, 0]
 
 
-def test_clocks_that_drift_apart_make_no_age() -> None:
-    """100 ppm, three times what clocks are said to do, over a day."""
+def test_clock_drift_adds_no_age() -> None:
+    """100 ppm, three times typical drift, for a day."""
     ages, oldest = TransitTimes(), 0
     for at_ms in range(0, 24 * 3600 * 1000, 1000):
         oldest = max(oldest, ages.age_ms(stamp_of(at_ms), at_ms * 1.0001))
     assert oldest <= 2 * WHILE_MS * 0.0001 + 2
 
 
-def test_a_sender_whose_clock_stood_still_is_taken_for_late_for_two_whiles() -> None:
+def test_suspended_sender_looks_late_for_two_windows() -> None:
     ages, slept_ms = TransitTimes(), 60_000
     assert ages.age_ms(stamp_of(1000), 1000) == 0
     late = [
@@ -86,7 +86,7 @@ def test_a_sender_whose_clock_stood_still_is_taken_for_late_for_two_whiles() -> 
     assert late[-1] - late[0] <= 2 * WHILE_MS
 
 
-def test_an_idle_connection_forgets_its_quickest_frame_no_sooner_than_it_has_another() -> None:
+def test_idle_link_keeps_its_minimum() -> None:
     ages = TransitTimes()
     assert ages.age_ms(stamp_of(1), 1) == 0
     assert ages.age_ms(stamp_of(10 * WHILE_MS), 10 * WHILE_MS + 700) == 700

@@ -1,4 +1,4 @@
-"""Frames: what travels together, what is refused and with which words."""
+"""Frame batching, splitting and validation."""
 
 import msgpack
 import pytest
@@ -12,7 +12,7 @@ def encoded(*messages: object) -> bytes:
     return b"".join(FrameEncoder().frames(list(messages), True))  # type: ignore[arg-type]
 
 
-def test_a_tick_is_one_frame() -> None:
+def test_batch_is_one_frame() -> None:
     messages = [(10, 1, b"a"), (11, None), (12, ("x", 2.5))]
     assert len(FrameEncoder().frames(messages, False)) == 2  # header and body
     decoder = FrameDecoder()
@@ -43,7 +43,7 @@ def test_a_frame_is_split_at_its_target() -> None:
     assert FrameDecoder(4096).feed(b"".join(buffers)) == messages
 
 
-def test_a_message_over_the_target_travels_alone_and_over_the_maximum_not_at_all() -> None:
+def test_large_message_gets_its_own_frame_up_to_the_limit() -> None:
     encoder = FrameEncoder(frame_bytes_max=4096, frame_bytes_target=1024)
     fitting = bytes(encoder.message_bytes_max)
     frame = b"".join(encoder.frames([fitting], True))
@@ -53,7 +53,7 @@ def test_a_message_over_the_target_travels_alone_and_over_the_maximum_not_at_all
 
 
 @pytest.mark.parametrize("step", [7, 4095, 4096, 50_000])
-def test_a_large_frame_in_pieces_is_kept_once(step: int) -> None:
+def test_partial_frame_is_buffered_once(step: int) -> None:
     data = encoded((10, bytes(100_000)), (10, 2))
     decoder, got = FrameDecoder(), []
     for start in range(0, len(data), step):
@@ -97,7 +97,7 @@ def test_control_messages_are_noted() -> None:
         (framed(b"\x91\x92\x0a\xd4\x05\x00"), "extension|max_ext_len"),
     ],
 )
-def test_the_malformed_is_refused_with_a_sentence(data: bytes, words: str) -> None:
+def test_malformed_frame_is_rejected(data: bytes, words: str) -> None:
     with pytest.raises(ProtocolViolation, match=words):
         FrameDecoder().feed(data)
 
@@ -107,7 +107,7 @@ def test_nested_claims_of_huge_arrays_cost_little() -> None:
         FrameDecoder().feed(framed(b"\xdc\xff\xff" * 1000))
 
 
-def test_each_frame_of_a_read_says_when_it_was_sent() -> None:
+def test_each_frame_keeps_its_stamp() -> None:
     def sent(stamp: int, *messages: object) -> bytes:
         return b"".join(FrameEncoder().frames([*messages], True, stamp))  # type: ignore[list-item]
 

@@ -1,4 +1,4 @@
-"""The handshake: hellos arrive whole, versions are agreed, strangers are told where they are."""
+"""Hello decoding, version negotiation and wrong-protocol errors."""
 
 import msgpack
 import pytest
@@ -21,7 +21,7 @@ CLIENT = Hello("client", "cart", b"")
 
 
 @pytest.mark.parametrize("hello", [NODE, CLIENT, NODE._replace(boot_remembered=9)])
-def test_a_hello_arrives_in_any_pieces(hello: Hello) -> None:
+def test_hello_decodes_under_any_split(hello: Hello) -> None:
     data = encode_hello(hello) + b"frames"
     for cut in range(len(data)):
         decoder = HelloDecoder()
@@ -30,7 +30,7 @@ def test_a_hello_arrives_in_any_pieces(hello: Hello) -> None:
         assert b"frames".startswith(decoder.rest)
 
 
-def test_a_refusal_carries_its_reason_cut_to_size() -> None:
+def test_refusal_reason_is_truncated() -> None:
     assert HelloDecoder().feed(encode_refusal("full")) == Refusal("full")
     assert HelloDecoder().feed(encode_refusal("ü€😀" * 1000)) == Refusal(
         ("ü€😀" * 1000)[:REASON_MAX]
@@ -45,7 +45,7 @@ def test_the_highest_common_version_is_agreed() -> None:
         agree(mine, CLIENT._replace(version_min=4, version_max=5))
 
 
-def test_another_cluster_is_told_apart_and_a_client_may_not_care() -> None:
+def test_cluster_must_match_unless_the_client_omits_it() -> None:
     assert agree(NODE, CLIENT) == PROTOCOL_MAX
     assert agree(NODE, CLIENT._replace(cluster=NODE.cluster)) == PROTOCOL_MAX
     with pytest.raises(WrongCluster, match="node 'n2' is of cluster 09, we are of 0102"):
@@ -70,7 +70,7 @@ def test_another_cluster_is_told_apart_and_a_client_may_not_care() -> None:
         (b"DYNM\x00\x01\x80", "cluster|name|role"),
     ],
 )
-def test_strangers_are_told_where_they_are(first: bytes, words: str) -> None:
+def test_other_protocols_get_a_helpful_error(first: bytes, words: str) -> None:
     with pytest.raises(ProtocolViolation, match=words):
         HelloDecoder().feed(first)
 
@@ -95,7 +95,7 @@ def test_strangers_are_told_where_they_are(first: bytes, words: str) -> None:
         ("incarnation", None),
     ],
 )
-def test_each_field_of_a_nodes_hello_is_judged(field: str, value: object) -> None:
+def test_each_hello_field_is_validated(field: str, value: object) -> None:
     body = msgpack.packb({**NODE._asdict(), field: value})
     with pytest.raises(ProtocolViolation, match="hello"):
         HelloDecoder().feed(b"DYNM" + len(body).to_bytes(2, "big") + body)

@@ -1,4 +1,4 @@
-"""Links over real loopback sockets: what is said arrives, and who misbehaves is told and cut."""
+"""Links over loopback sockets: delivery, timeouts and misbehaving peers."""
 
 import asyncio
 import socket
@@ -21,7 +21,7 @@ QUICK = LinkLimits(goodbye_timeout_ms=200)
 
 
 class Side:
-    """One end: what its links told it, as queues to await."""
+    """One endpoint, with its link events in queues."""
 
     def __init__(self, hello: Hello, limits: LinkLimits = QUICK) -> None:
         self.hello, self.heard = hello, list[Hello | None]()
@@ -58,9 +58,9 @@ async def side() -> AsyncIterator[Make]:
     async with AsyncExitStack() as stack:
 
         async def make(hello: Hello, limits: LinkLimits = QUICK) -> Side:
-            made = Side(hello, limits)
-            await stack.enter_async_context(made.links)
-            return made
+            endpoint = Side(hello, limits)
+            await stack.enter_async_context(endpoint.links)
+            return endpoint
 
         yield make
 
@@ -74,7 +74,7 @@ async def test_messages_arrive_in_order_and_are_counted(side: Make) -> None:
     node.echo = True
     link = await client.links.dial("127.0.0.1", await node.links.listen())
     assert (link.their_hello, link.version, node.heard) == (NODE, PROTOCOL_MAX, [CLIENT])
-    for number in range(600):  # more than wait for the end of a tick
+    for number in range(600):  # more than OUTBOX_MAX
         if number % 3:
             link.send((10, number))
         else:
@@ -121,15 +121,15 @@ async def test_a_goodbye_arrives_after_what_was_sent(side: Make) -> None:
     link.send((10, "nobody"))  # no error, as on a network
 
 
-async def test_leaving_without_a_word_has_no_reason(side: Make) -> None:
+async def test_close_without_a_reason(side: Make) -> None:
     node = await side(NODE)
-    _, writer = await greeted(await node.links.listen())
+    _, writer = await connect_raw(await node.links.listen())
     await soon(node.opened.get())
     writer.close()
     assert await soon(node.lost.get()) is None
 
 
-async def test_dialing_the_wrong_ones_says_why(side: Make) -> None:
+async def test_failed_dial_reports_the_reason(side: Make) -> None:
     node = await side(NODE)
     port = await node.links.listen()
     other = await side(NODE._replace(name="n2", cluster=b"\x02"))
@@ -156,20 +156,22 @@ async def test_dialing_the_wrong_ones_says_why(side: Make) -> None:
         ),
     ],
 )
-async def test_a_dialer_judges_too(side: Make, theirs: Hello, error: type[Exception]) -> None:
-    """An acceptor that does not check gets a goodbye, the dialer's caller an error."""
+async def test_dialer_validates_the_hello(
+    side: Make, theirs: Hello, error: type[Exception]
+) -> None:
+    """The dialer rejects an acceptor that skipped the checks."""
     dialer = await side(NODE)
-    said: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+    goodbye: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
     async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(encode_hello(theirs))
-        said.set_result(await reader.read())
+        goodbye.set_result(await reader.read())
         writer.close()
 
     async with await asyncio.start_server(accept, "127.0.0.1") as server:
         with pytest.raises(error):
             await dialer.links.dial("127.0.0.1", server.sockets[0].getsockname()[1])
-        words = FrameDecoder().feed((await said)[len(encode_hello(NODE)) :])
+        words = FrameDecoder().feed((await goodbye)[len(encode_hello(NODE)) :])
         assert words[0][0] == 0
 
 
@@ -180,7 +182,7 @@ async def test_a_dialer_judges_too(side: Make, theirs: Hello, error: type[Except
         (b"\x00" * 4000, "not with a hello"),
     ],
 )
-async def test_strangers_are_refused_with_a_reason(side: Make, garbage: bytes, words: str) -> None:
+async def test_other_protocols_are_refused(side: Make, garbage: bytes, words: str) -> None:
     node = await side(NODE)
     reader, writer = await asyncio.open_connection("127.0.0.1", await node.links.listen())
     writer.write(garbage)
@@ -204,7 +206,7 @@ async def test_garbage_on_an_open_link_ends_it_with_a_goodbye(
     side: Make, garbage: bytes, words: str
 ) -> None:
     node = await side(NODE)
-    reader, writer = await greeted(await node.links.listen())
+    reader, writer = await connect_raw(await node.links.listen())
     writer.write(garbage)
     data = await soon(reader.read())
     assert isinstance(data, bytes)
@@ -215,7 +217,7 @@ async def test_garbage_on_an_open_link_ends_it_with_a_goodbye(
     assert words in str(await soon(node.lost.get()))
 
 
-async def test_a_slow_loris_is_let_go(side: Make) -> None:
+async def test_slow_handshake_times_out(side: Make) -> None:
     node = await side(NODE, LinkLimits(handshake_timeout_ms=20, goodbye_timeout_ms=20))
     reader, writer = await asyncio.open_connection("127.0.0.1", await node.links.listen())
     writer.write(b"DYN")
@@ -226,7 +228,7 @@ async def test_a_slow_loris_is_let_go(side: Make) -> None:
     writer.close()
 
 
-async def test_dialing_who_never_answers_times_out(side: Make) -> None:
+async def test_dialing_a_silent_server_times_out(side: Make) -> None:
     client = await side(CLIENT, LinkLimits(handshake_timeout_ms=20, goodbye_timeout_ms=20))
     with socket.create_server(("127.0.0.1", 0)) as mute:
         with pytest.raises(TimeoutError):
@@ -236,19 +238,19 @@ async def test_dialing_who_never_answers_times_out(side: Make) -> None:
 
 
 @pytest.mark.parametrize("host", ["n1..local", "a" * 70, "a" * 300])
-async def test_dialing_what_can_be_no_name_is_nobody_there(side: Make, host: str) -> None:
+async def test_invalid_host_name_raises_os_error(side: Make, host: str) -> None:
     client = await side(CLIENT)
     with pytest.raises(OSError, match="no host can have this name"):
         await client.links.dial(host, 7400)
     assert not client.links.dialed
 
 
-async def test_who_never_reads_is_cut_at_the_budget(side: Make) -> None:
+async def test_peer_that_never_reads_is_disconnected(side: Make) -> None:
     limits = LinkLimits(
         outgoing_bytes_max=1 << 20, frame_bytes_max=1 << 19, frame_bytes_target=1 << 16
     )
     node = await side(NODE, limits)
-    _, writer = await greeted(await node.links.listen())
+    _, writer = await connect_raw(await node.links.listen())
     link = await node.opened.get()
     most = 0
     while link.is_open:
@@ -262,7 +264,7 @@ async def test_who_never_reads_is_cut_at_the_budget(side: Make) -> None:
     writer.close()
 
 
-async def test_a_burst_over_the_budget_within_one_tick_is_cut_at_once(side: Make) -> None:
+async def test_burst_over_the_send_limit_aborts_the_link(side: Make) -> None:
     limits = LinkLimits(
         outgoing_bytes_max=1 << 20, frame_bytes_max=1 << 19, frame_bytes_target=1 << 16
     )
@@ -277,24 +279,26 @@ async def test_a_burst_over_the_budget_within_one_tick_is_cut_at_once(side: Make
     assert await soon(node.lost.get()) == "send budget exceeded"
 
 
-async def test_what_fits_in_no_frame_is_told_to_the_sender(side: Make) -> None:
+async def test_oversized_message_is_reported_to_the_sender(side: Make) -> None:
     limits = LinkLimits(frame_bytes_max=1 << 12, frame_bytes_target=1 << 10)
     node, client = await side(NODE, limits), await side(CLIENT, limits)
     link = await client.links.dial("127.0.0.1", await node.links.listen())
     with pytest.raises(ValueTooLarge):
         link.send_packed(pack_message((10, bytes(1 << 12))))
-    told: list[str] = []
-    asyncio.get_running_loop().set_exception_handler(lambda _, about: told.append(about["message"]))
+    reported: list[str] = []
+    asyncio.get_running_loop().set_exception_handler(
+        lambda _, about: reported.append(about["message"])
+    )
     link.send((10, "before"))
     link.send((10, bytes(1 << 12)))
     link.send((10, object()))
     link.send((10, "after"))
     assert await soon(node.received.get()) == (10, "before")
     assert await soon(node.received.get()) == (10, "after")
-    assert ["dropped" in words for words in told] == [True, True]
+    assert ["dropped" in words for words in reported] == [True, True]
 
 
-async def test_one_connection_too_many_is_told_so(side: Make) -> None:
+async def test_connection_over_the_limit_is_refused(side: Make) -> None:
     node = await side(NODE, LinkLimits(connections_max=1, goodbye_timeout_ms=200))
     port, client = await node.links.listen(), await side(CLIENT)
     link = await client.links.dial("127.0.0.1", port)
@@ -304,12 +308,12 @@ async def test_one_connection_too_many_is_told_so(side: Make) -> None:
     assert await soon(node.lost.get()) == "too many connections"
 
 
-async def test_a_silent_peer_is_lost_and_a_living_one_is_not(side: Make) -> None:
+async def test_only_silent_peers_time_out(side: Make) -> None:
     limits = LinkLimits(ping_interval_ms=10, idle_timeout_ms=50)
     node, client = await side(NODE, limits), await side(CLIENT)
     port = await node.links.listen()
     living = await client.links.dial("127.0.0.1", port)
-    _, writer = await greeted(port)  # never answers a ping
+    _, writer = await connect_raw(port)  # never answers a ping
     reason = await soon(node.lost.get())
     assert isinstance(reason, str)
     assert reason.startswith("silent for ")
@@ -318,8 +322,8 @@ async def test_a_silent_peer_is_lost_and_a_living_one_is_not(side: Make) -> None
     writer.close()
 
 
-async def test_our_own_pause_is_nobodys_silence(side: Make) -> None:
-    """A long step of the clock counts as one beat: the peers' words wait unread in the sockets."""
+async def test_local_pause_does_not_time_out_peers(side: Make) -> None:
+    """A long pause counts as one interval, because peers' messages are still unread."""
     node, client = await side(NODE), await side(CLIENT)
     await client.links.dial("127.0.0.1", await node.links.listen())
     link = await node.opened.get()
@@ -341,7 +345,7 @@ async def test_shutting_down_says_goodbye_to_all(side: Make) -> None:
         await client.links.dial("127.0.0.1", port)
 
 
-async def test_sending_before_the_handshake_is_a_mistake(side: Make) -> None:
+async def test_sending_before_the_handshake_fails(side: Make) -> None:
     node = await side(NODE)
     link = Link(node.links._callbacks, QUICK, dialing=True)
     with pytest.raises(AssertionError, match="before on_open"):
@@ -358,13 +362,13 @@ async def test_sending_before_the_handshake_is_a_mistake(side: Make) -> None:
         {"connections_max": 0},
     ],
 )
-def test_limits_explain_themselves(limits: dict[str, int]) -> None:
+def test_invalid_limits_are_rejected(limits: dict[str, int]) -> None:
     with pytest.raises(ValueError, match="must"):
         LinkLimits(**limits)
 
 
-async def greeted(port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """A bare connection that has only said hello and read the node's."""
+async def connect_raw(port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Open a raw connection and complete the handshake."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port, limit=1024)
     writer.write(encode_hello(CLIENT))
     await reader.readexactly(len(encode_hello(NODE)))
@@ -378,10 +382,10 @@ def unused_port() -> int:
 
 
 async def tick() -> None:
-    """One turn of the loop."""
+    """Run one event loop iteration."""
 
 
-async def test_members_tell_each_other_how_long_their_frames_were_under_way(side: Make) -> None:
+async def test_members_measure_transit_times(side: Make) -> None:
     limits = LinkLimits(ping_interval_ms=5)
     one, other = await side(NODE, limits), await side(NODE._replace(name="n2"), limits)
     dialed = await one.links.dial("127.0.0.1", await other.links.listen())
@@ -394,11 +398,11 @@ async def test_members_tell_each_other_how_long_their_frames_were_under_way(side
         while not (dialed.journeys.count and accepted.journeys.count):
             await one.received.get()
     for link in (dialed, accepted):
-        assert not link.journeys.counts[2], "it took no 2 s on this machine"
+        assert not link.journeys.counts[2], "a loopback frame takes under 2 s"
 
 
-async def test_what_waited_is_handed_over_frame_by_frame_each_as_old_as_it_is() -> None:
-    """Frames of one connection: a quick one, then two that waited and another, in one read."""
+async def test_delayed_frames_are_delivered_with_their_own_ages() -> None:
+    """One prompt frame, then a single read with two delayed frames and a prompt one."""
     heard: asyncio.Queue[tuple[list[Message], int]] = asyncio.Queue()
     callbacks = Callbacks(
         lambda _: NODE,
@@ -426,7 +430,7 @@ async def test_what_waited_is_handed_over_frame_by_frame_each_as_old_as_it_is() 
             ages.append(age_ms)
         writer.close()
         await writer.wait_closed()
-    # Each is too young by the journey of the first frame, and on a busy machine that takes a while.
+    # Ages omit the first frame's transit time, which is significant on a busy machine.
     assert 700 <= ages[0] < 2000
     assert 300 <= ages[0] - ages[1] <= 500
     assert 700 <= ages[0] - ages[2] <= 1100

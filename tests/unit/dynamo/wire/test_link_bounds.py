@@ -1,4 +1,4 @@
-"""What the other side can make this one hold is bounded: by link, by all clients, and in time."""
+"""Limits on buffers per link, on all clients' buffers, and on idle time."""
 
 import asyncio
 import socket
@@ -18,7 +18,7 @@ MIB = 1 << 20
 
 
 class Server:
-    """A node's side of links: who came, what they sent, why they went."""
+    """A listener that records its link events."""
 
     def __init__(self, limits: LinkLimits) -> None:
         self.opened: asyncio.Queue[Link] = asyncio.Queue()
@@ -47,8 +47,8 @@ async def started(stack: AsyncExitStack, limits: LinkLimits) -> tuple[Server, in
     return server, await server.links.listen()
 
 
-async def deaf_client(stack: AsyncExitStack, port: int) -> socket.socket:
-    """A client that says hello and then reads nothing."""
+async def connect_stalled_client(stack: AsyncExitStack, port: int) -> socket.socket:
+    """Connect a client that never reads after the handshake."""
     client = socket.socket()
     stack.callback(client.close)
     client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -63,14 +63,14 @@ async def soon(awaitable: object) -> object:
     return await asyncio.wait_for(awaitable, 5)  # type: ignore[arg-type]
 
 
-async def test_heavy_messages_of_one_tick_are_cut_at_the_budget(stack: AsyncExitStack) -> None:
+async def test_weighted_messages_count_against_the_send_limit(stack: AsyncExitStack) -> None:
     limits = LinkLimits(outgoing_bytes_max=32 * MIB, goodbye_timeout_ms=200)
     server, port = await started(stack, limits)
-    await deaf_client(stack, port)
+    await connect_stalled_client(stack, port)
     link = await soon(server.opened.get())
     assert isinstance(link, Link)
     most = 0
-    for _ in range(250):  # fewer than an outbox takes
+    for _ in range(250):  # fewer than OUTBOX_MAX
         link.send((10, bytes(MIB)), MIB)
         most = max(most, link.held_bytes)
     assert not link.is_open
@@ -78,7 +78,7 @@ async def test_heavy_messages_of_one_tick_are_cut_at_the_budget(stack: AsyncExit
     assert await soon(server.lost.get()) == "send budget exceeded"
 
 
-async def test_of_many_clients_the_one_that_holds_most_goes(stack: AsyncExitStack) -> None:
+async def test_client_with_the_largest_buffer_is_shed(stack: AsyncExitStack) -> None:
     limits = LinkLimits(
         outgoing_bytes_max=32 * MIB,
         clients_bytes_max=45 * MIB,
@@ -87,8 +87,8 @@ async def test_of_many_clients_the_one_that_holds_most_goes(stack: AsyncExitStac
     )
     server, port = await started(stack, limits)
     links = []
-    for parts in (2, 3, 2):  # less what the system takes
-        await deaf_client(stack, port)
+    for parts in (2, 3, 2):  # minus the socket buffers
+        await connect_stalled_client(stack, port)
         link = await soon(server.opened.get())
         assert isinstance(link, Link)
         for _ in range(parts):
@@ -103,20 +103,20 @@ async def test_a_client_without_a_request_is_closed(stack: AsyncExitStack, trick
     """It answers pings, or sends a frame byte by byte: neither is a request."""
     limits = LinkLimits(ping_interval_ms=20, client_idle_timeout_ms=150, goodbye_timeout_ms=100)
     server, port = await started(stack, limits)
-    client = await deaf_client(stack, port)
+    client = await connect_stalled_client(stack, port)
     await soon(server.opened.get())
     loop = asyncio.get_running_loop()
     frame = (1 << 20).to_bytes(4, "big") + bytes((FRAME_FORMAT,)) + bytes(1008)
     pong = framed(b"\x91\x91\x02")
     lost = asyncio.ensure_future(server.lost.get())
-    said = 0
+    count = 0
     while not lost.done():
         try:
-            data = frame[said : said + 1] if trickles else pong
+            data = frame[count : count + 1] if trickles else pong
             await loop.sock_sendall(client, data)
         except OSError:
             break
-        said += 1
+        count += 1
         await asyncio.wait([lost], timeout=0.01)
     assert "no request within 150 ms" in str(await soon(lost))
     assert server.messages == []
@@ -126,7 +126,7 @@ async def test_a_client_without_a_request_is_closed(stack: AsyncExitStack, trick
 async def test_a_client_with_requests_stays(stack: AsyncExitStack) -> None:
     limits = LinkLimits(ping_interval_ms=20, client_idle_timeout_ms=400, idle_timeout_ms=9000)
     server, port = await started(stack, limits)
-    client = await deaf_client(stack, port)
+    client = await connect_stalled_client(stack, port)
     await soon(server.opened.get())
     loop = asyncio.get_running_loop()
     until = loop.time() + 1.2

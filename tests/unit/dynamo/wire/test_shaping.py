@@ -1,4 +1,4 @@
-"""A shaped link is late, as late as it was told to be, and loses nothing."""
+"""Shaped links delay frames as configured and lose none."""
 
 import asyncio
 import time
@@ -20,7 +20,7 @@ def line_of(shape: Shape) -> DelayLine:
     return DelayLine(shape, 1 << 20, Random(1))
 
 
-def test_each_link_has_its_own_shape_and_most_have_none() -> None:
+def test_shape_is_chosen_per_peer() -> None:
     shaping = Shaping({"n2": 35, "near": 0}, clients_ms=70, lost_share=0.5)
     assert shape_to(NODE, shaping) == Shape(35, 0, 0.5)
     assert shape_to(CLIENT, shaping) == Shape(70)
@@ -28,7 +28,7 @@ def test_each_link_has_its_own_shape_and_most_have_none() -> None:
     assert shape_to(NODE, Shaping({"n3": 35}, clients_ms=70)) is None
 
 
-def test_what_is_lost_comes_later_and_all_behind_it_waits() -> None:
+def test_lost_frame_delays_those_after_it() -> None:
     line = line_of(Shape(10, lost_share=0.5))  # this seed loses the first of three
     for frames, now_ms in ((b"one", 0), (b"two", 100), (b"three", 300)):
         line.push(frames, now_ms)
@@ -51,8 +51,8 @@ def test_scattered_messages_take_exponential_times_overtake_and_keep_their_stamp
     assert median(arrived.values()) == pytest.approx(50 * 0.693, rel=0.1)
 
 
-async def sent_and_closed(messages: list[Message]) -> tuple[list[Message], list[str | None]]:
-    """Over a link of 20 ms with a budget of 1,000 bytes: what arrives, and why both sides end."""
+async def send_and_close(messages: list[Message]) -> tuple[list[Message], list[str | None]]:
+    """Send over a 20 ms link with a 1,000-byte limit; return the messages and close reasons."""
     arrived, reasons = list[Message](), asyncio.Queue[str | None]()
     callbacks = Callbacks(
         lambda theirs: NODE if theirs else CLIENT,
@@ -69,14 +69,14 @@ async def sent_and_closed(messages: list[Message]) -> tuple[list[Message], list[
         return arrived, [await reasons.get(), await reasons.get()]
 
 
-async def test_the_end_of_a_link_follows_all_that_was_sent() -> None:
+async def test_eof_follows_delayed_frames() -> None:
     began, messages = time.monotonic(), [(10, number) for number in range(5)]
-    arrived, reasons = await sent_and_closed(messages)
+    arrived, reasons = await send_and_close(messages)
     assert time.monotonic() - began >= 0.019
     assert arrived == messages
     assert set(reasons) == {"done", "goodbye: done"}
 
 
-async def test_what_waits_counts_against_the_budget() -> None:
-    _, reasons = await sent_and_closed([(10, bytes(100))] * 20)
+async def test_delayed_bytes_count_against_the_send_limit() -> None:
+    _, reasons = await send_and_close([(10, bytes(100))] * 20)
     assert "send budget exceeded" in reasons

@@ -1,4 +1,4 @@
-"""Who knocks at the wrong door hears so in his own tongue, from the tools that people use."""
+"""Real HTTP and gRPC clients get a readable error from the native port."""
 
 import asyncio
 from urllib.error import HTTPError
@@ -26,7 +26,7 @@ async def test_http_is_answered_in_http() -> None:
         )
 
 
-async def test_grpc_hears_that_this_is_no_http_2_and_does_not_besiege_us() -> None:
+async def test_grpc_client_fails_and_backs_off() -> None:
     knocks = 0
 
     def lost(link: Link, reason: str | None) -> None:
@@ -43,6 +43,6 @@ async def test_grpc_hears_that_this_is_no_http_2_and_does_not_besiege_us() -> No
     assert knocks == 1
 
 
-def test_others_get_ours() -> None:
+def test_other_clients_get_a_native_refusal() -> None:
     assert answered(b"DYNM", "full") is None
     assert answered(b"\x16\x03\x01", "no TLS") is None
