@@ -7,7 +7,7 @@ from kernel_world import CART, SESSION, WALL_MS, KernelWorld, sent
 
 from dynamo.errors import Code, CorruptData
 from dynamo.messages import registry
-from dynamo.messages.events import Disconnect, PeerUp
+from dynamo.messages.events import Disconnect
 from dynamo.messages.kv import (
     OUTCOME_REQUEST,
     REPAIR_REQUEST,
@@ -238,7 +238,7 @@ def test_records_of_a_dropped_table_are_carried_along_by_a_rebuild() -> None:
 
 def _scans_of(world: KernelWorld, peer: NodeId) -> list[tuple[NodeId, ReplicaScan]]:
     world.now_ms += 6000
-    return [(peer, scan) for scan in sent(world.feed(PeerUp(peer)), ReplicaScan, peer)]
+    return [(peer, scan) for scan in sent(world.link(peer), ReplicaScan, peer)]
 
 
 class DamagedStore:
