@@ -24,14 +24,14 @@ from dynamo.crdt.entries import (
     Removal,
     address,
     changes_of,
-    entry_of,
+    decode_entry,
     lies_at,
     packed,
 )
 from dynamo.errors import InvalidRequest
 
 
-class Step(NamedTuple):
+class ChangeEffect(NamedTuple):
     """The effect of one change on a list of entries."""
 
     replaced: tuple[int, ...]
@@ -53,7 +53,7 @@ def increments_counter(payload: bytes) -> bool:
         return False
 
 
-def applied(change: Change, stored: Sequence[bytes], seen: Sequence[bool]) -> Step:
+def applied(change: Change, stored: Sequence[bytes], seen: Sequence[bool]) -> ChangeEffect:
     """Return the effect of a change on the `stored` entries.
 
     `seen` flags the entries that a removal's context covers. Raises InvalidRequest if the path
@@ -62,11 +62,11 @@ def applied(change: Change, stored: Sequence[bytes], seen: Sequence[bool]) -> St
     if isinstance(change, Removal):
         where = change.where()
         matching = [i for i, payload in enumerate(stored) if lies_at(payload, where)]
-        return Step(tuple(i for i in matching if seen[i]), None)
+        return ChangeEffect(tuple(i for i in matching if seen[i]), None)
     return _plan_addition(change, stored)
 
 
-def _plan_addition(entry: Entry, stored: Sequence[bytes]) -> Step:
+def _plan_addition(entry: Entry, stored: Sequence[bytes]) -> ChangeEffect:
     path, kind, _ = entry
     where = address(path, kind)
     change = packed(entry)
@@ -74,18 +74,18 @@ def _plan_addition(entry: Entry, stored: Sequence[bytes]) -> Step:
     matching = [i for i, payload in enumerate(stored) if payload.startswith(where, 1)]
     match kind:
         case Kind.COUNTER:
-            return Step((), change)
+            return ChangeEffect((), change)
         case Kind.SET:
-            return Step(tuple(i for i in matching if stored[i] == change), change)
+            return ChangeEffect(tuple(i for i in matching if stored[i] == change), change)
         case Kind.REGISTER | Kind.FLAG:
-            return Step(tuple(matching), change)
+            return ChangeEffect(tuple(matching), change)
         case Kind.MAX | Kind.MIN:
             sign = 1 if kind is Kind.MAX else -1
-            numbers = {i: sign * _number(entry_of(stored[i])) for i in matching}
+            numbers = {i: sign * _number(decode_entry(stored[i])) for i in matching}
             candidate = sign * _number(entry)
             is_beaten = any(number > candidate for number in numbers.values())
             below = tuple(i for i, number in numbers.items() if number <= candidate)
-            return Step(() if is_beaten else below, None if is_beaten else change)
+            return ChangeEffect(() if is_beaten else below, None if is_beaten else change)
 
 
 def _number(entry: Entry) -> float:
@@ -104,7 +104,7 @@ def _check_kind(entry: Entry, where: bytes, stored: Sequence[bytes]) -> None:
         if lies_at(payload, where):
             continue
         if lies_at(payload, here) or any(_is_exactly_at(payload, path) for path in parents):
-            other = entry_of(payload)
+            other = decode_entry(payload)
             place = f"in the field {'.'.join(other.path)}" if other.path else "in this item"
             kind = other.kind.name.lower()
             raise InvalidRequest(f"there is a {kind} {place}; remove it to change the type")

@@ -6,10 +6,10 @@ Invariant: the result depends only on the set of entries, so replicas with equal
 from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
-from dynamo.crdt.entries import Entry, Kind, Path, address, entry_of, lies_at
+from dynamo.crdt.entries import Entry, Kind, Path, address, decode_entry, lies_at
 
 
-class Live(Protocol):
+class LiveEntry(Protocol):
     """A stored entry that has not been replaced."""
 
     @property
@@ -27,37 +27,41 @@ class Live(Protocol):
 
 Decode = Callable[[bytes], Any]
 """Decodes a set element or register value."""
-_DecodedEntry = tuple[Live, Entry]
+_DecodedEntry = tuple[LiveEntry, Entry]
 
 
-def below(live: Iterable[Live], path: Path, kind: Kind | None = None) -> list[Live]:
+def select_entries(
+    live: Iterable[LiveEntry], path: Path, kind: Kind | None = None
+) -> list[LiveEntry]:
     """Return the entries of a kind at a path or, without a kind, all at and below it."""
     where = address(path, kind)
     return [each for each in live if each.payload is not None and lies_at(each.payload, where)]
 
 
-def read(live: Iterable[Live], path: Path, kind: Kind, decode: Decode) -> Any:
+def read(live: Iterable[LiveEntry], path: Path, kind: Kind, decode: Decode) -> Any:
     """Return the value of one CRDT. An empty register, minimum or maximum is None."""
-    entries = [(each, entry_of(each.payload)) for each in below(live, path, kind)]
+    entries = [(each, decode_entry(each.payload)) for each in select_entries(live, path, kind)]
     return _combine(entries, kind, decode)
 
 
-def parts(live: Iterable[Live], decode: Decode) -> list[tuple[Path, Kind, Any]]:
+def parts(live: Iterable[LiveEntry], decode: Decode) -> list[tuple[Path, Kind, Any]]:
     """Return (path, kind, value) for every CRDT in the document, sorted."""
     by_address: dict[tuple[Path, Kind], list[_DecodedEntry]] = {}
     for each in live:
-        entry = entry_of(each.payload)
+        entry = decode_entry(each.payload)
         by_address.setdefault((entry.path, entry.kind), []).append((each, entry))
     return [(*where, _combine(by_address[where], where[1], decode)) for where in sorted(by_address)]
 
 
-def plain(live: Iterable[Live], path: Path, decode: Decode, element: Decode | None = None) -> Any:
+def plain(
+    live: Iterable[LiveEntry], path: Path, decode: Decode, element: Decode | None = None
+) -> Any:
     """Return the content of a path as Python values, with maps as dicts, or None if it is empty.
 
     `element` decodes set elements. If concurrent writers gave one name several types, the lowest
     kind is returned, and a map last.
     """
-    entries = [(each, entry_of(each.payload)) for each in below(live, path)]
+    entries = [(each, decode_entry(each.payload)) for each in select_entries(live, path)]
     return _to_python(entries, len(path), decode, element or decode)
 
 

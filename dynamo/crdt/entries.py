@@ -144,7 +144,7 @@ def changes_of(payload: bytes) -> tuple[Change, ...]:
     return changes
 
 
-def entry_of(payload: bytes | None) -> Entry:
+def decode_entry(payload: bytes | None) -> Entry:
     """Decode a stored entry. Raises InvalidRequest."""
     entry = unpacked(payload or b"")
     if isinstance(entry, Removal):
@@ -154,7 +154,7 @@ def entry_of(payload: bytes | None) -> Entry:
 
 def is_counter(payload: bytes | None) -> bool:
     """Return whether a stored entry belongs to a counter."""
-    return entry_of(payload).kind is Kind.COUNTER
+    return decode_entry(payload).kind is Kind.COUNTER
 
 
 def _check_entry(path: Path, kind: Kind, content: Content) -> None:

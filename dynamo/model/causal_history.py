@@ -22,7 +22,7 @@ from dynamo.util.tuples import made
 Interval = tuple[int, int]
 """First and last counter, both included."""
 
-ENDLESS: Final = 1 << 64
+COUNTER_INFINITY: Final = 1 << 64
 """Greater than any counter; the upper end of the last `missing` interval."""
 
 
@@ -87,7 +87,7 @@ class History(NamedTuple):
 
     def with_lone_dot(self, actor: Actor, counter: int) -> "History":
         """Return the history with exactly one more dot; skipped dots become a gap."""
-        single = _from_missing({actor: ((1, counter - 1), (counter + 1, ENDLESS))})
+        single = _from_missing({actor: ((1, counter - 1), (counter + 1, COUNTER_INFINITY))})
         return self.union(single)
 
     def without(self, dots: list[Dot]) -> "History":
@@ -105,7 +105,7 @@ class History(NamedTuple):
 
     def missing(self, actor: Actor) -> tuple[Interval, ...]:
         """Return the actor's unseen counters as sorted intervals; the last is unbounded."""
-        return (*self.gaps.get(actor, ()), (self.vector.get(actor, 0) + 1, ENDLESS))
+        return (*self.gaps.get(actor, ()), (self.vector.get(actor, 0) + 1, COUNTER_INFINITY))
 
 
 NO_GAPS: Final[dict[Actor, tuple[Interval, ...]]] = {}

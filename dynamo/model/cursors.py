@@ -48,7 +48,7 @@ class Cursor(NamedTuple):
     """How many members have lost their position since that epoch."""
 
 
-NOTHING_TOLD = Cursor({})
+EMPTY_CURSOR = Cursor({})
 """Starts a stream at the current end of each log."""
 
 
@@ -131,11 +131,11 @@ def number_in(cursor: Cursor, node: NodeId) -> tuple[Actor, int]:
     """Return the node's actor and position in the cursor, or an empty actor and 0."""
     numbers = cursor.numbers.items()
     return next(
-        ((actor, position) for actor, position in numbers if node_of(actor) == node), NOBODY
+        ((actor, position) for actor, position in numbers if node_of(actor) == node), NO_POSITION
     )
 
 
-NOBODY: tuple[Actor, int] = (Actor(""), 0)
+NO_POSITION: tuple[Actor, int] = (Actor(""), 0)
 
 
 def encode_cursor(cursor: Cursor) -> bytes:
@@ -152,7 +152,7 @@ def sealed(packed: bytes) -> bytes:
 def decode_cursor(data: bytes) -> Cursor:
     """Decode a cursor; empty bytes start a new stream. Raises InvalidRequest."""
     if not data:
-        return NOTHING_TOLD
+        return EMPTY_CURSOR
     body, check = data[:-_CHECK_BYTES], data[-_CHECK_BYTES:]
     is_intact = crc32(body).to_bytes(_CHECK_BYTES, "big") == check
     if len(data) > CURSOR_BYTES_MAX or not is_intact or body[:1] != CURSOR_FORMAT:

@@ -16,7 +16,7 @@ LOGICAL_BITS: Final = 16
 SET_BACK_MS: Final = 2_000
 """A backward step larger than this plus the skew bound resets the clock. Raising it: writes are
 refused for longer after a step; lowering it: stamps go backward more often."""
-ABSURD_MS: Final = 366 * 86_400_000
+IMPLAUSIBLE_AHEAD_MS: Final = 366 * 86_400_000
 """A stamp this far ahead of all known clocks is an invalid request rather than a clock jump.
 Lowering it: smaller jumps cause errors that clients do not retry."""
 STAMP_AHEAD: Final = "ahead of this node's clock"

@@ -22,10 +22,10 @@ from msgspec.msgpack import Encoder
 
 from dynamo.config import ConflictRule
 from dynamo.errors import CorruptData, InvalidContext
-from dynamo.model.causal_history import ENDLESS, NO_GAPS, History
+from dynamo.model.causal_history import COUNTER_INFINITY, NO_GAPS, History
 from dynamo.model.types import ItemKey, OperationId
 from dynamo.records.expiry import ending_together, judged_at, living
-from dynamo.records.expiry_times import NO_EXPIRIES, Expiries, are_ends
+from dynamo.records.expiry_times import NO_EXPIRIES, Expiries, are_valid_expiries
 from dynamo.records.record import (
     OPERATION_BYTES,
     OVERWRITTEN,
@@ -65,17 +65,17 @@ def encode_record(record: Record) -> bytes:
     (vector, gaps), floor, operations, values, retried, expiries = record
     mark, known = mark_of(record), gaps or None
     if expiries:
-        return with_digest(
+        return pack_record(
             (EXPIRING_FORMAT, mark, vector, known, floor, operations, retried, expiries, values)
         )
     if retried:
-        return with_digest(
+        return pack_record(
             (RETRIED_FORMAT, mark, vector, known, floor, operations, retried, values)
         )
-    return with_digest((RECORD_FORMAT, mark, vector, known, floor, operations, values))
+    return pack_record((RECORD_FORMAT, mark, vector, known, floor, operations, values))
 
 
-def with_digest(fields: tuple[object, ...]) -> bytes:
+def pack_record(fields: tuple[object, ...]) -> bytes:
     """Pack a record's fields and prepend the digest."""
     body = _pack(fields)
     data: bytes = _digest(body)[:DIGEST_BYTES] + body
@@ -150,7 +150,7 @@ def _is_valid(record: Record) -> bool:
         return False
     if retried != () and not _are_ids(retried):
         return False
-    if expiries is not NO_EXPIRIES and not are_ends(
+    if expiries is not NO_EXPIRIES and not are_valid_expiries(
         expiries, {value.operation for value in values}
     ):
         return False
@@ -204,10 +204,10 @@ def verified(data: bytes) -> bool:
 def encode_context(item: ItemKey, seen: CausalContext) -> bytes:
     """Return the opaque token that a get or put of `item` gives to the client."""
     (vector, gaps), stamp, operations = seen
-    return context_of(item, (vector, gaps or None, stamp, operations))
+    return pack_context(item, (vector, gaps or None, stamp, operations))
 
 
-def context_of(item: ItemKey, fields: tuple[object, ...]) -> bytes:
+def pack_context(item: ItemKey, fields: tuple[object, ...]) -> bytes:
     """Pack a context's fields with the item tag and checksum."""
     body: bytes = CONTEXT_FORMAT + _tag(item) + _pack(fields)
     return body + _tag(body)
@@ -252,7 +252,7 @@ def _validate_history(history: History) -> None:
     if (
         not has_shape
         or not all(
-            isinstance(actor, str) and isinstance(counter, int) and 0 < counter < ENDLESS
+            isinstance(actor, str) and isinstance(counter, int) and 0 < counter < COUNTER_INFINITY
             for actor, counter in vector.items()
         )
         or not _has_valid_gaps(history)

@@ -23,7 +23,9 @@ LiveExpiries: TypeAlias = tuple[AbstractSet[OperationId], Expiries]
 """A record's live operations and their expiries."""
 
 
-def joined_ends(one: LiveExpiries, other: LiveExpiries, live: AbstractSet[OperationId]) -> Expiries:
+def merge_expiries(
+    one: LiveExpiries, other: LiveExpiries, live: AbstractSet[OperationId]
+) -> Expiries:
     """Return the later of both sides' expiries for each `live` operation."""
     latest = {
         operation: max(
@@ -43,12 +45,12 @@ def last_as_long(one: LiveExpiries, other: LiveExpiries) -> bool:
     )
 
 
-def ends_of(expiries: Expiries, live: AbstractSet[OperationId]) -> Expiries:
+def filter_expiries(expiries: Expiries, live: AbstractSet[OperationId]) -> Expiries:
     """Return the expiries of the `live` operations only."""
     return {operation: expiries[operation] for operation in sorted(expiries) if operation in live}
 
 
-def are_ends(expiries: Expiries, live: AbstractSet[OperationId]) -> bool:
+def are_valid_expiries(expiries: Expiries, live: AbstractSet[OperationId]) -> bool:
     """Validate a decoded expiry map."""
     return (
         type(expiries) is dict

@@ -13,14 +13,14 @@ from msgspec import DecodeError, Raw
 from msgspec.msgpack import Decoder
 
 from dynamo.model.types import Actor, ItemKey, OperationId
-from dynamo.records.codec import DIGEST_BYTES, RECORD_FORMAT, context_of, marked, with_digest
+from dynamo.records.codec import DIGEST_BYTES, RECORD_FORMAT, marked, pack_context, pack_record
 from dynamo.records.record import (
     OPERATION_BYTES,
     OVERWRITTEN,
     RetryWindow,
-    is_cut_due,
+    count_prunable,
+    is_prune_due,
     operation_stamp,
-    outdated,
 )
 
 _PLAIN_HEADER: Final = bytes((0x97, RECORD_FORMAT))
@@ -35,7 +35,7 @@ _SHAPE: Final[Any] = tuple[
 _decode: Final = Decoder(_SHAPE).decode
 
 
-class Sole:
+class SingleValueRecord:
     """A partly decoded record with one value and no gaps. `overwrite` mutates it."""
 
     __slots__ = ("_floor", "_ids", "_operation", "stamp", "vector")
@@ -49,7 +49,7 @@ class Sole:
 
     def context(self, item: ItemKey) -> bytes:
         """Return the context that covers this record."""
-        return context_of(item, (self.vector, None, self.stamp, (self._operation,)))
+        return pack_context(item, (self.vector, None, self.stamp, (self._operation,)))
 
     def takes(self, operation: OperationId) -> bool:
         """Return whether the operation is certainly new: unknown and above the watermark."""
@@ -62,24 +62,24 @@ class Sole:
         """Replace the value, given the fields of a `Value`, and return the encoded record."""
         actor, counter, stamp, operation, _ = value
         self._ids = b"".join([self._ids, _ID, self._operation, _OVERWRITTEN])
-        if is_cut_due(len(self._ids) // _ENTRY_BYTES, window):
+        if is_prune_due(len(self._ids) // _ENTRY_BYTES, window):
             self._prune_ids(window)
         self.vector[actor], self.stamp, self._operation = counter, stamp, operation
         mark = marked((sorted(self.vector.items()), None, ((actor, counter),)))
         ids = Raw(_map_header(len(self._ids) // _ENTRY_BYTES) + self._ids)
-        return with_digest((RECORD_FORMAT, mark, self.vector, None, self._floor, ids, (value,)))
+        return pack_record((RECORD_FORMAT, mark, self.vector, None, self._floor, ids, (value,)))
 
     def _prune_ids(self, window: RetryWindow) -> None:
         """Drop the oldest ids. The trailing state byte affects neither order nor stamp."""
         ids, starts = self._ids, range(0, len(self._ids), _ENTRY_BYTES)
         ordered = sorted([OperationId(ids[at + len(_ID) : at + _ENTRY_BYTES]) for at in starts])
-        cut = outdated(ordered, operation_stamp(ordered[-1]), window)
+        cut = count_prunable(ordered, operation_stamp(ordered[-1]), window)
         if cut:
             self._floor = max(self._floor, operation_stamp(ordered[cut - 1]))
             self._ids = _ID.join([b"", *ordered[cut:]])
 
 
-def sole_of(data: bytes) -> Sole | None:
+def decode_single_value(data: bytes) -> SingleValueRecord | None:
     """Partly decode a record, or return None if it needs the general path."""
     if data[DIGEST_BYTES : DIGEST_BYTES + 2] != _PLAIN_HEADER:
         return None
@@ -94,7 +94,7 @@ def sole_of(data: bytes) -> Sole | None:
     count, header_bytes = len(packed) // _ENTRY_BYTES, len(packed) % _ENTRY_BYTES
     if packed[:header_bytes] != _map_header(count) or packed.find(operation) >= 0:
         return None
-    return Sole(vector, floor, packed[header_bytes:], stamp, operation)
+    return SingleValueRecord(vector, floor, packed[header_bytes:], stamp, operation)
 
 
 def _map_header(count: int) -> bytes:

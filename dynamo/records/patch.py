@@ -31,7 +31,7 @@ _pack = msgpack.Packer(autoreset=True).pack
 _HEAD: bytes = _pack((PATCH_FORMAT, ()))[:2]
 
 
-def patch_of(before: bytes, record: bytes) -> bytes:
+def make_patch(before: bytes, record: bytes) -> bytes:
     """Return a patch from `before` to `record`, or b"" if it would save less than half."""
     if len(record) < PATCHED_BYTES_MIN:
         return b""

@@ -20,7 +20,13 @@ from dynamo.config import ConflictRule
 from dynamo.model.causal_history import EMPTY, Dot, History
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import Actor, OperationId, Stamp
-from dynamo.records.expiry_times import NO_EXPIRIES, Expiries, ends_of, joined_ends, last_as_long
+from dynamo.records.expiry_times import (
+    NO_EXPIRIES,
+    Expiries,
+    filter_expiries,
+    last_as_long,
+    merge_expiries,
+)
 from dynamo.records.idempotency import is_increment, is_keyed, write_identity
 from dynamo.util.tuples import made
 
@@ -35,7 +41,7 @@ OPERATION_BYTES: Final = 20
 OPERATIONS_MIN: Final = 8
 """Ids kept regardless of age, so that outcome lookups on a cold item work hours later."""
 
-CUT_EVERY: Final = 8
+PRUNE_EVERY: Final = 8
 """Ids are pruned once per this many writes, because pruning costs as much as the rest of a write.
 Raising it: hot items are cheaper, and old ids are dropped slightly earlier."""
 
@@ -119,7 +125,9 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
         retried = tuple(sorted({*retried, *other.retried}))
     history, expiries = one.history.union(other.history), NO_EXPIRIES
     if one.expiries or other.expiries:
-        expiries = joined_ends(_live_expiries(one), _live_expiries(other), _operation_ids(values))
+        expiries = merge_expiries(
+            _live_expiries(one), _live_expiries(other), _operation_ids(values)
+        )
     return _prune_ids(history, floor, retired, values, window, retried, expiries)
 
 
@@ -199,7 +207,7 @@ def written(
     if expires_ms:
         expiries = {**expiries, value.operation: expires_ms}
     if expiries:
-        expiries = ends_of(expiries, _operation_ids(kept))
+        expiries = filter_expiries(expiries, _operation_ids(kept))
     return _prune_ids(history, floor, retired, tuple(kept), window, marked, expiries)
 
 
@@ -234,7 +242,7 @@ def reduced(
     record: Record, values: tuple[Value, ...], operations: Mapping[OperationId, int]
 ) -> Record:
     """Return the record restricted to the given values and operations."""
-    expiries = record.expiries and ends_of(record.expiries, _operation_ids(values))
+    expiries = record.expiries and filter_expiries(record.expiries, _operation_ids(values))
     return record._replace(values=values, operations=operations, expiries=expiries)
 
 
@@ -325,18 +333,18 @@ def operation_stamp(operation: OperationId) -> int:
     return stamp
 
 
-def is_cut_due(count: int, window: RetryWindow) -> bool:
+def is_prune_due(count: int, window: RetryWindow) -> bool:
     """Return whether a record with `count` ids should be pruned."""
-    return count > OPERATIONS_MIN and (count % CUT_EVERY == 0 or count > window.operations_max)
+    return count > OPERATIONS_MIN and (count % PRUNE_EVERY == 0 or count > window.operations_max)
 
 
-def outdated(ordered: list[OperationId], newest: int, window: RetryWindow) -> int:
+def count_prunable(ordered: list[OperationId], newest: int, window: RetryWindow) -> int:
     """Return how many of the sorted ids to prune; `newest` is the item's latest stamp."""
     excess = len(ordered) - OPERATIONS_MIN
     oldest = max(0, newest - (window.retry_window_ms << LOGICAL_BITS)).to_bytes(8, "big")
     cut = 0
     if len(ordered) > window.operations_max:
-        fewer = max(OPERATIONS_MIN, window.operations_max - CUT_EVERY)
+        fewer = max(OPERATIONS_MIN, window.operations_max - PRUNE_EVERY)
         cut = len(ordered) - min(fewer, window.operations_max)
     while cut < excess and ordered[cut] < oldest:  # an id begins with its stamp
         cut += 1
@@ -442,7 +450,7 @@ def _prune_ids(
     expiries: Expiries,
 ) -> Record:
     """Build a record, pruning ids outside the window and raising the watermark to match."""
-    if not retried and not is_cut_due(len(operations), window):
+    if not retried and not is_prune_due(len(operations), window):
         return made(Record, (history, floor, operations, values, retried, expiries))
     ordered = sorted(operations)
     newest = operation_stamp(ordered[-1]) if ordered else 0
@@ -450,7 +458,7 @@ def _prune_ids(
         retried = _prune_retried(operations, values, retried)
         kept = set(retried)
         ordered = [operation for operation in ordered if operation not in kept]
-    cut = outdated(ordered, newest, window)
+    cut = count_prunable(ordered, newest, window)
     if not cut:
         return made(Record, (history, floor, operations, values, retried, expiries))
     floor = max(floor, operation_stamp(ordered[cut - 1]))

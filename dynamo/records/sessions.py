@@ -45,7 +45,7 @@ BEHIND = Failure(
 )
 
 
-class Remembered(NamedTuple):
+class ObservedItem(NamedTuple):
     """An item's observed history, whether it was absent, and when it was seen (Unix seconds)."""
 
     history: History
@@ -56,7 +56,7 @@ class Remembered(NamedTuple):
     delete or the tombstone was collected."""
 
 
-NEVER = Remembered(EMPTY, True, 0.0)
+NEVER = ObservedItem(EMPTY, True, 0.0)
 """The state of an item that the session has not used."""
 
 
@@ -66,7 +66,7 @@ class SessionState:
     def __init__(self, clock: Callable[[], float], token: bytes = b"") -> None:
         """`clock` returns Unix seconds; `token` resumes a session. Raises InvalidRequest."""
         self._clock = clock
-        self._seen: OrderedDict[Key, Remembered] = OrderedDict()
+        self._seen: OrderedDict[Key, ObservedItem] = OrderedDict()
         self._has_evicted = False
         if token != b"":
             self._restore(token)
@@ -93,7 +93,7 @@ class SessionState:
                 return token
             newest = newest[len(newest) // 2 + 1 :]
 
-    def seen(self, key: Key) -> Remembered | None:
+    def seen(self, key: Key) -> ObservedItem | None:
         """Return what a read must cover, or None if the item may have been evicted."""
         self._evict_old()
         return self._seen.get(key, None if self._has_evicted else NEVER)
@@ -114,7 +114,7 @@ class SessionState:
                 deleted = deleted.union(before.history)
             else:  # values that a delete does not cover remain
                 history, gone = history.union(before.history), before.gone
-        self._keep(key, Remembered(history, gone, self._clock(), deleted))
+        self._keep(key, ObservedItem(history, gone, self._clock(), deleted))
 
     def wrote(self, key: Key, context: bytes, *, gone: bool = False) -> None:
         """Record an acknowledged write; its context may be empty."""
@@ -133,7 +133,7 @@ class SessionState:
         self._seen.pop(key, None)
         self._has_evicted = True
 
-    def _keep(self, key: Key, seen: Remembered) -> None:
+    def _keep(self, key: Key, seen: ObservedItem) -> None:
         self._seen[key] = seen
         self._seen.move_to_end(key)
         if len(self._seen) > SESSION_ITEMS_MAX:
@@ -167,7 +167,7 @@ class SessionState:
                     raise ValueError("malformed item")
                 history = opened_context(context).history
                 deleted = opened_context(*more).history if more else EMPTY
-                self._seen[table, key, sort_key] = Remembered(history, gone, at_s, deleted)
+                self._seen[table, key, sort_key] = ObservedItem(history, gone, at_s, deleted)
         except (ValueError, TypeError, InvalidRequest, msgpack.UnpackException) as error:
             raise InvalidRequest("invalid session token; pass one returned by `token()`") from error
         self._has_evicted = has_evicted
@@ -222,7 +222,7 @@ def first_r(checks: list[SessionReadCheck], requested: Any) -> Any:
     return next((check.r for check in checks if check.r != requested), requested)
 
 
-def _shows(context: bytes, found: bool, seen: Remembered) -> bool:
+def _shows(context: bytes, found: bool, seen: ObservedItem) -> bool:
     """Return whether the result is at least as recent as what the session has seen."""
     if seen is NEVER or (seen.gone and not found):
         return True

@@ -11,7 +11,7 @@ from collections import deque
 from heapq import heappop, heappush
 
 
-class Network:
+class FlowNetwork:
     """A directed network; nodes are small ints, an arc is an even int, its reverse arc ^ 1."""
 
     __slots__ = ("arcs_of", "capacity", "cost", "head", "potential")

@@ -16,9 +16,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from dynamo.model.types import NodeId, PartitionId
-from dynamo.ring.flow import Network
+from dynamo.ring.flow import FlowNetwork
 from dynamo.ring.ring import Member, Ring
-from dynamo.ring.shares import Group, fair_shares, slot_bounds, spread
+from dynamo.ring.shares import FailureDomain, fair_shares, slot_bounds, spread
 
 NodeLists = list[list[NodeId]]
 """A list of nodes per partition; earlier nodes win ties."""
@@ -43,7 +43,7 @@ def choose_prefixes(
 class _PrefixTarget(NamedTuple):
     """The spread and balance targets for one prefix length."""
 
-    cluster: Group
+    cluster: FailureDomain
     bounds: dict[NodeId, tuple[int, int]]
     """Every holder's fair share of slots, rounded down and up."""
 
@@ -81,7 +81,7 @@ class _PrefixFlow:
         self._targets, self._k, self._previous = targets, len(targets), previous
         self._candidates = candidates
         self._costs = _Costs.of(len(candidates) * self._k, self._k)
-        self._net = Network()
+        self._net = FlowNetwork()
         self._source, self._sink = self._net.add_node(), self._net.add_node()
         self._entries = {node: self._add_member(node) for node in targets[-1].bounds}
         self._slots: list[dict[NodeId, int]] = []
@@ -126,14 +126,18 @@ class _PrefixFlow:
         self._add_group(top, only, self._candidates[partition], positions)
 
     def _add_group(
-        self, tail: int, group: Group, candidates: list[NodeId], positions: dict[NodeId, int]
+        self,
+        tail: int,
+        group: FailureDomain,
+        candidates: list[NodeId],
+        positions: dict[NodeId, int],
     ) -> None:
         """Add arcs from `tail` to the candidates in `group`, in order of preference.
 
         If any child has a lower bound, flow above a child's `lo` costs one unit of spread.
         """
         beyond = self._costs.spread if any(child.lo for child in group.children) else 0
-        bounded: dict[NodeId, tuple[Group, list[NodeId]]] = {}
+        bounded: dict[NodeId, tuple[FailureDomain, list[NodeId]]] = {}
         for child in group.children:
             inside = [node for node in candidates if node in child.nodes]
             if child.lo > 0 or len(inside) > child.hi:

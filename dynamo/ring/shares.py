@@ -25,7 +25,7 @@ _ROUNDING = 1e-6
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class FailureDomain:
     """A cluster, zone, host or member that holds `lo` to `hi` replicas of each partition.
 
     A leaf has `member` set and bounds of 0 and 1.
@@ -33,7 +33,7 @@ class Group:
 
     lo: int
     hi: int
-    children: tuple["Group", ...] = ()
+    children: tuple["FailureDomain", ...] = ()
     member: Member | None = None
     nodes: frozenset[NodeId] = frozenset()
     """The names of all members in the group."""
@@ -45,7 +45,7 @@ class Group:
         return min(max(sum(child.amount(level) for child in self.children), self.lo), self.hi)
 
 
-def spread(members: Sequence[Member], k: int) -> Group:
+def spread(members: Sequence[Member], k: int) -> FailureDomain:
     """Return the tree of bounds for `k` replicas on at least k members of positive weight.
 
     A host gets a second replica only if every host has one.
@@ -64,7 +64,7 @@ def spread(members: Sequence[Member], k: int) -> Group:
 
 
 @lru_cache(maxsize=64)
-def fair_shares(cluster: Group) -> Mapping[NodeId, float]:
+def fair_shares(cluster: FailureDomain) -> Mapping[NodeId, float]:
     """Return each member's share of a partition; the shares add up to k."""
     shares: dict[NodeId, float] = {}
     _divide(cluster, float(cluster.lo), shares)
@@ -77,7 +77,7 @@ def slot_bounds(share: float, partitions: int) -> tuple[int, int]:
     return floor(slots + _ROUNDING), ceil(slots - _ROUNDING)
 
 
-def _zone(lo: int, hi: int, hosts: list[list[Member]], reuse: bool) -> Group:
+def _zone(lo: int, hi: int, hosts: list[list[Member]], reuse: bool) -> FailureDomain:
     limits = [(1, len(nodes)) if reuse else (0, 1) for nodes in hosts]
     least = [bound[0] for bound in _fill(lo, limits)]
     most = [bound[1] for bound in _fill(hi, limits)]
@@ -88,13 +88,13 @@ def _zone(lo: int, hi: int, hosts: list[list[Member]], reuse: bool) -> Group:
     return _group(lo, hi, tuple(children))
 
 
-def _group(lo: int, hi: int, children: tuple[Group, ...]) -> Group:
+def _group(lo: int, hi: int, children: tuple[FailureDomain, ...]) -> FailureDomain:
     nodes = frozenset(node for child in children for node in child.nodes)
-    return Group(lo, hi, children, None, nodes)
+    return FailureDomain(lo, hi, children, None, nodes)
 
 
-def _leaf(member: Member) -> Group:
-    return Group(0, 1, (), member, frozenset((member.node,)))
+def _leaf(member: Member) -> FailureDomain:
+    return FailureDomain(0, 1, (), member, frozenset((member.node,)))
 
 
 def _fill(k: int, limits: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
@@ -109,7 +109,7 @@ def _fill(k: int, limits: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
     return list(zip(filled(level - 1), filled(level), strict=True))
 
 
-def _divide(group: Group, amount: float, shares: dict[NodeId, float]) -> None:
+def _divide(group: FailureDomain, amount: float, shares: dict[NodeId, float]) -> None:
     """Give `amount` to the members of `group`, in proportion to their weights within bounds."""
     if group.member is not None:
         shares[group.member.node] = amount

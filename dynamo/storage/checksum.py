@@ -13,17 +13,17 @@ _CHECKSUM_BYTES = 4
 _RESIDUE = 0x2144DF1C
 
 
-def sealed(key: bytes, value: bytes) -> bytes:
+def add_checksum(key: bytes, value: bytes) -> bytes:
     return value + crc32(value, crc32(key)).to_bytes(_CHECKSUM_BYTES, "little")
 
 
-def opened(key: bytes, data: bytes | memoryview) -> bytes:
+def verify_checksum(key: bytes, data: bytes | memoryview) -> bytes:
     """Verify and strip the checksum. Raises CorruptData."""
     if crc32(data, crc32(key)) != _RESIDUE:
         raise CorruptData(f"the value under {key!r} fails its checksum")
     return bytes(data[:-_CHECKSUM_BYTES])
 
 
-def unopened(data: bytes | memoryview, size: int) -> bytes:
+def peek_value(data: bytes | memoryview, size: int) -> bytes:
     """Return the first `size` bytes of the value without verifying it."""
     return bytes(data[: min(size, len(data) - _CHECKSUM_BYTES)])

@@ -20,10 +20,10 @@ from zlib_ng.zlib_ng import crc32
 from dynamo.errors import CorruptData
 from dynamo.model.types import ItemKey
 from dynamo.ports import COPIED, DAMAGED_KEYS_MAX, DISK_FULL, MEMORY_FULL, Changed, Written
-from dynamo.storage.checksum import opened, unopened
+from dynamo.storage.checksum import peek_value, verify_checksum
 from dynamo.storage.files import DiskFull, Files
-from dynamo.storage.memory.changed_keys import ChangedKeys, unpacked
-from dynamo.storage.memory.layers import PinnedLayers, newest
+from dynamo.storage.memory.changed_keys import ChangedKeys, load_changed_keys
+from dynamo.storage.memory.layers import PinnedLayers, merge_layers
 from dynamo.storage.memory.memtable import Memtable
 from dynamo.storage.port import EngineFigures, EngineOptions, RunningCheckpoint, WriteGroup
 from dynamo.storage.table.checkpoint import (
@@ -136,19 +136,19 @@ class LogEngine:
         if data is None:
             return None
         try:
-            return opened(key, data)
+            return verify_checksum(key, data)
         except CorruptData:
             self._note_damaged(key)
             raise
 
     def head(self, key: ItemKey, size: int) -> bytes | None:
-        """Return a record's first bytes, skipping the checksum, which dominates for large values."""
+        """Return a record's first bytes, skipping the checksum, which is slow for large ones."""
         for entries in (self._newest, self._frozen.entries):
             record = entries.get(key, _ABSENT)
             if record is not _ABSENT:
                 return None if record is None else record[:size]
         data = self._table.get(key)
-        return None if data is None else unopened(data, size)
+        return None if data is None else peek_value(data, size)
 
     def put(self, key: ItemKey, record: bytes, token: Hashable) -> None:
         """Store a record. `synced` returns `token` once it is durable."""
@@ -198,7 +198,7 @@ class LogEngine:
             self._frozen.scan(after, until, reverse=reverse),
         )
         rows = self._table_rows(after, until, limit, reverse=reverse)
-        return newest(memory, rows, self._verify_row, limit, reverse=reverse)
+        return merge_layers(memory, rows, self._verify_row, limit, reverse=reverse)
 
     def pinned(self) -> PinnedLayers:
         """Return a point-in-time view, which the caller must close."""
@@ -362,7 +362,7 @@ class LogEngine:
         position = stored or Position(0, 0, begun=False, clean=False)
         if stored is None:
             write_position(self._table, position)
-        self._changed = unpacked(self._read_change_index(), position.number)
+        self._changed = load_changed_keys(self._read_change_index(), position.number)
         replay = Replay(position, self._replay)
         replay.run(self._files, new_table=stored is None)
         self._number = replay.last_number
@@ -502,7 +502,7 @@ class LogEngine:
 
     def _verify_row(self, key: bytes, data: bytes) -> bytes | None:
         try:
-            return opened(key, data)
+            return verify_checksum(key, data)
         except CorruptData:
             self._note_damaged(key)
             return None

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from dynamo.errors import CorruptData
-from dynamo.storage.checksum import opened
+from dynamo.storage.checksum import verify_checksum
 from dynamo.storage.files import OsFiles
 from dynamo.storage.table import long_keys
 from dynamo.storage.table.checkpoint import STATE_PREFIX, Position, read_position, read_state
@@ -54,7 +54,7 @@ class OfflineStore:
         for key, data in long_keys.join_chunks(self._items(b"keys"), self._items(b"buckets")):
             if key not in self._logged:
                 try:
-                    record = opened(key, data)
+                    record = verify_checksum(key, data)
                 except CorruptData as error:
                     self.findings.report(str(error))
                 else:

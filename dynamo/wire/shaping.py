@@ -3,7 +3,7 @@
     ordered      departs(i) = max(sent(i) + delay + retransmit(i), departs(i-1))
     scattered    departs(i) = sent(i) + delay + retransmit(i) + exponential(scatter)
 
-`retransmit` is RESENT_MS for a lost frame and otherwise 0. Ordered links model TCP's head-of-line
+`retransmit` is RETRANSMIT_MS for a lost frame and otherwise 0. Ordered links model TCP's head-of-line
 blocking; scattered links delay each message independently, as analytical models assume.
 
 Frames keep their stamps, so receivers measure the delay. Delayed bytes count against the send
@@ -22,7 +22,7 @@ from dynamo.config import Shaping
 from dynamo.wire.frames import FrameDecoder, FrameEncoder
 from dynamo.wire.handshake import Hello
 
-RESENT_MS: Final = 200.0
+RETRANSMIT_MS: Final = 200.0
 """Linux's minimum retransmission timeout."""
 HALF_A_TICK_MS: Final = 0.5
 """Frames due within this time are sent now, because uvloop's timers have 1 ms resolution."""
@@ -60,7 +60,9 @@ class DelayLine:
     def push(self, frames: bytes, now_ms: float) -> None:
         """Schedule complete frames."""
         shape, random = self._shape, self._random
-        due_ms = now_ms + shape.delay_ms + (RESENT_MS if random.random() < shape.lost_share else 0)
+        due_ms = (
+            now_ms + shape.delay_ms + (RETRANSMIT_MS if random.random() < shape.lost_share else 0)
+        )
         if shape.scatter_ms:
             for frame in self._split_messages(frames):
                 self._enqueue(frame, due_ms + random.expovariate(1 / shape.scatter_ms))

@@ -16,7 +16,7 @@ The error is half the path's asymmetry, at most half the fastest round trip.
 from math import inf
 from typing import Final
 
-WHILE_MS: Final = 2_000.0
+WINDOW_MS: Final = 2_000.0
 """The minimum is taken over the current and the previous window of this length. Raising it: frames
 seem late for longer after a sender's clock stops; lowering it: a standing queue goes unnoticed."""
 
@@ -47,7 +47,7 @@ class TransitTimes:
             return 0
         difference = now_ms - stamp / 1000
         age = difference - min(self._minimum, self._previous_minimum)
-        if now_ms - self._window_start_ms >= WHILE_MS:
+        if now_ms - self._window_start_ms >= WINDOW_MS:
             self._previous_minimum, self._minimum, self._window_start_ms = (
                 self._minimum,
                 difference,

@@ -115,7 +115,7 @@ async def test_a_caller_s_mistakes_have_their_types(cluster: ClusterProcess) -> 
         for wrong in (altered, b"nonsense", context[:-1], context * 5000):
             with pytest.raises(InvalidContext):
                 await cart.put("mistakes", 2, wrong)
-        with pytest.raises(InvalidContext, match="for another item"):
+        with pytest.raises(InvalidContext, match="belongs to another item"):
             await session.put("mistakes", 2, context)
         for word in ("", "nonsense", "x" * 100_000):
             with pytest.raises(InvalidRequest):
@@ -210,13 +210,13 @@ async def test_a_stranger_is_told_where_he_is(port: int, first: bytes, words: st
 @pytest.mark.parametrize(
     ("hello", "words"),
     [
-        (CLIENT._replace(cluster=b"\x01" * 16), "is of cluster 0101"),
+        (CLIENT._replace(cluster=b"\x01" * 16), "belongs to cluster 0101"),
         (
             CLIENT._replace(version_min=PROTOCOL_MAX + 1, version_max=PROTOCOL_MAX + 2),
             f"speaks protocol {PROTOCOL_MAX + 1}-{PROTOCOL_MAX + 2}, "
             f"we speak {PROTOCOL_MIN}-{PROTOCOL_MAX}",
         ),
-        (Hello("node", "n2", b"\x01" * 16, boot=1, durability="fsync"), "is of cluster 0101"),
+        (Hello("node", "n2", b"\x01" * 16, boot=1, durability="fsync"), "belongs to cluster 0101"),
     ],
 )
 async def test_another_cluster_and_another_version_are_refused(
@@ -259,7 +259,7 @@ async def test_a_member_s_name_alone_makes_no_member(port: int) -> None:
         (framed(b"\x05"), "not an array"),
         (framed(b"\xdd\xff\xff\xff\xff"), "not msgpack"),
         (framed(b"\x91\xc0"), "not an array that begins with its kind"),
-        (framed(b"\x91\x91\x05"), "5 is no message kind"),
+        (framed(b"\x91\x91\x05"), "unknown control message kind 5"),
     ],
 )
 async def test_a_frame_that_is_none(port: int, data: bytes, words: str) -> None:

@@ -21,7 +21,7 @@ from remembering import serves_all
 from scraping import until_metrics
 
 from dynamo.messages.kv import STATUS_REQUEST, GetResponse, PutResponse, StatusRequest
-from dynamo.storage.wal.segment import GROUP_HEADER_BYTES, encode_group, sound_groups
+from dynamo.storage.wal.segment import GROUP_HEADER_BYTES, encode_group, read_valid_groups
 from dynamo_client import connect
 
 pytestmark = [
@@ -108,7 +108,7 @@ def newest_groups(directory: Path) -> tuple[Path, bytes, list[Any]]:
     """Return the path, bytes and valid groups of the newest non-empty segment."""
     for file in sorted(directory.glob("log-*"), reverse=True):
         data = file.read_bytes()
-        if groups := list(sound_groups(data, int(file.name.removeprefix("log-")))):
+        if groups := list(read_valid_groups(data, int(file.name.removeprefix("log-")))):
             return file, data, groups
     raise AssertionError("no group in any segment")
 

@@ -46,7 +46,7 @@ async def test_tables_change_without_a_restart_and_outlive_one(tmp_path: Path) -
                 asked = kv_pb2.GetRequest(table="orders", key=b"first")
                 kv: Any = kv_pb2_grpc.KVStub(channel)
                 assert (await kv.Get(asked)).values
-            with pytest.raises(InvalidRequest, match="there is a table orders already"):
+            with pytest.raises(InvalidRequest, match="table orders already exists"):
                 await other.create_table("orders")
 
             # A node is away while a table is altered and another dropped.

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from dynamo.errors import InvalidRequest
 from dynamo.model.cursors import (
-    NOTHING_TOLD,
+    EMPTY_CURSOR,
     Cursor,
     MemberChanges,
     Missing,
@@ -72,7 +72,7 @@ class World:
         self.first = dict.fromkeys(NODES, 0)
         self.shown: dict[int, int] = defaultdict(int)
         self.version = 0
-        self.cursor: Cursor = NOTHING_TOLD
+        self.cursor: Cursor = EMPTY_CURSOR
 
     def take(self, name: NodeId, item: int, version: int) -> None:
         if version > self.held[name][item]:

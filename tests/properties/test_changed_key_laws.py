@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from dynamo.model.keys import register_key
 from dynamo.model.types import ItemKey
 from dynamo.storage.memory import changed_keys, register_writes
-from dynamo.storage.memory.changed_keys import PLACE_BITS, ChangedKeys, unpacked
+from dynamo.storage.memory.changed_keys import PLACE_BITS, ChangedKeys, load_changed_keys
 
 KEYS = st.sampled_from([b"a", b"bb", b"ccc", b"dddd"])
 GROUPS = st.lists(st.lists(KEYS, unique=True, max_size=4), max_size=12)
@@ -20,7 +20,7 @@ def test_paging_returns_each_durable_write_once(
     changed, position = ChangedKeys(), 1 << PLACE_BITS
     for group in groups[:restart]:
         changed.add(dict.fromkeys(group, b"record"))
-    changed = unpacked(changed.packed(), restart)
+    changed = load_changed_keys(changed.packed(), restart)
     for group in groups[restart:]:
         writes = {**dict.fromkeys(group, b"record"), b"removed": None, "a state": b""}
         changed.add(writes, {b"removed", "a state"})
@@ -42,7 +42,7 @@ def test_paging_returns_each_durable_write_once(
 
 @given(GROUPS, st.integers(-1, 20))
 def test_unknown_positions_are_reported(groups: list[list[bytes]], number: int) -> None:
-    changed = unpacked(None, 5)
+    changed = load_changed_keys(None, 5)
     for group in groups:
         changed.add(dict.fromkeys(group, b"record"))
     last = 5 + len(groups)
@@ -80,7 +80,7 @@ def test_a_checkpoint_keeps_the_newest_records_of_registers(monkeypatch) -> None
     for number in range(30):
         changed.add({place: b"%d" % number, b"other": b""})
     monkeypatch.setattr(register_writes, "KEPT_REGISTERS_BYTES_MAX", 700)
-    kept = unpacked(changed.packed(), 30)
+    kept = load_changed_keys(changed.packed(), 30)
     kept.add({place: b"30"})
     for number, reaches in ((27, False), (28, True)):
         found = kept.written(place, number << PLACE_BITS, 31)
@@ -92,6 +92,6 @@ def test_checkpoint_keeps_the_newest_keys(monkeypatch) -> None:  # type: ignore[
     for number in range(30):
         changed.add({b"%d" % number: b"record"})
     monkeypatch.setattr(changed_keys, "KEPT_KEYS_MAX", 3)
-    kept = unpacked(changed.packed(), 30)
+    kept = load_changed_keys(changed.packed(), 30)
     assert kept.behind(28 << PLACE_BITS, 30, 100).keys == (b"27", b"28", b"29")
     assert not kept.behind(27 << PLACE_BITS, 30, 100).reaches

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from dynamo.coordination.writes.documents import changed, life_of
 from dynamo.crdt.documents import plain, read
-from dynamo.crdt.entries import Change, Entry, Kind, Removal, entry_of
+from dynamo.crdt.entries import Change, Entry, Kind, Removal, decode_entry
 from dynamo.model.causal_history import Dot
 from dynamo.model.types import Actor, Stamp
 from dynamo.records.codec import decode_record, encode_record
@@ -227,7 +227,9 @@ def test_replaced_and_removed_entries_leave_nothing(moves: list[Any]) -> None:
     """Only shares, live elements and each writer's uncompacted increments remain."""
     model = run_steps(moves)
     for at in range(REPLICAS):
-        for entry in dict.fromkeys(entry_of(value.payload) for value in model.records[at].values):
+        for entry in dict.fromkeys(
+            decode_entry(value.payload) for value in model.records[at].values
+        ):
             model.change(at, *entry)
     for at in range(REPLICAS):
         for target in range(REPLICAS):

@@ -9,7 +9,7 @@ from typing import Any
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from dynamo.coordination.writes.documents import Ending, changed, life_of
+from dynamo.coordination.writes.documents import AboutToExpire, changed, life_of
 from dynamo.crdt.documents import read
 from dynamo.crdt.entries import Entry, Kind, Removal, packed
 from dynamo.model.causal_history import Dot
@@ -86,7 +86,7 @@ class Model:
         rest = partial(self._dot, at), life_of(self.now_ms, self.skew_ms, TTL_MS), WINDOW
         try:
             self.records[at] = changed(record, seen_by_reader(record), [change], value, *rest)
-        except Ending:
+        except AboutToExpire:
             return  # the client would retry later
         self._promise(at)
 

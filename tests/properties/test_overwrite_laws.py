@@ -9,7 +9,7 @@ from dynamo.config import ConflictRule
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import Actor, ItemKey, Stamp
 from dynamo.records.codec import DIGEST_BYTES, encode_context, encode_record
-from dynamo.records.overwrite import sole_of
+from dynamo.records.overwrite import decode_single_value
 from dynamo.records.record import (
     NOTHING,
     UNSEEN,
@@ -52,7 +52,7 @@ def test_fast_path_matches_general_path(
     for counter, (actor, later_ms, kind) in enumerate(steps, 2):
         wall_ms += later_ms
         value, seen = value_of(actor, counter, wall_ms), seen_by_reader(record)
-        sole = sole_of(encode_record(record))
+        sole = decode_single_value(encode_record(record))
         assert sole is not None
         assert sole.context(ITEM) == encode_context(ITEM, seen)
         tried.append(value.operation)
@@ -79,12 +79,12 @@ OTHERS = {
 
 @pytest.mark.parametrize("record", OTHERS.values(), ids=OTHERS.keys())
 def test_other_records_take_the_general_path(record: Record) -> None:
-    assert sole_of(encode_record(record)) is None
+    assert decode_single_value(encode_record(record)) is None
 
 
 def test_truncated_records_take_the_general_path() -> None:
     data = encode_record(FIRST)
-    assert not any(sole_of(data[:length]) for length in range(len(data)))
+    assert not any(decode_single_value(data[:length]) for length in range(len(data)))
 
 
 @pytest.mark.parametrize("record", OTHERS.values(), ids=OTHERS.keys())

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from dynamo.errors import CorruptData
 from dynamo.model.types import Actor, Stamp
 from dynamo.records.codec import encode_record, verified
-from dynamo.records.patch import is_patch, patch_of, patched
+from dynamo.records.patch import is_patch, make_patch, patched
 from dynamo.records.record import (
     NOTHING,
     UNSEEN,
@@ -38,7 +38,7 @@ def build_record(writers: list[int], replaced: int = 0) -> Record:
 def test_patch_round_trips(writers: list[int], replaced: int) -> None:
     before = encode_record(build_record(writers[:-1]))
     after = encode_record(build_record(writers, min(replaced, len(writers) - 1)))
-    patch = patch_of(before, after)
+    patch = make_patch(before, after)
     assert not patch or (is_patch(patch) and verified(patch) and patched(before, patch) == after)
     assert not is_patch(before)
 
@@ -50,12 +50,12 @@ def test_patch_of_a_large_document_is_small() -> None:
         encode_record(build_record(writers, 250)),
     )
     assert len(after) > 20_000
-    assert 0 < len(patch_of(before, after)) < len(after) / 2
+    assert 0 < len(make_patch(before, after)) < len(after) / 2
 
 
 @given(st.binary(max_size=4000), st.binary(max_size=4000))
 def test_patching_arbitrary_bytes(before: bytes, after: bytes) -> None:
-    patch = patch_of(before, before + after + before)
+    patch = make_patch(before, before + after + before)
     if patch:
         with pytest.raises(CorruptData):  # the result is not a valid record
             patched(before, patch)

@@ -113,7 +113,7 @@ def test_even_clusters_are_balanced_in_every_prefix_through_changes(
             shares = shares_of(found.ring, k)
             counts = Counter(sum(prefixes(found.ring, k), ()))
             assert all(abs(counts[node] - shares[node]) <= 1 + 1e-6 for node in shares)
-        assert not any("stands in" in sentence for sentence in found.unsatisfied)
+        assert not any("its share is" in sentence for sentence in found.unsatisfied)
         previous = found.ring
         size = min(max(size + data.draw(st.sampled_from([-2, -1, 1, 2])), 1), 16)
 

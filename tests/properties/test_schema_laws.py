@@ -124,13 +124,13 @@ def _done(schema: Schema, order: str, name: str, options: dict[str, int]) -> Sch
 @pytest.mark.parametrize(
     ("options", "reason"),
     [
-        ({"conflict_rule": "lww"}, "conflict_rule of a is siblings for ever"),
-        ({"id": 9}, "id of a is 7 for ever"),
+        ({"conflict_rule": "lww"}, "conflict_rule of a is siblings and cannot be changed"),
+        ({"id": 9}, "id of a is 7 and cannot be changed"),
         ({"n": 4}, "N=4 is above the 3 nodes that hold data"),
         ({"w": 4}, "W=4 is above N=3"),
-        ({"speed": 4}, "a table has no speed"),
+        ({"speed": 4}, "unknown table option speed"),
         ({"r": None}, "tables.a.r: None must be a whole number"),
-        ({"r": 2}, "a is like that already"),
+        ({"r": 2}, "a already has these settings"),
         ({"value_bytes_max": 1 << 40}, "is above"),
     ],
 )
@@ -144,6 +144,6 @@ def test_table_count_is_limited() -> None:
     schema = founding_schema(())
     for number in range(TABLES_MAX):
         schema = schema.created(f"t{number}", {}, 3, Limits())
-    with pytest.raises(InvalidRequest, match="no more can be"):
+    with pytest.raises(InvalidRequest, match="tables is reached"):
         schema.created("one-more", {}, 3, Limits())
     schema.without("t7").created("one-more", {}, 3, Limits())

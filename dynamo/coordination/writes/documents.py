@@ -16,7 +16,7 @@ from typing import NamedTuple
 import mmh3
 
 from dynamo.coordination.writes.counters import is_share, select_foldable, share_id
-from dynamo.crdt.changes import Step, applied, counts
+from dynamo.crdt.changes import ChangeEffect, applied, counts
 from dynamo.crdt.entries import (
     INTEGER_MAX,
     Change,
@@ -24,11 +24,11 @@ from dynamo.crdt.entries import (
     Kind,
     Removal,
     address,
-    entry_of,
+    decode_entry,
     lies_at,
     packed,
 )
-from dynamo.model.causal_history import EMPTY, ENDLESS, Dot, History
+from dynamo.model.causal_history import COUNTER_INFINITY, EMPTY, Dot, History
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import Actor, OperationId, Stamp
 from dynamo.records.expiry import ended, ending_together, extended, judged_at
@@ -60,7 +60,7 @@ class Behind(Exception):
     """
 
 
-class Ending(Exception):
+class AboutToExpire(Exception):
     """The document is within clock skew of its expiry.
 
     Another node may have started a new generation, which this change would merge with the old one.
@@ -71,7 +71,7 @@ class Ending(Exception):
         self.wait_ms = wait_ms
 
 
-class Life(NamedTuple):
+class DocumentExpiry(NamedTuple):
     """The effect of a change on a document's expiry (dynamo.records.expiry)."""
 
     now_ms: int
@@ -82,17 +82,17 @@ class Life(NamedTuple):
     """The expiry of new entries, and the minimum to which live ones are extended."""
 
 
-def life_of(now_ms: int, skew_ms: int, ttl_ms: int) -> Life:
+def life_of(now_ms: int, skew_ms: int, ttl_ms: int) -> DocumentExpiry:
     """Return the expiry bounds for a change made now.
 
     The expiry is rounded up by at most 1/64 of the TTL, so most changes leave the other entries
     untouched and replicate as small patches.
     """
     if ttl_ms <= 0:
-        return Life(now_ms, now_ms + skew_ms, NEVER)
+        return DocumentExpiry(now_ms, now_ms + skew_ms, NEVER)
     ttl_ms = max(ttl_ms, SKEWS_MIN * skew_ms)
     step_ms = max(ttl_ms // 64, 1)
-    return Life(now_ms, now_ms + skew_ms, -(-(now_ms + ttl_ms) // step_ms) * step_ms)
+    return DocumentExpiry(now_ms, now_ms + skew_ms, -(-(now_ms + ttl_ms) // step_ms) * step_ms)
 
 
 def may_count_twice(changes: Sequence[Change], retried: bool) -> bool:
@@ -100,7 +100,9 @@ def may_count_twice(changes: Sequence[Change], retried: bool) -> bool:
     return retried and any(map(counts, changes))
 
 
-def operations_of(operation: OperationId, changes: Sequence[Change]) -> tuple[OperationId, ...]:
+def derive_operation_ids(
+    operation: OperationId, changes: Sequence[Change]
+) -> tuple[OperationId, ...]:
     """Return the request's id, which covers its removals, and a derived id per added entry.
 
     A single change uses only the request's id.
@@ -120,7 +122,7 @@ def changed(
     changes: Sequence[Change],
     write: Value,
     new_dot: Callable[[int], Dot],
-    expiry: Life,
+    expiry: DocumentExpiry,
     window: RetryWindow,
     forgotten_up_to: int = 0,
     *,
@@ -131,13 +133,13 @@ def changed(
 
     `write` carries the first dot, the id and the stamp; `new_dot` issues further dots. Removals
     affect only what `seen` covers. This node's increments are confirmed up to the dot counter
-    `confirmed`. Raises InvalidRequest on a type conflict, `Behind` and `Ending`.
+    `confirmed`. Raises InvalidRequest on a type conflict, `Behind` and `AboutToExpire`.
     """
     removals = [change for change in changes if isinstance(change, Removal)]
     entries = [change for change in changes if isinstance(change, Entry)]
     if removals and not record.history.descends(seen.history):
         raise Behind
-    operations = operations_of(write.operation, changes)
+    operations = derive_operation_ids(write.operation, changes)
     if record.expiries or expiry.until_ms < NEVER:
         record = ending_together(record)
         expiry = _check_expiry(record, expiry)
@@ -148,7 +150,7 @@ def changed(
         payloads = [value.payload or b"" for value in record.values]
         were_seen = [_is_covered(value, seen) for value in record.values]
         removed = {i for each in removals for i in applied(each, payloads, were_seen).replaced}
-        removal = Step(tuple(sorted(removed)), None)
+        removal = ChangeEffect(tuple(sorted(removed)), None)
         record = _apply_step(record, removal, write, expiry, window, forgotten_up_to, retried)
     for entry, operation in zip(entries, operations[-len(entries) :], strict=False):
         if not is_single:
@@ -172,12 +174,12 @@ def count_entries(record: Record) -> int:
     """Return the size that `ENTRIES_MAX` limits: the entries, as if all were compacted."""
     distinct: set[object] = set()
     for value in record.values:
-        path, kind, content = entry_of(value.payload)
+        path, kind, content = decode_entry(value.payload)
         distinct.add((value.actor, path, kind, content if kind is Kind.SET else None))
     return len(distinct)
 
 
-def seen_by_author(
+def document_writer_context(
     record: Record, actor: Actor, operations: Sequence[OperationId]
 ) -> CausalContext:
     """Return a context that covers only the writer's own entries.
@@ -193,8 +195,8 @@ def seen_by_author(
     return CausalContext(history, highest_stamp(record), tuple(operations))
 
 
-def _check_expiry(record: Record, expiry: Life) -> Life:
-    """Decide whether a change extends the document, waits (`Ending`) or starts a generation.
+def _check_expiry(record: Record, expiry: DocumentExpiry) -> DocumentExpiry:
+    """Decide whether a change extends the document, waits (`AboutToExpire`) or starts a generation.
 
     The wait ensures that no node extends a document that another has treated as expired:
 
@@ -205,17 +207,17 @@ def _check_expiry(record: Record, expiry: Life) -> Life:
     skew_ms = expiry.after_ms - expiry.now_ms
     for end_ms in record.expiries.values():
         if after_ms < end_ms <= expiry.after_ms + skew_ms:
-            raise Ending(end_ms - expiry.after_ms)
+            raise AboutToExpire(end_ms - expiry.after_ms)
     return expiry._replace(after_ms=after_ms)
 
 
-def _stamp_after_expired(record: Record, expiry: Life, stamp: Stamp) -> Stamp:
+def _stamp_after_expired(record: Record, expiry: DocumentExpiry, stamp: Stamp) -> Stamp:
     """Raise the stamp to the present, so the entry cannot overlap an expired generation."""
     expired_ms = max([end for end in record.expiries.values() if end <= expiry.after_ms], default=0)
     return Stamp(max(stamp, max(expiry.now_ms, expired_ms) << LOGICAL_BITS))
 
 
-def _plan_addition(record: Record, entry: Entry, expiry: Life) -> Step:
+def _plan_addition(record: Record, entry: Entry, expiry: DocumentExpiry) -> ChangeEffect:
     """Plan an entry's effect, ignoring expired entries."""
     expired = ended(record, expiry.after_ms)
     payloads = [
@@ -228,10 +230,10 @@ def _plan_fold(
     record: Record,
     increment: Entry,
     write: Value,
-    expiry: Life,
+    expiry: DocumentExpiry,
     forgotten_up_to: int,
     confirmed: int,
-) -> Step | None:
+) -> ChangeEffect | None:
     """Return the step that compacts the counter that `write` has incremented, or None.
 
     Raises InvalidRequest if `increment` takes this node's total beyond 64 bits.
@@ -243,7 +245,10 @@ def _plan_fold(
         if lies_at(value.payload or b"", where) and value.operation not in expired
     ]
     since = Dot(write.actor, _knows_since(record.history, write.actor, forgotten_up_to))
-    own = {v: int(entry_of(v.payload).content) for v in select_foldable(entries, since, ENDLESS)}
+    own = {
+        v: int(decode_entry(v.payload).content)
+        for v in select_foldable(entries, since, COUNTER_INFINITY)
+    }
     packed(increment._replace(content=sum(own.values())))  # validates the range
     if len(record.values) > ENTRIES_MAX:
         confirmed = write.counter - 1  # a full document has no room for pending increments
@@ -252,7 +257,7 @@ def _plan_fold(
     if len(folded) < 2 or abs(total) > INTEGER_MAX:
         return None
     indexes = tuple(index for index, value in enumerate(record.values) if value in folded)
-    return Step(indexes, packed(increment._replace(content=total)))
+    return ChangeEffect(indexes, packed(increment._replace(content=total)))
 
 
 def _may_replace(write: Value, old: Value) -> bool:
@@ -265,9 +270,9 @@ def _may_replace(write: Value, old: Value) -> bool:
 
 def _apply_step(
     record: Record,
-    step: Step,
+    step: ChangeEffect,
     write: Value,
-    expiry: Life,
+    expiry: DocumentExpiry,
     window: RetryWindow,
     forgotten_up_to: int,
     retried: bool,
@@ -308,6 +313,6 @@ def _is_covered(value: Value, seen: CausalContext) -> bool:
 def _knows_since(history: History, actor: Actor, forgotten_up_to: int) -> int:
     """Return the counter above which the history has every dot that `actor` gave the item."""
     if history.vector.get(actor, 0) < forgotten_up_to:
-        return ENDLESS
+        return COUNTER_INFINITY
     gaps = history.gaps.get(actor, ())
     return gaps[-1][1] if gaps else 0

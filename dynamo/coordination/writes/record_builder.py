@@ -8,15 +8,15 @@ from dynamo.config import TableConfig
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.documents import (
     ENTRIES_MAX,
+    AboutToExpire,
     Behind,
-    Ending,
-    Life,
+    DocumentExpiry,
     changed,
     count_entries,
+    derive_operation_ids,
+    document_writer_context,
     life_of,
     may_count_twice,
-    operations_of,
-    seen_by_author,
 )
 from dynamo.coordination.writes.record_cache import CachedRecord
 from dynamo.crdt.changes import increments_counter
@@ -25,7 +25,7 @@ from dynamo.errors import Code, CorruptData, Failure, InvalidContext, InvalidReq
 from dynamo.messages.kv import OutcomeRequest, Put
 from dynamo.messages.ttl import wrong_ttl
 from dynamo.model.causal_history import Dot
-from dynamo.model.hlc import ABSURD_MS, LOGICAL_BITS, STAMP_AHEAD, stamp_ms
+from dynamo.model.hlc import IMPLAUSIBLE_AHEAD_MS, LOGICAL_BITS, STAMP_AHEAD, stamp_ms
 from dynamo.model.keys import table_of_key
 from dynamo.model.types import ItemKey, OperationId, PartitionId, Stamp
 from dynamo.ports import MEMORY_FULL
@@ -37,8 +37,8 @@ from dynamo.records.codec import (
     encode_record,
 )
 from dynamo.records.idempotency import is_keyed
-from dynamo.records.overwrite import sole_of
-from dynamo.records.patch import patch_of
+from dynamo.records.overwrite import decode_single_value
+from dynamo.records.patch import make_patch
 from dynamo.records.record import (
     OPERATION_BYTES,
     UNSEEN,
@@ -158,7 +158,7 @@ def wrong_operation(
         return None
     message = f"the operation's stamp is {operation_ms - wall_ms} ms {STAMP_AHEAD}"
     ahead_of_all_ms = operation_ms - scope.peers.clocks.latest_ms(wall_ms)
-    if ahead_of_all_ms > ABSURD_MS:
+    if ahead_of_all_ms > IMPLAUSIBLE_AHEAD_MS:
         return Failure(Code.INVALID_REQUEST, message)
     if ahead_of_all_ms <= skew_ms:
         message += ", which is behind the other nodes' clocks"
@@ -248,7 +248,7 @@ def composed(
         )
         is_document = table.conflict_rule == "crdt"
         if is_document and data is not None and isinstance(after, BuiltRecord):
-            after.patch = patch_of(data, after.data)
+            after.patch = make_patch(data, after.data)
         return after
     if data is None or state is None:
         return refuse_old_write("the operation is too old to deduplicate", newest_stamp(record))
@@ -297,7 +297,7 @@ def _try_overwrite(
         return None
     if len(data) + len(payload) + _GROWTH_BYTES > scope.limits.record_bytes_max:
         return None
-    single, identity = sole_of(data), scope.identity
+    single, identity = decode_single_value(data), scope.identity
     if single is None or single.context(key) != context or not single.takes(operation):
         return None
     highest = single.vector.get(identity.actor, 0)
@@ -403,7 +403,7 @@ def _apply_document_put(
     payload: bytes,
     value: Value,
     new_dot: Callable[[int], Dot],
-    expiry: Life,
+    expiry: DocumentExpiry,
     window: RetryWindow,
     forgotten_up_to: int,
     *,
@@ -431,7 +431,7 @@ def _apply_document_put(
         return Failure(Code.INVALID_REQUEST, str(error))
     except Behind:
         return BEHIND
-    except Ending as ending:
+    except AboutToExpire as ending:
         message = f"the document is about to expire; retry in {ending.wait_ms} ms"
         return Failure(Code.NOT_SERVING, message, retry_after_ms=ending.wait_ms)
 
@@ -448,7 +448,9 @@ def _finish_record(
 ) -> BuiltRecord:
     """Compute the writer's context and cache the decoded record."""
     if table.conflict_rule == "crdt":
-        after = seen_by_author(record, scope.identity.actor, _operation_ids(table, request))
+        after = document_writer_context(
+            record, scope.identity.actor, _operation_ids(table, request)
+        )
     else:
         after = seen_by_writer(record, seen, request.operation)
     context = encode_context(key, after)
@@ -462,7 +464,7 @@ def _operation_ids(table: TableConfig, request: Put) -> tuple[OperationId, ...]:
     """Return the ids under which the write is stored, tolerating a malformed repeat."""
     if table.conflict_rule == "crdt" and request.payload is not None:
         try:
-            return operations_of(request.operation, changes_of(request.payload))
+            return derive_operation_ids(request.operation, changes_of(request.payload))
         except InvalidRequest:
             pass
     return (request.operation,)

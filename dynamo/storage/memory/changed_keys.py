@@ -141,7 +141,7 @@ class ChangedKeys:
             self._bytes = sum(map(len, keys))
 
 
-def unpacked(data: bytes | None, number: int) -> ChangedKeys:
+def load_changed_keys(data: bytes | None, number: int) -> ChangedKeys:
     """Load the index from the checkpoint of group `number`; without data it is empty."""
     changed = ChangedKeys(number)
     if data:

@@ -46,7 +46,7 @@ class KeyIndex:
         return first < len(prefixes) and prefixes[first] < until
 
     def between(self, after: bytes, until: bytes, *, reverse: bool = False) -> Iterator[bytes]:
-        """Yield the keys with after < key < until, in order. The index must not change meanwhile."""
+        """Yield the keys with after < key < until, in order. Do not modify the index meanwhile."""
         first = bisect_left(self._prefixes, after[:_PREFIX_BYTES])
         prefixes = self._prefixes[first : bisect_left(self._prefixes, until)]
         for prefix in reversed(prefixes) if reverse else prefixes:

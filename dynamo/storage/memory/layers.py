@@ -10,7 +10,7 @@ from heapq import merge
 
 from dynamo.errors import CorruptData
 from dynamo.model.types import ItemKey
-from dynamo.storage.checksum import opened
+from dynamo.storage.checksum import verify_checksum
 from dynamo.storage.memory.memtable import Memtable
 from dynamo.storage.table.port import PinnedTable
 
@@ -18,7 +18,7 @@ Rows = Iterable[tuple[bytes, bytes | None]]
 """Ordered (key, record) pairs; None is a removal. An empty tuple or list is skipped."""
 
 
-def newest(
+def merge_layers(
     memory: Sequence[Rows],
     table: Rows,
     open_row: Callable[[bytes, bytes], bytes | None],
@@ -63,7 +63,7 @@ class PinnedLayers:
     def scan(self, after: ItemKey, until: ItemKey, limit: int) -> list[tuple[ItemKey, bytes]]:
         """At most `limit` records with after < key < until, in key order."""
         memory = [layer.scan(after, until) for layer in self._memory]
-        return newest(memory, self._table.scan(after, until), self._verify_row, limit)
+        return merge_layers(memory, self._table.scan(after, until), self._verify_row, limit)
 
     def close(self) -> None:
         self._memory = ()
@@ -71,7 +71,7 @@ class PinnedLayers:
 
     def _verify_row(self, key: bytes, data: bytes) -> bytes | None:
         try:
-            return opened(key, data)
+            return verify_checksum(key, data)
         except CorruptData:
             self.damaged += 1
             return None

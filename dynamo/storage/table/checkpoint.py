@@ -15,7 +15,7 @@ from typing import NamedTuple
 import msgpack
 
 from dynamo.errors import CorruptData
-from dynamo.storage.checksum import opened, sealed
+from dynamo.storage.checksum import add_checksum, verify_checksum
 from dynamo.storage.memory.key_index import KeyIndex
 from dynamo.storage.memory.memtable import Memtable
 from dynamo.storage.table.port import CheckpointTable, Items
@@ -51,7 +51,9 @@ def read_position(table: CheckpointTable) -> Position | None:
     if data is None:
         return None
     try:
-        number, generation, begun, clean, *form = msgpack.unpackb(opened(_POSITION.encode(), data))
+        number, generation, begun, clean, *form = msgpack.unpackb(
+            verify_checksum(_POSITION.encode(), data)
+        )
     except (TypeError, ValueError) as error:
         raise CorruptData(f"the checkpoint's position does not decode: {error}") from error
     require_format(form[0] if form else 1)  # format 1 did not store its number
@@ -65,7 +67,7 @@ def write_position(table: CheckpointTable, position: Position) -> None:
 def read_state(table: CheckpointTable, name: str) -> bytes | None:
     """Return node metadata from the table. Raises CorruptData."""
     data = table.get_meta(_state_name(name))
-    return None if data is None else opened(name.encode(), data)
+    return None if data is None else verify_checksum(name.encode(), data)
 
 
 class Checkpoint:
@@ -94,7 +96,7 @@ class Checkpoint:
         self._slice_bytes = slice_bytes
         self._index = KeyIndex()
         self._states = {
-            _state_name(name): sealed(name.encode(), state) for name, state in states.items()
+            _state_name(name): add_checksum(name.encode(), state) for name, state in states.items()
         }
         self._complete = False
 
@@ -113,7 +115,7 @@ class Checkpoint:
                 self._index.add(key)
             else:
                 state = self._frozen.entries[key] or b""
-                self._states[_state_name(key)] = sealed(key.encode(), state)
+                self._states[_state_name(key)] = add_checksum(key.encode(), state)
         return 0
 
     def _write(self, sorted_keys: Iterator[bytes]) -> int:
@@ -134,7 +136,7 @@ class Checkpoint:
         size = 0
         for key in sorted_keys:
             record = self._frozen.entries[key]
-            items.append((key, None if record is None else sealed(key, record)))
+            items.append((key, None if record is None else add_checksum(key, record)))
             size += len(key) + len(record or b"")
             if size >= self._slice_bytes:
                 break
@@ -142,7 +144,7 @@ class Checkpoint:
 
 
 def _position_meta(position: Position) -> dict[str, bytes]:
-    return {_POSITION: sealed(_POSITION.encode(), msgpack.packb((*position, FORMAT)))}
+    return {_POSITION: add_checksum(_POSITION.encode(), msgpack.packb((*position, FORMAT)))}
 
 
 def _state_name(name: str) -> str:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 
-from dynamo.storage.checksum import sealed
+from dynamo.storage.checksum import add_checksum
 from dynamo.storage.files import DiskFull, Files
 from dynamo.storage.table.checkpoint import Slice
 from dynamo.storage.table.lmdb_table import LmdbTable
@@ -38,7 +38,7 @@ def apply_shrinking_writes(table: LmdbTable, files: Files, frozen: Writes) -> It
         items: Items = []
         for key, record in batch:
             if isinstance(key, bytes) and (stored := table.get(key)) is not None:
-                value = None if record is None else sealed(key, record)
+                value = None if record is None else add_checksum(key, record)
                 if len(value or b"") < len(stored):
                     items.append((key, value))
         yield partial(_write, table, files, sorted(items))

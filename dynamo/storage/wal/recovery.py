@@ -20,9 +20,9 @@ from dynamo.storage.wal.segment import (
     LoggedGroup,
     Writes,
     decode_writes,
-    header_is_sound,
-    is_cut,
-    sound_groups,
+    has_wrong_length,
+    is_header_valid,
+    read_valid_groups,
 )
 
 
@@ -76,10 +76,10 @@ class Replay:
         self.segments.append(Segment(generation, files.size(segment_name(generation)), 0))
 
     def _read(self, generation: int, data: bytes) -> None:
-        has_header = header_is_sound(data)
-        self.damaged |= has_header and is_cut(data)
+        has_header = is_header_valid(data)
+        self.damaged |= has_header and has_wrong_length(data)
         last_number = 0
-        for group in sound_groups(data, generation):
+        for group in read_valid_groups(data, generation):
             if not has_header:
                 self.damaged = True  # the header was synced before any group
             if last_number == 0 and group.number == self.last_number + 1:

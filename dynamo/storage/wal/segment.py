@@ -57,7 +57,7 @@ def header_block(size: int) -> bytes:
     return block + _CHECKSUM.pack(crc32(block))
 
 
-def header_is_sound(data: bytes) -> bool:
+def is_header_valid(data: bytes) -> bool:
     """Return whether the segment header is valid. Raises StorageFailed for another format."""
     block, checksum = data[: HEADER_BYTES - 4], data[HEADER_BYTES - 4 : HEADER_BYTES]
     is_valid = block.startswith(_SEGMENT_MAGIC) and checksum == _CHECKSUM.pack(crc32(block))
@@ -67,7 +67,7 @@ def header_is_sound(data: bytes) -> bool:
     return is_valid
 
 
-def is_cut(data: bytes) -> bool:
+def has_wrong_length(data: bytes) -> bool:
     """Return whether the file's length differs from that in its valid header (0: not recorded).
 
     Segments are allocated and synced before use, so a difference is corruption.
@@ -133,7 +133,7 @@ def group_at(data: bytes, offset: int, generation: int) -> LoggedGroup | None:
     return LoggedGroup(number, synced, payload, aligned(start + length))
 
 
-def sound_groups(data: bytes, generation: int) -> Iterator[LoggedGroup]:
+def read_valid_groups(data: bytes, generation: int) -> Iterator[LoggedGroup]:
     """Yield a segment's valid groups in order, including those after a bad one."""
     mark = _MAGIC + generation.to_bytes(8, "big")
     offset = HEADER_BYTES

@@ -76,7 +76,7 @@ def test_a_table_is_there_for_everybody_at_once_and_its_id_is_its_own() -> None:
 
 def test_orders_that_cannot_be_carried_out_say_why() -> None:
     cluster = written_cluster()
-    assert "there is a table cart already" in ordered(cluster, N1, "create", "cart")
+    assert "table cart already exists" in ordered(cluster, N1, "create", "cart")
     assert "above the 3 nodes" in ordered(cluster, N1, "create", "wide", n=4)
     assert "no table is called 'none'" in ordered(cluster, N1, "drop", "none")
     assert "siblings for ever" in ordered(cluster, N1, "alter", "cart", conflict_rule="lww")

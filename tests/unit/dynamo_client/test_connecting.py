@@ -54,7 +54,7 @@ async def test_a_node_that_never_answers_is_told_in_time() -> None:
 async def test_a_listener_that_says_nothing_is_told_from_nobody() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
-        with pytest.raises(NoNodeAnswered, match="who listens there says nothing for 50 ms"):
+        with pytest.raises(NoNodeAnswered, match="no handshake within 50 ms"):
             async with connect(f"127.0.0.1:{port}", connect_timeout_ms=50):
                 pass
 

@@ -175,7 +175,7 @@ async def test_a_token_carries_it_into_another_process() -> None:
     ],
 )
 def test_what_is_no_token_is_refused(token: bytes) -> None:
-    with pytest.raises(InvalidRequest, match="what `token"):
+    with pytest.raises(InvalidRequest, match="invalid session token"):
         SessionState(time.time, token)
 
 

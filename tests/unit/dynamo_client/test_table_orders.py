@@ -54,7 +54,7 @@ async def test_an_order_is_given_again_until_it_is_carried_out(
 async def test_an_order_whose_answer_was_lost_may_have_been_carried_out(
     db: Database, cluster: FakeCluster
 ) -> None:
-    refusal = reply(ADMIN_RESPONSE, "refused", 1, "there is a table cart already")
+    refusal = reply(ADMIN_RESPONSE, "refused", 1, "table cart already exists")
     answer_orders(cluster, hang_up, refusal)
     await db.create_table("cart", n=3, conflict_rule="siblings")
     for node in cluster.nodes.values():

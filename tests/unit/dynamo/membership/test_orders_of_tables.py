@@ -41,6 +41,6 @@ def test_a_drop_that_comes_again_leaves_a_later_table_of_the_same_name() -> None
     dropped = ordered(created, "drop", "orders", old)
     assert dropped.schema.is_dropped(old)
     again = ordered(dropped, "create", "orders", {})
-    with pytest.raises(InvalidRequest, match="another table by now"):
+    with pytest.raises(InvalidRequest, match="was recreated"):
         ordered(again, "drop", "orders", old)
     assert not ordered(again, "drop", "orders").schema.tables

@@ -3,11 +3,11 @@
 from itertools import permutations
 from random import Random
 
-from dynamo.ring.flow import Network
+from dynamo.ring.flow import FlowNetwork
 
 
 def test_cheaper_path_is_filled_first() -> None:
-    net = Network()
+    net = FlowNetwork()
     source, cheap, dear, sink = (net.add_node() for _ in range(4))
     net.add_arc(source, cheap, 2)
     net.add_arc(source, dear, 2)
@@ -18,7 +18,7 @@ def test_cheaper_path_is_filled_first() -> None:
 
 
 def test_flow_is_rerouted_through_reverse_arcs() -> None:
-    net = Network()
+    net = FlowNetwork()
     source, one, two, left, right, sink = (net.add_node() for _ in range(6))
     for worker in (one, two):
         net.add_arc(source, worker, 1)
@@ -32,7 +32,7 @@ def test_flow_is_rerouted_through_reverse_arcs() -> None:
 
 
 def test_unreachable_sink_gets_no_flow() -> None:
-    net = Network()
+    net = FlowNetwork()
     source, sink = net.add_node(), net.add_node()
     assert net.fill(source, sink) == 0
 
@@ -46,7 +46,7 @@ def test_assignments_cost_what_brute_force_finds() -> None:
 
 
 def _assignment_cost(costs: list[list[int]]) -> int:
-    net = Network()
+    net = FlowNetwork()
     source, sink = net.add_node(), net.add_node()
     workers = [net.add_node() for _ in costs]
     jobs = [net.add_node() for _ in costs]

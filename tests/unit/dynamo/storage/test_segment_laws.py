@@ -19,8 +19,8 @@ from dynamo.storage.wal.segment import (
     encode_writes,
     group_at,
     header_block,
-    header_is_sound,
-    sound_groups,
+    is_header_valid,
+    read_valid_groups,
 )
 
 LAWS = settings(max_examples=200, deadline=None, derandomize=True)
@@ -44,25 +44,25 @@ def segment(groups: list[Writes], generation: int = 3, size: int = 1 << 14) -> t
 
 
 def decoded(data: bytes, generation: int = 3) -> list[Writes]:
-    return [decode_writes(group.payload) for group in sound_groups(data, generation)]
+    return [decode_writes(group.payload) for group in read_valid_groups(data, generation)]
 
 
 @LAWS
 @given(st.lists(WRITES, max_size=3))
 def test_groups_round_trip(groups: list[Writes]) -> None:
     data, _ = segment(groups)
-    assert header_is_sound(data)
+    assert is_header_valid(data)
     assert decoded(data) == groups
-    assert [group.number for group in sound_groups(data, 3)] == list(range(1, len(groups) + 1))
+    assert [group.number for group in read_valid_groups(data, 3)] == list(range(1, len(groups) + 1))
     assert decoded(data, generation=4) == decoded(data, generation=2) == []
 
 
 @LAWS
 @given(st.binary(max_size=2000), st.integers(0, 2**64 - 1))
 def test_arbitrary_bytes_hold_no_group(data: bytes, generation: int) -> None:
-    assert list(sound_groups(data, generation)) == []
+    assert list(read_valid_groups(data, generation)) == []
     assert group_at(data, 0, generation) is None
-    assert not header_is_sound(data)
+    assert not is_header_valid(data)
 
 
 @LAWS
@@ -82,7 +82,7 @@ def test_after_any_change_only_written_groups_are_found(
     start = data.draw(st.integers(HEADER_BYTES, end - 1))
     noise = data.draw(st.binary(min_size=1, max_size=SECTOR_BYTES))
     changed[start : start + len(noise)] = noise
-    found = [(group.number, group.payload) for group in sound_groups(bytes(changed), 3)]
+    found = [(group.number, group.payload) for group in read_valid_groups(bytes(changed), 3)]
     written = [(number, encode_writes(writes)) for number, writes in enumerate(groups, 1)]
     assert [each for each in written if each in found] == found
 
@@ -94,7 +94,7 @@ def test_bit_flip_affects_only_its_group(groups: list[Writes], data: st.DataObje
     changed = bytearray(whole)
     place = data.draw(st.integers(HEADER_BYTES, end - 1))
     changed[place] ^= 1 << data.draw(st.integers(0, 7))
-    found = {group.number for group in sound_groups(bytes(changed), 3)}
+    found = {group.number for group in read_valid_groups(bytes(changed), 3)}
     assert len(found) >= len(groups) - 1
 
 
@@ -111,4 +111,4 @@ def test_a_segment_of_another_format_is_refused(other: int) -> None:
     block[len(b"dynamo-kv log\n") + 1] = other
     block[-4:] = crc32(block[:-4]).to_bytes(4, "big")
     with pytest.raises(StorageFailed, match=f"format {other}"):
-        header_is_sound(bytes(block))
+        is_header_valid(bytes(block))

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.wire.transit_time import WHILE_MS, TransitTimes, stamp_of
+from dynamo.wire.transit_time import WINDOW_MS, TransitTimes, stamp_of
 
 clocks = st.integers(0, 1 << 40)
 journeys = st.lists(st.floats(0.01, 900), min_size=1, max_size=20)
@@ -71,7 +71,7 @@ def test_clock_drift_adds_no_age() -> None:
     ages, oldest = TransitTimes(), 0
     for at_ms in range(0, 24 * 3600 * 1000, 1000):
         oldest = max(oldest, ages.age_ms(stamp_of(at_ms), at_ms * 1.0001))
-    assert oldest <= 2 * WHILE_MS * 0.0001 + 2
+    assert oldest <= 2 * WINDOW_MS * 0.0001 + 2
 
 
 def test_suspended_sender_looks_late_for_two_windows() -> None:
@@ -83,11 +83,11 @@ def test_suspended_sender_looks_late_for_two_windows() -> None:
         if ages.age_ms(stamp_of(at_ms), at_ms + slept_ms) > 0
     ]
     assert late[0] == 1000
-    assert late[-1] - late[0] <= 2 * WHILE_MS
+    assert late[-1] - late[0] <= 2 * WINDOW_MS
 
 
 def test_idle_link_keeps_its_minimum() -> None:
     ages = TransitTimes()
     assert ages.age_ms(stamp_of(1), 1) == 0
-    assert ages.age_ms(stamp_of(10 * WHILE_MS), 10 * WHILE_MS + 700) == 700
-    assert ages.age_ms(stamp_of(10 * WHILE_MS), 10 * WHILE_MS + 701) == 701
+    assert ages.age_ms(stamp_of(10 * WINDOW_MS), 10 * WINDOW_MS + 700) == 700
+    assert ages.age_ms(stamp_of(10 * WINDOW_MS), 10 * WINDOW_MS + 701) == 701

@@ -48,7 +48,7 @@ def test_the_highest_common_version_is_agreed() -> None:
 def test_cluster_must_match_unless_the_client_omits_it() -> None:
     assert agree(NODE, CLIENT) == PROTOCOL_MAX
     assert agree(NODE, CLIENT._replace(cluster=NODE.cluster)) == PROTOCOL_MAX
-    with pytest.raises(WrongCluster, match="node 'n2' is of cluster 09, we are of 0102"):
+    with pytest.raises(WrongCluster, match="node 'n2' belongs to cluster 09, not 0102"):
         agree(NODE, NODE._replace(name="n2", cluster=b"\x09"))
     with pytest.raises(ProtocolViolation, match="two clients"):
         agree(CLIENT, CLIENT)

@@ -133,13 +133,13 @@ async def test_failed_dial_reports_the_reason(side: Make) -> None:
     node = await side(NODE)
     port = await node.links.listen()
     other = await side(NODE._replace(name="n2", cluster=b"\x02"))
-    with pytest.raises(ConnectionError, match="refused: node 'n2' is of cluster 02, we are of 01"):
+    with pytest.raises(ConnectionError, match="refused: node 'n2' belongs to cluster 02, not 01"):
         await other.links.dial("127.0.0.1", port)
     newer = await side(CLIENT._replace(version_min=PROTOCOL_MAX + 1, version_max=PROTOCOL_MAX + 2))
     span = f"protocol {PROTOCOL_MAX + 1}-{PROTOCOL_MAX + 2}"
     with pytest.raises(ConnectionError, match=f"speaks {span}, we speak"):
         await newer.links.dial("127.0.0.1", port)
-    assert "of cluster 02" in str(await soon(node.lost.get()))
+    assert "to cluster 02" in str(await soon(node.lost.get()))
     assert span in str(await soon(node.lost.get()))
     assert node.opened.empty()
     with pytest.raises(OSError, match=r"[Cc]onnect"):
@@ -199,7 +199,7 @@ async def test_other_protocols_are_refused(side: Make, garbage: bytes, words: st
     [
         (b"\xff" * 100, "frame format 255"),
         (framed(b"\xc1"), "not msgpack"),
-        (framed(b"\x91\x91\x07"), "7 is no message kind of a link"),
+        (framed(b"\x91\x91\x07"), "unknown control message kind 7"),
     ],
 )
 async def test_garbage_on_an_open_link_ends_it_with_a_goodbye(
@@ -240,7 +240,7 @@ async def test_dialing_a_silent_server_times_out(side: Make) -> None:
 @pytest.mark.parametrize("host", ["n1..local", "a" * 70, "a" * 300])
 async def test_invalid_host_name_raises_os_error(side: Make, host: str) -> None:
     client = await side(CLIENT)
-    with pytest.raises(OSError, match="no host can have this name"):
+    with pytest.raises(OSError, match="invalid host name"):
         await client.links.dial(host, 7400)
     assert not client.links.dialed
 

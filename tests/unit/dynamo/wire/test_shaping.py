@@ -10,7 +10,7 @@ import pytest
 
 from dynamo.config import Shaping
 from dynamo.wire import Callbacks, FrameDecoder, FrameEncoder, Hello, LinkLimits, LinkSet, Message
-from dynamo.wire.shaping import RESENT_MS, DelayLine, Shape, ShapedTransport, shape_to
+from dynamo.wire.shaping import RETRANSMIT_MS, DelayLine, Shape, ShapedTransport, shape_to
 
 NODE = Hello("node", "n2", b"\x01", incarnation="a", boot=1, durability="fsync")
 CLIENT = Hello("client", "cart", b"")
@@ -32,8 +32,8 @@ def test_lost_frame_delays_those_after_it() -> None:
     line = line_of(Shape(10, lost_share=0.5))  # this seed loses the first of three
     for frames, now_ms in ((b"one", 0), (b"two", 100), (b"three", 300)):
         line.push(frames, now_ms)
-    assert line.take(9 + RESENT_MS) == []
-    assert line.take(10 + RESENT_MS) == [b"one", b"two"]
+    assert line.take(9 + RETRANSMIT_MS) == []
+    assert line.take(10 + RETRANSMIT_MS) == [b"one", b"two"]
     assert (line.deadline(), line.waiting_bytes) == (310, 5)
 
 
