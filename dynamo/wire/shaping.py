@@ -3,7 +3,7 @@
     ordered      departs(i) = max(sent(i) + delay + retransmit(i), departs(i-1))
     scattered    departs(i) = sent(i) + delay + retransmit(i) + exponential(scatter)
 
-`retransmit` is RETRANSMIT_MS for a lost frame and otherwise 0. Ordered links model TCP's head-of-line
+`retransmit` is RETRANSMIT_MS for a lost frame, else 0. Ordered links model TCP's head-of-line
 blocking; scattered links delay each message independently, as analytical models assume.
 
 Frames keep their stamps, so receivers measure the delay. Delayed bytes count against the send

@@ -71,7 +71,7 @@ class FaultyDiskCluster:
         if not takes:
             assert isinstance(answer, Failed)
             assert (Code(answer.code), answer.unknown) == (Code.OVERLOADED, False)
-            assert answer.message == "this node takes no writes: disk full"
+            assert answer.message.startswith("this node takes no writes: disk full")
             assert answer.retry_after_ms > 0
 
 

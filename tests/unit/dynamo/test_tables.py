@@ -79,7 +79,9 @@ def test_orders_that_cannot_be_carried_out_say_why() -> None:
     assert "table cart already exists" in ordered(cluster, N1, "create", "cart")
     assert "above the 3 nodes" in ordered(cluster, N1, "create", "wide", n=4)
     assert "no table is called 'none'" in ordered(cluster, N1, "drop", "none")
-    assert "siblings for ever" in ordered(cluster, N1, "alter", "cart", conflict_rule="lww")
+    assert "siblings and cannot be changed" in ordered(
+        cluster, N1, "alter", "cart", conflict_rule="lww"
+    )
     assert cluster.epochs() == {N1: 1, N2: 1, N3: 1, N4: 1}
     cluster.hold(N4)
     cluster.join(N1, N4)

@@ -6,7 +6,7 @@ from storage_world import StorageWorld
 
 
 def test_writes_after_the_freeze_go_to_a_later_group() -> None:
-    """A write that joined a covered group would be in neither the checkpoint nor the replayed log."""
+    """A write in a covered group would be in neither the checkpoint nor the replayed log."""
     world = StorageWorld()
     world.open()
     world.put(b"a", b"before")

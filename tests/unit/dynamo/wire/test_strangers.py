@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from dynamo.wire import Callbacks, Hello, Link, LinkSet
-from dynamo.wire.wrong_protocol import answered
+from dynamo.wire.wrong_protocol import encode_http_refusal
 
 NODE = Hello("node", "n1", b"\x01")
 CALLBACKS = Callbacks(lambda _: NODE, lambda *_: None, lambda *_: None, lambda *_: None)
@@ -17,9 +17,9 @@ CALLBACKS = Callbacks(lambda _: NODE, lambda *_: None, lambda *_: None, lambda *
 async def test_http_is_answered_in_http() -> None:
     async with LinkSet(CALLBACKS) as links:
         port = await links.listen()
-        with pytest.raises(HTTPError, match="400") as told:
+        with pytest.raises(HTTPError, match="400") as describe_mismatch:
             await asyncio.to_thread(urlopen, f"http://127.0.0.1:{port}/metrics", timeout=5)
-    with told.value as answer:
+    with describe_mismatch.value as answer:
         assert answer.read().decode() == (
             "this port speaks dynamo frames, not HTTP; "
             f"metrics are on port {port + 200}, gRPC on port {port + 100}\n"
@@ -37,12 +37,12 @@ async def test_grpc_client_fails_and_backs_off() -> None:
 
     async with LinkSet(CALLBACKS._replace(on_lost=lost)) as links:
         async with grpc.aio.insecure_channel(f"127.0.0.1:{await links.listen()}") as channel:
-            with pytest.raises(grpc.aio.AioRpcError, match=r"http1[.]x server") as told:
+            with pytest.raises(grpc.aio.AioRpcError, match=r"http1[.]x server") as describe_mismatch:
                 await channel.unary_unary("/dynamo.v1.KV/Get")(b"", timeout=5)
-        assert told.value.code() is grpc.StatusCode.UNAVAILABLE
+        assert describe_mismatch.value.code() is grpc.StatusCode.UNAVAILABLE
     assert knocks == 1
 
 
 def test_other_clients_get_a_native_refusal() -> None:
-    assert answered(b"DYNM", "full") is None
-    assert answered(b"\x16\x03\x01", "no TLS") is None
+    assert encode_http_refusal(b"DYNM", "full") is None
+    assert encode_http_refusal(b"\x16\x03\x01", "no TLS") is None
