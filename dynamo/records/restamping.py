@@ -10,7 +10,8 @@ import re
 from typing import Final
 
 from dynamo.errors import Code, Failure
-from dynamo.model.types import OperationId
+from dynamo.model.types import ItemKey, OperationId
+from dynamo.records.codec import decode_context, encode_context, opened_context
 from dynamo.records.record import Record, operation_stamp
 
 _REMEDY: Final = "unless an earlier attempt was applied, use a new operation id with stamp "
@@ -41,3 +42,17 @@ def restamp(operation: OperationId, stamp: int) -> OperationId:
     if stamp <= operation_stamp(operation):
         return operation
     return OperationId(stamp.to_bytes(8, "big") + operation[8:])
+
+
+def raise_stamp(key: ItemKey, context: bytes | None, stamp: int) -> bytes:
+    """Return a context that covers the same values, with at least this stamp.
+
+    It orders a write after a future value even at a coordinator that lacks that value.
+    """
+    seen = decode_context(key, context)
+    return encode_context(key, seen._replace(stamp=max(seen.stamp, stamp)))
+
+
+def compute_value_stamp(operation: OperationId, context: bytes | None) -> int:
+    """Return the stamp that a coordinator gives to the value of this write."""
+    return max(operation_stamp(operation), opened_context(context).stamp + 1 if context else 0)

@@ -142,6 +142,7 @@ class BatchService:
             for start, end in runs_of([len(writes[index].payload or b"") for index in ids])
         ]
         responses = await self._send_all(messages, left_ms)
+        too_old: list[int] = []
         for index, row, raw in zip(ids, rows, responses, strict=True):
             key, sort_key, context, payload, operation, _, ttl_ms = row
             item = (table.id, key, sort_key)
@@ -151,10 +152,22 @@ class BatchService:
                 response = await self._unwrap_or_resend(raw, single, PutResponse, left_ms)
             except DynamoError as error:
                 results[index] = ids[index].wrap_error(error)
+                if ids[index].restamp_after(error) is not None:
+                    too_old.append(index)
                 continue
             results[index] = WriteReceipt(response.context, ids[index].text)
             if options.session is not None:
                 options.session.wrote(item, response.context, gone=payload is None)
+
+        async def put_alone(index: int) -> None:
+            try:
+                results[index] = await self._api.put(table_name, writes[index], options, left_ms())
+            except DynamoError as error:
+                results[index] = error
+
+        for start in range(0, len(too_old), ITEMS_AT_ONCE_MAX):
+            async with self._slots:
+                await asyncio.gather(*map(put_alone, too_old[start : start + ITEMS_AT_ONCE_MAX]))
         return [results[index] for index in range(len(writes))]
 
     async def _send_all(

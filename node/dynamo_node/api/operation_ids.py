@@ -4,11 +4,12 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from dynamo.errors import Code, DynamoError, InvalidRequest, KeyTooLarge
-from dynamo.model.hlc import HybridClock
+from dynamo.model.hlc import HybridClock, stamp_ms
 from dynamo.model.types import OperationId, TableId
-from dynamo.records.idempotency import keyed_operation
+from dynamo.records.idempotency import is_keyed, keyed_operation
 from dynamo.records.operation_token import decode_operation, encode_operation
 from dynamo.records.record import operation_id, operation_stamp
+from dynamo.records.restamping import required_stamp, restamp
 from dynamo_node.api.errors import RequestFailed, to_failure
 
 IDEMPOTENCY_KEY_BYTES_MAX = 1024
@@ -26,6 +27,22 @@ class WriteId(NamedTuple):
     is_repeatable: bool
     """The caller chose the id, so another attempt may have succeeded at another node."""
 
+    def restamp_after(self, error: DynamoError) -> "WriteId | None":
+        """Return the id with the stamp that `error` asks for, or None if no retry is safe.
+
+        A caller's packed id never changes, because its other attempts would not match.
+        """
+        failure = to_failure(error)
+        if failure.code != Code.WRITE_TOO_OLD or failure.unknown:
+            return None
+        operation = restamp(self.operation, required_stamp(failure.message))
+        if operation == self.operation:
+            return None
+        if self.is_repeatable:
+            return self._replace(operation=operation) if is_keyed(operation) else None
+        token = decode_operation(self.text)._replace(operation=operation)
+        return self._replace(text=encode_operation(*token), operation=operation)
+
     def wrap_error(self, error: DynamoError) -> RequestFailed:
         """Return this attempt's error as the error of the whole write."""
         failure = to_failure(error)
@@ -40,6 +57,7 @@ class OperationIds:
     def __init__(self, session: int, skew_ms_max: int, wall_ms: Callable[[], int]) -> None:
         self._session = session
         self._wall_ms = wall_ms
+        self._skew_ms_max = skew_ms_max
         self._clock = HybridClock(skew_ms_max)
         self._sequence = 0
 
@@ -51,6 +69,10 @@ class OperationIds:
     def observe(self, stamp: int) -> None:
         """Keep later ids above a timestamp that the node has returned."""
         self._clock.observe(stamp, self._wall_ms())
+
+    def is_future(self, stamp: int) -> bool:
+        """Return whether a timestamp is further ahead than clock skew explains."""
+        return stamp_ms(stamp) > self._wall_ms() + self._skew_ms_max
 
     def identify(self, text: str, item: tuple[TableId, bytes, bytes]) -> WriteId:
         """Return the id for a request's `operation_id` field. Raises InvalidRequest."""

@@ -30,13 +30,16 @@ from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest, AdminRespons
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.strong import StrongPut
 from dynamo.messages.ttl import FOREVER_MS, TOUCH, Touch, TouchResponse
+from dynamo.model.keys import item_key
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.session_reads import catch_up
 from dynamo.records.operation_token import OperationToken, decode_operation
+from dynamo.records.restamping import compute_value_stamp, raise_stamp
 from dynamo.records.sessions import SessionReadCheck, SessionState
+from dynamo.ring import partition_of, token_of
 from dynamo_node.api.errors import RequestFailed, to_error, to_failure
 from dynamo_node.api.node_api import NodeApi, Request
-from dynamo_node.api.operation_ids import OperationIds
+from dynamo_node.api.operation_ids import OperationIds, WriteId
 
 DEADLINE_MS_DEFAULT = 1000
 DEADLINE_MS_MAX = 60_000
@@ -164,6 +167,33 @@ class ApiService:
             raise to_error(Failure(Code.DEADLINE_EXCEEDED, reason, unknown=is_write)) from None
         return self.unwrap(response, response_type)
 
+    async def send_write(
+        self, message: Put | StrongPut, write_id: WriteId, response_type: type[T], timeout_ms: int
+    ) -> tuple[T, WriteId]:
+        """Send a write, restamping it while it is too old for its item; return the final id too."""
+        left_ms = start_countdown(timeout_ms)
+        while True:
+            message = message._replace(operation=write_id.operation, deadline_ms=timeout_ms)
+            try:
+                return await self.send(message, response_type, timeout_ms), write_id
+            except DynamoError as error:
+                restamped = write_id.restamp_after(error)
+                if restamped is None:
+                    raise write_id.wrap_error(error) from None
+                write_id, timeout_ms = restamped, left_ms()
+
+    async def _rewrite_after(
+        self, stamp: int, put: Put, timeout_ms: int
+    ) -> tuple[PutResponse, WriteId]:
+        """Repeat an acknowledged `lww` write that lost to a future `stamp` at another replica."""
+        item = (put.table, put.key, put.sort_key)
+        partition = partition_of(token_of(put.table, put.key), self.node.config.partitions)
+        put = put._replace(context=raise_stamp(item_key(partition, *item), put.context, stamp))
+        try:
+            return await self.send_write(put, self.ids.identify("", item), PutResponse, timeout_ms)
+        except RequestFailed as error:  # readers may have seen the first write
+            raise RequestFailed(error.failure._replace(unknown=True), error.operation_id) from None
+
     def unwrap(self, response: object, response_type: type[T]) -> T:
         """Return a response of the node after observing its timestamp, or raise its failure."""
         if isinstance(response, Failed):
@@ -226,10 +256,15 @@ class ApiService:
             retried=retried,
             ttl_ms=encode_ttl(write.ttl_ms),
         )
-        try:
-            response = await self.send(message, PutResponse, timeout_ms)
-        except DynamoError as error:
-            raise write_id.wrap_error(error) from None
+        left_ms = start_countdown(timeout_ms)
+        response, write_id = await self.send_write(message, write_id, PutResponse, timeout_ms)
+        if (
+            table.conflict_rule == "lww"
+            and not write_id.is_repeatable
+            and self.ids.is_future(response.stamp)
+            and response.stamp > compute_value_stamp(write_id.operation, write.context)
+        ):
+            response, write_id = await self._rewrite_after(response.stamp, message, left_ms())
         if options.session is not None:
             options.session.wrote(item, response.context, gone=write.payload is None)
         return WriteReceipt(response.context, write_id.text)

@@ -75,10 +75,10 @@ class StrongService:
             retried=write_id.is_repeatable,
             ttl_ms=encode_ttl(write.ttl_ms),
         )
-        try:
-            return await self._api.send(message, StrongResponse, timeout_ms), write_id.text
-        except DynamoError as error:
-            raise write_id.wrap_error(error) from None
+        response, write_id = await self._api.send_write(
+            message, write_id, StrongResponse, timeout_ms
+        )
+        return response, write_id.text
 
     async def touch(
         self, name: ItemName, if_version: int | None, ttl_ms: int | None, timeout_ms: int
