@@ -33,13 +33,15 @@ class WriteId(NamedTuple):
         A caller's packed id never changes, because its other attempts would not match.
         """
         failure = to_failure(error)
-        if failure.code != Code.WRITE_TOO_OLD or failure.unknown:
+        if failure.code != Code.WRITE_TOO_OLD:
             return None
         operation = restamp(self.operation, required_stamp(failure.message))
         if operation == self.operation:
             return None
-        if self.is_repeatable:
-            return self._replace(operation=operation) if is_keyed(operation) else None
+        if is_keyed(operation):  # its attempts match whatever their stamps
+            return self._replace(operation=operation)
+        if self.is_repeatable or failure.unknown:
+            return None
         token = decode_operation(self.text)._replace(operation=operation)
         return self._replace(text=encode_operation(*token), operation=operation)
 
