@@ -86,7 +86,7 @@ def test_gains_name_what_must_be_copied() -> None:
         ({"n_max": 0}, "n_max"),
         ({"owners": ((A, B, B), (C, A, B))}, "every member once"),
         ({"owners": ((A, B), (C, A, B))}, "every member once"),
-        ({"members": (member("a"), member("b"), member("b"))}, "one name"),
+        ({"members": (member("a"), member("b"), member("b"))}, "the same name"),
         ({"members": (member("a"), member("b", 0), member("c"))}, "weight 0"),
         ({"members": (member("a"), member("b", -1), member("c"))}, "weight"),
         ({"members": (member("a"), member("b", float("nan")), member("c"))}, "weight"),
