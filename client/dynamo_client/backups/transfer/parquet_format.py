@@ -1,10 +1,11 @@
 """Rows as a Parquet file, for SQL engines and data frames.
 
-    key       binary         values    list<string>   each sibling as JSON text, or null and
-    sort_key  binary         payloads  list<binary>   its bytes as they are
-                             expires_at list<string>  each sibling's expiry time, or null
+    key, sort_key  binary
+    values         list<string>  each sibling as JSON text, or null
+    payloads       list<binary>  each sibling's bytes, if `values` is null
+    expires_at     list<string>  each sibling's expiry time, or null
 
-pyarrow is loaded by who needs it: it is larger than all the rest of a client.
+pyarrow is imported on demand, because it is larger than the rest of the client.
 """
 
 import json
@@ -15,26 +16,25 @@ from typing import Any, BinaryIO
 from dynamo.errors import InvalidRequest
 from dynamo.inputs.json_files import parse_json
 from dynamo.inputs.records import Record
-from dynamo_client.backups.transfer.rows import Row, format_expiry, json_of
+from dynamo_client.backups.transfer.rows import Row, format_expiry, to_json_values
 
 GROUP_ROWS = 4096
-"""Rows that are written at once. Raising it: smaller files; lowering it: less memory."""
+"""Rows per row group. Raising it makes files smaller; lowering it saves memory."""
 GROUP_BYTES = 32 << 20
-"""Or fewer, when they have so many bytes."""
+"""A row group also ends at this size."""
 
 
 class ParquetRows:
-    """Collects rows for the next group."""
+    """Buffers rows and writes them in row groups."""
 
     def __init__(self, writer: Any, schema: Any) -> None:
         self._writer, self._schema = writer, schema
-        self._waiting: list[dict[str, Any]] = []
+        self._buffer: list[dict[str, Any]] = []
         self._bytes = 0
 
     def write(self, row: Row) -> None:
-        """Add one; a full group goes to the file."""
-        values = json_of(row.payloads)
-        self._waiting.append(
+        values = to_json_values(row.payloads)
+        self._buffer.append(
             {
                 "key": row.key,
                 "sort_key": row.sort_key,
@@ -44,20 +44,19 @@ class ParquetRows:
             }
         )
         self._bytes += sum(map(len, row.payloads))
-        if len(self._waiting) >= GROUP_ROWS or self._bytes >= GROUP_BYTES:
+        if len(self._buffer) >= GROUP_ROWS or self._bytes >= GROUP_BYTES:
             self.flush()
 
     def flush(self) -> None:
-        """Write what waits."""
-        if self._waiting:
-            table = _pyarrow().Table.from_pylist(self._waiting, schema=self._schema)
+        if self._buffer:
+            table = _pyarrow().Table.from_pylist(self._buffer, schema=self._schema)
             self._writer.write_table(table)
-        self._waiting, self._bytes = [], 0
+        self._buffer, self._bytes = [], 0
 
 
 @contextmanager
 def parquet_rows(file: BinaryIO) -> Iterator[ParquetRows]:
-    """A new Parquet file; it is one when this ends. Raises InvalidRequest without pyarrow."""
+    """Write a Parquet file, with its footer on exit. Raises InvalidRequest without pyarrow."""
     arrow = _pyarrow()
     schema = arrow.schema(
         [
@@ -98,6 +97,6 @@ def _pyarrow() -> Any:
         import pyarrow.parquet
     except ModuleNotFoundError:
         raise InvalidRequest(
-            "Parquet wants pyarrow, which is not installed; pip install 'dynamo-kv[parquet]'"
+            "Parquet needs pyarrow, which is not installed; pip install 'dynamo-kv[parquet]'"
         ) from None
     return pyarrow
