@@ -29,6 +29,7 @@ messages_lists = st.lists(
     st.tuples(st.integers(0, 200), values) | st.tuples(st.integers(10, 99)), min_size=1, max_size=30
 )
 cuts_lists = st.lists(st.integers(0, 4000), max_size=8)
+addresses = st.tuples(st.text(max_size=40), st.integers(1, 65535))
 hellos = st.builds(
     Hello,
     role=st.just("node"),
@@ -42,6 +43,11 @@ hellos = st.builds(
     boot_remembered=st.none() | st.integers(0, 1 << 62),
     epoch=st.integers(0, 1 << 62),
     learns=st.booleans(),
+    boot_history=st.lists(st.integers(0, 1 << 62), max_size=4).map(tuple),
+    expects=st.text(max_size=40),
+    address=st.none() | addresses,
+    members=st.lists(st.tuples(st.text(max_size=40), addresses), max_size=3).map(tuple),
+    relay_to=st.text(max_size=40),
 )
 
 

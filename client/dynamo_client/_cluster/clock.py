@@ -20,7 +20,7 @@ AHEAD_MS_MAX: Final = 250
 one fast clock cannot make the other nodes reject this client's writes."""
 
 FUTURE_MS: Final = 2 * AHEAD_MS_MAX
-"""By default, nodes reject operation ids further ahead; see `_requests.future_stamps`."""
+"""By default, nodes reject operation ids further ahead; see `dynamo.records.restamping`."""
 
 ITEMS_AHEAD_MAX: Final = 1024
 """Items whose last timestamp is tracked individually because it is too far ahead. Evicting the

@@ -32,13 +32,12 @@ from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId, TableI
 from dynamo.records.codec import decode_record, encode_context, payloads_of
 from dynamo.records.operation_token import encode_operation
 from dynamo.records.record import Record, highest_stamp, seen_by_reader
-from dynamo.records.restamping import required_stamp, restamp
+from dynamo.records.restamping import compute_value_stamp, raise_stamp, required_stamp, restamp
 from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import made
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_quorum
 from dynamo_client._requests.coordinated import CoordinatedCall
-from dynamo_client._requests.future_stamps import compute_value_stamp, raise_stamp
 from dynamo_client._requests.key_locks import KeyLocks
 from dynamo_client._requests.partial_decode import decode_if_identical
 from dynamo_client._requests.quorum_read import ReplicaRead

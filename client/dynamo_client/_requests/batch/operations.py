@@ -384,7 +384,8 @@ class BatchOperations(Operations):
         if is_overloaded:
             is_final = not await self._wait_to_retry(Backoff(at), deadline_ms)
         elif failure.code is Code.OVERLOADED:
-            is_final = not self._calls.retries.spend()
+            # Skipping a full disk adds no load, so it needs no retry budget.
+            is_final = not (self._can_fail_over(place, failure) or self._calls.retries.spend())
         if is_final or self.left_ms(deadline_ms) <= 0:
             return write_error(failure, place, operation)
         handle = Handle(place.table.id, RAW, place.strict, ttl=ttl)

@@ -37,7 +37,9 @@ async def test_grpc_client_fails_and_backs_off() -> None:
 
     async with LinkSet(CALLBACKS._replace(on_lost=lost)) as links:
         async with grpc.aio.insecure_channel(f"127.0.0.1:{await links.listen()}") as channel:
-            with pytest.raises(grpc.aio.AioRpcError, match=r"http1[.]x server") as describe_mismatch:
+            with pytest.raises(
+                grpc.aio.AioRpcError, match=r"http1[.]x server"
+            ) as describe_mismatch:
                 await channel.unary_unary("/dynamo.v1.KV/Get")(b"", timeout=5)
         assert describe_mismatch.value.code() is grpc.StatusCode.UNAVAILABLE
     assert knocks == 1
