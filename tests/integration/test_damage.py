@@ -235,8 +235,8 @@ async def test_rolled_back_disk_is_detected(
     old.rename(directory)
     config = str(start_damageable_cluster.cluster.data / "cluster.yml")
     ended = await run(*SMALL_NODE, "run", "--config", config, "--name", name)
-    assert ended.status == 1, ended.events()
-    assert "Traceback" not in ended.events()
+    assert ended.status == 1, ended.told()
+    assert "Traceback" not in ended.told()
     assert f"remembers a later start of {name} than this disk" in ended.err[-1]
     assert '"level": "critical"' in ended.err[-1]
     opened = await start_damageable_cluster.start(name)
@@ -249,6 +249,6 @@ async def test_two_daemons_on_one_directory(start_damageable_cluster: DamagedNod
     config = str(start_damageable_cluster.cluster.data / "cluster.yml")
     second = await run(*SMALL_NODE, "run", "--config", config, "--name", "n1")
     assert second.status == 1
-    assert "is in use by another node (pid " in second.events()
-    assert "Traceback" not in second.events()
+    assert "is in use by another node (pid " in second.told()
+    assert "Traceback" not in second.told()
     await start_damageable_cluster.assert_complete("n1")
