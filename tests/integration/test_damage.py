@@ -24,18 +24,14 @@ from dynamo.messages.kv import STATUS_REQUEST, GetResponse, PutResponse, StatusR
 from dynamo.storage.wal.segment import GROUP_HEADER_BYTES, encode_group, read_valid_groups
 from dynamo_client import connect
 
-pytestmark = [
-    pytest.mark.integration,
-    pytest.mark.slow,
-    pytest.mark.asyncio(loop_scope="module"),
-]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 KEYS = 120
 BODY = "b" * 600
 
 
-class DamagedNode:
-    """One of three nodes, which the test stops, damages and restarts."""
+class DamagedCluster:
+    """Three nodes, one of which the test stops, damages and restarts."""
 
     def __init__(self, cluster: ClusterProcess) -> None:
         self.cluster = cluster
@@ -95,13 +91,11 @@ class DamagedNode:
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def start_damageable_cluster(
-    tmp_path_factory: pytest.TempPathFactory,
-) -> AsyncIterator[DamagedNode]:
+async def nodes(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[DamagedCluster]:
     data = tmp_path_factory.mktemp("damage") / "data"
     async with ClusterProcess(data, 3, "--no-restart") as cluster:
         await serves_all(cluster.seeds, 3)
-        yield DamagedNode(cluster)
+        yield DamagedCluster(cluster)
 
 
 def newest_groups(directory: Path) -> tuple[Path, bytes, list[Any]]:
@@ -113,11 +107,11 @@ def newest_groups(directory: Path) -> tuple[Path, bytes, list[Any]]:
     raise AssertionError("no group in any segment")
 
 
-async def test_torn_log_tail_is_discarded(start_damageable_cluster: DamagedNode) -> None:
+async def test_torn_log_tail_is_discarded(nodes: DamagedCluster) -> None:
     """Only the first sector of the last group reached the disk."""
-    await start_damageable_cluster.write()
-    before = await start_damageable_cluster.actor("n2")
-    directory = await start_damageable_cluster.stop("n2", signal.SIGKILL)
+    await nodes.write()
+    before = await nodes.actor("n2")
+    directory = await nodes.stop("n2", signal.SIGKILL)
     file, _, groups = newest_groups(directory)
     last = groups[-1]
     generation = int(file.name.removeprefix("log-"))
@@ -125,49 +119,45 @@ async def test_torn_log_tail_is_discarded(start_damageable_cluster: DamagedNode)
     with file.open("r+b") as log:
         log.seek(last.end)
         log.write(torn[:512])
-    opened = await start_damageable_cluster.start("n2")
+    opened = await nodes.start("n2")
     assert (opened["damaged"], opened["clean"]) == (False, False)
     assert opened["partitions_missing"] == 0
-    assert await start_damageable_cluster.actor("n2") == before
-    await start_damageable_cluster.assert_complete("n2")
+    assert await nodes.actor("n2") == before
+    await nodes.assert_complete("n2")
 
 
-async def test_corrupt_log_triggers_a_rebuild(start_damageable_cluster: DamagedNode) -> None:
+async def test_corrupt_log_triggers_a_rebuild(nodes: DamagedCluster) -> None:
     for _ in range(20):  # a checkpoint may just have begun a new segment
-        await start_damageable_cluster.write()
-        if len(newest_groups(start_damageable_cluster.cluster.data / "n2")[2]) > 2:
+        await nodes.write()
+        if len(newest_groups(nodes.cluster.data / "n2")[2]) > 2:
             break
-    before = await start_damageable_cluster.actor("n2")
-    directory = await start_damageable_cluster.stop("n2", signal.SIGKILL)
+    before = await nodes.actor("n2")
+    directory = await nodes.stop("n2", signal.SIGKILL)
     file, data, groups = newest_groups(directory)
     middle = groups[len(groups) // 2 - 1].end + GROUP_HEADER_BYTES
     assert len(groups) > 2
     with file.open("r+b") as log:
         log.seek(middle)
         log.write(bytes([data[middle] ^ 1]))
-    opened = await start_damageable_cluster.start("n2")
+    opened = await nodes.start("n2")
     assert (opened["damaged"], opened["partitions_missing"]) == (True, 256)
-    assert await start_damageable_cluster.actor("n2") != before
-    await start_damageable_cluster.assert_complete("n2")
+    assert await nodes.actor("n2") != before
+    await nodes.assert_complete("n2")
 
 
-async def test_corrupt_value_is_served_by_peers_and_repaired(
-    start_damageable_cluster: DamagedNode,
-) -> None:
-    async with FramesClient(start_damageable_cluster.port("n2")) as client:
+async def test_corrupt_value_is_served_by_peers_and_repaired(nodes: DamagedCluster) -> None:
+    async with FramesClient(nodes.port("n2")) as client:
         done = await client.ask(put(b"precious", packed("a value found nowhere else"), w=3))
         assert isinstance(done, PutResponse)
-    directory = await start_damageable_cluster.stop("n2", signal.SIGTERM)
+    directory = await nodes.stop("n2", signal.SIGTERM)
     assert flip_bits(directory / "table" / "data.mdb", b"a value found nowhere else")
-    opened = await start_damageable_cluster.start("n2")
+    opened = await nodes.start("n2")
     assert (opened["damaged"], opened["partitions_missing"]) == (False, 0)
-    async with FramesClient(start_damageable_cluster.port("n2")) as client:
+    async with FramesClient(nodes.port("n2")) as client:
         answer = await client.ask(get(b"precious"))
         assert answer.payloads == (packed("a value found nowhere else"),)
         metrics = await until_metrics(
-            start_damageable_cluster.port("n2"),
-            lambda m: m["dynamo_read_repairs_total"] >= 1,
-            "it is repaired",
+            nodes.port("n2"), lambda m: m["dynamo_read_repairs_total"] >= 1, "it is repaired"
         )
         assert metrics["dynamo_damaged_keys"] == 0
         assert metrics["dynamo_corrupt_records_total"] >= 1
@@ -188,13 +178,11 @@ def flip_bits(file: Path, near: bytes) -> int:
 
 
 @pytest.mark.parametrize("how", ["pages", "cut", "header"])
-async def test_corrupt_table_triggers_a_rebuild(
-    start_damageable_cluster: DamagedNode, how: str
-) -> None:
+async def test_corrupt_table_triggers_a_rebuild(nodes: DamagedCluster, how: str) -> None:
     """LMDB detects the damage at startup, and the node quarantines its files."""
-    await start_damageable_cluster.write(20)
-    before = await start_damageable_cluster.actor("n2")
-    directory = await start_damageable_cluster.stop("n2", signal.SIGTERM)
+    await nodes.write(20)
+    before = await nodes.actor("n2")
+    directory = await nodes.stop("n2", signal.SIGTERM)
     file = directory / "table" / "data.mdb"
     data = file.read_bytes()
     assert len(data) > 20 * 4096
@@ -204,51 +192,47 @@ async def test_corrupt_table_triggers_a_rebuild(
         file.write_bytes(data[: len(data) // 2])
     else:
         file.write_bytes(bytes(len(data)))
-    opened = await start_damageable_cluster.start("n2")
+    opened = await nodes.start("n2")
     assert (opened["damaged"], opened["partitions_missing"]) == (True, 256)
     events = [
-        e
-        for e in start_damageable_cluster.cluster.events("n2")
-        if e["event"].startswith("the data is put aside")
+        e for e in nodes.cluster.events("n2") if e["event"].startswith("the data is put aside")
     ]
     assert events[-1]["level"] == "error"
     assert list(directory.glob("damaged-*/table/data.mdb")), (
         "the damaged files are kept for inspection"
     )
-    assert await start_damageable_cluster.actor("n2") != before
-    await start_damageable_cluster.assert_complete("n2")
+    assert await nodes.actor("n2") != before
+    await nodes.assert_complete("n2")
 
 
 @pytest.mark.parametrize("name", ["n2", "n3"])
-async def test_rolled_back_disk_is_detected(
-    start_damageable_cluster: DamagedNode, name: str
-) -> None:
+async def test_rolled_back_disk_is_detected(nodes: DamagedCluster, name: str) -> None:
     """Peers remember a later boot. n2 dials n3, so both ends of a link must detect that."""
-    directory = await start_damageable_cluster.stop(name, signal.SIGKILL)
+    directory = await nodes.stop(name, signal.SIGKILL)
     old = directory.with_name(f"old {name}")
     shutil.copytree(directory, old)
-    await start_damageable_cluster.start(name)
-    await start_damageable_cluster.write(30)
-    before = await start_damageable_cluster.actor(name)
-    await start_damageable_cluster.stop(name, signal.SIGKILL)
+    await nodes.start(name)
+    await nodes.write(30)
+    before = await nodes.actor(name)
+    await nodes.stop(name, signal.SIGKILL)
     shutil.rmtree(directory)
     old.rename(directory)
-    config = str(start_damageable_cluster.cluster.data / "cluster.yml")
+    config = str(nodes.cluster.data / "cluster.yml")
     ended = await run(*SMALL_NODE, "run", "--config", config, "--name", name)
     assert ended.status == 1, ended.told()
     assert "Traceback" not in ended.told()
     assert f"remembers a later start of {name} than this disk" in ended.err[-1]
     assert '"level": "critical"' in ended.err[-1]
-    opened = await start_damageable_cluster.start(name)
+    opened = await nodes.start(name)
     assert opened["partitions_missing"] == 256
-    assert await start_damageable_cluster.actor(name) != before
-    await start_damageable_cluster.assert_complete(name)
+    assert await nodes.actor(name) != before
+    await nodes.assert_complete(name)
 
 
-async def test_two_daemons_on_one_directory(start_damageable_cluster: DamagedNode) -> None:
-    config = str(start_damageable_cluster.cluster.data / "cluster.yml")
+async def test_two_daemons_on_one_directory(nodes: DamagedCluster) -> None:
+    config = str(nodes.cluster.data / "cluster.yml")
     second = await run(*SMALL_NODE, "run", "--config", config, "--name", "n1")
     assert second.status == 1
     assert "is in use by another node (pid " in second.told()
     assert "Traceback" not in second.told()
-    await start_damageable_cluster.assert_complete("n1")
+    await nodes.assert_complete("n1")
