@@ -1,7 +1,7 @@
 """Fast construction and type checks of named tuples, for the hot path.
 
-A named tuple's constructor is a Python function even in compiled modules. `made` skips it and does
-not check the field count, so use the constructor everywhere else.
+A named tuple's constructor is a Python function even in compiled modules. Calling `tuple.__new__`
+skips it but does not check the field count, so use the constructor everywhere else.
 """
 
 from typing import Any, Final, Protocol, TypeVar, cast
