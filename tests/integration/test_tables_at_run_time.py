@@ -43,8 +43,8 @@ async def test_table_changes_apply_live_and_survive_a_restart(tmp_path: Path) ->
             async with grpc.aio.insecure_channel(f"127.0.0.1:{cluster.port + 100}") as channel:
                 request = kv_pb2.GetRequest(table="orders", key=b"first")
                 kv: Any = kv_pb2_grpc.KVStub(channel)
-                assert (await kv.Get(request)).values
-            with pytest.raises(InvalidRequest, match="there is a table orders already"):
+                assert (await kv.Get(asked)).values
+            with pytest.raises(InvalidRequest, match="table orders already exists"):
                 await other.create_table("orders")
 
             # A node is away while a table is altered and another dropped.

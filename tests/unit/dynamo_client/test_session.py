@@ -175,7 +175,7 @@ async def test_token_restores_the_session() -> None:
     ],
 )
 def test_malformed_token_is_rejected(token: bytes) -> None:
-    with pytest.raises(InvalidRequest, match="what `token"):
+    with pytest.raises(InvalidRequest, match="invalid session token"):
         SessionState(time.time, token)
 
 

@@ -54,7 +54,7 @@ async def test_command_is_retried_until_applied(
 async def test_command_with_a_lost_response_may_have_applied(
     db: Database, cluster: FakeCluster
 ) -> None:
-    refusal = reply(ADMIN_RESPONSE, "refused", 1, "there is a table cart already")
+    refusal = reply(ADMIN_RESPONSE, "refused", 1, "table cart already exists")
     set_admin_rules(cluster, hang_up, refusal)
     await db.create_table("cart", n=3, conflict_rule="siblings")
     for node in cluster.nodes.values():

@@ -1,13 +1,13 @@
-"""The cheapest flow against graphs small enough to solve by hand, and against brute force."""
+"""Minimum-cost flow on small graphs and against brute force."""
 
 from itertools import permutations
 from random import Random
 
-from dynamo.ring.flow import Network
+from dynamo.ring.flow import FlowNetwork
 
 
-def test_the_cheap_path_is_filled_before_the_dear_one() -> None:
-    net = Network()
+def test_cheaper_path_is_filled_first() -> None:
+    net = FlowNetwork()
     source, cheap, dear, sink = (net.add_node() for _ in range(4))
     net.add_arc(source, cheap, 2)
     net.add_arc(source, dear, 2)
@@ -17,8 +17,8 @@ def test_the_cheap_path_is_filled_before_the_dear_one() -> None:
     assert (net.flow(via_cheap), net.flow(via_dear)) == (2, 1)
 
 
-def test_an_earlier_choice_is_taken_back_when_a_later_one_needs_it() -> None:
-    net = Network()
+def test_flow_is_rerouted_through_reverse_arcs() -> None:
+    net = FlowNetwork()
     source, one, two, left, right, sink = (net.add_node() for _ in range(6))
     for worker in (one, two):
         net.add_arc(source, worker, 1)
@@ -31,8 +31,8 @@ def test_an_earlier_choice_is_taken_back_when_a_later_one_needs_it() -> None:
     assert [net.flow(arc) for arc in (one_left, one_right, two_left)] == [0, 1, 1]
 
 
-def test_a_sink_out_of_reach_gets_nothing() -> None:
-    net = Network()
+def test_unreachable_sink_gets_no_flow() -> None:
+    net = FlowNetwork()
     source, sink = net.add_node(), net.add_node()
     assert net.fill(source, sink) == 0
 
@@ -46,7 +46,7 @@ def test_assignments_cost_what_brute_force_finds() -> None:
 
 
 def _assignment_cost(costs: list[list[int]]) -> int:
-    net = Network()
+    net = FlowNetwork()
     source, sink = net.add_node(), net.add_node()
     workers = [net.add_node() for _ in costs]
     jobs = [net.add_node() for _ in costs]
