@@ -195,7 +195,7 @@ async def test_corrupt_table_triggers_a_rebuild(nodes: DamagedCluster, how: str)
     opened = await nodes.start("n2")
     assert (opened["damaged"], opened["partitions_missing"]) == (True, 256)
     events = [
-        e for e in nodes.cluster.events("n2") if e["event"].startswith("the data is put aside")
+        e for e in nodes.cluster.events("n2") if e["event"].startswith("store quarantined")
     ]
     assert events[-1]["level"] == "error"
     assert list(directory.glob("damaged-*/table/data.mdb")), (

@@ -203,6 +203,6 @@ async def _check_not_restarted(cluster: ClusterProcess) -> None:
     """n2 leaves and is stopped; `up` does not start it again, and says how it would come back."""
     await member(cluster, "commit", "leave", "n2", "--wait")
     os.kill(cluster.pid("n2"), signal.SIGTERM)
-    expected = "n2 has left the cluster and stays stopped; to have it back as a new member: "
+    expected = "n2 has left the cluster and stays stopped; to rejoin as a new member, run: "
     await until(lambda: any(expected in line for line in cluster.up.err), "`up` says so")
-    assert not any("n2 ended" in line for line in cluster.up.err)
+    assert not any("n2 exited" in line for line in cluster.up.err)

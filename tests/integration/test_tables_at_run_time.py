@@ -43,7 +43,7 @@ async def test_table_changes_apply_live_and_survive_a_restart(tmp_path: Path) ->
             async with grpc.aio.insecure_channel(f"127.0.0.1:{cluster.port + 100}") as channel:
                 request = kv_pb2.GetRequest(table="orders", key=b"first")
                 kv: Any = kv_pb2_grpc.KVStub(channel)
-                assert (await kv.Get(asked)).values
+                assert (await kv.Get(request)).values
             with pytest.raises(InvalidRequest, match="table orders already exists"):
                 await other.create_table("orders")
 
@@ -65,7 +65,7 @@ async def test_table_changes_apply_live_and_survive_a_restart(tmp_path: Path) ->
             assert "session" not in tables
             assert (await db.table("orders").get("first")).value == 1
         events = [event["event"] for event in cluster.events("n1")]
-        assert sum("the tables are those that were agreed on" in event for event in events) == 1
+        assert sum("ignoring the tables" in event for event in events) == 1
 
 
 async def test_table_command(tmp_path: Path) -> None:

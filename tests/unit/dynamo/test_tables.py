@@ -76,10 +76,10 @@ def test_new_table_is_usable_and_ids_are_not_reused() -> None:
 
 def test_invalid_commands_are_refused() -> None:
     cluster = written_cluster()
-    assert "table cart already exists" in ordered(cluster, N1, "create", "cart")
-    assert "above the 3 nodes" in ordered(cluster, N1, "create", "wide", n=4)
-    assert "no table is called 'none'" in ordered(cluster, N1, "drop", "none")
-    assert "siblings and cannot be changed" in ordered(
+    assert "table cart already exists" in run_command(cluster, N1, "create", "cart")
+    assert "above the 3 nodes" in run_command(cluster, N1, "create", "wide", n=4)
+    assert "no table is called 'none'" in run_command(cluster, N1, "drop", "none")
+    assert "siblings and cannot be changed" in run_command(
         cluster, N1, "alter", "cart", conflict_rule="lww"
     )
     assert cluster.epochs() == {N1: 1, N2: 1, N3: 1, N4: 1}

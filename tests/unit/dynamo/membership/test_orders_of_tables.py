@@ -40,7 +40,7 @@ def test_repeated_drop_spares_a_recreated_table() -> None:
     old = created.schema.table("orders").id
     dropped = apply_command(created, "drop", "orders", old)
     assert dropped.schema.is_dropped(old)
-    again = ordered(dropped, "create", "orders", {})
+    again = apply_command(dropped, "create", "orders", {})
     with pytest.raises(InvalidRequest, match="was recreated"):
-        ordered(again, "drop", "orders", old)
-    assert not ordered(again, "drop", "orders").schema.tables
+        apply_command(again, "drop", "orders", old)
+    assert not apply_command(again, "drop", "orders").schema.tables
